@@ -171,16 +171,16 @@ impl HubTask {
                     desired_list,
                     fence_epoch,
                 };
-                self.tell(event).await;
+                self.notify_reconciler(event).await;
             }
             HubOutput::Networks(networks) => {
                 // There is no receiver when guests are simulated.
                 let _ = self.channels.desired.send(Some(networks));
             }
-            HubOutput::Storage(desired) => self.tell(Event::Storage(desired)).await,
-            HubOutput::Warm(specs) => self.tell(Event::Warm(specs)).await,
-            HubOutput::Lease(held) => self.tell(Event::Lease(held)).await,
-            HubOutput::Told(ids) => self.tell(Event::Told(ids)).await,
+            HubOutput::Storage(desired) => self.notify_reconciler(Event::Storage(desired)).await,
+            HubOutput::Warm(specs) => self.notify_reconciler(Event::Warm(specs)).await,
+            HubOutput::Lease(held) => self.notify_reconciler(Event::Lease(held)).await,
+            HubOutput::Told(ids) => self.notify_reconciler(Event::Told(ids)).await,
             HubOutput::NoteTerm(term) => {
                 if let Err(error) = self.journal.set_leader_term(term) {
                     tracing::error!(error = %chain(&error), "cannot note the leader's term");
@@ -215,7 +215,7 @@ impl HubTask {
         }
     }
 
-    async fn tell(&self, event: Event) {
+    async fn notify_reconciler(&self, event: Event) {
         if self.reconciler.send(event).await.is_err() {
             tracing::error!("the reconciler is gone");
         }

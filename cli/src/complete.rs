@@ -83,7 +83,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_unfinished_line_says_which_cloud() {
+    fn the_unfinished_line_selects_the_cloud() {
         let line = "cloudctl -- cloudctl --context work launch --project=web mic";
         let env = |name: &str| (name == "NUBE_PROJECT").then(|| OsString::from("other"));
         let global = on_the_line(line.split(' ').map(OsString::from), env);

@@ -158,7 +158,7 @@ fn one_disk_is_the_same_image_from_every_format() {
 }
 
 #[test]
-fn what_a_file_cannot_tell_is_asked_for() {
+fn undetectable_properties_require_options() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("Some_Disk.raw");
     fs::write(&file, craft::bootable(1 << 20)).expect("written");
@@ -264,7 +264,7 @@ fn a_download_is_cached_only_if_a_retry_can_use_it() {
 }
 
 #[test]
-fn a_server_without_the_file_is_told_of() {
+fn a_failed_download_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let nobody = Path::new("http://127.0.0.1:9/disk.raw");
     let output = import(dir.path(), nobody, &["--user", "root"]);
@@ -317,7 +317,7 @@ fn a_token_is_taken_under_either_name_or_both() {
 }
 
 #[test]
-fn a_registry_is_told_who_asks() {
+fn credentials_are_sent_to_the_registry() {
     let dir = tempfile::tempdir().expect("a directory");
     let there = registry::serve(Gate::Password, registry::Fault::None);
     let source = format!("docker://{}/team/web:1", there.host);

@@ -73,7 +73,7 @@ fn refusals_have_their_exit_code_and_a_next_step() {
 }
 
 #[test]
-fn a_dry_run_says_the_price_and_the_command_that_follows() {
+fn a_dry_run_prints_the_price_and_the_command_that_follows() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["launch", "micro", "--name", "a b", "--dry-run"]);
     assert_eq!((code, err.as_str()), (0, ""), "{out}");
@@ -150,7 +150,7 @@ fn why_shows_the_history_of_an_instance() {
 }
 
 #[test]
-fn a_watch_prints_one_document_per_line_and_says_what_is_forgotten() {
+fn a_watch_prints_one_document_per_line_and_reports_compaction() {
     let cloud = Cloud::start();
     let (code, out, err) = cloud.run(&["watch", "instance", "--after", "5", "-o", "json"]);
     // The fake controller ends the watch by revoking the key.

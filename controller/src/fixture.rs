@@ -59,24 +59,24 @@ pub fn overlay(node: NodeId) -> Ipv4Addr {
     Ipv4Addr::from_bits(0x0a_d5_00_00 + u32::try_from(node.0).expect("small"))
 }
 
-pub struct Town {
+pub struct ClusterFixture {
     pub state: State,
     drawn: u64,
 }
 
-impl Town {
+impl ClusterFixture {
     pub fn new() -> Self {
-        let mut town = Self {
+        let mut cluster = Self {
             state: State::default(),
             drawn: 1_000,
         };
-        town.done(Command::InitCluster(InitCluster {
+        cluster.done(Command::InitCluster(InitCluster {
             cluster_id: [1; 16],
             project: PROJECT,
             network: NETWORK,
             network_prices: true,
         }));
-        town.done(Command::RegisterImage(RegisterImage {
+        cluster.done(Command::RegisterImage(RegisterImage {
             project: PROJECT,
             id: IMAGE,
             name: name("micro"),
@@ -103,9 +103,9 @@ impl Town {
             disk_use: DiskUse::Unknown,
             boot: None,
         }));
-        town.done(Command::RegisterNode(facts(NodeId(1))));
-        town.done(Command::RegisterNode(facts(NodeId(2))));
-        town
+        cluster.done(Command::RegisterNode(facts(NodeId(1))));
+        cluster.done(Command::RegisterNode(facts(NodeId(2))));
+        cluster
     }
 
     pub fn apply(&mut self, command: Command) -> Outcome {

@@ -126,7 +126,7 @@ impl Agents {
         });
     }
 
-    pub(crate) fn heard(&self, node: NodeId, number: u64, is_known: bool) {
+    pub(crate) fn record_contact(&self, node: NodeId, number: u64, is_known: bool) {
         self.with(|registry| {
             if registry
                 .sessions

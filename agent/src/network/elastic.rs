@@ -103,7 +103,7 @@ pub async fn announce(wanted: &Announced) -> io::Result<u64> {
     }
     for address in fresh {
         for (index, mac) in &found.outside {
-            tell(*index, *mac, address)?;
+            announce_arp(*index, *mac, address)?;
         }
     }
     Ok(changes)
@@ -214,7 +214,7 @@ fn proxy_of(message: &NeighbourMessage) -> Option<Ipv4Addr> {
 }
 
 /// Sends gratuitous ARP as both request and reply, because some hosts accept only one.
-fn tell(index: u32, mac: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
+fn announce_arp(index: u32, mac: [u8; 6], address: Ipv4Addr) -> io::Result<()> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC;
     // SAFETY: no memory is passed; protocol 0 receives nothing.
     let socket = unsafe { libc::socket(libc::AF_PACKET, kind, 0) };

@@ -105,7 +105,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn a_key_is_used_only_after_others_were_told() {
+    fn a_key_is_used_only_after_it_was_published() {
         let dir = tempfile::tempdir().expect("dir");
         std::fs::create_dir(dir.path().join("networks")).expect("made");
         let open = || OwnKeys::open(dir.path(), 0).expect("open");

@@ -110,29 +110,29 @@ impl Lab {
             _scratch: scratch,
             _turn: turn,
         };
-        lab.tell().await;
+        lab.sync_networks().await;
         lab
     }
 
     pub async fn join(&mut self) -> usize {
         let host = LabHost::new(&self._scratch, NEWCOMER, self.outside_address).await;
         self.hosts.push(host);
-        self.tell().await;
+        self.sync_networks().await;
         self.hosts.len() - 1
     }
 
     /// Sends the desired networks to every host, and waits until they are applied.
-    pub async fn tell(&mut self) {
+    pub async fn sync_networks(&mut self) {
         self.revision += 1;
         for host in 0..self.hosts.len() {
             if !self.hosts[host].is_removed {
-                self.tell_one(host).await;
+                self.sync_host(host).await;
             }
         }
     }
 
     /// The same, for one host.
-    pub async fn tell_one(&mut self, host: usize) {
+    pub async fn sync_host(&mut self, host: usize) {
         let hosts = self.hosts.iter().filter(|host| !host.is_removed);
         let hosts = hosts.map(LabHost::handshake).collect();
         let host = &mut self.hosts[host];
@@ -180,7 +180,7 @@ impl Lab {
             .push(wire::wire_port(instance, &port, overlay, groups));
         let networks = Arc::clone(&self.hosts[host].networks);
         let guest = RealGuest::new(&networks, instance, port).await;
-        self.tell().await;
+        self.sync_networks().await;
         guest
     }
 

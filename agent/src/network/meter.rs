@@ -269,7 +269,7 @@ impl Meter {
             owners.retain(|_, (owner, _)| *owner != instance);
         }
         drop(inner);
-        self.keep_or_say();
+        self.keep_or_log();
         self.left.notify_one();
     }
 
@@ -295,7 +295,7 @@ impl Meter {
         Ok(())
     }
 
-    fn keep_or_say(&self) {
+    fn keep_or_log(&self) {
         if let Err(error) = self.keep() {
             tracing::error!(%error, "cannot keep traffic totals");
         }
@@ -347,7 +347,7 @@ mod test {
     }
 
     #[test]
-    fn who_left_is_told_some_times_and_then_forgotten() {
+    fn a_removed_port_is_reported_several_times_and_then_dropped() {
         let mut book = Book::default();
         book.enter(ONE, FIRST, "a", (1, 1));
         book.leave(ONE);

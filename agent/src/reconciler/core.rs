@@ -134,7 +134,7 @@ impl Core {
             }
             Input::Incoming(incoming) => self.expect(incoming),
             Input::Arrived { found, was_live } => self.arrived(found, was_live),
-            Input::Told(ids) => self.told(ids),
+            Input::Told(ids) => self.acknowledge_exits(ids),
             Input::Paused(paused) => {
                 let changed = &paused ^ &self.paused;
                 self.paused = paused;
@@ -188,10 +188,10 @@ impl Core {
         self.show_unknown();
     }
 
-    fn told(&mut self, ids: Vec<InstanceId>) {
+    fn acknowledge_exits(&mut self, ids: Vec<InstanceId>) {
         for id in ids {
             if let Some(slot) = self.slots.get_mut(&id) {
-                slot.machine.told_dead();
+                slot.machine.acknowledge_exit();
                 self.settle(id);
             }
         }

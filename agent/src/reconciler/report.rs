@@ -328,7 +328,7 @@ mod test {
     }
 
     #[test]
-    fn a_new_leader_hears_everything_and_old_acks_do_not_count() {
+    fn a_new_leader_gets_a_full_report_and_old_acks_do_not_count() {
         let mut outbox = Outbox::new(1);
         let now = view(&[(1, InstanceState::Running)]);
         outbox.next(&now, 0);
@@ -345,7 +345,7 @@ mod test {
     }
 
     #[test]
-    fn an_acknowledged_death_is_told_back() {
+    fn an_ack_returns_the_instances_that_exited() {
         let mut outbox = Outbox::new(1);
         outbox.next(
             &view(&[(1, InstanceState::Running), (2, InstanceState::Stopped)]),

@@ -453,7 +453,7 @@ async fn a_crash_fails_with_the_next_step_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn found_dead_is_told_once_and_then_started() {
+async fn found_dead_is_reported_once_and_then_started() {
     let (dir, host, agent) = launched().await;
     agent.kill().await;
     host.inside().ended = None;

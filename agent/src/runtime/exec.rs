@@ -39,7 +39,7 @@ pub struct Failed {
 
 impl Failed {
     /// From crun's error message.
-    pub fn saying(reason: String) -> Self {
+    pub fn from_message(reason: String) -> Self {
         let code = match reason.contains("not found in $PATH") {
             true => NOT_FOUND,
             false => CANNOT_START,

@@ -116,11 +116,11 @@ impl Qmp {
 
     /// Sends a command without arguments and waits for its answer.
     pub async fn ask(&self, command: &str) -> Result<Value, Error> {
-        self.tell(command, json!({}), None).await
+        self.execute(command, json!({}), None).await
     }
 
     /// Sends a command and waits for its reply. `file` is passed to QEMU with `SCM_RIGHTS`.
-    pub async fn tell(
+    pub async fn execute(
         &self,
         command: &str,
         arguments: Value,
@@ -186,7 +186,7 @@ async fn read<R: AsyncRead + Unpin>(
     activity: Arc<Notify>,
 ) {
     while let Ok(Some(line)) = lines.next().await {
-        let is_heard = match said(&line) {
+        let is_heard = match parse_line(&line) {
             Some(Incoming::Answer(number, result)) => {
                 if let Some(answer) = lock(&answers).remove(&number) {
                     let _ = answer.send(result);
@@ -215,7 +215,7 @@ pub(crate) enum Incoming {
 }
 
 /// Parses one line. `None` for invalid JSON and for events that the agent ignores.
-pub(crate) fn said(line: &[u8]) -> Option<Incoming> {
+pub(crate) fn parse_line(line: &[u8]) -> Option<Incoming> {
     let message: Value = serde_json::from_slice(line).ok()?;
     match message["id"].as_u64() {
         Some(number) => Some(Incoming::Answer(number, result(&message))),

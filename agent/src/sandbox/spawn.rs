@@ -238,7 +238,7 @@ impl Orders {
                 0 => {}
                 // The fencer will fork the guest and report its pid.
                 _ if self.fencer.is_some() => libc::_exit(0),
-                pid => libc::_exit(i32::from(!self.tell(pid))),
+                pid => libc::_exit(i32::from(!self.write_pid(pid))),
             }
             check(libc::setsid())?;
             let Some(fencer) = &self.fencer else {
@@ -248,7 +248,7 @@ impl Orders {
             match self.fork_guest() {
                 -1 => return Err(io::Error::last_os_error()),
                 0 => {}
-                guest if self.tell(guest) => fencer.take_over(guest, &lifeline),
+                guest if self.write_pid(guest) => fencer.take_over(guest, &lifeline),
                 _ => libc::_exit(1),
             }
             check(libc::setsid())?;
@@ -271,7 +271,7 @@ impl Orders {
         }
     }
 
-    fn tell(&self, pid: libc::pid_t) -> bool {
+    fn write_pid(&self, pid: libc::pid_t) -> bool {
         let bytes = pid.to_ne_bytes();
         // SAFETY: reads a buffer on this stack.
         let told = unsafe { libc::write(self.pid_number, bytes.as_ptr().cast(), bytes.len()) };

@@ -16,9 +16,9 @@ const DEADLINE: Duration = Duration::from_millis(500);
 
 /// The latest standard error output of one process.
 #[derive(Debug, Clone, Default)]
-pub struct Complaints(Arc<Mutex<Vec<u8>>>);
+pub struct StderrTail(Arc<Mutex<Vec<u8>>>);
 
-impl Complaints {
+impl StderrTail {
     /// Reads until the process ends.
     pub async fn listen(self, stderr: OwnedFd) {
         let nonblocking = rustix::fs::OFlags::NONBLOCK;
@@ -45,10 +45,10 @@ impl Complaints {
 
 /// Reads the standard error of a process that has exited.
 pub async fn last(stderr: OwnedFd) -> String {
-    let complaints = Complaints::default();
+    let stderr_tail = StderrTail::default();
     // Output that arrives later is dropped.
-    let _ = tokio::time::timeout(DEADLINE, complaints.clone().listen(stderr)).await;
-    complaints.text()
+    let _ = tokio::time::timeout(DEADLINE, stderr_tail.clone().listen(stderr)).await;
+    stderr_tail.text()
 }
 
 /// QEMU's messages may contain text from the guest, so reduce them to one line of ASCII.

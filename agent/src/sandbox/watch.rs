@@ -19,7 +19,7 @@ use super::console::buffer::Buffer;
 use super::console::port::Port;
 use super::console::pump::Pump;
 use super::qmp::{self, Event, Qmp};
-use super::stderr::Complaints;
+use super::stderr::StderrTail;
 use super::{pause, socket};
 use crate::host::cgroup::Cgroups;
 use crate::host::process::{Run, Watched};
@@ -145,10 +145,10 @@ impl Live {
             cut: Arc::default(),
             gone,
         };
-        let complaints = Complaints::default();
+        let stderr_tail = StderrTail::default();
         // Only the agent that started a process has its standard error.
         let adopted = stderr.is_none();
-        let listening = stderr.map(|stderr| tokio::spawn(complaints.clone().listen(stderr)));
+        let listening = stderr.map(|stderr| tokio::spawn(stderr_tail.clone().listen(stderr)));
         let pump = Pump {
             instance: context.instance,
             port: Arc::clone(&context.port),
@@ -171,7 +171,7 @@ impl Live {
             run,
             watched: Arc::clone(&live.watched),
             cut: Arc::clone(&live.cut),
-            complaints,
+            stderr_tail,
             listening,
             incoming,
         };
@@ -260,7 +260,7 @@ struct RunWatch {
     run: Run,
     watched: Arc<Watched>,
     cut: Arc<AtomicBool>,
-    complaints: Complaints,
+    stderr_tail: StderrTail,
     listening: Option<JoinHandle<()>>,
     incoming: mpsc::Receiver<Event>,
 }
@@ -360,7 +360,7 @@ impl RunWatch {
         {
             return "the instance's process exceeded its memory limit".to_owned();
         }
-        match self.complaints.text() {
+        match self.stderr_tail.text() {
             text if text.is_empty() => "the instance's process was killed".to_owned(),
             text => format!("the instance's process died: {text}"),
         }

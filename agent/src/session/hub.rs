@@ -141,7 +141,7 @@ impl Hub {
                 );
             }
             HubInput::LinkDown(link) => self.forget_link(link),
-            HubInput::Received(link, message) => self.said(now_ms, link, message),
+            HubInput::Received(link, message) => self.handle_message(now_ms, link, message),
             HubInput::View(view) => self.view.clone_from(view),
             HubInput::Tell(said) => {
                 let send = |link| HubOutput::Send(link, message(*said));
@@ -165,7 +165,7 @@ impl Hub {
         }
     }
 
-    fn said(&mut self, now_ms: u64, from: LinkId, message: Message) {
+    fn handle_message(&mut self, now_ms: u64, from: LinkId, message: Message) {
         let Some(link) = self.links.get_mut(&from) else {
             // A late message from a closed session.
             return;
@@ -174,7 +174,8 @@ impl Hub {
         match message {
             Message::Leadership(said) => {
                 link.controllers = said.controllers;
-                self.leadership.heard(from, said.leader, said.term, now_ms);
+                self.leadership
+                    .record_claim(from, said.leader, said.term, now_ms);
             }
             Message::Desired(desired) if leads => self.accept_desired(desired),
             Message::Desired(desired) => link.desired = Some(desired),

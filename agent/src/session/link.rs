@@ -136,7 +136,7 @@ async fn exchange<D: Driver>(
     let mut down = opened.await.map_err(|_| Ended::Timeout)??.into_inner();
     shared.controllers.insert(link, transfers.clone());
     let _open = metrics::events().session_open(link);
-    tell(shared, link, LinkEvent::Up(up.clone())).await?;
+    notify_hub(shared, link, LinkEvent::Up(up.clone())).await?;
     loop {
         let message = tokio::select! {
             message = down.next() => message.ok_or(Ended::Closed)??,
@@ -163,7 +163,7 @@ async fn exchange<D: Driver>(
                 };
                 shared.streams.clone().open(client, open);
             }
-            Some(message) => tell(shared, link, LinkEvent::Received(message)).await?,
+            Some(message) => notify_hub(shared, link, LinkEvent::Received(message)).await?,
             // A newer controller may send messages that this agent does not know.
             None => tracing::debug!(%controller, "skipped an unknown message"),
         }
@@ -213,7 +213,7 @@ async fn send(
     .map_err(|_| Ended::Closed)
 }
 
-async fn tell<D>(shared: &Shared<D>, link: LinkId, event: LinkEvent) -> Result<(), Ended> {
+async fn notify_hub<D>(shared: &Shared<D>, link: LinkId, event: LinkEvent) -> Result<(), Ended> {
     shared
         .events
         .send((link, event))

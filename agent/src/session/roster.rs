@@ -146,7 +146,7 @@ mod test {
     }
 
     #[test]
-    fn the_leader_says_who_and_it_is_remembered_once() {
+    fn the_leaders_list_is_followed_and_stored_once() {
         let (mut roster, wanted) = Roster::new(list("a:1 b:1"), Vec::new());
         assert_eq!(*wanted.borrow(), list("a:1 b:1"));
         assert_eq!(roster.follow(None, &[], 1_000), None);

@@ -39,7 +39,7 @@ impl Leadership {
     }
 
     /// Records whether a controller claims to lead.
-    pub fn heard(&mut self, link: LinkId, leads: bool, term: u64, now_ms: u64) {
+    pub fn record_claim(&mut self, link: LinkId, leads: bool, term: u64, now_ms: u64) {
         if !leads {
             self.claims.remove(&link);
             return;
@@ -98,15 +98,15 @@ mod test {
     fn the_highest_term_leads() {
         let mut leadership = Leadership::new(0);
         assert_eq!(leadership.leader(0), None);
-        leadership.heard(0, true, 3, 0);
+        leadership.record_claim(0, true, 3, 0);
         assert_eq!(leadership.leader(0), Some(0));
-        leadership.heard(1, true, 4, 0);
+        leadership.record_claim(1, true, 4, 0);
         assert_eq!(
             leadership.leader(0),
             Some(1),
             "the old leader does not know yet"
         );
-        leadership.heard(0, false, 4, 0);
+        leadership.record_claim(0, false, 4, 0);
         leadership.closed(1);
         assert_eq!(leadership.leader(0), None);
     }
@@ -114,21 +114,21 @@ mod test {
     #[test]
     fn an_older_term_is_not_obeyed_even_after_a_restart() {
         let mut leadership = Leadership::new(0);
-        leadership.heard(1, true, 7, 0);
+        leadership.record_claim(1, true, 7, 0);
         assert_eq!(leadership.leader(0), Some(1));
         leadership.closed(1);
-        leadership.heard(0, true, 6, 1);
+        leadership.record_claim(0, true, 6, 1);
         assert_eq!(leadership.leader(2), None);
         let mut leadership = Leadership::new(leadership.obeyed_term());
-        leadership.heard(0, true, 6, 1);
+        leadership.record_claim(0, true, 6, 1);
         assert_eq!(leadership.leader(2), None);
     }
 
     #[test]
     fn a_steady_lower_term_is_a_restored_cluster() {
         let mut leadership = Leadership::new(7);
-        leadership.heard(0, true, 2, 1_000);
-        leadership.heard(0, true, 2, 30_000);
+        leadership.record_claim(0, true, 2, 1_000);
+        leadership.record_claim(0, true, 2, 30_000);
         assert_eq!(leadership.leader(1_000 + STEADY_MS - 1), None);
         assert_eq!(leadership.leader(1_000 + STEADY_MS), Some(0));
         assert_eq!(leadership.obeyed_term(), 2);
@@ -137,9 +137,9 @@ mod test {
     #[test]
     fn a_broken_session_starts_the_wait_again() {
         let mut leadership = Leadership::new(7);
-        leadership.heard(0, true, 2, 0);
+        leadership.record_claim(0, true, 2, 0);
         leadership.closed(0);
-        leadership.heard(0, true, 2, 50_000);
+        leadership.record_claim(0, true, 2, 50_000);
         assert_eq!(leadership.leader(STEADY_MS), None);
     }
 

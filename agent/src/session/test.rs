@@ -51,7 +51,7 @@ impl Controller {
         }
     }
 
-    async fn says(&self, message: Message) {
+    async fn sends(&self, message: Message) {
         self.to_hub
             .send((self.link, LinkEvent::Received(message)))
             .await
@@ -64,7 +64,7 @@ impl Controller {
 
     async fn claims(&self, leader: bool, term: u64, controllers: &[&str]) {
         let member_id = self.link as u64 + 1;
-        self.says(Message::Leadership(Leadership {
+        self.sends(Message::Leadership(Leadership {
             member_id,
             leader,
             term,
@@ -86,7 +86,7 @@ impl Controller {
             instances: vec![instance],
             ..Desired::default()
         };
-        self.says(Message::Desired(desired)).await;
+        self.sends(Message::Desired(desired)).await;
     }
 
     async fn report(&mut self) -> Report {
@@ -98,7 +98,7 @@ impl Controller {
             agent_epoch: report.agent_epoch,
             sequence: report.sequence,
         };
-        self.says(Message::ReportAck(ack)).await;
+        self.sends(Message::ReportAck(ack)).await;
     }
 }
 
@@ -229,7 +229,7 @@ async fn reports_go_to_the_leader_until_it_has_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_obeyed_leader_says_where_the_controllers_are() {
+async fn controller_addresses_come_from_the_obeyed_leader() {
     let mut rig = Rig::new(0);
     let follower = Controller::connect(0, &rig.to_hub).await;
     let leader = Controller::connect(1, &rig.to_hub).await;

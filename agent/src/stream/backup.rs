@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::disk::{Copies, say};
+use super::disk::{Copies, send_message};
 use super::serial::{last, left};
 use super::{CHUNK_BYTES, send};
 use crate::driver::{DiskId, Driver};
@@ -42,7 +42,7 @@ impl Copies {
         if let Err(error) = sent {
             let disk = disks.first().map(|(disk, _)| disk);
             tracing::warn!(?disk, error = %error.escape_debug(), "a backup failed");
-            say(&up, stream_up::Message::Failed(shorten(&error))).await?;
+            send_message(&up, stream_up::Message::Failed(shorten(&error))).await?;
         }
         last(up, down).await
     }
@@ -96,7 +96,7 @@ impl Copies {
                 disk_use: disk_use.into(),
                 uefi_variables: variables.into(),
             };
-            say(up, stream_up::Message::Backup(Box::new(made))).await?;
+            send_message(up, stream_up::Message::Backup(Box::new(made))).await?;
             planned.push((file, index, new));
         }
         for (file, index, new) in planned {

@@ -66,11 +66,11 @@ impl Copies {
                 Ok(made) => made,
                 Err(error) => {
                     tracing::warn!(instance = %id, error = %error.escape_debug(), "no copy of its disk");
-                    return say(&up, stream_up::Message::Failed(shorten(&error))).await;
+                    return send_message(&up, stream_up::Message::Failed(shorten(&error))).await;
                 }
             };
             tracing::info!(instance = %id, sha256 = copied.sha256, "copied its disk");
-            say(&up, stream_up::Message::Copied(copied)).await?;
+            send_message(&up, stream_up::Message::Copied(copied)).await?;
             send_file(file, &up).await?;
             kept.is_wanted = true;
             Ok(())
@@ -122,7 +122,7 @@ pub async fn answer(
         },
         () = left(&mut down) => return Err("the controller left".to_owned()),
     };
-    say(&up, answer).await?;
+    send_message(&up, answer).await?;
     last(up, down).await
 }
 
@@ -169,7 +169,7 @@ fn finish(
     Ok((file, copied, kept))
 }
 
-pub(super) async fn say(
+pub(super) async fn send_message(
     up: &mpsc::Sender<StreamUp>,
     message: stream_up::Message,
 ) -> Result<(), String> {

@@ -27,7 +27,7 @@ pub struct Vm {
 
 pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Converted> {
     let Vm { disk, machine } = vm;
-    let say = |text: &str| work.progress.say(text);
+    let print = |text: &str| work.progress.print(text);
     system::check_architecture(&disk, machine.architecture.as_deref())?;
     let (format, bytes, has_snapshots) = disk.inspect(|pieces| {
         let format = options.format.map_or_else(|| format::detect(pieces), Ok)?;
@@ -36,15 +36,15 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
         Ok((format, bytes.next_multiple_of(512), has_snapshots))
     })?;
     tables::check(format, &disk).in_file(&disk)?;
-    say(&format!(
+    print(&format!(
         "{format} with a disk of {}",
         Mib(bytes.div_ceil(1 << 20))
     ));
     if has_snapshots {
-        say("left out: its internal snapshots; the current state is imported");
+        print("left out: its internal snapshots; the current state is imported");
     }
     if machine.more_disks > 0 {
-        say(&format!("left out: {} more disks", machine.more_disks));
+        print(&format!("left out: {} more disks", machine.more_disks));
     }
     let raw = match format {
         Format::Raw => disk.clone(),
@@ -127,12 +127,12 @@ fn describe(
         .and_then(|it| explain(it, datasource));
     obstacle
         .iter()
-        .for_each(|it| progress.say(&format!("warning: {it}")));
+        .for_each(|it| progress.print(&format!("warning: {it}")));
     let user_data = obstacle.map_or(system.user_data, |_| v1::UserDataSupport::None);
     let mut variables = Vec::new();
     if is_uefi && !system.loaders.is_empty() {
         let loaders = system.loaders.join(", ");
-        progress.say(&format!("UEFI boot entry: {loaders}"));
+        progress.print(&format!("UEFI boot entry: {loaders}"));
         let entries = nube_disk::uefi::boot_entries(&system.loaders);
         variables = zstd::bulk::compress(&entries, 1).context("pack the UEFI variables")?;
     }
@@ -160,7 +160,7 @@ fn usual_user(machine: &Machine, system: &System, progress: &dyn Progress) -> Op
         _ if is_installed && system.user_data != v1::UserDataSupport::CloudInit => "root",
         _ => return None,
     };
-    progress.say(&format!(
+    progress.print(&format!(
         "warning: found no cloud-init, so its VMs may get no SSH key; log in with the system's own \
          accounts. The login user is {user}; --user names another"
     ));

@@ -186,7 +186,7 @@ pub fn patiently<T>(
     let mut last = String::new();
     for number in 0..ATTEMPTS {
         if number > 0 {
-            progress.say("the connection broke; retrying");
+            progress.print("the connection broke; retrying");
             std::thread::sleep(patience.pause);
         }
         match attempt() {

@@ -58,17 +58,18 @@ pub fn write(
         job.run(&disk, progress)?;
         ova::write(image, &disk, &whole)?;
         let (_, controller, card) = ova::devices(image);
-        progress.say(&format!(
+        progress.print(&format!(
             "hardware: {controller} controller, {card} network card"
         ));
         if card == "VmxNet3" {
-            progress.say("VirtualBox has no VmxNet3; choose its virtio-net adapter there");
+            progress.print("VirtualBox has no VmxNet3; choose its virtio-net adapter there");
         }
     } else {
         job.run(&whole, progress)?;
     }
     if image.firmware() == Firmware::Uefi {
-        progress.say("left out: the UEFI variables; without EFI/BOOT, the disk needs a boot entry");
+        progress
+            .print("left out: the UEFI variables; without EFI/BOOT, the disk needs a boot entry");
     }
     std::fs::rename(&whole, to).context(format!("`{}`", to.display()))
 }

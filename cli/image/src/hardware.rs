@@ -193,10 +193,10 @@ pub fn choose(
 ) -> Result<Devices> {
     let (devices, notes) = detect(machine, system, is_uefi, choice);
     devices.check(is_uefi).map_err(Error::usage)?;
-    progress.say(&format!("hardware: {devices}"));
+    progress.print(&format!("hardware: {devices}"));
     notes
         .iter()
-        .for_each(|note| progress.say(&format!("warning: {note}")));
+        .for_each(|note| progress.print(&format!("warning: {note}")));
     Ok(devices)
 }
 

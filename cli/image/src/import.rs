@@ -145,7 +145,7 @@ impl Import<'_> {
             let (packed, disk_bytes) = disk::convert_data(self.work, &disk)?;
             let (file, path, blob) = self.blob(&packed)?;
             let size = nube_types::Mib(disk_bytes.div_ceil(1 << 20));
-            self.work.progress.say(&format!("a data disk of {size}"));
+            self.work.progress.print(&format!("a data disk of {size}"));
             Ok(DataDisk {
                 path,
                 blob,
@@ -184,7 +184,7 @@ impl Import<'_> {
                         "give the digest of the file as published, or {COPY_AGAIN}"
                     )));
             }
-            self.work.progress.say(&format!("sha256 {found}"));
+            self.work.progress.print(&format!("sha256 {found}"));
             self.input = file.path().map(|path| (path.to_owned(), found));
         }
         unpack::file(self.work, file, self.options)
@@ -205,7 +205,9 @@ impl Import<'_> {
                     .hint(hint),
             );
         }
-        self.work.progress.say("it matches its published checksum");
+        self.work
+            .progress
+            .print("it matches its published checksum");
         Ok(())
     }
 

@@ -17,7 +17,7 @@ pub fn describe(work: &Workspace<'_>, iso: Part, options: &Options) -> Result<Co
     let label = iso.inspect(format::cd_label)?;
     system::check_architecture(&iso, nube_disk::architecture::in_text(&label))?;
     let next = "an installer disc: launch it, then `cloudctl console NAME`";
-    work.progress.say(next);
+    work.progress.print(next);
     let firmware = options.firmware.unwrap_or(Firmware::Bios);
     let machine = Machine {
         system: Some(label),

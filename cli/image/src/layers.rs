@@ -38,7 +38,7 @@ use crate::{archive, compression, rootfs};
 pub fn convert(work: &Workspace<'_>, bundle: &Bundle<'_>, options: &Options) -> Result<Converted> {
     let mut image = rootfs::describe(v1::DiskFormat::Application, options)?;
     work.progress
-        .say("an application's layers: its instances are containers");
+        .print("an application's layers: its instances are containers");
     let mut to = BufWriter::with_capacity(1 << 20, work.create("the image")?);
     image.exposed_ports = flatten(work, bundle, &mut to)?.exposed_ports;
     let file = to.into_inner().context("write the archive")?.finish()?;

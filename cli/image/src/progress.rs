@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 pub trait Progress: Sync {
     /// Reports a finding or a finished step.
-    fn say(&self, text: &str);
+    fn print(&self, text: &str);
     /// Starts a step over `total` bytes (0 if unknown). It ends when the meter is dropped.
     fn meter(&self, what: &str, total: u64) -> Box<dyn Meter + '_>;
 }
@@ -44,7 +44,7 @@ pub(crate) struct Silent;
 
 #[cfg(test)]
 impl Progress for Silent {
-    fn say(&self, _: &str) {}
+    fn print(&self, _: &str) {}
 
     fn meter(&self, _: &str, _: u64) -> Box<dyn Meter + '_> {
         Box::new(Self)

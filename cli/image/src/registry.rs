@@ -102,7 +102,8 @@ impl<'a> Registry<'a> {
             check(which, &found, format!("`{name}`"))?;
         }
         let digest = format!("sha256:{found}");
-        self.progress.say(&format!("{}: {digest}", self.reference));
+        self.progress
+            .print(&format!("{}: {digest}", self.reference));
         let path = self.directory.join(member_of(&digest)?);
         fs::write(&path, &text).context(path.display())?;
         let top = Descriptor {
@@ -158,7 +159,7 @@ impl<'a> Registry<'a> {
         }
         fs::rename(&unfinished, &path).context(path.display())?;
         if what == What::Layer {
-            self.progress.say(&format!("{short}: {size} bytes"));
+            self.progress.print(&format!("{short}: {size} bytes"));
         }
         Ok(())
     }

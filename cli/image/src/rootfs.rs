@@ -96,7 +96,7 @@ pub fn convert(
 ) -> Result<Converted> {
     let mut image = describe(v1::DiskFormat::Rootfs, options)?;
     work.progress
-        .say("a root file system: its instances are containers");
+        .print("a root file system: its instances are containers");
     if !root.prefix.is_empty() || root.shift != (0, 0) {
         archive = rewrite(work, &archive, root)?;
     }

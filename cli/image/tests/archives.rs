@@ -18,7 +18,7 @@ use stack::Entry;
 struct Silent;
 
 impl Progress for Silent {
-    fn say(&self, _: &str) {}
+    fn print(&self, _: &str) {}
 
     fn meter(&self, _: &str, _: u64) -> Box<dyn Meter + '_> {
         Box::new(Self)

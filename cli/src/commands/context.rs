@@ -29,7 +29,7 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
             let meant = app
                 .locations()
                 .map(|l| l.context.unwrap_or(LOCAL.to_owned()));
-            say(app, &json!({ "current": name }), &format!("using {name}"))?;
+            print_result(app, &json!({ "current": name }), &format!("using {name}"))?;
             match meant {
                 Ok(meant) if meant != name => crate::output::progress::warn(&format!(
                     "a flag or environment variable overrides it and selects {meant}"
@@ -46,7 +46,7 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
                 true => format!("added {name}, and using it"),
                 false => format!("added {name}; `cloudctl context use {name}` uses it from now on"),
             };
-            say(app, &json!({ "added": name }), &text)
+            print_result(app, &json!({ "added": name }), &text)
         }
         Verb::Remove { name } => {
             let (contexts, was_current) = remove(contexts, &name)?;
@@ -55,12 +55,12 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
                 true => format!("removed {name}; using {LOCAL} now"),
                 false => format!("removed {name}"),
             };
-            say(app, &json!({ "removed": name }), &text)
+            print_result(app, &json!({ "removed": name }), &text)
         }
     }
 }
 
-fn say(app: &App, answer: &Json, text: &str) -> Result<()> {
+fn print_result(app: &App, answer: &Json, text: &str) -> Result<()> {
     app.output.value(answer, |_| escape(text) + "\n")
 }
 

@@ -21,11 +21,10 @@ use nube_proto::v1::{
 use serde_json::json;
 
 use super::backup::relaunch;
-use super::{App, hardware, image, instance, tunnel};
+use super::{App, hardware, image, tunnel};
 use crate::commands::instance::args::{
     Isolation, Kind, Launch, OnHostFailure, Restart, Strategy, Template, Wait,
 };
-use crate::output::now_ms;
 use crate::output::progress::{Progress, Track, warn};
 
 pub async fn run(app: &App, args: Launch) -> Result<()> {
@@ -42,7 +41,7 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
     };
     let answer = match client
         .slow(LAUNCH_ATTEMPT_MAX)
-        .call("launch", request)
+        .call("launch", request.clone())
         .await
     {
         Ok(answer) => answer,
@@ -349,7 +348,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn the_end_says_how_to_log_in_and_the_price() {
+    fn the_epilogue_shows_the_login_command_and_the_price() {
         let one = sample("web-1", InstanceState::Running);
         let answer = LaunchInstancesResponse {
             instances: vec![one.clone(), one],

@@ -6,9 +6,8 @@ use clap::{Args, Subcommand};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
-use nube_present::resource::operation::{copied, hosts, is_running, stage, summary};
+use nube_present::resource::operation::{is_running, summary};
 use nube_present::resource::operation::{kind, name};
-use nube_present::text::{age, enum_word, or_dash, time};
 use nube_proto::v1::{
     CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationState,
     OperationStep,
@@ -16,9 +15,7 @@ use nube_proto::v1::{
 
 use super::App;
 use crate::args::parse_seconds;
-use crate::output::now_ms;
 use crate::output::progress::{Progress, Track};
-use crate::output::table::{Fields, Style, Table, Tone, Value};
 
 /// A step that lasts prints a line this often.
 const LINE_EVERY: Duration = Duration::from_secs(10);
@@ -168,7 +165,7 @@ impl<'a> Report<'a> {
             self.track = None;
         }
         if stage != self.shown || (is_active && self.shown_at.elapsed() >= LINE_EVERY) {
-            self.progress.say(&format!("{}: {line}", self.name));
+            self.progress.print(&format!("{}: {line}", self.name));
             (self.shown, self.shown_at) = (stage, Instant::now());
         }
     }

@@ -61,7 +61,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn what_waits_is_told() {
+    fn pending_changes_are_shown() {
         let mut now = sample("web", InstanceState::Running);
         now.disk_mib = 20 * 1024;
         let mut done = ResizeInstanceResponse {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use nube_client::error::Result;
 use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_client::{Client, wait};
-use nube_present::resource::image::{consistency, file_mib};
-use nube_present::text::{amount_mib, escape, mib, money, or_dash, time};
+use nube_present::text::escape;
 use nube_proto::v1::{
     CreateSnapshotRequest, DeleteSnapshotRequest, DesiredState, DiskUse, GetSnapshotRequest,
     Instance, InstanceState, ListSnapshotsRequest, RestoreSnapshotRequest, Snapshot,
@@ -16,7 +15,6 @@ use nube_proto::v1::{
 
 use self::args::Snapshot as Verb;
 use super::App;
-use crate::output::table::{Fields, Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     app.output.refuse_csv()?;
@@ -34,7 +32,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             wait_timeout,
         } => {
             let restored = restore(&client, snapshot).await?;
-            return tell(app, &client, restored, wait.then_some(wait_timeout)).await;
+            return report_restore(app, &client, restored, wait.then_some(wait_timeout)).await;
         }
         Verb::List(filter) => {
             let request = ListSnapshotsRequest {
@@ -79,7 +77,12 @@ async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
 }
 
 /// Reports the restored instance's state; with `wait`, after it is running again.
-async fn tell(app: &App, client: &Client, now: Instance, wait: Option<Duration>) -> Result<()> {
+async fn report_restore(
+    app: &App,
+    client: &Client,
+    now: Instance,
+    wait: Option<Duration>,
+) -> Result<()> {
     let starts = now.desired_state() == DesiredState::Running;
     let now = match wait {
         Some(limit) if starts => {

@@ -157,7 +157,7 @@ mod test {
     use nube_proto::v1::{InstanceState, NodeState};
 
     #[test]
-    fn one_screen_tells_all() {
+    fn the_status_fits_one_screen() {
         let running = instance::test::sample("web", InstanceState::Running);
         let stopped = instance::test::sample("db", InstanceState::Stopped);
         let states = by_state(&[running.clone(), running, stopped]);

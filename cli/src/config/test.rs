@@ -237,7 +237,7 @@ fn the_users_file_is_written_whole_and_read_back() {
 }
 
 #[test]
-fn no_cloud_says_how_to_make_one() {
+fn the_error_for_a_missing_cloud_suggests_init() {
     let home = Home::new("");
     let error = home
         .choose(&global(None, Some("/nonexistent/cloud")))

@@ -66,7 +66,7 @@ impl Progress {
     }
 
     /// Prints a line above all spinners.
-    pub fn say(&self, text: &str) {
+    pub fn print(&self, text: &str) {
         let seconds = self.started.elapsed().as_secs_f64();
         let line = format!("{seconds:6.1} s  {}", escape(text));
         match &self.screen {
@@ -78,8 +78,8 @@ impl Progress {
 }
 
 impl nube_image::Progress for Progress {
-    fn say(&self, text: &str) {
-        self.say(text);
+    fn print(&self, text: &str) {
+        self.print(text);
     }
 
     fn meter(&self, what: &str, total: u64) -> Box<dyn nube_image::Meter + '_> {
@@ -110,7 +110,7 @@ impl nube_image::Meter for Meter {
             if self.total > 0 {
                 line = format!("{line} of {}", amount_mib(self.total >> 20));
             }
-            self.progress.say(&line);
+            self.progress.print(&line);
         }
     }
 }
@@ -140,7 +140,7 @@ impl Track<'_> {
 
     /// Reports a finished stage.
     pub fn done(&self, text: &str) {
-        self.progress.say(&format!("{}: {text}", self.subject));
+        self.progress.print(&format!("{}: {text}", self.subject));
     }
 }
 

@@ -38,7 +38,7 @@ fn a_line_is_a_line() {
 }
 
 #[test]
-fn yaml_says_the_same() {
+fn yaml_matches_json() {
     let text = yaml(&sample()).expect("yaml");
     let from_yaml: serde_json::Value = serde_yaml_ng::from_str(&text).expect("valid");
     assert_eq!(from_yaml, value(&sample()).expect("value"));

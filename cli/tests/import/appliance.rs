@@ -160,7 +160,7 @@ fn manifests_are_verified() {
 }
 
 #[test]
-fn descriptors_tell_hardware_and_architecture() {
+fn descriptors_determine_hardware_and_architecture() {
     let (folder, _) = Folder::with_disk();
     // Either firmware can start it; the disk alone suggests UEFI.
     folder.partition("disk.raw", "start=2048,type=ef");

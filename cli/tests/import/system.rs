@@ -66,7 +66,7 @@ fn the_login_user_is_the_one_that_cloud_init_creates() {
 }
 
 #[test]
-fn partition_types_tell_firmware_and_architecture() {
+fn partition_types_determine_firmware_and_architecture() {
     let folder = Folder::new();
     let disk = |root: &str| {
         folder.write("disk.raw", Craft(vec![0; 4 << 20]).0);
@@ -82,7 +82,7 @@ fn partition_types_tell_firmware_and_architecture() {
 }
 
 #[test]
-fn programs_and_labels_tell_the_architecture() {
+fn programs_and_labels_determine_the_architecture() {
     let folder = Folder::new();
     folder.write("tree/usr/bin/env", program(183));
     folder.write("tree/sbin/init", "#!/bin/sh\n");

@@ -279,7 +279,7 @@ impl Core {
             self.out.lost = Some(message.commit);
             return;
         }
-        self.peers.heard(from, self.now);
+        self.peers.record_contact(from, self.now);
         self.note_commit(&message);
         // The possible errors are a local message type and a response from an unknown peer. Neither
         // needs any action.

@@ -53,7 +53,7 @@ impl<R: Send + 'static> Outside for Outbox<R> {
         }
         for (to, queue) in by_peer {
             if self.transport.send(to, queue) == Sent::Dropped {
-                self.tell(Control::Unreachable(to));
+                self.send_control(Control::Unreachable(to));
             }
         }
     }
@@ -64,7 +64,7 @@ impl<R: Send + 'static> Outbox<R> {
         let path = self.snapshots.believed_path(&meta);
         let Ok(found) = std::fs::metadata(&path) else {
             tracing::warn!(to, index = meta.index, "the snapshot to send is gone");
-            return self.tell(Control::SnapshotReport {
+            return self.send_control(Control::SnapshotReport {
                 to,
                 delivered: false,
             });
@@ -83,7 +83,7 @@ impl<R: Send + 'static> Outbox<R> {
             .send_snapshot(to, OutgoingSnapshot::new(file, preamble, report));
     }
 
-    fn tell(&self, control: Control) {
+    fn send_control(&self, control: Control) {
         // Fails only after a stop.
         let _ = self.inbox.control(control);
     }

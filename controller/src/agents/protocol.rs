@@ -126,8 +126,8 @@ impl AgentSession {
                 if controller_view.leads()
                     && matches!(self.under_way, Some(UnderWay::Report { .. }))
                 {
-                    self.tell_networks(controller_view, out);
-                    self.tell_desired(controller_view, out);
+                    self.send_networks(controller_view, out);
+                    self.send_desired(controller_view, out);
                 }
                 self.applied(outcome, out)?;
             }
@@ -155,7 +155,7 @@ impl AgentSession {
         controller_view: ControllerView<'_>,
         out: &mut Vec<Output>,
     ) -> Result<(), Status> {
-        self.tell_leadership(controller_view, out);
+        self.send_leadership(controller_view, out);
         if controller_view.leads() {
             self.go_on(controller_view, out)?;
         } else {
@@ -265,7 +265,7 @@ impl AgentSession {
         Ok(())
     }
 
-    fn tell_leadership(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
+    fn send_leadership(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let (leader, term) = (controller_view.leads(), controller_view.term);
         let now = (leader, term, controller_view.state.members.digest());
         if self.told_leadership == Some(now) {
@@ -294,11 +294,11 @@ impl AgentSession {
         if self.facts.is_none() {
             return Ok(());
         }
-        self.tell_networks(controller_view, out);
+        self.send_networks(controller_view, out);
         if self.has_shown_its_disks(controller_view.state) {
-            self.tell_desired(controller_view, out);
+            self.send_desired(controller_view, out);
         }
-        self.tell_warm(controller_view.state, out);
+        self.send_warm_images(controller_view.state, out);
         if self.under_way.is_some() {
             return Ok(());
         }
@@ -423,7 +423,7 @@ impl AgentSession {
     }
 
     /// Sent before the desired state: a guest's port passes traffic only once its rules are known.
-    fn tell_networks(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
+    fn send_networks(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let changed = controller_view
             .state
             .derived
@@ -439,7 +439,7 @@ impl AgentSession {
         out.push(Output::Down(Down::Networks(networks)));
     }
 
-    fn tell_warm(&mut self, state: &State, out: &mut Vec<Output>) {
+    fn send_warm_images(&mut self, state: &State, out: &mut Vec<Output>) {
         let (digest, told) = &mut self.told_warm;
         if std::mem::replace(digest, state.images.digest()) != *digest {
             let warm = desired::warm_images(state);
@@ -450,7 +450,7 @@ impl AgentSession {
     }
 
     /// Sends the full desired state after a change or at the start of a term.
-    fn tell_desired(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
+    fn send_desired(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let now = self.desired_now(controller_view);
         if self.sent_revision == Some(now) {
             return;

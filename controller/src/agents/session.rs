@@ -149,7 +149,10 @@ impl Session {
                 }
                 self.send(message)?;
             }
-            Output::Heard { is_known } => self.context.agents.heard(self.node, number, is_known),
+            Output::Heard { is_known } => self
+                .context
+                .agents
+                .record_contact(self.node, number, is_known),
             Output::Propose(command) => {
                 let proposal = propose(Arc::clone(&self.context), self.node, *command);
                 under_way.proposal = Some(Box::pin(proposal));

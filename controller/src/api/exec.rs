@@ -73,7 +73,7 @@ pub async fn exec(
     };
     tokio::spawn(async move {
         // `run` detects a disconnected client.
-        let _ = tell(&answers, Answer::Opened(opened)).await;
+        let _ = send_response(&answers, Answer::Opened(opened)).await;
         session.run(client, way, answers).await;
     });
     Ok(Box::pin(ReceiverStream::new(answer)))
@@ -145,7 +145,7 @@ impl Session {
         }
         let Attached { up, down } = way;
         // If the host is gone, `relay` reports it.
-        down.tell(message).await;
+        down.send_message(message).await;
         tokio::select! {
             broken = feed(client, down) => Err(broken),
             ended = relay(up, answers) => ended,
@@ -173,7 +173,7 @@ impl Session {
     }
 }
 
-async fn tell(answers: &Answers, message: Answer) -> Result<(), Status> {
+async fn send_response(answers: &Answers, message: Answer) -> Result<(), Status> {
     let message = Some(message);
     let told = answers.send(Ok(v1::ExecResponse { message })).await;
     told.map_err(|_| Status::cancelled("the client has gone"))
@@ -198,7 +198,7 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
                     terminal_size: Some(size),
                     ..StreamDown::default()
                 };
-                down.tell(message).await
+                down.send_message(message).await
             }
             _ => {
                 let rule = "after the command only `input` and `terminal_size`";
@@ -228,10 +228,10 @@ async fn relay(mut up: Up, answers: &Answers) -> Result<(), Status> {
         let message = match message {
             FromGuest::Data(data) => Answer::Output(data),
             FromGuest::Errors(data) => Answer::Errors(data),
-            FromGuest::Exit(exit) => return tell(answers, Answer::Exit(exit)).await,
+            FromGuest::Exit(exit) => return send_response(answers, Answer::Exit(exit)).await,
             _ => continue,
         };
-        tell(answers, message).await?;
+        send_response(answers, message).await?;
     }
     let text = "the instance's host was lost before the command ended";
     Err(Status::unavailable(text))

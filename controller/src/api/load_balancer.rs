@@ -211,7 +211,7 @@ mod test {
         }
     }
 
-    fn told(messages: &[v1::Listener]) -> String {
+    fn validate(messages: &[v1::Listener]) -> String {
         match listeners(messages) {
             Ok(good) => format!("{} good", good.len()),
             Err(status) => status.message().to_owned(),
@@ -220,17 +220,20 @@ mod test {
 
     #[test]
     fn listeners_are_refused_by_field_and_rule() {
-        assert_eq!(told(&[one("tcp", 80, 0), one("udp", 80, 8080)]), "2 good");
-        assert_eq!(told(&[]), "listeners: 1 to 10");
-        assert_eq!(told(&vec![one("tcp", 80, 0); 11]), "listeners: 1 to 10");
         assert_eq!(
-            told(&[one("icmp", 80, 0)]),
+            validate(&[one("tcp", 80, 0), one("udp", 80, 8080)]),
+            "2 good"
+        );
+        assert_eq!(validate(&[]), "listeners: 1 to 10");
+        assert_eq!(validate(&vec![one("tcp", 80, 0); 11]), "listeners: 1 to 10");
+        assert_eq!(
+            validate(&[one("icmp", 80, 0)]),
             "listeners.protocol: tcp or udp"
         );
-        assert!(told(&[one("tcp", 0, 80)]).starts_with("listeners.port: 0 is not a port"));
-        assert!(told(&[one("tcp", 1, 65_536)]).starts_with("listeners.target_port: 65536"));
+        assert!(validate(&[one("tcp", 0, 80)]).starts_with("listeners.port: 0 is not a port"));
+        assert!(validate(&[one("tcp", 1, 65_536)]).starts_with("listeners.target_port: 65536"));
         assert_eq!(
-            told(&[one("tcp", 80, 1), one("tcp", 80, 2)]),
+            validate(&[one("tcp", 80, 1), one("tcp", 80, 2)]),
             "listeners.port: two listen on tcp 80"
         );
     }

@@ -101,7 +101,7 @@ fn a_method_has_the_rule_of_the_api_and_an_unknown_one_has_none() {
 }
 
 #[test]
-fn each_role_may_do_exactly_what_its_row_says() {
+fn each_role_may_do_exactly_what_its_row_allows() {
     use AccessRole::{Admin, Member, Operator, Viewer};
     let rules = [
         Rule::SignedIn,

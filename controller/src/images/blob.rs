@@ -26,7 +26,6 @@ use sha2::{Digest, Sha256};
 
 use crate::config::Bucket;
 use crate::config::Config;
-use crate::replica::clock;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
@@ -39,12 +38,12 @@ pub enum BlobError {
     #[error("no space for more image files here: {0}")]
     Full(String),
     /// The directory or the bucket failed.
-    #[error("{}", told(.0))]
+    #[error("{}", describe_error(.0))]
     Store(#[source] object_store::Error),
 }
 
 /// The error text, with advice for the operator.
-fn told(error: &object_store::Error) -> String {
+fn describe_error(error: &object_store::Error) -> String {
     use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
     let next = match error {
         PermissionDenied { .. } | Unauthenticated { .. } => {
@@ -438,7 +437,7 @@ mod test {
     }
 
     #[tokio::test]
-    async fn a_full_volume_takes_nothing_and_says_so() {
+    async fn a_full_volume_stores_nothing_and_reports_it() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let blobs = Blobs::with_free(dir.path(), u64::MAX / 2).expect("a store");
         let refused = store(&blobs, b"hello", b"hello").await;

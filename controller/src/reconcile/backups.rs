@@ -143,7 +143,7 @@ fn lost() -> Status {
     Status::unavailable("the connection to its host was lost")
 }
 
-async fn heard(up: &mut Up, limit: Duration) -> Result<Option<FromGuest>, Status> {
+async fn next_message(up: &mut Up, limit: Duration) -> Result<Option<FromGuest>, Status> {
     let text = || {
         format!(
             "its host has sent nothing for {} minutes",
@@ -218,7 +218,7 @@ impl Job<'_> {
         image: Option<ImageId>,
         up: &mut Up,
     ) -> Result<Files, Status> {
-        let made: Box<BackupMade> = match heard(up, COPYING_MAX).await? {
+        let made: Box<BackupMade> = match next_message(up, COPYING_MAX).await? {
             Some(FromGuest::Backup(made)) => made,
             Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
             _ => return Err(lost()),
@@ -333,7 +333,7 @@ impl Job<'_> {
     ) -> Result<(), Status> {
         while left > 0 {
             if self.rest.is_empty() {
-                self.rest = match heard(up, SILENCE_MAX).await? {
+                self.rest = match next_message(up, SILENCE_MAX).await? {
                     Some(FromGuest::Data(data)) => data,
                     Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
                     _ => return Err(lost()),

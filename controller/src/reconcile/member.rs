@@ -167,7 +167,7 @@ mod test {
     }
 
     #[test]
-    fn newcomers_learn_first_and_vote_when_they_are_heard() {
+    fn new_members_learn_first_and_vote_once_they_respond() {
         let seen = |raft: &Status| plan(&state(&[1, 2, 3, 4], &[]), raft, &[]);
         assert_eq!(seen(&raft(&[1, 2, 3], &[])), [Step::AddLearner(4)]);
         assert_eq!(seen(&raft(&[1, 2, 3], &[(4, None)])), []);

@@ -272,7 +272,7 @@ mod test {
     }
 
     #[test]
-    fn what_fell_out_is_compacted_and_says_so() {
+    fn evicted_revisions_are_reported_as_compacted() {
         let mut past = past(&[1, 2]);
         past.push(revision(3, BYTES_MAX));
         assert_eq!(past.floor, 2);

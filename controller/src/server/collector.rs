@@ -328,7 +328,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn health_says_what_is_missing() {
+    fn health_reports_what_is_missing() {
         let well = Status {
             leader: Some(1),
             ..Status::default()

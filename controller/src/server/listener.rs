@@ -3,11 +3,11 @@
 //!
 //! ```text
 //! accept ─► slot (bounded) ─► handshake (5 s) ─► server ─► proven (10 s) ─► certificate expiry
-//!                 └───────── lobby (bounded, evicts the oldest) ─────┘
+//!                 └─────── unproven (bounded, evicts the oldest) ────┘
 //! ```
 //!
 //! A connection is *proven* once it has sent an authorized request, which it must do within a few
-//! seconds. Until then it is in the *lobby*, where a flood of new connections evicts the oldest.
+//! seconds. Until then it is *unproven*, and a flood of new connections evicts the oldest.
 //! Proven connections are limited per caller and, without a certificate, per address. Some slots
 //! are reserved for connections with a certificate, so tenants cannot lock out operators, agents
 //! and controllers.
@@ -32,7 +32,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 
 pub use connection::{Connection, Guarded};
-use connection::{Lobby, Slot};
+use connection::{Slot, UnprovenConnections};
 
 use crate::auth::tls::HTTP1;
 
@@ -83,8 +83,8 @@ const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\
 pub type Incoming = BoxStream<'static, io::Result<TlsStream<Guarded>>>;
 
 impl Limits {
-    /// Number of connections that may have no certificate: three quarters. The lobby fits into the
-    /// other quarter.
+    /// Number of connections that may have no certificate: three quarters. Unproven connections fit
+    /// into the other quarter.
     fn without_certificate(&self) -> usize {
         self.connections - self.connections / 4
     }
@@ -131,7 +131,7 @@ pub fn serve(sockets: Vec<TcpListener>, tls: &TlsAcceptor, limits: Limits) -> io
         outsiders: Arc::new(Semaphore::new(limits.without_certificate())),
         addresses: Shares::new(usize::MAX, limits.per_address),
         holders: Shares::new(usize::MAX, limits.per_holder),
-        lobby: Arc::new(Lobby::new(limits.unproven)),
+        unproven: Arc::new(UnprovenConnections::new(limits.unproven)),
         limits,
         ready,
     });
@@ -173,7 +173,7 @@ struct Endpoint {
     outsiders: Arc<Semaphore>,
     addresses: Shares<IpAddr>,
     holders: Shares<String>,
-    lobby: Arc<Lobby>,
+    unproven: Arc<UnprovenConnections>,
     limits: Limits,
     ready: mpsc::Sender<io::Result<TlsStream<Guarded>>>,
 }
@@ -211,7 +211,7 @@ async fn accept(socket: TcpListener, endpoint: Arc<Endpoint>) {
         }
         let slot = Slot {
             remote,
-            lobby: Arc::clone(&endpoint.lobby),
+            unproven: Arc::clone(&endpoint.unproven),
             holders: endpoint.holders.clone(),
             proof: endpoint.limits.proof,
             permit,

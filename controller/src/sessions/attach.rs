@@ -54,7 +54,7 @@ pub struct Down {
 impl Down {
     /// False when the agent is gone.
     pub async fn send(&self, data: Bytes) -> bool {
-        self.tell(StreamDown {
+        self.send_message(StreamDown {
             data,
             ..StreamDown::default()
         })
@@ -62,7 +62,7 @@ impl Down {
     }
 
     /// Sends a full message. Returns false when the agent is gone.
-    pub async fn tell(&self, message: StreamDown) -> bool {
+    pub async fn send_message(&self, message: StreamDown) -> bool {
         self.sender.send(Ok(message)).await.is_ok()
     }
 }

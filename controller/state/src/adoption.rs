@@ -283,7 +283,7 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
             };
             state.derived.note_eviction(&eviction);
             state.evictions.put(eviction);
-            volume::tell(state, node);
+            volume::notify_host(state, node);
         }
         Origin::Volume(volume) => {
             let remnant = Remnant {

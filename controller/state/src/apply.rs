@@ -42,7 +42,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         Ok(outcome) => outcome,
         Err(refusal) => return Outcome::Refused(refusal),
     };
-    network::tell_hosts(state);
+    network::notify_hosts(state);
     kept::settle(state);
     let mutation = before.or_else(|| note(state, When::After));
     event::record(state, envelope, mutation);

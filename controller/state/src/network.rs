@@ -28,7 +28,7 @@ use crate::{gateway, route_table, security_group, subnet};
 pub use crate::subnet::{SubnetView, subnets};
 pub(crate) use allocate::{Ask, allocate, expire, release, usable, waits_until};
 pub use index::Holder;
-pub(crate) use index::{tell_hosts, touch, touch_group, touch_host};
+pub(crate) use index::{notify_hosts, touch, touch_group, touch_host};
 
 /// The name of a project's first network and of a network's first subnet.
 pub const DEFAULT: &str = "default";

@@ -252,7 +252,7 @@ impl Node {
         }
     }
 
-    fn hear(&mut self, reachable: bool, now: TimestampMs) {
+    fn update_reachability(&mut self, reachable: bool, now: TimestampMs) {
         if reachable {
             if !self.reachable {
                 self.reachable_since = now;
@@ -322,7 +322,7 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
     overlay::note_conflict(state, facts, &believed);
     overlay::settle(state, &node.facts, &believed);
     node.facts = believed;
-    node.hear(true, state.time);
+    node.update_reachability(true, state.time);
     if !was_reachable {
         network::touch_host(state, facts.id);
     }
@@ -405,7 +405,7 @@ pub(crate) fn set_reachable(
         if node.reachable != command.reachable {
             changed = Some(node.facts.name.to_string());
         }
-        node.hear(command.reachable, time);
+        node.update_reachability(command.reachable, time);
         node.prove(command.last_seen.min(time));
         node.revision = index;
     });

@@ -209,7 +209,7 @@ pub(crate) fn store(state: &mut State, mut operation: Operation) {
         .filter(|it| is_changed && it.step != Step::Queued)
     {
         for node in [Some(it.from), it.to].into_iter().flatten() {
-            volume::tell(state, node);
+            volume::notify_host(state, node);
             state.derived.node_networks.insert(node, state.index);
         }
     }

@@ -373,7 +373,7 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a V
 }
 
 /// Called after a change to what a host must do, or to what is reserved on it.
-pub(crate) fn tell(state: &mut State, node: NodeId) {
+pub(crate) fn notify_host(state: &mut State, node: NodeId) {
     state.derived.desired_revision.insert(node, state.index);
     state.placement_revision = state.index;
     node::settle(state, node);
@@ -398,7 +398,7 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
             .into_iter()
             .flatten()
         {
-            tell(state, node);
+            notify_host(state, node);
         }
     }
     volume.revision = state.index;
@@ -435,7 +435,7 @@ pub(crate) fn forget_remnant(state: &mut State, key: (NodeId, VolumeId)) {
     if let Some(size) = state.remnants.get(&key).map(|it| it.local_size) {
         state.derived.count_disk(key.0, size, false);
         state.remnants.remove(&key);
-        tell(state, key.0);
+        notify_host(state, key.0);
     }
 }
 

@@ -360,7 +360,7 @@ mod test {
     }
 
     #[test]
-    fn each_reason_says_the_next_step() {
+    fn each_reason_suggests_the_next_step() {
         let table = [
             (
                 Code::ResourceExhausted,

@@ -232,7 +232,7 @@ async fn a_mutation_keeps_its_request_id_over_all_attempts() {
 }
 
 #[tokio::test]
-async fn every_call_says_who_and_for_which_project() {
+async fn every_call_carries_the_token_and_the_project() {
     let fake = Fake::default();
     let address = serve(fake.clone()).await;
     let token = "nube1.ak-01.c2VjcmV0";

@@ -101,7 +101,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn i11_an_ambiguous_number_says_how_it_was_read() {
+    fn i11_an_ambiguous_number_is_shown_as_it_was_read() {
         let amount = "`1.000` was read as 1.00; for thousands, write 1000";
         assert_eq!(doubt_about_amount(" 1.000").as_deref(), Some(amount));
         let rate = "`0.19` was read as 0.19%; for 19%, write 19";

@@ -32,7 +32,7 @@ pub struct Machine {
 impl Machine {
     pub fn await_banner(&self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        console_says(&self.dir.join("serial.sock"), NETWORK_IS_UP)
+        wait_for_console_text(&self.dir.join("serial.sock"), NETWORK_IS_UP)
             .with_context(|| fs::read_to_string(self.dir.join("stderr")).unwrap_or_default())?;
         while !banner(self.address).is_ok_and(|banner| banner.starts_with(b"SSH-2.0-")) {
             anyhow::ensure!(begun.elapsed() < LIMIT, "no banner by hand");
@@ -242,7 +242,7 @@ fn base_of(process: &Path, boot: &[PathBuf]) -> anyhow::Result<PathBuf> {
 }
 
 /// Waits until `text` appears on the serial console.
-fn console_says(socket: &Path, text: &[u8]) -> anyhow::Result<()> {
+fn wait_for_console_text(socket: &Path, text: &[u8]) -> anyhow::Result<()> {
     let mut console = eventually("a console", LIMIT, || Ok(UnixStream::connect(socket)?))?;
     console.set_read_timeout(Some(LIMIT))?;
     let (mut seen, mut buffer) = (Vec::new(), [0; 4096]);

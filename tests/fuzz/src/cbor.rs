@@ -2,7 +2,7 @@
 //! exercise `apply`. Supports only the subset that records use: definite lengths and shortest
 //! heads.
 
-use crate::mutate::Luck;
+use crate::mutate::Xorshift;
 
 const NUMBERS: [u64; 12] = [
     0,
@@ -104,20 +104,20 @@ fn write(item: &Item, out: &mut Vec<u8>) {
 }
 
 /// Replaces a few values in a format byte followed by CBOR. `None` if the input is not CBOR.
-pub fn mutated(bytes: &[u8], luck: &mut Luck) -> Option<Vec<u8>> {
+pub fn mutated(bytes: &[u8], rng: &mut Xorshift) -> Option<Vec<u8>> {
     let (format, body) = bytes.split_first()?;
     let mut items = items(body)?;
-    for _ in 0..=luck.below(3) {
-        let at = luck.below(items.len().max(1) as u64) as usize;
+    for _ in 0..=rng.below(3) {
+        let at = rng.below(items.len().max(1) as u64) as usize;
         match items.get_mut(at)? {
-            Item::Number(number) => *number = NUMBERS[luck.below(NUMBERS.len() as u64) as usize],
+            Item::Number(number) => *number = NUMBERS[rng.below(NUMBERS.len() as u64) as usize],
             Item::Text(text) => {
-                *text = match luck.below(9) {
+                *text = match rng.below(9) {
                     8 => vec![b'x'; 5_000],
                     n => TEXTS[n as usize].as_bytes().to_vec(),
                 }
             }
-            Item::Bytes(bytes) if luck.below(4) == 0 => bytes.truncate(bytes.len() / 2),
+            Item::Bytes(bytes) if rng.below(4) == 0 => bytes.truncate(bytes.len() / 2),
             Item::Bytes(bytes) => bytes.iter_mut().for_each(|byte| *byte ^= 1),
             Item::Bool(value) => *value = !*value,
             Item::Other(..) => {}

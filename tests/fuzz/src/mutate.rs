@@ -2,9 +2,9 @@
 
 /// A deterministic xorshift64* generator.
 #[derive(Debug, Clone)]
-pub struct Luck(u64);
+pub struct Xorshift(u64);
 
-impl Luck {
+impl Xorshift {
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -39,30 +39,30 @@ const WORDS: [&[u8]; 12] = [
 ];
 
 /// Applies one to four mutations. `other` is a second input to splice with.
-pub fn mutated(bytes: &[u8], other: &[u8], luck: &mut Luck) -> Vec<u8> {
+pub fn mutated(bytes: &[u8], other: &[u8], rng: &mut Xorshift) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    for _ in 0..=luck.below(4) {
-        let at = luck.below(bytes.len() as u64 + 1) as usize;
-        match luck.below(8) {
+    for _ in 0..=rng.below(4) {
+        let at = rng.below(bytes.len() as u64 + 1) as usize;
+        match rng.below(8) {
             0 => bytes.truncate(at),
-            1 => bytes.insert(at, luck.below(256) as u8),
-            2 if at < bytes.len() => bytes[at] ^= 1 << luck.below(8),
-            3 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][luck.below(5) as usize],
+            1 => bytes.insert(at, rng.below(256) as u8),
+            2 if at < bytes.len() => bytes[at] ^= 1 << rng.below(8),
+            3 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][rng.below(5) as usize],
             4 => {
-                let word = WORDS[luck.below(WORDS.len() as u64) as usize];
+                let word = WORDS[rng.below(WORDS.len() as u64) as usize];
                 bytes.splice(at..at, word.iter().copied());
             }
             5 => {
-                let end = (at + luck.below(16) as usize).min(bytes.len());
+                let end = (at + rng.below(16) as usize).min(bytes.len());
                 bytes.drain(at..end);
             }
             6 => {
-                let end = (at + luck.below(64) as usize).min(bytes.len());
+                let end = (at + rng.below(64) as usize).min(bytes.len());
                 let again = bytes[at..end].to_vec();
                 bytes.splice(at..at, again);
             }
             _ => {
-                let from = luck.below(other.len() as u64 + 1) as usize;
+                let from = rng.below(other.len() as u64 + 1) as usize;
                 bytes.truncate(at);
                 bytes.extend_from_slice(&other[from..]);
             }

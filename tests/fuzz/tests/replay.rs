@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
-use nube_fuzz::mutate::{Luck, mutated};
+use nube_fuzz::mutate::{Xorshift, mutated};
 use nube_fuzz::{TARGETS, Target, cbor, grpc, seeds};
 use nube_proto::DESCRIPTORS;
 use prost::Message;
@@ -59,12 +59,12 @@ fn replay(name: &str) {
     };
     let structured = matches!(name, "apply" | "envelope" | "outcome" | "snapshot");
     for round in 0..rounds {
-        let mut luck = Luck::new(round + 1);
-        let mut pick = || &corpus[luck.below(corpus.len() as u64) as usize].1;
+        let mut rng = Xorshift::new(round + 1);
+        let mut pick = || &corpus[rng.below(corpus.len() as u64) as usize].1;
         let (seed, other) = (pick(), pick());
         let whole = structured && round % 4 != 0;
-        let cbor = whole.then(|| cbor::mutated(seed, &mut luck)).flatten();
-        let bytes = cbor.unwrap_or_else(|| mutated(seed, other, &mut luck));
+        let cbor = whole.then(|| cbor::mutated(seed, &mut rng)).flatten();
+        let bytes = cbor.unwrap_or_else(|| mutated(seed, other, &mut rng));
         survives(name, target, &format!("mutation {round}"), &bytes);
     }
 }
@@ -122,9 +122,9 @@ fn mutations_of_entries_reach_apply() {
     let corpus = corpus("apply");
     let mut decoded = 0;
     for round in 0..400 {
-        let mut luck = Luck::new(round + 1);
-        let seed = &corpus[luck.below(corpus.len() as u64) as usize].1;
-        let bytes = cbor::mutated(seed, &mut luck).expect("CBOR");
+        let mut rng = Xorshift::new(round + 1);
+        let seed = &corpus[rng.below(corpus.len() as u64) as usize].1;
+        let bytes = cbor::mutated(seed, &mut rng).expect("CBOR");
         decoded += u32::from(nube_state::codec::decode_envelope(&bytes).is_ok());
     }
     assert!(decoded > 100, "{decoded} of 400 are entries");

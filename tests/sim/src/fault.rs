@@ -287,7 +287,7 @@ impl World {
         };
         self.mark("fault: guest ends by itself", agent as u64);
         if let Some(ended) = self.agents[agent].host.end(instance, exit) {
-            self.tell_ended(agent, ended);
+            self.report_ended(agent, ended);
         }
     }
 

@@ -126,7 +126,7 @@ fn converge(world: &mut World) -> u64 {
     let mut effects = world.effects();
     world.note("settled", took_ms, effects.iter().sum());
     for i in world.check.reference.state().instances.iter() {
-        world.trace.tell(|| {
+        world.trace.print_detail(|| {
             format!(
                 "{} {:?} desired {:?}, {} of {}, {:?}",
                 i.id, i.state, i.desired, i.applied_generation, i.generation, i.reason

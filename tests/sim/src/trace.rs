@@ -49,7 +49,7 @@ impl Trace {
     }
 
     /// Prints details of an event. They are not part of the hash.
-    pub fn tell(&self, text: impl FnOnce() -> String) {
+    pub fn print_detail(&self, text: impl FnOnce() -> String) {
         if self.tell {
             eprintln!("         | {}", text());
         }

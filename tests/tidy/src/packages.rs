@@ -236,7 +236,7 @@ pub(crate) mod test {
     }
 
     #[test]
-    fn the_shortest_way_is_told() {
+    fn the_shortest_path_is_reported() {
         let packages = graph(&[
             ("a", &["b", "c"]),
             ("b", &["d"]),

@@ -186,7 +186,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn code_comments_and_literals_are_told_apart() {
+    fn code_comments_and_literals_are_separated() {
         let text = "let a = \"b // c\"; // d \"e\"\n/* f /* g */ h */ i('{', b'\\'', '\\u{7d}');\n";
         let parts = RustText::of(text);
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");

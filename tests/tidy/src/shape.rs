@@ -163,7 +163,7 @@ mod test {
     }
 
     #[test]
-    fn names_that_say_nothing_are_found() {
+    fn vague_file_names_are_found() {
         assert_eq!(rules("a/src/utils.rs", "//! Header.\n"), ["file-name"]);
         assert!(rules("a/src/task_manager_notes.rs", "//! Header.\n").is_empty());
     }

@@ -11,7 +11,7 @@ async fn verdicts_and_last_totals_reach_the_leader() {
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let network = lab.desired_list.get_mut(&3).expect("network");
     network.load_balancers = vec![balancer(&[(guest.instance, true)])];
-    lab.tell().await;
+    lab.sync_networks().await;
     let task = lab.hosts[0].task.take().expect("an agent");
     let running = tokio::spawn(task.run());
     let told = &mut lab.hosts[0].told;

@@ -92,7 +92,7 @@ async fn keys_change_under_a_connection() {
     repair(&mut lab.hosts[0], DAY_S).await;
     let both = lab.hosts[0].keys.borrow().expect("keys");
     assert_eq!(both.current, first.current);
-    lab.tell().await;
+    lab.sync_networks().await;
     for _ in 0..2 {
         repair(&mut lab.hosts[0], DAY_S).await;
     }
@@ -105,7 +105,7 @@ async fn keys_change_under_a_connection() {
         assert!(begun.elapsed() < PATIENCE, "the new key is not followed");
         follow(&mut lab.hosts[1]).await;
     }
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(exchange(&mut near, &mut far), "the old key is gone");
 }
 
@@ -119,7 +119,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
     let (mut far, _) = listener.accept();
     // A restarted agent finds the device and changes nothing.
     lab.restart(0);
-    lab.tell().await;
+    lab.sync_networks().await;
     let changed = lab.hosts[0].task.as_ref().expect("an agent").changed();
     assert!(changed.is_empty(), "{changed:?}");
     // The device and `wireguard-go` end together, so this is the same as a crash.
@@ -154,7 +154,7 @@ async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     let before = lab.hosts[newcomer].keys.borrow().expect("keys");
     lab.hosts[newcomer].forget_keys();
     lab.restart(newcomer);
-    lab.tell().await;
+    lab.sync_networks().await;
     let after = lab.hosts[newcomer].keys.borrow().expect("keys");
     assert_ne!(before.current, after.current);
     assert!(exchange(&mut near, &mut far), "it has another key");
@@ -162,11 +162,11 @@ async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     for host in 0..newcomer {
         lab.restart(host);
     }
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(exchange(&mut near, &mut far), "their agents are new");
     // The removed host keeps its last configuration, with all keys of the others.
     lab.hosts[newcomer].is_removed = true;
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(!passes(&mut near, &mut far, SILENCE), "it was removed");
     assert_eq!(steady.lost(), 0);
 }

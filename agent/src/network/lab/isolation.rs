@@ -57,7 +57,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     // The guest has moved, and its old host does not know yet.
     let elsewhere = lab.outside_address.to_string();
     lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = elsewhere;
-    lab.tell_one(1).await;
+    lab.sync_host(1).await;
     let inside = lab.hosts[1].inside(3);
     for (address, fenced) in [(peer.v4(), 1), (peer.v6(), 2)] {
         let error = moved.fails(address, 7000).await;
@@ -72,7 +72,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     // Move it back: only the current placement counts.
     let host = lab.hosts[0].overlay.to_string();
     lab.desired_list.get_mut(&3).expect("network").ports[0].host_address = host;
-    lab.tell().await;
+    lab.sync_networks().await;
     drop(moved.connect(peer.v4(), 7000).await);
 }
 
@@ -87,7 +87,7 @@ async fn a_port_without_a_policy_passes_nothing_but_its_hosts_tunnel() {
         .expect("network")
         .ports
         .truncate(1);
-    lab.tell().await;
+    lab.sync_networks().await;
     unknown.fails(known.v4(), 7000).await;
     let listener = unknown.listen(22).await;
     known.fails(unknown.v4(), 22).await;

@@ -69,18 +69,18 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
         client.fails(server.v6(), 81).await;
         // Changing an unrelated rule keeps the flow.
         web(&mut lab, open(80, 81));
-        lab.tell().await;
+        lab.sync_networks().await;
         assert!(exchange(&mut stream, &mut other), "established flows go on");
         drop(client.connect(server.v4(), 81).await);
         let _ = on_81.accept();
         // Revoking the flow's own rule cuts both directions.
         web(&mut lab, open(81, 81));
-        lab.tell().await;
+        lab.sync_networks().await;
         assert!(!passes(&mut stream, &mut other, SILENCE), "to the server");
         assert!(!passes(&mut other, &mut stream, SILENCE), "to the client");
         client.fails(server.v4(), 80).await;
         web(&mut lab, open(80, 80));
-        lab.tell().await;
+        lab.sync_networks().await;
         drop(client.connect(server.v4(), 80).await);
     }
     // Nothing goes the other way: the client's group lets its own members in.
@@ -113,7 +113,7 @@ async fn what_may_leave_is_a_rule_as_well() {
         .security_groups[0]
         .rules
         .push(every);
-    lab.tell().await;
+    lab.sync_networks().await;
     let (_on_80, _on_81) = (free.listen(80).await, free.listen(81).await);
     drop(confined.connect(free.v4(), 80).await);
     confined.fails(free.v4(), 81).await;
@@ -141,7 +141,7 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
     network
         .load_balancers
         .push(wire::balancer(&[(instance, true)]));
-    lab.tell().await;
+    lab.sync_networks().await;
     let listener = two.listen(7000).await;
     let mut stream = one.connect(two.v4(), 7000).await;
     let (mut other, _) = listener.accept();
@@ -154,7 +154,7 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
         assert!(exchange(&mut stream, &mut other));
     }
     // The same list again changes nothing.
-    lab.tell().await;
+    lab.sync_networks().await;
     for host in &lab.hosts {
         let task = host.task.as_ref().expect("an agent");
         assert_eq!(task.changed(), &Changes::new());

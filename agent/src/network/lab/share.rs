@@ -64,7 +64,7 @@ async fn a_network_that_the_operator_closed_is_not_reached() {
         let networks = Networks::new(lab._scratch.node_of(0), Some(name), closed, meter);
         host.networks = Arc::new(networks);
         lab.restart(0);
-        lab.tell().await;
+        lab.sync_networks().await;
         if is_open {
             drop(guest.connect(WORLD.into(), 7000).await);
             let _ = server.accept();

@@ -33,7 +33,7 @@ async fn the_world_is_reached_through_a_gateway_only() {
         .get_mut(&3)
         .expect("network")
         .internet_gateway = false;
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(!passes(&mut other, &mut stream, SILENCE), "inward");
     assert!(!passes(&mut stream, &mut other, SILENCE), "outward");
     guest.fails(WORLD.into(), 7000).await;
@@ -41,7 +41,7 @@ async fn the_world_is_reached_through_a_gateway_only() {
         .get_mut(&3)
         .expect("network")
         .internet_gateway = true;
-    lab.tell().await;
+    lab.sync_networks().await;
     drop(guest.connect(WORLD.into(), 7000).await);
 }
 
@@ -59,7 +59,7 @@ async fn a_private_subnet_has_no_internet_while_a_public_one_has() {
     let private = lab.guest(3, 0, 140, &[1]).await;
     let elastic = wire::elastic(ELASTIC, lab.hosts[0].overlay, private.instance);
     lab.desired_list.get_mut(&3).expect("network").addresses = vec![elastic];
-    lab.tell().await;
+    lab.sync_networks().await;
     let (_server, listener) = (listen(&lab.outside, 7001).await, private.listen(7000).await);
     // Until its subnet is private, the guest has both directions.
     drop(private.connect(WORLD.into(), 7001).await);
@@ -68,7 +68,7 @@ async fn a_private_subnet_has_no_internet_while_a_public_one_has() {
     let network = lab.desired_list.get_mut(&3).expect("network");
     (network.internet_gateway, network.partial_gateway) = (false, true);
     network.subnets[1].private = true;
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(!passes(&mut stream, &mut other, SILENCE), "inward");
     assert!(!passes(&mut other, &mut stream, SILENCE), "outward");
     let inward = dial(&lab.outside, ELASTIC.into(), 7000, SILENCE).await;
@@ -90,11 +90,11 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     };
     let (at_one, at_two) = (one.listen(7000).await, two.listen(7000).await);
     point(&mut lab, 0, 11);
-    lab.tell().await;
+    lab.sync_networks().await;
     let refused = dial(&lab.outside, ELASTIC.into(), 7000, SILENCE).await;
     assert!(refused.is_err(), "its group lets nobody in");
     open(&mut lab);
-    lab.tell().await;
+    lab.sync_networks().await;
     let mut stream = dial(&lab.outside, ELASTIC.into(), 7000, PATIENCE)
         .await
         .expect("in");
@@ -116,7 +116,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
     assert!(source == ELASTIC && exchange(&mut own, &mut accepted));
     // After a move, old flows end and new ones go to the other guest.
     point(&mut lab, 1, 12);
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(!passes(&mut stream, &mut other, SILENCE), "inward");
     assert!(!passes(&mut other, &mut stream, SILENCE), "outward");
     drop(
@@ -135,7 +135,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
         .expect("network")
         .addresses
         .clear();
-    lab.tell().await;
+    lab.sync_networks().await;
     assert!(
         dial(&lab.outside, ELASTIC.into(), 7000, SILENCE)
             .await
@@ -161,7 +161,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
             .load_balancers = vec![balancer(&both)];
     };
     targets(&mut lab, true, true);
-    lab.tell().await;
+    lab.sync_networks().await;
     client.fails(near.v4(), 8080).await;
     // Targets see the transit address of the translating host.
     let asker = transit_address(lab.hosts[0].overlay).into();
@@ -184,11 +184,11 @@ async fn a_balancer_spreads_drains_and_refuses() {
     assert!(to_near > 0 && to_far > 0, "{to_near} and {to_far}");
     // Only one takes new flows; the other keeps its established ones.
     targets(&mut lab, false, true);
-    lab.tell().await;
+    lab.sync_networks().await;
     let mut stream = client.connect(BALANCER.into(), 80).await;
     let mut other = at_far.accept_from(asker);
     targets(&mut lab, true, false);
-    lab.tell().await;
+    lab.sync_networks().await;
     for _ in 0..8 {
         drop(client.connect(BALANCER.into(), 80).await);
         drop(at_near.accept_from(asker));
@@ -206,7 +206,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
         .addresses
         .push(elastic);
     targets(&mut lab, false, true);
-    lab.tell().await;
+    lab.sync_networks().await;
     let mut world = dial(&lab.outside, ELASTIC.into(), 80, PATIENCE)
         .await
         .expect("in");
@@ -214,7 +214,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
     assert!(exchange(&mut world, &mut other));
     // Without targets, connections are refused at once.
     targets(&mut lab, false, false);
-    lab.tell().await;
+    lab.sync_networks().await;
     let refused = std::io::ErrorKind::ConnectionRefused;
     assert_eq!(client.fails(BALANCER.into(), 80).await, refused);
     let outside = dial(&lab.outside, ELASTIC.into(), 80, PATIENCE).await;

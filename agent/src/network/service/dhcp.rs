@@ -51,17 +51,17 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<R
     }
     let given = request.ciaddr();
     match kind {
-        MessageType::Discover => Some(told(&request, MessageType::Offer, guest, network_name)),
+        MessageType::Discover => Some(respond(&request, MessageType::Offer, guest, network_name)),
         MessageType::Request => {
             let wanted = option(&request, OptionCode::RequestedIpAddress)
                 .or((!given.is_unspecified()).then_some(given))?;
             if wanted != port.address {
                 return Some(refused(&request, port));
             }
-            Some(told(&request, MessageType::Ack, guest, network_name))
+            Some(respond(&request, MessageType::Ack, guest, network_name))
         }
         MessageType::Inform if given == port.address => {
-            Some(told(&request, MessageType::Ack, guest, network_name))
+            Some(respond(&request, MessageType::Ack, guest, network_name))
         }
         _ => None,
     }
@@ -87,7 +87,7 @@ fn answer_to(request: &Message, kind: MessageType, port: &PortSpec) -> Message {
     answer
 }
 
-fn told(request: &Message, kind: MessageType, guest: &GuestSpec, network_name: &str) -> Reply {
+fn respond(request: &Message, kind: MessageType, guest: &GuestSpec, network_name: &str) -> Reply {
     let port = &guest.port;
     let informs = request.opts().msg_type() == Some(MessageType::Inform);
     let mut answer = answer_to(request, kind, port);

@@ -374,7 +374,7 @@ async fn resolve(world: &World, name: &str) -> (u8, [u8; 4]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_is_told_everything_over_its_network() {
+async fn a_guest_reaches_every_service_over_its_network() {
     let world = World::new().await;
     let resolv_conf = tempfile::NamedTempFile::new().expect("a file");
     let name_resolver = |address| std::fs::write(&resolv_conf, format!("nameserver {address}\n"));

@@ -154,7 +154,7 @@ mod test {
     }
 
     /// Key by its byte, and what becomes of it.
-    fn told(changes: &[Vec<String>]) -> Vec<(u8, String)> {
+    fn summarize(changes: &[Vec<String>]) -> Vec<(u8, String)> {
         let number = |text: &str| (0..=255).find(|byte| key::text(&[*byte; 32]) == text);
         let one = |words: &Vec<String>| {
             let key = number(&words[1]).expect("a key of the test");
@@ -170,13 +170,13 @@ mod test {
         let changes = Found::default().others(&hosts, NOW_S);
         let none = String::new();
         let all = [(1, one), (2, two.clone()), (3, none)];
-        assert_eq!(told(&changes), all);
+        assert_eq!(summarize(&changes), all);
         assert_eq!(changes[1][3], format!("192.0.2.2:{PORT}"));
         let same = [(1, "192.0.2.1/32", 0), (2, "192.0.2.2/32", 9), (3, "", 0)];
         assert!(device("", &same).others(&hosts, NOW_S).is_empty());
         // One host is removed, another one has finished its change of keys.
         let hosts = BTreeMap::from([(TWO, keys(3, None))]);
-        let changes = told(&device("", &same).others(&hosts, NOW_S));
+        let changes = summarize(&device("", &same).others(&hosts, NOW_S));
         let gone = "remove".to_owned();
         assert_eq!(changes, [(1, gone.clone()), (2, gone), (3, two)]);
     }
@@ -188,7 +188,7 @@ mod test {
         assert!(before.others(&hosts, NOW_S).is_empty());
         let after = device("", &[(2, "192.0.2.2/32", 100), (3, "", 160)]);
         let (old, new) = ((2, String::new()), (3, "192.0.2.2/32".to_owned()));
-        assert_eq!(told(&after.others(&hosts, NOW_S)), [old, new]);
+        assert_eq!(summarize(&after.others(&hosts, NOW_S)), [old, new]);
     }
 
     #[test]

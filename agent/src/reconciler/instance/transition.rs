@@ -261,7 +261,7 @@ impl LocalInstance {
     }
 
     /// Notes that the leader has committed an exit that it could not observe.
-    pub fn told_dead(&mut self) {
+    pub fn acknowledge_exit(&mut self) {
         if let Phase::Stopped(Ending::FoundDead { told } | Ending::Fenced { told }) =
             &mut self.phase
         {

@@ -482,7 +482,7 @@ impl World {
             Event::GuestOff => self.guest_ends(GuestExit::PoweredOff),
             Event::GuestCrash => self.guest_ends(GuestExit::Crashed("signal 11".to_owned())),
             Event::AgentDies { done } => self.agent_dies(done),
-            Event::Told => self.machine.told_dead(),
+            Event::Told => self.machine.acknowledge_exit(),
             Event::Later => self.now_ms += 60_000,
         }
         self.check();
@@ -557,7 +557,7 @@ impl World {
         for _ in 0..60 {
             self.plan();
             self.answer(false);
-            self.machine.told_dead();
+            self.machine.acknowledge_exit();
             if let Phase::Stopping { .. } = self.machine.phase {
                 self.guest_ends(GuestExit::PoweredOff);
             }
@@ -684,7 +684,7 @@ fn without_a_record_nothing_running_is_touched() {
 }
 
 #[test]
-fn a_lost_disk_is_said_and_not_replaced_silently() {
+fn a_lost_disk_is_reported_and_not_replaced_silently() {
     let mut before = machine(Phase::Running);
     before.prepared = true;
     let lost = LocalInstance::recovered(ID, before.record(), Found::Absent);

@@ -39,7 +39,7 @@ impl Agent {
         self.events.send(event).await.expect("alive");
     }
 
-    async fn told(&self) {
+    async fn acknowledge_exit(&self) {
         let event = Event::Told(vec![ID]);
         self.events.send(event).await.expect("alive");
     }
@@ -66,7 +66,7 @@ async fn launched_with_lease() -> (tempfile::TempDir, Host, Agent) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_lease_it_waits_and_says_so() {
+async fn without_a_lease_it_waits_and_reports_the_reason() {
     let dir = tempfile::tempdir().expect("dir");
     let host = Host::default();
     let mut agent = Agent::start(&host, dir.path()).await;
@@ -109,7 +109,7 @@ async fn the_end_of_the_lease_cuts_it_and_a_new_one_starts_it_again() {
     agent.granted(&host, 0).await;
     agent.rest().await;
     assert_eq!(host.count("start"), 1, "the leader must know of its end");
-    agent.told().await;
+    agent.acknowledge_exit().await;
     agent.rest().await;
     assert_eq!(host.count("start"), 1, "that lease is over by now");
     let seen = agent.sees();
@@ -143,7 +143,7 @@ async fn a_guest_that_its_fencer_ended_did_not_crash() {
     host.end(ID, GuestExit::Crashed("killed".to_owned()));
     agent.is_cut().await;
     // A guest that dies during a valid lease has crashed.
-    agent.told().await;
+    agent.acknowledge_exit().await;
     agent.granted(&host, 0).await;
     agent.reports(State::Running, 1).await;
     host.end(ID, GuestExit::Crashed("killed".to_owned()));
@@ -169,7 +169,7 @@ async fn a_new_agent_keeps_it_until_the_old_lease_is_over() {
     agent.kill().await;
     let mut agent = Agent::start(&host, dir.path()).await;
     assert!(agent.sees().found_dead, "it is remembered");
-    agent.told().await;
+    agent.acknowledge_exit().await;
     agent.granted(&host, 0).await;
     agent.desired(&desired(leased(), 1)).await;
     agent.reports(State::Running, 1).await;
@@ -206,7 +206,7 @@ async fn a_fence_ends_what_an_older_lease_let_run() {
     agent.fenced_list(vec![desired(leased(), 1)], 1).await;
     agent.is_cut().await;
     assert!(host.now_ms() < 1_000, "at once");
-    agent.told().await;
+    agent.acknowledge_exit().await;
     agent.granted(&host, 1).await;
     agent.reports(State::Running, 1).await;
 }

@@ -152,7 +152,7 @@ impl Console {
     }
 
     /// Sends a QMP event to the agent, if it is connected.
-    pub fn tell(&mut self, text: &str) {
+    pub fn send_event(&mut self, text: &str) {
         self.control.write(text.as_bytes());
     }
 
@@ -183,7 +183,7 @@ impl Console {
                 self.listen();
             }
             if ready.control {
-                self.hear();
+                self.read_control();
             }
         }
     }
@@ -259,7 +259,7 @@ impl Console {
         }
     }
 
-    fn hear(&mut self) {
+    fn read_control(&mut self) {
         let mut chunk = [0; CHUNK_BYTES];
         let count = self.control.read(&mut chunk);
         self.asked.extend_from_slice(&chunk[..count]);

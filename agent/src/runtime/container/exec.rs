@@ -143,7 +143,7 @@ impl Helper {
         let word = timeout(BEGIN, line.read_u8()).await;
         if !matches!(word, Ok(Ok(_))) {
             drop(line);
-            return Err(Failed::saying(words(errors).await));
+            return Err(Failed::from_message(words(errors).await));
         }
         let (terminal, input, output) = match self.terminal {
             Some(socket) => open_terminal(&socket).map_err(fault(STEP))?,

@@ -182,7 +182,7 @@ fn console() -> String {
 
 /// Runs before crun's exec: joins the container's cgroups and the shim's namespaces.
 fn enter(order: &Order) -> io::Result<()> {
-    shim::spare_nobody()?;
+    shim::reset_oom_score()?;
     for procs in &order.cgroups {
         // `0` means the writing process.
         rustix::io::write(borrow(*procs), b"0")?;

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use rustix::process::{Pid, WaitOptions, wait};
 
-use super::shim::{see_own_processes, spare_nobody};
+use super::shim::{reset_oom_score, see_own_processes};
 use super::subtree::Subtree;
 use super::{GUEST, RUNTIME, STATE, root};
 
@@ -55,7 +55,7 @@ fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
         .stdout(std::process::Stdio::null());
     match procs {
         Some(procs) => {
-            spare_nobody()?;
+            reset_oom_score()?;
             Subtree::join(procs)?;
             Err(runtime.arg(GUEST).exec())
         }
@@ -70,7 +70,7 @@ fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
 /// it failed.
 fn stand_in(mut runtime: Command) -> io::Result<i32> {
     // SAFETY: writes a file, in a process with one thread.
-    unsafe { runtime.pre_exec(spare_nobody) };
+    unsafe { runtime.pre_exec(reset_oom_score) };
     let runtime = Pid::from_child(&runtime.spawn()?);
     // SAFETY: plain system calls. The closed descriptors belong to the shim, and nothing here uses
     // them.

@@ -108,17 +108,17 @@ fn keep(order: RawFd) -> io::Result<()> {
         let begun = Instant::now();
         let mut end = container.serve(&mut console, &mut view)?;
         if container.begins_again(&end) {
-            console.tell(&control::restarted());
+            console.send_event(&control::restarted());
             // Reset the backoff after a long run.
             let earned = begun.elapsed() > PAUSE_MAX;
             pause = if earned { PAUSE_MIN } else { pause * 2 }.min(PAUSE_MAX);
             end = rest(&mut console, &mut view, pause)?;
         }
         match end {
-            End::Restarted => console.tell(&control::restarted()),
+            End::Restarted => console.send_event(&control::restarted()),
             End::SwitchedOff => {
                 root::release()?;
-                console.tell(&control::switched_off());
+                console.send_event(&control::switched_off());
                 return Ok(());
             }
             End::Cut => return root::release(),
@@ -419,7 +419,7 @@ fn spare(pid: Pid) -> io::Result<()> {
 }
 
 /// After a fork: makes the OOM killer choose this process and its children before the shim.
-pub(super) fn spare_nobody() -> io::Result<()> {
+pub(super) fn reset_oom_score() -> io::Result<()> {
     let path = "/proc/self/oom_score_adj";
     // With CAP_SYS_RESOURCE, the write also sets the lowest value that children may choose.
     let number = match fs::write(path, SPARED) {

@@ -14,7 +14,7 @@ const LONG_MODE: u64 = 1 << 10;
 async fn monitor(control: &Qmp, command: &str) -> Result<String, qmp::Error> {
     let arguments = json!({ "command-line": command });
     let text = control
-        .tell("human-monitor-command", arguments, None)
+        .execute("human-monitor-command", arguments, None)
         .await?;
     Ok(text.as_str().unwrap_or_default().to_owned())
 }

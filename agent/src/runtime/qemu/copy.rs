@@ -274,7 +274,7 @@ async fn add_target(control: &Qmp, number: usize, job: &Job<'_>) -> Result<(), q
     {
         if let Some(file) = file {
             control
-                .tell("add-fd", json!({ "fdset-id": set }), Some(file.as_fd()))
+                .execute("add-fd", json!({ "fdset-id": set }), Some(file.as_fd()))
                 .await?;
             node[key] = json!({ "driver": "file", "filename": format!("/dev/fdset/{set}") });
         }
@@ -286,10 +286,10 @@ async fn add_target(control: &Qmp, number: usize, job: &Job<'_>) -> Result<(), q
         // Otherwise QEMU would not store the zeros that hide data of the image.
         node["backing"] = json!("base");
     }
-    control.tell("blockdev-add", node, None).await?;
+    control.execute("blockdev-add", node, None).await?;
     if let Some(mib) = job.layer_mib {
         control
-            .tell(
+            .execute(
                 "block_resize",
                 json!({ "node-name": name(number), "size": mib << 20 }),
                 None,
@@ -318,7 +318,7 @@ async fn run_jobs(
     let still = freeze_guest(guest).await;
     // All jobs start at one instant. After it, each block is copied before the guest overwrites it.
     let actions = json!({ "actions": actions });
-    let begun = control.tell("transaction", actions, None).await;
+    let begun = control.execute("transaction", actions, None).await;
     let disk_use = let_go(still).await;
     begun.map_err(fault)?;
     nube_failpoint::reach("disk-copying");
@@ -393,7 +393,7 @@ pub(super) async fn clear(control: &Qmp) {
             };
             // It fails if the job has left the state that it fits.
             let _ = control
-                .tell(command, json!({ "id": job["id"] }), None)
+                .execute(command, json!({ "id": job["id"] }), None)
                 .await;
         }
         if !jobs.iter().all(has_ended) {

@@ -34,7 +34,7 @@ pub struct Cpu {
 async fn property(control: &Qmp, name: &str) -> Result<Value, qmp::Error> {
     // `query-cpus-fast` would name this path, in an answer that is too long for a large VM.
     let first = json!({ "path": "/machine/unattached/device[0]", "property": name });
-    control.tell("qom-get", first, None).await
+    control.execute("qom-get", first, None).await
 }
 
 impl Cpu {
@@ -45,7 +45,7 @@ impl Cpu {
         // The process's `-cpu` options apply to this too.
         let asked = json!({ "type": "static", "model": { "name": model } });
         let mut expanded = control
-            .tell("query-cpu-model-expansion", asked, None)
+            .execute("query-cpu-model-expansion", asked, None)
             .await?;
         let properties = expanded.pointer_mut("/model/props").map(Value::take);
         let properties = serde_json::from_value(properties.unwrap_or_default());

@@ -5,7 +5,7 @@ use crate::sandbox::qmp;
 
 /// One line of the control channel.
 pub fn qmp_line(line: &[u8]) {
-    if let Some(said) = qmp::said(line) {
+    if let Some(said) = qmp::parse_line(line) {
         // Reasons are logged in escaped form.
         let _ = format!("{said:?}");
     }

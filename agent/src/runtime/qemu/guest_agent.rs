@@ -120,7 +120,7 @@ impl GuestAgent {
                 None => Line::open(&self.directory).await?,
             };
             let question = json!({ "execute": command, "arguments": arguments });
-            line.say(&question).await?;
+            line.send(&question).await?;
             let said = line.next().await?.ok_or(Error::TooLong(command))?;
             *slot = Some(line);
             answer(command, &said)
@@ -157,7 +157,7 @@ impl Line {
         line.0.write_all(&[MARK]).await?;
         let arguments = json!({ "id": number });
         let question = json!({ "execute": "guest-sync-delimited", "arguments": arguments });
-        line.say(&question).await?;
+        line.send(&question).await?;
         loop {
             line.skip_mark().await?;
             let said = line.next().await?.unwrap_or_default();
@@ -170,7 +170,7 @@ impl Line {
         }
     }
 
-    async fn say(&mut self, question: &Value) -> io::Result<()> {
+    async fn send(&mut self, question: &Value) -> io::Result<()> {
         self.0.write_all(format!("{question}\n").as_bytes()).await
     }
 

@@ -147,7 +147,7 @@ fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
 async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, qmp::Error> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     control
-        .tell("getfd", json!({ "fdname": name }), Some(theirs.as_fd()))
+        .execute("getfd", json!({ "fdname": name }), Some(theirs.as_fd()))
         .await?;
     ours.set_nonblocking(true)?;
     Ok(UnixStream::from_std(ours)?)
@@ -156,7 +156,7 @@ async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, qmp::Error>
 async fn set_capabilities(control: &Qmp, states: &[(&str, bool)]) -> Result<(), qmp::Error> {
     let each = |(name, state): &(&str, bool)| json!({ "capability": name, "state": state });
     let all: Vec<Value> = states.iter().map(each).collect();
-    let told = control.tell(
+    let told = control.execute(
         "migrate-set-capabilities",
         json!({ "capabilities": all }),
         None,
@@ -308,21 +308,21 @@ async fn listen(
     set_capabilities(control, &[("events", true), ("late-block-activate", true)]).await?;
     let listener = socket::listen(directory.path(), NBD_SOCKET)?;
     control
-        .tell(
+        .execute(
             "getfd",
             json!({ "fdname": "move-nbd" }),
             Some(listener.as_fd()),
         )
         .await?;
     let address = json!({ "addr": { "type": "fd", "data": { "str": "move-nbd" } } });
-    control.tell("nbd-server-start", address, None).await?;
+    control.execute("nbd-server-start", address, None).await?;
     for (name, _) in nodes {
         let export = json!({ "type": "nbd", "id": name, "node-name": name, "writable": true });
-        control.tell("block-export-add", export, None).await?;
+        control.execute("block-export-add", export, None).await?;
     }
     let memory = socket_for(control, MEMORY).await?;
     control
-        .tell(
+        .execute(
             "migrate-incoming",
             json!({ "uri": format!("fd:{MEMORY}") }),
             None,

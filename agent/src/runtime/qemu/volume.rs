@@ -76,7 +76,7 @@ async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Err
 
 /// Runs a command that removes something, if that exists.
 pub async fn remove(control: &Qmp, command: &str, arguments: Value) -> Result<(), qmp::Error> {
-    match control.tell(command, arguments, None).await {
+    match control.execute(command, arguments, None).await {
         Err(error) if !error.is_absent() => Err(error),
         _ => Ok(()),
     }
@@ -120,10 +120,10 @@ async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, q
         if spec.is_served() {
             // QEMU learns the size of an export when it connects, which it does for a request.
             let read = json!({ "command-line": format!("qemu-io {name} \"read -q 0 512\"") });
-            control.tell("human-monitor-command", read, None).await?;
+            control.execute("human-monitor-command", read, None).await?;
         }
         control
-            .tell(
+            .execute(
                 "block_resize",
                 json!({ "node-name": name, "size": size }),
                 None,
@@ -144,7 +144,7 @@ async fn throttle(
         "bps": u64::from(mib_per_s) << 20, "bps_rd": 0, "bps_wr": 0,
     });
     control
-        .tell("block_set_io_throttle", limits, None)
+        .execute("block_set_io_throttle", limits, None)
         .await
         .map(drop)
 }
@@ -168,7 +168,7 @@ pub async fn limit_own_disk(guest: &GuestSpec, live: &Live) {
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.
 async fn hold(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
-    let nodes = control.tell("query-named-block-nodes", json!({ "flat": true }), None);
+    let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
     let (nodes, name) = (nodes.await?, node_name(disk.spec.id, &disk.user));
     let is_current = |it: &Value| {
         it["node-name"] == name
@@ -184,10 +184,10 @@ async fn add_node(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     remove_node(control, disk.spec.id, &disk.user).await?;
     if let Some(file) = open(disk)? {
         let set = json!({ "fdset-id": fd_set(&disk.user) });
-        control.tell("add-fd", set, Some(file.as_fd())).await?;
+        control.execute("add-fd", set, Some(file.as_fd())).await?;
     }
     control
-        .tell("blockdev-add", node(disk), None)
+        .execute("blockdev-add", node(disk), None)
         .await
         .map(drop)
 }
@@ -196,7 +196,7 @@ async fn plug(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<Value, qm
     let (id, user) = (disk.spec.id, &disk.user);
     add_node(control, disk).await?;
     let device = command_line::volume_device(guest, disk);
-    control.tell("device_add", device, None).await?;
+    control.execute("device_add", device, None).await?;
     let found = plugged(control, id, user).await?;
     Ok(found.ok_or_else(|| std::io::Error::other("the device did not appear"))?)
 }

@@ -20,7 +20,7 @@ impl Controller {
             duration_ms: LEASE_MS as u32,
         });
         let ack = HeartbeatAck { sequence, lease };
-        self.says(Message::HeartbeatAck(ack)).await;
+        self.sends(Message::HeartbeatAck(ack)).await;
     }
 
     fn newest_beat(&self) -> u64 {
@@ -53,7 +53,7 @@ async fn only_the_obeyed_leader_grants_and_only_what_it_was_asked() {
     let sequence = leader.newest_beat();
     let lease = None;
     leader
-        .says(Message::HeartbeatAck(HeartbeatAck { sequence, lease }))
+        .sends(Message::HeartbeatAck(HeartbeatAck { sequence, lease }))
         .await;
     // Another controller's heartbeat.
     leader.answers(follower.newest_beat(), 0).await;

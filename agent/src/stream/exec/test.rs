@@ -46,7 +46,7 @@ fn rig() -> Rig {
 }
 
 /// Everything that goes up, by output.
-async fn heard(mut from_agent: mpsc::Receiver<StreamUp>) -> (Vec<u8>, Vec<u8>) {
+async fn collect_output(mut from_agent: mpsc::Receiver<StreamUp>) -> (Vec<u8>, Vec<u8>) {
     let (mut output, mut errors) = (Vec::new(), Vec::new());
     while let Some(said) = from_agent.recv().await {
         match said.message {
@@ -80,7 +80,7 @@ async fn a_megabyte_goes_in_and_comes_out() {
         rig.stderr.write_all(b"done").await.expect("said");
         rig.end.send(7).expect("somebody waits");
     });
-    let (output, errors) = heard(rig.from_agent).await;
+    let (output, errors) = collect_output(rig.from_agent).await;
     assert!(output == expected, "{} bytes", output.len());
     assert_eq!(errors, b"done");
     typing.await.expect("no panic");
@@ -94,7 +94,7 @@ async fn final_output_is_sent_without_waiting_for_background_processes() {
     rig.stdout.write_all(b"last words").await.expect("said");
     rig.end.send(0).expect("somebody waits");
     // Its pipes stay open all the while.
-    let (output, _) = heard(rig.from_agent).await;
+    let (output, _) = collect_output(rig.from_agent).await;
     assert_eq!(output, b"last words");
     assert_eq!(rig.carrying.await.expect("no panic"), Ok(Ok(0)));
 }

@@ -59,7 +59,7 @@ async fn closed(from_agent: &mut mpsc::Receiver<StreamUp>) -> Cause {
 }
 
 #[tokio::test]
-async fn the_console_goes_both_ways_and_tells_why_it_ended() {
+async fn the_console_goes_both_ways_and_reports_why_it_ended() {
     let mut rig = rig();
     rig.to_agent.send(keys("ls\r")).await.expect("sent");
     assert_eq!(rig.typed.recv().await.expect("typed"), "ls\r");

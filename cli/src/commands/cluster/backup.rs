@@ -129,7 +129,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn a_backup_says_what_it_is_and_never_overwrites() {
+    fn a_backup_describes_itself_and_never_overwrites() {
         let header = BackupHeader {
             cluster_id: "0123456789abcdef0123456789abcdef".into(),
             index: 43,

@@ -211,7 +211,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn layouts_of_cgroups_are_told_apart() {
+    fn cgroup_layouts_are_distinguished() {
         let v1 = |name: &str| format!("1 0 0:1 / /c rw - cgroup cgroup rw,{name}\n");
         let all: String = ["cpu,cpuacct", "memory", "pids"].map(v1).concat();
         assert_eq!(cgroups(&all), Cgroups::V1);

@@ -36,7 +36,7 @@ fn answer(id: u64) -> Answer {
     }
 }
 
-fn said(answer: &mut Answer) -> &mut Reply {
+fn reply_of(answer: &mut Answer) -> &mut Reply {
     answer.said.as_mut().expect("it answered")
 }
 
@@ -98,12 +98,12 @@ fn ill() -> Vec<Check> {
         credentials::expiry("client certificate", 0, days(12), days(0)),
     ];
     let (mut one, mut two) = (answer(1), answer(2));
-    said(&mut one).skew_ms = Some(90_000);
-    said(&mut one).cluster.applied_index = 3;
-    said(&mut one).hashes = BTreeMap::from([(43, "cd".repeat(32))]);
-    said(&mut two).cluster.commit_index = 9_000;
-    said(&mut two).cluster.applied_index = 9_000;
-    said(&mut two).cluster.members[2].reachable = false;
+    reply_of(&mut one).skew_ms = Some(90_000);
+    reply_of(&mut one).cluster.applied_index = 3;
+    reply_of(&mut one).hashes = BTreeMap::from([(43, "cd".repeat(32))]);
+    reply_of(&mut two).cluster.commit_index = 9_000;
+    reply_of(&mut two).cluster.applied_index = 9_000;
+    reply_of(&mut two).cluster.members[2].reachable = false;
     checks.extend(cluster::check(&[one, two, silent(answer(3))]));
     let mut lost = node::test::sample("node-1", NodeState::Unreachable);
     lost.last_seen_at_ms = NOW_MS - 125_000;
@@ -141,14 +141,14 @@ fn ill() -> Vec<Check> {
 }
 
 #[test]
-fn a_cloud_that_is_well_is_told_so() {
+fn a_healthy_cloud_passes_every_check() {
     let checks = well();
     assert_eq!(worst(&checks), Verdict::Ok);
     crate::golden::check("doctor_well", &view(Style::default(), &checks));
 }
 
 #[test]
-fn everything_wrong_is_found_and_says_what_to_do() {
+fn every_problem_is_reported_with_a_fix() {
     let checks = ill();
     let text = view(Style::default(), &checks);
     crate::golden::check("doctor_ill", &text);
@@ -190,7 +190,7 @@ fn the_margin_of_the_quorum_is_counted() {
 fn learners_do_not_count_and_nobody_is_no_leader() {
     let mut answers = [answer(1), answer(2), silent(answer(3))];
     for one in &mut answers[..2] {
-        said(one).cluster.members[2].role = MemberRole::Learner as i32;
+        reply_of(one).cluster.members[2].role = MemberRole::Learner as i32;
     }
     let checks = cluster::check(&answers);
     let quorum = checks.iter().find(|check| check.name == "quorum");
@@ -208,8 +208,8 @@ fn hashes_count_at_one_entry_only() {
     let verdict = |first: &[(u64, &str)], second: &[(u64, &str)]| {
         let map = |of: &[(u64, &str)]| of.iter().map(|(i, h)| (*i, (*h).to_owned())).collect();
         let (mut one, mut two) = (answer(1), answer(2));
-        said(&mut one).hashes = map(first);
-        said(&mut two).hashes = map(second);
+        reply_of(&mut one).hashes = map(first);
+        reply_of(&mut two).hashes = map(second);
         let checks = cluster::check(&[one, two]);
         let hash = checks.iter().find(|check| check.name == "state hash");
         hash.expect("a check").verdict

@@ -95,7 +95,7 @@ pub async fn pull(
     let mut release = block_in_place(|| catalog.release(entry, &progress))?;
     match super::get(client, format!("{name}@{}", release.version)).await {
         Ok(there) if there.offered_by.is_empty() => {
-            progress.say(&format!(
+            progress.print(&format!(
                 "{name}: already there, and the vendor has no newer build"
             ));
             return Ok(there);

@@ -50,7 +50,7 @@ pub async fn run(
         download(client, &image, true, layer, &progress).await?;
     }
     if image.kernel.is_some() {
-        progress.say("the kernel is not exported: elsewhere the disk needs its own boot loader");
+        progress.print("the kernel is not exported: elsewhere the disk needs its own boot loader");
     }
     let target = match format {
         ExportFormat::Qcow2 => Target::Disk(Format::Qcow2),
@@ -62,7 +62,7 @@ pub async fn run(
     };
     let files = (stored.as_path(), layer.as_deref());
     tokio::task::block_in_place(|| export::write(&image, files, target, &file, &progress))?;
-    progress.say(&format!("{}: written", file.display()));
+    progress.print(&format!("{}: written", file.display()));
     Ok(())
 }
 

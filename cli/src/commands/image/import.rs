@@ -22,7 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::manifest::{Checked, MANIFEST, Manifest};
 use crate::commands::image::args::ImportOptions;
@@ -200,13 +200,13 @@ async fn send(
         } else {
             "sent"
         };
-        progress.say(&format!(
+        progress.print(&format!(
             "{}: {how}, {} bytes",
             file.what, file.blob.size_bytes
         ));
     }
     if let Some(there) = there {
-        progress.say(&format!("{}: already there, identical", there.name));
+        progress.print(&format!("{}: already there, identical", there.name));
         return Ok(there);
     }
     let request = RegisterImageRequest {

@@ -228,7 +228,7 @@ pub mod test {
     }
 
     #[test]
-    fn the_source_of_names_and_keys_is_the_seed_unless_said() {
+    fn the_datasource_defaults_to_the_seed() {
         let dir = sample();
         let path = dir.path().join("image.json");
         let text = std::fs::read_to_string(&path).expect("read");

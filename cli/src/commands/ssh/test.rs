@@ -127,7 +127,7 @@ fn the_temporary_file_is_private_and_goes_away() {
 }
 
 #[test]
-fn a_stopped_instance_says_what_to_do() {
+fn the_error_for_a_stopped_instance_suggests_start() {
     let error = check_state(&sample("web", InstanceState::Stopped)).expect_err("stopped");
     assert!(error.render().contains("cloudctl start web"));
     assert!(check_state(&sample("web", InstanceState::Starting)).is_ok());

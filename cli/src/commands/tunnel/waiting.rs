@@ -107,7 +107,7 @@ pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> 
             });
         }
         if let Some(line) = news {
-            progress.say(&format!("{}: waiting for port {port}; {line}", now.name));
+            progress.print(&format!("{}: waiting for port {port}; {line}", now.name));
         }
         tokio::time::sleep_until(next_at).await;
     }

@@ -215,7 +215,7 @@ mod test {
     use super::*;
 
     #[test]
-    fn everything_missing_is_told_at_once() {
+    fn everything_missing_is_reported_at_once() {
         let report = Report {
             missing: vec!["a: x".to_owned(), "b: y".to_owned()],
             ..Report::default()

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::Client;
 use nube_client::error::{Context, Error, Result};
@@ -129,7 +129,7 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     }
     std::fs::write(dir.join(UNREPORTED), "").context("noting the restore")?;
     drop(track);
-    tell(app, &dir, &cluster, &shown, &restored)
+    print_result(app, &dir, &cluster, &shown, &restored)
 }
 
 /// How the hosts differ from the backup, at the first start after a restore.
@@ -207,7 +207,7 @@ async fn stop(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<(
     Ok(())
 }
 
-fn tell(
+fn print_result(
     app: &App,
     dir: &Path,
     cluster: &LocalCluster,

@@ -4,13 +4,11 @@
 use std::collections::BTreeMap;
 
 use nube_present::json;
-use nube_present::text::enum_word;
+use nube_proto::v1::Change;
 use nube_proto::v1::change::Object;
-use nube_proto::v1::{Change, Event, Instance, InstanceState, NodeState};
 use serde_json::{Map, Value as Json};
 
 use super::Seen;
-use crate::commands::operation;
 use crate::output::table::Tone;
 
 /// Beyond this many resources, entries are evicted, and their next change is shown without the
@@ -141,30 +139,30 @@ fn enum_value(field: &str, text: &str) -> String {
 mod test {
     use super::*;
 
-    fn told(before: &str, now: &str) -> String {
+    fn describe(before: &str, now: &str) -> String {
         let parse = |text| serde_json::from_str::<Fields>(text).expect("an object");
         differences(&parse(before), &parse(now))
     }
 
     #[test]
-    fn differences_are_told_in_words() {
+    fn differences_are_described_in_words() {
         let before = r#"{"state": "INSTANCE_STATE_STARTING", "reason": "", "revision": "1"}"#;
         let now = r#"{"state": "INSTANCE_STATE_RUNNING", "reason": "", "revision": "2"}"#;
-        assert_eq!(told(before, now), "state starting → running");
-        assert_eq!(told(now, now), "touched");
+        assert_eq!(describe(before, now), "state starting → running");
+        assert_eq!(describe(now, now), "touched");
         assert_eq!(
-            told(
+            describe(
                 r#"{"drained": false, "labels": {}}"#,
                 r#"{"drained": true, "labels": {"a": "b"}}"#
             ),
             "drained no → yes, labels changed"
         );
         assert_eq!(
-            told(r#"{"reason": "x"}"#, r#"{"reason": ""}"#),
+            describe(r#"{"reason": "x"}"#, r#"{"reason": ""}"#),
             "reason cleared"
         );
-        assert_eq!(told("{}", r#"{"zone": "b"}"#), "zone b");
+        assert_eq!(describe("{}", r#"{"zone": "b"}"#), "zone b");
         let long = format!(r#"{{"reason": "{}"}}"#, "x".repeat(61));
-        assert_eq!(told("{}", &long), "reason changed");
+        assert_eq!(describe("{}", &long), "reason changed");
     }
 }

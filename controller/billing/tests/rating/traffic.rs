@@ -50,7 +50,7 @@ fn a_gib_costs_its_price_and_a_day_is_a_line() {
 }
 
 #[test]
-fn what_the_book_does_not_price_is_free_and_says_so() {
+fn unpriced_traffic_is_free_and_marked_as_unpriced() {
     let all = TimestampMs(0)..TimestampMs(u64::MAX);
     let lines = rate_traffic(vec![row(1, 9, 1 << 40)], &book(), all);
     assert_eq!(

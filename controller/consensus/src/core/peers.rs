@@ -11,7 +11,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn heard(&mut self, id: u64, now: u64) {
+    pub(super) fn record_contact(&mut self, id: u64, now: u64) {
         self.heard_at.insert(id, now);
     }
 

@@ -272,7 +272,7 @@ async fn b4_b5_a_directory_that_lost_something_or_belongs_elsewhere_is_refused()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proposals_of_a_bad_size_and_those_after_the_end_are_told_apart() {
+async fn proposals_of_a_bad_size_and_after_shutdown_get_distinct_errors() {
     let mut cluster = Cluster::start(1, |config| config.max_entry_bytes = 1_000).await;
     let handle = cluster.handle(1);
     for size in [0, 1_001] {

@@ -10,7 +10,7 @@ use nube_state::{Envelope, Kind, Refusal, apply};
 use nube_types::{InstanceId, LoadBalancerId, NetworkId, PlacementEpoch, ProjectId, TimestampMs};
 
 use super::*;
-use crate::fixture::{self, Town};
+use crate::fixture::{self, ClusterFixture};
 
 const NODE: NodeId = NodeId(1);
 
@@ -105,7 +105,7 @@ impl Cloud {
     fn settled() -> Self {
         let mut cloud = Self::new(true);
         cloud.look();
-        cloud.says(hello(1));
+        cloud.receive(hello(1));
         cloud.commit();
         cloud
     }
@@ -139,7 +139,7 @@ impl Cloud {
         self.handle(Input::LeaderView)
     }
 
-    fn says(&mut self, message: AgentMessage) -> Vec<String> {
+    fn receive(&mut self, message: AgentMessage) -> Vec<String> {
         self.handle(Input::Up(Box::new(message)))
     }
 
@@ -172,7 +172,7 @@ fn leadership_and_desired_state_are_sent_once_per_change() {
     let mut cloud = Cloud::new(false);
     assert_eq!(cloud.look(), ["leadership false 3"]);
     assert_eq!(cloud.look(), [""; 0]);
-    assert_eq!(cloud.says(hello(1)), ["heard new"]);
+    assert_eq!(cloud.receive(hello(1)), ["heard new"]);
     (cloud.leads, cloud.term) = (true, 4);
     assert_eq!(cloud.look(), ["leadership true 4", "register"]);
     assert_eq!(cloud.look(), [""; 0], "one proposal at a time");
@@ -192,16 +192,16 @@ fn an_empty_cluster_has_no_leader_yet() {
     let mut cloud = Cloud::new(true);
     cloud.state = State::default();
     assert_eq!(cloud.look(), ["leadership false 3"]);
-    assert_eq!(cloud.says(hello(1)), ["heard new"]);
+    assert_eq!(cloud.receive(hello(1)), ["heard new"]);
 }
 
 #[test]
-fn changed_facts_are_registered_and_older_agents_are_not_heard() {
+fn changed_facts_are_registered_and_older_agents_are_rejected() {
     let mut cloud = Cloud::settled();
-    assert_eq!(cloud.says(hello(1)), ["heard"], "nothing new");
-    assert_eq!(cloud.says(hello(2)), ["heard new", "register"]);
+    assert_eq!(cloud.receive(hello(1)), ["heard"], "nothing new");
+    assert_eq!(cloud.receive(hello(2)), ["heard new", "register"]);
     cloud.commit();
-    assert_eq!(cloud.says(hello(1)), ["end FailedPrecondition"]);
+    assert_eq!(cloud.receive(hello(1)), ["end FailedPrecondition"]);
 }
 
 #[test]
@@ -212,31 +212,31 @@ fn only_a_message_proves_a_silent_host_alive() {
         .nodes
         .update(&NODE, |node| node.reachable = false);
     assert_eq!(cloud.look(), [""; 0]);
-    assert_eq!(cloud.says(beat(1)), ["confirm", "heard", "register"]);
+    assert_eq!(cloud.receive(beat(1)), ["confirm", "heard", "register"]);
 }
 
 #[test]
 fn reports_are_acknowledged_after_their_commit_one_at_a_time() {
     let mut cloud = Cloud::settled();
-    assert_eq!(cloud.says(report(1)), ["heard", "report 1"]);
+    assert_eq!(cloud.receive(report(1)), ["heard", "report 1"]);
     // Of the reports that arrive meanwhile, only the newest is proposed.
-    assert_eq!(cloud.says(report(2)), ["heard"]);
-    assert_eq!(cloud.says(report(3)), ["heard"]);
+    assert_eq!(cloud.receive(report(2)), ["heard"]);
+    assert_eq!(cloud.receive(report(3)), ["heard"]);
     assert_eq!(cloud.done(), ["report ack 1", "report 3"]);
     assert_eq!(cloud.handle(Input::Proposed(Proposed::Lost)), [""; 0]);
-    assert_eq!(cloud.says(report(3)), ["heard", "report 3"]);
+    assert_eq!(cloud.receive(report(3)), ["heard", "report 3"]);
     assert_eq!(cloud.done(), ["report ack 3"]);
 }
 
 #[test]
 fn reports_wait_for_the_registration_and_are_not_taken_by_followers() {
     let mut cloud = Cloud::settled();
-    assert_eq!(cloud.says(hello(2)), ["heard new", "register"]);
-    assert_eq!(cloud.says(report(1)), ["heard new"]);
+    assert_eq!(cloud.receive(hello(2)), ["heard new", "register"]);
+    assert_eq!(cloud.receive(report(1)), ["heard new"]);
     assert_eq!(cloud.commit(), ["report 1"]);
     cloud.leads = false;
     cloud.done();
-    assert_eq!(cloud.says(report(2)), ["heard"]);
+    assert_eq!(cloud.receive(report(2)), ["heard"]);
     cloud.leads = true;
     let words = cloud.look();
     assert!(!words.contains(&"report 2".to_owned()), "{words:?}");
@@ -245,7 +245,7 @@ fn reports_wait_for_the_registration_and_are_not_taken_by_followers() {
 #[test]
 fn a_refusal_ends_the_session() {
     let mut cloud = Cloud::settled();
-    cloud.says(report(1));
+    cloud.receive(report(1));
     let refusal = Refusal::NotFound {
         kind: Kind::Node,
         reference: String::new(),
@@ -261,18 +261,18 @@ fn the_first_message_must_be_hello() {
     for message in [beat(1), report(1), traffic, AgentMessage { message: None }] {
         let mut cloud = Cloud::new(true);
         cloud.look();
-        assert_eq!(cloud.says(message), ["end InvalidArgument"]);
+        assert_eq!(cloud.receive(message), ["end InvalidArgument"]);
     }
 }
 
 #[test]
 fn a_lease_needs_a_confirmation_that_began_after_the_heartbeat() {
     let mut cloud = Cloud::settled();
-    assert_eq!(cloud.says(beat(1)), ["confirm", "heard"]);
+    assert_eq!(cloud.receive(beat(1)), ["confirm", "heard"]);
     // These two arrive after the ReadIndex started, so it does not cover them. Only the newer one
     // needs another confirmation.
-    assert_eq!(cloud.says(beat(2)), ["heard"]);
-    assert_eq!(cloud.says(beat(3)), ["beat ack 2", "heard"]);
+    assert_eq!(cloud.receive(beat(2)), ["heard"]);
+    assert_eq!(cloud.receive(beat(3)), ["beat ack 2", "heard"]);
     assert_eq!(cloud.confirmed(true), ["beat ack 1 fence 0", "confirm"]);
     assert_eq!(cloud.confirmed(true), ["beat ack 3 fence 0"]);
     assert_eq!(cloud.confirmed(true), [""; 0]);
@@ -281,30 +281,30 @@ fn a_lease_needs_a_confirmation_that_began_after_the_heartbeat() {
 #[test]
 fn a_heartbeat_gets_no_lease_without_confirmed_leadership() {
     let mut cloud = Cloud::settled();
-    cloud.says(beat(1));
+    cloud.receive(beat(1));
     assert_eq!(cloud.confirmed(false), ["beat ack 1"]);
     // Another member led in between and answered the read.
-    cloud.says(beat(2));
+    cloud.receive(beat(2));
     cloud.term = 4;
     let words = cloud.confirmed(true);
     let expected = ["leadership true 4", "networks", "desired", "beat ack 2"];
     assert_eq!(words, expected);
-    cloud.says(beat(3));
+    cloud.receive(beat(3));
     cloud.leads = false;
     let words = cloud.confirmed(true);
     assert_eq!(words, ["leadership false 4", "beat ack 3"]);
-    assert_eq!(cloud.says(beat(4)), ["beat ack 4", "heard"]);
+    assert_eq!(cloud.receive(beat(4)), ["beat ack 4", "heard"]);
 }
 
 #[test]
 fn a_lease_never_passes_the_list_it_belongs_to() {
     let mut cloud = Cloud::settled();
-    cloud.says(beat(1));
+    cloud.receive(beat(1));
     cloud.state.derived.desired_revision.insert(NODE, 99);
     assert_eq!(cloud.confirmed(true), ["desired", "beat ack 1 fence 0"]);
     // The new facts are not committed yet, so the desired state was not sent.
-    cloud.says(beat(2));
-    cloud.says(hello(2));
+    cloud.receive(beat(2));
+    cloud.receive(hello(2));
     cloud.state.derived.desired_revision.insert(NODE, 100);
     assert_eq!(cloud.confirmed(true), ["beat ack 2"]);
 }
@@ -312,14 +312,14 @@ fn a_lease_never_passes_the_list_it_belongs_to() {
 #[test]
 fn a_host_that_is_committed_silent_gets_no_lease() {
     let mut cloud = Cloud::settled();
-    cloud.says(beat(1));
+    cloud.receive(beat(1));
     let reachable = false;
     cloud
         .state
         .nodes
         .update(&NODE, |node| node.reachable = reachable);
     assert_eq!(cloud.confirmed(true), ["beat ack 1"]);
-    assert_eq!(cloud.says(beat(2)), ["confirm", "heard", "register"]);
+    assert_eq!(cloud.receive(beat(2)), ["confirm", "heard", "register"]);
     cloud.commit();
     assert_eq!(cloud.confirmed(true), ["beat ack 2 fence 0"]);
 }
@@ -331,17 +331,17 @@ fn a_host_under_a_pending_fence_gets_no_lease() {
     cloud.now_ms = nube_types::limits::LEASE_WAIT_MS;
     let fence = cloud.leases.begin_fence(NODE, cloud.term, 0, cloud.now_ms);
     assert_eq!(fence, Some(1));
-    cloud.says(beat(1));
+    cloud.receive(beat(1));
     assert_eq!(cloud.confirmed(true), ["beat ack 1"]);
 }
 
 /// The session of a host with one instance, `web`, which is a load balancer target.
 fn serving() -> (Cloud, InstanceId, LoadBalancerId) {
-    let mut town = Town::new();
-    let web = town.launch("web", 1, fixture::NETWORK, &[]);
-    let balancer = town.balancer("web", None);
+    let mut cluster = ClusterFixture::new();
+    let web = cluster.launch("web", 1, fixture::NETWORK, &[]);
+    let balancer = cluster.balancer("web", None);
     let mut cloud = Cloud {
-        state: town.state,
+        state: cluster.state,
         ..Cloud::new(true)
     };
     let facts = fixture::facts(NODE);
@@ -376,18 +376,18 @@ fn health(balancer: LoadBalancerId, instance: InstanceId, healthy: bool) -> Agen
 #[test]
 fn totals_become_an_entry_only_when_they_grew() {
     let (mut cloud, web, _) = serving();
-    assert_eq!(cloud.says(traffic(web, 1, 0)), ["heard"]);
+    assert_eq!(cloud.receive(traffic(web, 1, 0)), ["heard"]);
     assert_eq!(
-        cloud.says(traffic(web, 2, 9)),
+        cloud.receive(traffic(web, 2, 9)),
         ["heard"],
         "not its placement"
     );
-    assert_eq!(cloud.says(traffic(InstanceId(7), 1, 9)), ["heard"]);
-    assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard", "traffic 1"]);
+    assert_eq!(cloud.receive(traffic(InstanceId(7), 1, 9)), ["heard"]);
+    assert_eq!(cloud.receive(traffic(web, 1, 9)), ["heard", "traffic 1"]);
     // Only the newest report waits for the proposal in flight.
-    assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard"]);
-    assert_eq!(cloud.says(traffic(web, 1, 12)), ["heard"]);
-    assert_eq!(cloud.says(report(9_999)), ["heard"]);
+    assert_eq!(cloud.receive(traffic(web, 1, 9)), ["heard"]);
+    assert_eq!(cloud.receive(traffic(web, 1, 12)), ["heard"]);
+    assert_eq!(cloud.receive(report(9_999)), ["heard"]);
     cloud.apply(Command::ReportTraffic(ReportTraffic {
         node: NODE,
         instances: vec![InstanceTraffic {
@@ -401,17 +401,21 @@ fn totals_become_an_entry_only_when_they_grew() {
     assert_eq!(cloud.done(), ["report ack 9999", "traffic 1"]);
     // After a lost proposal the agent resends the totals.
     assert_eq!(cloud.handle(Input::Proposed(Proposed::Lost)), [""; 0]);
-    assert_eq!(cloud.says(traffic(web, 1, 9)), ["heard"], "known already");
-    assert_eq!(cloud.says(traffic(web, 1, 12)), ["heard", "traffic 1"]);
+    assert_eq!(
+        cloud.receive(traffic(web, 1, 9)),
+        ["heard"],
+        "known already"
+    );
+    assert_eq!(cloud.receive(traffic(web, 1, 12)), ["heard", "traffic 1"]);
 }
 
 #[test]
 fn verdicts_become_an_entry_only_when_they_turned() {
     let (mut cloud, web, balancer) = serving();
     let none = || up(Up::Health(HealthReport::default()));
-    assert_eq!(cloud.says(none()), ["heard"], "none known, none said");
+    assert_eq!(cloud.receive(none()), ["heard"], "none known, none said");
     assert_eq!(
-        cloud.says(health(balancer, web, true)),
+        cloud.receive(health(balancer, web, true)),
         ["heard", "health 1"]
     );
     let reason = "x".repeat(100);
@@ -427,15 +431,15 @@ fn verdicts_become_an_entry_only_when_they_turned() {
         targets: vec![verdict(true)],
     }));
     assert_eq!(cloud.done(), ["networks"], "its hosts hear of it");
-    assert_eq!(cloud.says(health(balancer, web, true)), ["heard"]);
+    assert_eq!(cloud.receive(health(balancer, web, true)), ["heard"]);
     assert_eq!(
-        cloud.says(health(balancer, web, false)),
+        cloud.receive(health(balancer, web, false)),
         ["heard", "health 1"]
     );
     assert_eq!(cloud.done(), [""; 0]);
     let strange = LoadBalancerId(99);
     assert_eq!(
-        cloud.says(health(strange, web, true)),
+        cloud.receive(health(strange, web, true)),
         ["heard", "health 1"],
         "what was known is not said any more"
     );
@@ -450,16 +454,16 @@ fn reports_of_networks_are_bounded_and_not_taken_by_followers() {
             ..agent::InstanceTraffic::default()
         }],
     }));
-    assert_eq!(cloud.says(malformed), ["heard", "end InvalidArgument"]);
+    assert_eq!(cloud.receive(malformed), ["heard", "end InvalidArgument"]);
     let (mut cloud, ..) = serving();
     let many = up(Up::Health(HealthReport {
         targets: vec![agent::TargetHealth::default(); 10_001],
     }));
-    assert_eq!(cloud.says(many), ["heard", "end InvalidArgument"]);
+    assert_eq!(cloud.receive(many), ["heard", "end InvalidArgument"]);
     let (mut cloud, ..) = serving();
     cloud.leads = false;
-    cloud.says(traffic(web, 1, 9));
-    cloud.says(health(balancer, web, true));
+    cloud.receive(traffic(web, 1, 9));
+    cloud.receive(health(balancer, web, true));
     cloud.leads = true;
     let words = cloud.look();
     assert_eq!(

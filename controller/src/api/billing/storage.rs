@@ -47,11 +47,11 @@ pub fn compare(state: &State, stored: &[(Option<[u8; 32]>, u64)]) -> v1::Storage
 #[cfg(test)]
 mod test {
     use super::*;
-    use crate::fixture::Town;
+    use crate::fixture::ClusterFixture;
 
     #[test]
     fn every_file_is_accounted_for_missing_or_unknown() {
-        let mut state = Town::new().state;
+        let mut state = ClusterFixture::new().state;
         let account = upload::stored(&state);
         let total: u64 = account.iter().map(|it| it.size_bytes).sum();
         let mut stored: Vec<_> = account

@@ -52,7 +52,7 @@ mod test {
     use nube_types::InstanceId;
 
     use super::*;
-    use crate::fixture::{NETWORK, Town, name};
+    use crate::fixture::{ClusterFixture, NETWORK, name};
 
     fn request(search: &str, state: v1::InstanceState) -> v1::ListInstancesRequest {
         v1::ListInstancesRequest {
@@ -63,14 +63,14 @@ mod test {
     }
 
     fn sample(state: InstanceState) -> Instance {
-        let mut town = Town::new();
-        let id = town.launch("web", 1, NETWORK, &[]);
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
         Instance {
             id: InstanceId(0x00c0_ffee),
             name: name("web-7"),
             address: Ipv4Addr::new(10, 0, 3, 25).to_bits(),
             state,
-            ..town.state.instances.get(&id).expect("launched").clone()
+            ..cluster.state.instances.get(&id).expect("launched").clone()
         }
     }
 

@@ -100,25 +100,25 @@ mod test {
     use nube_state::{Command, DiskFormat};
 
     use super::*;
-    use crate::fixture::{PROJECT, Town};
+    use crate::fixture::{ClusterFixture, PROJECT};
 
     /// A fixture whose image `micro` has VM and container versions.
-    fn town() -> Town {
-        let mut town = Town::new();
-        let first = town.state.images.iter().next().expect("an image");
+    fn cluster() -> ClusterFixture {
+        let mut cluster = ClusterFixture::new();
+        let first = cluster.state.images.iter().next().expect("an image");
         let first = first.spec.clone();
         for (id, version, disk_format) in [
             (2, "2", DiskFormat::Qcow2),
             (3, "2+container", DiskFormat::Rootfs),
         ] {
-            town.done(Command::RegisterImage(RegisterImage {
+            cluster.done(Command::RegisterImage(RegisterImage {
                 id: ImageId(id),
                 version: version.to_owned(),
                 disk_format,
                 ..first.clone()
             }));
         }
-        town
+        cluster
     }
 
     fn launch(image: &str, kind: v1::InstanceKind, size: &str) -> v1::LaunchInstancesRequest {
@@ -133,13 +133,13 @@ mod test {
     #[test]
     fn kind_or_type_chooses_and_vms_come_first() {
         use v1::InstanceKind::{Application, Container, Machine, Unspecified};
-        let town = town();
+        let cluster = cluster();
         let means = |image: &str, kind, size: &str| {
-            let found = super::image(&town.state, PROJECT, &launch(image, kind, size))?;
+            let found = super::image(&cluster.state, PROJECT, &launch(image, kind, size))?;
             // `apply` must resolve the reference to the same image.
-            let named = reference(&town.state, PROJECT, image, found);
+            let named = reference(&cluster.state, PROJECT, image, found);
             let named = named.expect("a name, not an id");
-            let applied = image::find(&town.state, PROJECT, &named).map(|image| image.id);
+            let applied = image::find(&cluster.state, PROJECT, &named).map(|image| image.id);
             assert_eq!(applied, Some(found.id), "{named}");
             Ok::<u64, Status>(found.id.0)
         };

@@ -5,7 +5,7 @@ use nube_state::{Command, InstanceState};
 use nube_types::{InstanceId, NodeId};
 
 use super::*;
-use crate::fixture::{NETWORK, PROJECT, Town};
+use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
 
 fn ask(from: &str, to: &str, what: &str) -> v1::ExplainPathRequest {
     let (protocol, port) = what.split_once(' ').unwrap_or((what, "0"));
@@ -17,13 +17,13 @@ fn ask(from: &str, to: &str, what: &str) -> v1::ExplainPathRequest {
     }
 }
 
-fn explained(town: &Town, from: &str, to: &str, what: &str) -> v1::PathExplanation {
-    explain(&town.state, PROJECT, &ask(from, to, what)).expect("an answer")
+fn explained(cluster: &ClusterFixture, from: &str, to: &str, what: &str) -> v1::PathExplanation {
+    explain(&cluster.state, PROJECT, &ask(from, to, what)).expect("an answer")
 }
 
 /// `yes`, or `no` with the blocking stage.
-fn told(town: &Town, from: &str, to: &str, what: &str) -> String {
-    let answer = explained(town, from, to, what);
+fn verdict(cluster: &ClusterFixture, from: &str, to: &str, what: &str) -> String {
+    let answer = explained(cluster, from, to, what);
     let last = answer.steps.last().expect("a step");
     assert_eq!(answer.passes, last.passes, "{answer:?}");
     let before = &answer.steps[..answer.steps.len() - 1];
@@ -39,17 +39,17 @@ fn everywhere() -> Peer {
 }
 
 /// Two instances in the default group, on different hosts.
-fn pair() -> (Town, InstanceId, InstanceId) {
-    let mut town = Town::new();
-    let web = town.launch("web", 1, NETWORK, &[]);
-    let db = town.launch("db", 2, NETWORK, &[]);
-    (town, web, db)
+fn pair() -> (ClusterFixture, InstanceId, InstanceId) {
+    let mut cluster = ClusterFixture::new();
+    let web = cluster.launch("web", 1, NETWORK, &[]);
+    let db = cluster.launch("db", 2, NETWORK, &[]);
+    (cluster, web, db)
 }
 
 #[test]
 fn neighbours_of_the_default_group_reach_each_other_and_the_stages_are_named() {
-    let (town, _, db) = pair();
-    let answer = explained(&town, "web", "db", "tcp 5432");
+    let (cluster, _, db) = pair();
+    let answer = explained(&cluster, "web", "db", "tcp 5432");
     let stages: Vec<&str> = answer
         .steps
         .iter()
@@ -75,97 +75,101 @@ fn neighbours_of_the_default_group_reach_each_other_and_the_stages_are_named() {
         answer.steps[1].detail
     );
     for what in ["icmp", "udp 53", "tcp 22"] {
-        assert_eq!(told(&town, "db", "web", what), "yes");
+        assert_eq!(verdict(&cluster, "db", "web", what), "yes");
     }
-    let v6 = nube_types::net::address_v6(NETWORK, town.instance(db).address.into());
-    assert_eq!(told(&town, "web", &v6.to_string(), "tcp 22"), "yes");
+    let v6 = nube_types::net::address_v6(NETWORK, cluster.instance(db).address.into());
+    assert_eq!(verdict(&cluster, "web", &v6.to_string(), "tcp 22"), "yes");
 }
 
 #[test]
 fn ingress_rules_decide_by_port_group_and_range() {
-    let (mut town, ..) = pair();
-    let closed = town.group("closed");
-    town.launch("vault", 2, NETWORK, &[closed]);
+    let (mut cluster, ..) = pair();
+    let closed = cluster.group("closed");
+    cluster.launch("vault", 2, NETWORK, &[closed]);
     assert_eq!(
-        told(&town, "web", "vault", "tcp 443"),
+        verdict(&cluster, "web", "vault", "tcp 443"),
         "no: ingress rules of vault"
     );
-    let answer = explained(&town, "web", "vault", "tcp 443");
+    let answer = explained(&cluster, "web", "vault", "tcp 443");
     let advice = "`cloudctl security-group add-rule closed --ingress --protocol tcp --port 443 \
                   --from 10.0.0.4` would let it pass";
     assert!(answer.summary.ends_with(advice), "{}", answer.summary);
     let default = security_group::default_id(PROJECT);
-    town.allow(closed, (400, 500), Peer::Group(default));
-    assert_eq!(told(&town, "web", "vault", "tcp 443"), "yes");
+    cluster.allow(closed, (400, 500), Peer::Group(default));
+    assert_eq!(verdict(&cluster, "web", "vault", "tcp 443"), "yes");
     assert_eq!(
-        told(&town, "web", "vault", "tcp 501"),
+        verdict(&cluster, "web", "vault", "tcp 501"),
         "no: ingress rules of vault"
     );
     assert_eq!(
-        told(&town, "web", "vault", "udp 443"),
+        verdict(&cluster, "web", "vault", "udp 443"),
         "no: ingress rules of vault"
     );
-    let refusals = &explained(&town, "web", "vault", "tcp 501").steps[3].detail;
+    let refusals = &explained(&cluster, "web", "vault", "tcp 501").steps[3].detail;
     assert!(refusals.contains("another port"), "{refusals}");
 }
 
 #[test]
 fn networks_are_apart_and_gateways_lead_out() {
-    let (mut town, ..) = pair();
-    let island = town.network("island", true);
-    town.launch("lone", 1, island, &[]);
-    assert_eq!(told(&town, "web", "lone", "tcp 22"), "no: route");
-    assert_eq!(told(&town, "web", "internet", "tcp 443"), "yes");
-    assert_eq!(told(&town, "web", "192.0.2.7", "udp 53"), "yes");
+    let (mut cluster, ..) = pair();
+    let island = cluster.network("island", true);
+    cluster.launch("lone", 1, island, &[]);
+    assert_eq!(verdict(&cluster, "web", "lone", "tcp 22"), "no: route");
+    assert_eq!(verdict(&cluster, "web", "internet", "tcp 443"), "yes");
+    assert_eq!(verdict(&cluster, "web", "192.0.2.7", "udp 53"), "yes");
     assert_eq!(
-        told(&town, "lone", "internet", "tcp 443"),
+        verdict(&cluster, "lone", "internet", "tcp 443"),
         "no: internet gateway"
     );
-    town.done(Command::SetInternetGateway(PROJECT, island, true));
-    assert_eq!(told(&town, "lone", "internet", "tcp 443"), "yes");
+    cluster.done(Command::SetInternetGateway(PROJECT, island, true));
+    assert_eq!(verdict(&cluster, "lone", "internet", "tcp 443"), "yes");
 }
 
 #[test]
 fn what_comes_from_outside_needs_an_address_and_a_rule() {
-    let (mut town, web, _) = pair();
+    let (mut cluster, web, _) = pair();
     assert_eq!(
-        told(&town, "internet", "web", "tcp 80"),
+        verdict(&cluster, "internet", "web", "tcp 80"),
         "no: elastic address"
     );
-    let (public, id) = town.address();
+    let (public, id) = cluster.address();
     let public = public.to_string();
     assert_eq!(
-        told(&town, "internet", &public, "tcp 80"),
+        verdict(&cluster, "internet", &public, "tcp 80"),
         "no: elastic address"
     );
-    town.associate(id, web);
+    cluster.associate(id, web);
     for to in ["web", public.as_str()] {
         assert_eq!(
-            told(&town, "internet", to, "tcp 80"),
+            verdict(&cluster, "internet", to, "tcp 80"),
             "no: ingress rules of web"
         );
     }
-    assert_eq!(told(&town, "db", &public, "tcp 80"), "yes", "hairpin NAT");
-    let open = security_group::default_id(PROJECT);
-    town.allow(open, (80, 80), everywhere());
-    for to in ["web", public.as_str()] {
-        assert_eq!(told(&town, "internet", to, "tcp 80"), "yes");
-        assert_eq!(told(&town, "192.0.2.7", to, "tcp 80"), "yes");
-    }
-    assert_eq!(told(&town, "db", &public, "tcp 80"), "yes");
-    town.done(Command::SetInternetGateway(PROJECT, NETWORK, false));
     assert_eq!(
-        told(&town, "internet", "web", "tcp 80"),
+        verdict(&cluster, "db", &public, "tcp 80"),
+        "yes",
+        "hairpin NAT"
+    );
+    let open = security_group::default_id(PROJECT);
+    cluster.allow(open, (80, 80), everywhere());
+    for to in ["web", public.as_str()] {
+        assert_eq!(verdict(&cluster, "internet", to, "tcp 80"), "yes");
+        assert_eq!(verdict(&cluster, "192.0.2.7", to, "tcp 80"), "yes");
+    }
+    assert_eq!(verdict(&cluster, "db", &public, "tcp 80"), "yes");
+    cluster.done(Command::SetInternetGateway(PROJECT, NETWORK, false));
+    assert_eq!(
+        verdict(&cluster, "internet", "web", "tcp 80"),
         "no: internet gateway"
     );
 }
 
 #[test]
 fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
-    let (mut town, web, _) = pair();
-    let (public, id) = town.address();
-    let balancer = town.balancer("web", Some(id));
-    let private = town
+    let (mut cluster, web, _) = pair();
+    let (public, id) = cluster.address();
+    let balancer = cluster.balancer("web", Some(id));
+    let private = cluster
         .state
         .load_balancers
         .get(&balancer)
@@ -174,40 +178,42 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
     let private = std::net::Ipv4Addr::from_bits(private).to_string();
     let ends = [("internet", public.to_string()), ("db", private)];
     for (from, to) in &ends {
-        assert_eq!(told(&town, from, to, "tcp 80"), "no: load balancer");
+        assert_eq!(verdict(&cluster, from, to, "tcp 80"), "no: load balancer");
     }
-    town.checked(balancer, web, true);
+    cluster.checked(balancer, web, true);
     for (from, to) in &ends {
-        assert_eq!(told(&town, from, to, "tcp 80"), "yes");
-        assert_eq!(told(&town, from, to, "tcp 8080"), "no: load balancer");
-        assert_eq!(told(&town, from, to, "udp 80"), "no: load balancer");
+        assert_eq!(verdict(&cluster, from, to, "tcp 80"), "yes");
+        assert_eq!(verdict(&cluster, from, to, "tcp 8080"), "no: load balancer");
+        assert_eq!(verdict(&cluster, from, to, "udp 80"), "no: load balancer");
     }
-    town.checked(balancer, web, false);
+    cluster.checked(balancer, web, false);
     for (from, to) in &ends {
-        assert_eq!(told(&town, from, to, "tcp 80"), "no: load balancer");
+        assert_eq!(verdict(&cluster, from, to, "tcp 80"), "no: load balancer");
     }
 }
 
 #[test]
 fn what_does_not_run_neither_sends_nor_answers() {
-    let (mut town, web, _) = pair();
-    town.seen(web, InstanceState::Failed);
-    assert_eq!(told(&town, "web", "db", "icmp"), "no: source");
-    assert_eq!(told(&town, "db", "web", "icmp"), "no: state");
-    let (mut town, ..) = pair();
-    town.state
+    let (mut cluster, web, _) = pair();
+    cluster.seen(web, InstanceState::Failed);
+    assert_eq!(verdict(&cluster, "web", "db", "icmp"), "no: source");
+    assert_eq!(verdict(&cluster, "db", "web", "icmp"), "no: state");
+    let (mut cluster, ..) = pair();
+    cluster
+        .state
         .nodes
         .update(&NodeId(2), |node| node.reachable = false);
-    assert_eq!(told(&town, "web", "db", "icmp"), "no: state");
-    town.state
+    assert_eq!(verdict(&cluster, "web", "db", "icmp"), "no: state");
+    cluster
+        .state
         .nodes
         .update(&NodeId(2), |node| node.facts.overlay_address = None);
-    assert_eq!(told(&town, "web", "db", "icmp"), "no: route");
+    assert_eq!(verdict(&cluster, "web", "db", "icmp"), "no: route");
 }
 
 #[test]
-fn addresses_that_are_the_clouds_or_nobodys_are_told_apart() {
-    let (town, ..) = pair();
+fn cloud_and_unassigned_addresses_are_distinguished() {
+    let (cluster, ..) = pair();
     for (to, answer) in [
         ("169.254.169.254", "yes"),
         ("169.254.169.253", "yes"),
@@ -217,17 +223,17 @@ fn addresses_that_are_the_clouds_or_nobodys_are_told_apart() {
         ("10.0.0.99", "no: route"),
         ("2001:db8::1", "no: route"),
     ] {
-        assert_eq!(told(&town, "web", to, "tcp 80"), answer, "{to}");
+        assert_eq!(verdict(&cluster, "web", to, "tcp 80"), answer, "{to}");
     }
     assert_eq!(
-        told(&town, "internet", "192.0.2.1", "tcp 80"),
+        verdict(&cluster, "internet", "192.0.2.1", "tcp 80"),
         "no: elastic address"
     );
 }
 
 #[test]
 fn questions_that_make_no_sense_are_refused_by_field() {
-    let (town, ..) = pair();
+    let (cluster, ..) = pair();
     for (from, to, what, field) in [
         ("web", "web", "tcp 80", "to: the same"),
         ("internet", "internet", "tcp 80", "to: `from` is"),
@@ -241,7 +247,7 @@ fn questions_that_make_no_sense_are_refused_by_field() {
         ("nobody", "db", "icmp", "instance `nobody` not found"),
         ("10.0.0.77", "db", "icmp", "instance `10.0.0.77` not found"),
     ] {
-        let error = explain(&town.state, PROJECT, &ask(from, to, what));
+        let error = explain(&cluster.state, PROJECT, &ask(from, to, what));
         let text = error.expect_err(field).message().to_owned();
         assert!(text.starts_with(field), "{field} | {text}");
     }

@@ -308,7 +308,7 @@ fn an_avoided_host_takes_a_replacement_only_if_no_other_fits() {
 }
 
 #[test]
-fn the_host_is_told_which_vms_require_kvm() {
+fn the_desired_state_marks_vms_that_require_kvm() {
     let mut cluster = TestCluster::new();
     cluster.launch(1, OTHER, HostFailurePolicy::Keep);
     for (accelerator, isolation, required) in [

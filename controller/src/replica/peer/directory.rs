@@ -146,7 +146,7 @@ mod test {
     }
 
     #[test]
-    fn a_member_that_lags_answers_a_newcomer_where_it_says_it_is() {
+    fn a_member_that_lags_answers_a_newcomer_at_its_advertised_address() {
         let mut directory = Directory::new(1, vec![]);
         let mut state = State::default();
         state.members.put(row(1, false));

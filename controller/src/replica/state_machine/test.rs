@@ -62,7 +62,7 @@ fn tick() -> Command {
 }
 
 #[test]
-fn equal_replicas_go_on_and_one_that_differs_ends_and_says_how() {
+fn equal_replicas_continue_and_a_diverged_one_stops_with_a_reason() {
     let (mut leader, mut same, mut other) = (Replica::new(), Replica::new(), Replica::new());
     for replica in [&mut leader, &mut same, &mut other] {
         replica.apply(2, init());

@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::auth::identity::Identity;
-use crate::replica::clock;
 
 /// Timers do not advance while the host is suspended, so the wall clock is polled for expiry.
 const CLOCK_POLL: Duration = Duration::from_secs(60);
@@ -35,7 +34,7 @@ pub struct Connection(Arc<Shared>);
 
 struct Shared {
     remote: SocketAddr,
-    lobby: Arc<Lobby>,
+    unproven: Arc<UnprovenConnections>,
     ticket: u64,
     is_proven: AtomicBool,
     proven: CancellationToken,
@@ -70,7 +69,7 @@ impl Connection {
         // If two first requests race, the second slot is released.
         if self.0.holder.set(share).is_ok() {
             self.0.is_proven.store(true, Ordering::Relaxed);
-            self.0.lobby.leave(self.0.ticket);
+            self.0.unproven.leave(self.0.ticket);
             self.0.proven.cancel();
         }
         true
@@ -103,12 +102,12 @@ impl Connection {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.lobby.leave(self.ticket);
+        self.unproven.leave(self.ticket);
     }
 }
 
 /// Unproven connections, oldest first.
-pub(super) struct Lobby {
+pub(super) struct UnprovenConnections {
     room: usize,
     waiting: Mutex<Waiting>,
 }
@@ -119,7 +118,7 @@ struct Waiting {
     inside: BTreeMap<u64, CancellationToken>,
 }
 
-impl Lobby {
+impl UnprovenConnections {
     pub(super) fn new(room: usize) -> Self {
         Self {
             room: room.max(1),
@@ -127,7 +126,7 @@ impl Lobby {
         }
     }
 
-    /// A full lobby evicts its oldest connection. Legitimate callers leave within milliseconds.
+    /// Evicts the oldest connection when full. Legitimate callers leave within milliseconds.
     fn enter(&self) -> (u64, CancellationToken) {
         let closed = CancellationToken::new();
         let (ticket, oldest) = {
@@ -156,7 +155,7 @@ impl Lobby {
 
 pub(super) struct Slot {
     pub remote: SocketAddr,
-    pub lobby: Arc<Lobby>,
+    pub unproven: Arc<UnprovenConnections>,
     pub holders: Shares<String>,
     pub proof: Duration,
     pub permit: OwnedSemaphorePermit,
@@ -176,10 +175,10 @@ pub struct Guarded {
 
 impl Guarded {
     pub(super) fn new(tcp: TcpStream, slot: Slot) -> Self {
-        let (ticket, closed) = slot.lobby.enter();
+        let (ticket, closed) = slot.unproven.enter();
         let connection = Connection(Arc::new(Shared {
             remote: slot.remote,
-            lobby: slot.lobby,
+            unproven: slot.unproven,
             ticket,
             is_proven: AtomicBool::new(false),
             proven: CancellationToken::new(),

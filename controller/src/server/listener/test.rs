@@ -25,7 +25,6 @@ use crate::auth::identity::Role;
 use crate::auth::pki::Issuer;
 use crate::auth::tls::Tls;
 use crate::config::Config;
-use crate::replica::clock;
 use crate::setup::bootstrap;
 
 /// Only ends a test that hangs.
@@ -521,7 +520,7 @@ async fn a_connection_ends_with_its_certificate() {
 }
 
 #[tokio::test]
-async fn a_closed_connection_says_nothing_more() {
+async fn a_closed_connection_fails_reads_and_writes() {
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let address = socket.local_addr().expect("an address");
     let mut other = TcpStream::connect(address).await.expect("connected");
@@ -529,7 +528,7 @@ async fn a_closed_connection_says_nothing_more() {
     let slots = Arc::new(Semaphore::new(1));
     let slot = Slot {
         remote,
-        lobby: Arc::new(Lobby::new(1)),
+        unproven: Arc::new(UnprovenConnections::new(1)),
         holders: Shares::new(1, 1),
         proof: LIMIT,
         permit: slots.try_acquire_owned().expect("a slot"),

@@ -11,7 +11,6 @@ use nube_types::{
 
 use super::*;
 use crate::auth::identity;
-use crate::server;
 
 const OLD: [u8; 16] = [0xaa; 16];
 
@@ -42,11 +41,11 @@ fn facts(number: u64, name: &str) -> NodeFacts {
 }
 
 fn state() -> State {
-    told(vec![])
+    state_after(vec![])
 }
 
 /// A cluster of two hosts, after applying `more`.
-fn told(more: Vec<Command>) -> State {
+fn state_after(more: Vec<Command>) -> State {
     let init = InitCluster {
         cluster_id: OLD,
         project: ProjectId(1),
@@ -195,7 +194,7 @@ fn hosts_come_back_as_the_installation_that_speaks_for_them() {
         address: None,
     };
     let remove = |node| Command::RemoveNode(trust::RemoveNode { node, force: true });
-    let state = told(vec![
+    let state = state_after(vec![
         remove(NodeId(9)),
         Command::CreateJoinToken(join),
         Command::RedeemJoinToken(redeem),
@@ -217,7 +216,7 @@ fn hosts_come_back_as_the_installation_that_speaks_for_them() {
 #[test]
 fn restored_keys_are_listed_and_suspended() {
     let (who, key) = (PrincipalId(1), AccessKeyId(1));
-    let state = told(vec![
+    let state = state_after(vec![
         Command::CreatePrincipal(CreatePrincipal {
             id: who,
             name: Name::new("alice").expect("a name"),

@@ -226,7 +226,7 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
     let lost: Vec<Instance> = state
         .instances_on(command.node)
         .filter(|instance| instance.applied_generation > 0 && !listed.contains(&instance.id))
-        .filter(|instance| instance.desired != DesiredState::Deleted && !is_told_lost(instance))
+        .filter(|instance| instance.desired != DesiredState::Deleted && !is_loss_recorded(instance))
         .cloned()
         .collect();
     for mut instance in lost {
@@ -252,7 +252,7 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
     }
 }
 
-fn is_told_lost(instance: &Instance) -> bool {
+fn is_loss_recorded(instance: &Instance) -> bool {
     instance.desired == DesiredState::Stopped
         && instance.state == InstanceState::Failed
         && instance.applied_generation == instance.generation

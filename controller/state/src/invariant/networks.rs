@@ -201,7 +201,7 @@ fn traffic(state: &State, found: &mut Vec<String>) {
 }
 
 /// Every host with a port has the index of its last network change, and no change is pending.
-pub(super) fn every_host_hears(state: &State) -> bool {
+pub(super) fn every_host_is_notified(state: &State) -> bool {
     let hosts = &state.derived.network.host_networks;
     let heard = |(node, _): &(_, NetworkId)| state.derived.node_networks.contains_key(node);
     state.derived.touched.is_empty() && hosts.iter().all(heard)

@@ -66,12 +66,12 @@ fn note(state: &mut State, verdict: &TargetVerdict) {
         since,
     });
     if turned {
-        tell(state, verdict.load_balancer);
+        notify_change(state, verdict.load_balancer);
     }
 }
 
 /// Rewrites the load balancer, which notifies hosts and watchers.
-fn tell(state: &mut State, balancer: LoadBalancerId) {
+fn notify_change(state: &mut State, balancer: LoadBalancerId) {
     if let Some(balancer) = state.load_balancers.get(&balancer).cloned() {
         super::change::store(state, balancer);
     }
@@ -80,7 +80,7 @@ fn tell(state: &mut State, balancer: LoadBalancerId) {
 pub(super) fn forget(state: &mut State, key: Key) {
     if state.target_health.get(&key).is_some() {
         state.target_health.remove(&key);
-        tell(state, key.0);
+        notify_change(state, key.0);
     }
 }
 

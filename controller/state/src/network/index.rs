@@ -186,7 +186,7 @@ pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
 }
 
 /// Called at the end of an entry: records its index for the hosts of each changed network.
-pub(crate) fn tell_hosts(state: &mut State) {
+pub(crate) fn notify_hosts(state: &mut State) {
     let index = state.index;
     for network in std::mem::take(&mut state.derived.touched) {
         let all = (network, NodeId(0))..=(network, NodeId(u64::MAX));

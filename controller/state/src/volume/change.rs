@@ -278,7 +278,7 @@ pub(crate) fn delete(
     }
     volume::leave(state, &volume, true);
     if let Some(node) = volume.node {
-        volume::tell(state, node);
+        volume::notify_host(state, node);
     }
     Ok(Outcome::Done)
 }

@@ -922,7 +922,7 @@ fn only_tables_with_records_are_written_and_in_order() {
     let empty = codec::decode_snapshot(&with_tables(&[0xa1, 0x01, 0x80]));
     assert!(matches!(empty, Err(CodecError::Malformed { .. })));
     let unknown = codec::decode_snapshot(&with_tables(&[0xa1, 0x18, 0xfe, 0x80]));
-    assert_says_newer(&unknown.expect_err("a table more"));
+    assert_requires_newer(&unknown.expect_err("a table more"));
     let mut state = networked_state();
     state.subnets = nube_state::Table::default();
     let shorter = codec::encode_snapshot(&state);
@@ -1128,11 +1128,11 @@ fn a_field_of_a_newer_version_stops_the_reader() {
     newer.extend([0x82, 0x80, 0x05]);
     let refused = codec::decode_envelope(&newer).expect_err("a field more");
     assert!(matches!(refused, CodecError::Newer { .. }), "{refused:?}");
-    assert_says_newer(&refused);
+    assert_requires_newer(&refused);
 }
 
 /// A8: the error must state that a newer version is needed.
-fn assert_says_newer(error: &CodecError) {
+fn assert_requires_newer(error: &CodecError) {
     let text = error.to_string();
     assert!(text.contains(env!("CARGO_PKG_VERSION")), "{text}");
     assert!(text.contains("newer"), "{text}");
@@ -1163,7 +1163,7 @@ fn a_command_of_a_newer_version_stops_the_reader_by_its_number() {
         other.extend([0x82, 0x18, number, 0x81, 0x80]);
         let refused = codec::decode_envelope(&other).expect_err("an unknown command");
         assert!(matches!(refused, CodecError::Newer { .. }), "{refused:?}");
-        assert_says_newer(&refused);
+        assert_requires_newer(&refused);
         assert!(refused.to_string().contains(&format!("command {number} ")));
     }
 }
@@ -1173,7 +1173,7 @@ fn a_snapshot_of_a_newer_version_stops_the_reader() {
     let bytes = codec::encode_snapshot(&State::default());
     let mut longer = bytes.clone();
     longer.push(0x80);
-    assert_says_newer(&codec::decode_snapshot(&longer).expect_err("something more"));
+    assert_requires_newer(&codec::decode_snapshot(&longer).expect_err("something more"));
     // An extra singleton: the array of eight becomes one of nine.
     let eight = bytes
         .iter()
@@ -1183,8 +1183,8 @@ fn a_snapshot_of_a_newer_version_stops_the_reader() {
     let mut wider = bytes.clone();
     wider[eight] = 0x89;
     wider.insert(meta_ends, 0x05);
-    assert_says_newer(&codec::decode_snapshot(&wider).expect_err("a singleton more"));
+    assert_requires_newer(&codec::decode_snapshot(&wider).expect_err("a singleton more"));
     let mut other = bytes;
     other[0] = FORMAT + 1;
-    assert_says_newer(&codec::decode_snapshot(&other).expect_err("a format more"));
+    assert_requires_newer(&codec::decode_snapshot(&other).expect_err("a format more"));
 }

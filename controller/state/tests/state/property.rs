@@ -769,7 +769,7 @@ proptest! {
             agents_keep_to_themselves(&before, &state, &envelope.command)?;
             hosts_change_by_replacement_or_move(&before, &state, &envelope.command)?;
             effect_is_fair(&before, &state, envelope, &outcome)?;
-            networks::every_host_hears(&before, &state)?;
+            networks::every_host_is_notified(&before, &state)?;
             networks::traffic_only_grows(&before, &state)?;
             quota_and_audit_hold(&before, &state, envelope, &outcome)?;
             for change in state.take_changes() {

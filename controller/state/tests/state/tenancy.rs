@@ -49,7 +49,7 @@ fn with_type(cluster: &TestCluster) -> String {
 }
 
 #[test]
-fn exactly_as_many_as_the_quota_says() {
+fn the_quota_admits_exactly_its_limit() {
     let mut cluster = roomy();
     cluster.done(Command::SetProjectQuota(PROJECT, ten_instances()));
     let size = with_type(&cluster);

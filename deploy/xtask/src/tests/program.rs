@@ -199,7 +199,7 @@ mod test {
     use crate::workspace;
 
     #[test]
-    fn test_programs_are_told_from_other_artifacts() -> Result<()> {
+    fn test_programs_are_distinguished_from_other_artifacts() -> Result<()> {
         let manifest = workspace::root()?.join("tests/e2e/Cargo.toml");
         let line = |name: &str, test: bool| {
             format!(

@@ -159,7 +159,7 @@ async fn a_watcher_that_is_cut_off_again_and_again_misses_and_repeats_nothing() 
 }
 
 #[tokio::test]
-async fn a_listing_is_told_whole_or_not_at_all() {
+async fn a_listing_is_delivered_whole_or_not_at_all() {
     let broken = Log {
         cut_after: 1,
         ..Log::new(10)
@@ -182,7 +182,7 @@ async fn a_listing_is_told_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn forgotten_changes_are_said_and_listed_again() {
+async fn compacted_changes_are_reported_and_listed_again() {
     let log = Log {
         compacted: 5,
         ..Log::new(9)

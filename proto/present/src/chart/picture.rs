@@ -273,7 +273,7 @@ mod test {
     }
 
     #[test]
-    fn days_get_no_bars_and_an_empty_report_says_so() {
+    fn days_get_no_bars_and_an_empty_report_gets_a_notice() {
         let mut report = report();
         report.rows = report.days.clone();
         assert!(!draw(&report).contains("Largest"));

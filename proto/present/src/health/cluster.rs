@@ -50,10 +50,10 @@ pub fn check(answers: &[Answer]) -> Vec<Check> {
 
 /// Whether reads that need a leader can be tried.
 pub fn can_read(answers: &[Answer]) -> bool {
-    said(answers).any(|said| said.cluster.leader_id != 0)
+    replies(answers).any(|said| said.cluster.leader_id != 0)
 }
 
-fn said(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
+fn replies(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
     answers
         .iter()
         .filter_map(|answer| answer.said.as_ref().ok())
@@ -100,7 +100,7 @@ fn controller(answer: &Answer) -> Check {
 
 fn leader(answers: &[Answer]) -> Check {
     let name = "leader";
-    let seen: BTreeSet<(u64, u64)> = said(answers)
+    let seen: BTreeSet<(u64, u64)> = replies(answers)
         .map(|said| (said.cluster.leader_id, said.cluster.term))
         .collect();
     let text = seen.iter().map(|(leader, term)| match leader {
@@ -133,7 +133,7 @@ fn leader(answers: &[Answer]) -> Check {
 fn hashes(answers: &[Answer]) -> Check {
     let name = "state hash";
     let mut at: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
-    for said in said(answers) {
+    for said in replies(answers) {
         for (index, hash) in &said.hashes {
             let members = at.entry(*index).or_default();
             let members = members.entry(hash).or_default();
@@ -149,7 +149,7 @@ fn hashes(answers: &[Answer]) -> Check {
                     replace the member";
         return Check::fail(AREA, name, format!("entry {index}: {parts}"), todo);
     }
-    let asked = said(answers).count();
+    let asked = replies(answers).count();
     let all = at.iter().rev().find(|(_, hashes)| {
         let members: usize = hashes.values().map(Vec::len).sum();
         members == asked && asked > 0
@@ -176,7 +176,7 @@ fn hashes(answers: &[Answer]) -> Check {
 
 /// The leader's view if it answered, because it knows the newest membership.
 pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
-    let views = said(answers).map(|said| &said.cluster);
+    let views = replies(answers).map(|said| &said.cluster);
     views.max_by_key(|it| (it.answered_by == it.leader_id, it.applied_index))
 }
 
@@ -197,7 +197,7 @@ pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing
     let behind = |index| Standing::Up(Some(view.commit_index.saturating_sub(index)));
     let is_leaders = view.answered_by == view.leader_id;
     let was_asked = answers.iter().any(|it| it.address == member.address);
-    match said(answers).find(|said| said.cluster.answered_by == member.id) {
+    match replies(answers).find(|said| said.cluster.answered_by == member.id) {
         Some(own) => behind(own.cluster.applied_index),
         None if is_leaders && member.reachable => behind(member.matched_index),
         None if is_leaders || was_asked => Standing::Silent,
@@ -259,12 +259,12 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
         return Vec::new();
     };
     let voters: Vec<&Member> = view.members.iter().filter(|it| votes(it)).collect();
-    let newest = said(answers).map(|said| said.cluster.commit_index).max();
+    let newest = replies(answers).map(|said| said.cluster.commit_index).max();
     let newest = newest.unwrap_or_default();
     let mut checks = Vec::new();
     let mut good = 0_usize;
     for voter in &voters {
-        let own = said(answers).find(|said| said.cluster.answered_by == voter.id);
+        let own = replies(answers).find(|said| said.cluster.answered_by == voter.id);
         let behind = own.map(|said| newest.saturating_sub(said.cluster.applied_index));
         match behind {
             Some(behind) if behind <= LAG_MAX => good += 1,

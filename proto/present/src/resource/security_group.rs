@@ -154,7 +154,7 @@ mod test {
     }
 
     #[test]
-    fn ranges_and_groups_are_told_apart() {
+    fn ranges_and_groups_are_distinguished() {
         for range in ["0.0.0.0/0", "::/0", "192.0.2.7", "300.1.1.1", "fd00::1"] {
             assert!(is_range(range), "{range}");
         }

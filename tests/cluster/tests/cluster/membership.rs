@@ -146,7 +146,7 @@ impl TestCluster {
             .spawn()?)
     }
 
-    fn said(&self, number: u16) -> anyhow::Result<String> {
+    fn read_output(&self, number: u16) -> anyhow::Result<String> {
         let path = self.cloud.scratch().join(format!("by-hand-{number}"));
         Ok(std::fs::read_to_string(path)?)
     }
@@ -276,7 +276,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
         !child.wait()?.success(),
         "an empty disk starts under an old number"
     );
-    let said = cluster.said(3)?;
+    let said = cluster.read_output(3)?;
     anyhow::ensure!(said.contains("lost its memory"), "{said}");
 
     cluster.cloud.ctl(&["cluster", "remove", "3"])?;
@@ -292,7 +292,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
         !third.wait()?.success(),
         "a removed member ends with a failure"
     );
-    let said = cluster.said(3)?;
+    let said = cluster.read_output(3)?;
     anyhow::ensure!(said.contains("was removed"), "{said}");
     // Later starts fail too.
     let mut third = cluster.start(3)?;

@@ -206,7 +206,7 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     let mut guests = Vec::new();
     for name in &names {
         let who = facts(&cloud, name, &all)?;
-        is_told(&cloud, name, &who)?;
+        check_reported_identity(&cloud, name, &who)?;
         guests.push(who);
     }
     println!("all logged in to after {:?}", begun.elapsed());
@@ -222,7 +222,11 @@ fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
 }
 
 /// Checks that `cloudctl identity` matches what the guest sees.
-fn is_told(cloud: &Cloud, name: &str, who: &BTreeMap<String, String>) -> anyhow::Result<()> {
+fn check_reported_identity(
+    cloud: &Cloud,
+    name: &str,
+    who: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
     let told = cloud.json(&["identity", name])?;
     assert_eq!(told["machine_uuid"], who["smbios-uuid"].as_str());
     assert_eq!(who["machine-id"], who["smbios-uuid"].replace('-', ""));

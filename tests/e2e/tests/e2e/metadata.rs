@@ -56,7 +56,7 @@ fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
         let (status, _) = ask("one", &["PUT", service, "80", token_path])?;
         assert_eq!(status, 400, "a token for no time");
     }
-    a_spoofed_source_hears_nothing(&cloud, &probe)
+    a_spoofed_source_gets_no_reply(&cloud, &probe)
 }
 
 /// The remote shell would split the argument at spaces.
@@ -64,7 +64,7 @@ fn quoted(text: &str) -> String {
     format!("'{text}'")
 }
 
-fn a_spoofed_source_hears_nothing(cloud: &Cloud, probe: &Probe) -> anyhow::Result<()> {
+fn a_spoofed_source_gets_no_reply(cloud: &Cloud, probe: &Probe) -> anyhow::Result<()> {
     let two = cloud.json(&["show", "two"])?;
     let foreign = two["private_ip"].as_str().context("address")?;
     // Use the other guest's address as the source.

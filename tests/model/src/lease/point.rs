@@ -230,7 +230,7 @@ impl Point {
                 self.broken += 1;
                 self.breaks(at);
             }
-            Step::Hears(at) => self.hears(model, at),
+            Step::Hears(at) => self.deliver_to_agent(model, at),
             Step::Arrives(at) => self.arrives(at),
             Step::Confirms(at) => self.confirms(at),
             Step::Grants(at, fresh) => self.grants(model, at, fresh),
@@ -274,7 +274,7 @@ impl Point {
         }
     }
 
-    fn hears(&mut self, model: &Model, at: usize) {
+    fn deliver_to_agent(&mut self, model: &Model, at: usize) {
         let now_ms = self.host_ms(model);
         let message = self.controllers[at].down.remove(0);
         let agent = self.agent.as_mut().expect("the agent runs");

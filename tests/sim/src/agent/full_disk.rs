@@ -17,7 +17,7 @@ impl World {
         let writing = host.running().filter(|_| self.random.random_bool(0.6));
         let writing: Vec<_> = writing.collect();
         host.paused.extend(writing);
-        self.tell_paused(agent);
+        self.report_paused(agent);
         let ms = self.random.random_range(200..30_000);
         self.after(ms, Event::HostSpace { agent });
     }
@@ -29,7 +29,7 @@ impl World {
         }
         self.mark("a paused VM resumed", agent as u64);
         self.agents[agent].host.paused.clear();
-        self.tell_paused(agent);
+        self.report_paused(agent);
     }
 
     /// A pause that was reported before the cluster version rose is not reported again. The VM
@@ -37,11 +37,11 @@ impl World {
     pub(crate) fn end_early_pauses(&mut self, agent: usize) {
         if self.agents[agent].host.paused_early {
             self.agents[agent].host.paused.clear();
-            self.tell_paused(agent);
+            self.report_paused(agent);
         }
     }
 
-    pub(crate) fn tell_paused(&mut self, agent: usize) {
+    pub(crate) fn report_paused(&mut self, agent: usize) {
         let paused = self.agents[agent].host.paused.clone();
         self.core(agent, Input::Paused(paused));
     }

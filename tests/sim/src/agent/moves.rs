@@ -221,7 +221,7 @@ impl World {
         let is_incoming = |id: &_| host.guests.get(id).is_some_and(|guest| guest.is_incoming);
         let incoming = it.instance.filter(is_incoming);
         if let Some(ended) = incoming.and_then(|id| host.remove(id)) {
-            self.tell_ended(agent, ended);
+            self.report_ended(agent, ended);
         }
         for id in it.volumes.iter().map(|volume| volume.id) {
             if self.storage_of(agent).is_some_and(|it| !it.table.has(id)) {

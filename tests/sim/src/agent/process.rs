@@ -73,7 +73,7 @@ impl World {
         });
         self.note("agent starts", agent as u64, agent_epoch);
         self.core(agent, Input::Started);
-        self.tell_paused(agent);
+        self.report_paused(agent);
         self.after(1, Event::AgentTick { agent, life });
     }
 
@@ -315,7 +315,7 @@ impl World {
             .host
             .perform(instance, verb, &step.desired);
         self.note("step", agent as u64, verb as u64);
-        self.trace.tell(|| {
+        self.trace.print_detail(|| {
             format!(
                 "{verb:?} {instance} {:?} alive {alive}",
                 step.desired.version
@@ -328,7 +328,7 @@ impl World {
             self.after(1, Event::Fencer { agent });
         }
         if let Some(ended) = effect.ended {
-            self.tell_ended(agent, ended);
+            self.report_ended(agent, ended);
         }
         if alive {
             self.finished(agent, instance, token, effect.done);
@@ -381,7 +381,7 @@ impl World {
             let ended = host.end(ended.instance, ended.exit);
             self.note("guest ends", agent as u64, 0);
             if let Some(ended) = ended {
-                self.tell_ended(agent, ended);
+                self.report_ended(agent, ended);
             }
         }
     }
@@ -405,13 +405,13 @@ impl World {
             let exit = GuestExit::Crashed("its host's lease ran out".to_owned());
             self.mark("a lease ran out and its guest was ended", agent as u64);
             if let Some(ended) = self.agents[agent].host.end(instance, exit) {
-                self.tell_ended(agent, ended);
+                self.report_ended(agent, ended);
             }
         }
     }
 
-    pub(crate) fn tell_ended(&mut self, agent: usize, ended: GuestEnded) {
-        self.tell_paused(agent);
+    pub(crate) fn report_ended(&mut self, agent: usize, ended: GuestEnded) {
+        self.report_paused(agent);
         self.core(agent, Input::GuestEnded(ended));
     }
 }

@@ -140,7 +140,8 @@ impl World {
         };
         self.note("storage job", agent as u64, token);
         let (step, problem) = (running.job.step(), result.as_ref().err());
-        self.trace.tell(|| format!("{key:?} {step} {problem:?}"));
+        self.trace
+            .print_detail(|| format!("{key:?} {step} {problem:?}"));
         running.turns += 1;
         running.result = (!matches!(result, Ok(Turn::Waits))).then_some(result);
         if let Some(storage) = self.storage_of(agent) {

@@ -58,14 +58,14 @@ fn visible(state: &State, index: u64, changes: &[Change]) -> Vec<Seen> {
     let read = last.into_values().filter_map(watched::read);
     let shown = read.filter(|(record, removed)| *removed || record.revision() == index);
     let mut seen: Vec<_> = shown
-        .filter_map(|(record, removed)| told(&show(state, &record, removed)))
+        .filter_map(|(record, removed)| decode_change(&show(state, &record, removed)))
         .collect();
     seen.sort_unstable();
     seen
 }
 
 /// The change in a message to watchers, decoded as a client would do it.
-pub fn told(shown: &Shown) -> Option<Seen> {
+pub fn decode_change(shown: &Shown) -> Option<Seen> {
     let change = v1::Change::decode(shown.bytes(true)).ok()?;
     Some(Seen {
         record: format!("{}/{}", change.kind, change.id),

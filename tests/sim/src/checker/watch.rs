@@ -36,7 +36,7 @@ impl Watchers {
         self.0.insert(watcher, afresh);
     }
 
-    pub fn told(&mut self, watcher: usize, revision: u64, mut changes: Vec<Seen>) {
+    pub fn record_changes(&mut self, watcher: usize, revision: u64, mut changes: Vec<Seen>) {
         let known = self.0.entry(watcher).or_default();
         hold("A9", revision > known.position, || {
             format!(

@@ -4,7 +4,7 @@
 
 use rand::Rng;
 
-use crate::checker::reference::told;
+use crate::checker::reference::decode_change;
 use crate::world::{Event, World};
 
 impl World {
@@ -36,8 +36,10 @@ impl World {
         for revision in news {
             let shown = revision.shown(&controller.state).iter();
             let shown = shown.filter(|change| of.is_none() || change.project == of);
-            let seen = shown.filter_map(told).collect();
-            self.check.watch.told(watcher, revision.index, seen);
+            let seen = shown.filter_map(decode_change).collect();
+            self.check
+                .watch
+                .record_changes(watcher, revision.index, seen);
             moved = true;
         }
         self.check.watch.reached(watcher, past.head);

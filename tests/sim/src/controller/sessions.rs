@@ -109,7 +109,7 @@ impl World {
                 Output::Confirm => self.read(at, Waiter::Confirm(number)),
                 Output::End(status) => {
                     self.trace
-                        .tell(|| format!("session of {node} ends: {status}"));
+                        .print_detail(|| format!("session of {node} ends: {status}"));
                     self.end_session(at, number, agent);
                 }
             }

@@ -101,7 +101,7 @@ fn the_one_address_goes_to_one_association() {
 }
 
 #[test]
-fn confirmations_say_whether_the_address_is_right() {
+fn confirm_replies_report_whether_the_address_is_valid() {
     let client = DhcpOption::ClientId(vec![1; 10]);
     let old = "fd00:9::9".parse().expect("address");
     for (address, expected) in [(own(), Status::Success), (old, Status::NotOnLink)] {
@@ -115,7 +115,7 @@ fn confirmations_say_whether_the_address_is_right() {
 }
 
 #[test]
-fn a_guest_without_an_address_hears_nothing() {
+fn a_guest_without_an_address_gets_no_reply() {
     let mut guest = guest(5);
     guest.port.address_v6 = None;
     let client = DhcpOption::ClientId(vec![1; 10]);

@@ -294,7 +294,10 @@ async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
     leave_memory(control).await.map_err(fault)?;
     let mut channel = device_channel(control).await.map_err(fault)?;
     let target = json!({ "uri": DEVICE_URI });
-    control.tell("migrate", target, None).await.map_err(fault)?;
+    control
+        .execute("migrate", target, None)
+        .await
+        .map_err(fault)?;
     let mut state = Vec::new();
     let mut bounded = (&mut channel).take(DEVICES_BYTES_MAX);
     let read = tokio::time::timeout(DEVICES_DEADLINE, bounded.read_to_end(&mut state)).await;
@@ -324,7 +327,7 @@ async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
 pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Error> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     let name = json!({ "fdname": "devices" });
-    control.tell("getfd", name, Some(theirs.as_fd())).await?;
+    control.execute("getfd", name, Some(theirs.as_fd())).await?;
     ours.set_nonblocking(true)?;
     Ok(UnixStream::from_std(ours)?)
 }
@@ -333,7 +336,7 @@ pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Err
 pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
     let capability = json!({ "capability": "x-ignore-shared", "state": true });
     let set = json!({ "capabilities": [capability] });
-    let told = control.tell("migrate-set-capabilities", set, None).await;
+    let told = control.execute("migrate-set-capabilities", set, None).await;
     told.map(|_| ())
 }
 

@@ -121,7 +121,7 @@ impl BootSnapshot {
         let source = json!({ "uri": DEVICE_URI });
         // At the same time: QEMU may read before it answers.
         let (told, sent) = tokio::join!(
-            control.tell("migrate-incoming", source, None),
+            control.execute("migrate-incoming", source, None),
             timeout(DEVICES_DEADLINE, channel.write_all(&state)),
         );
         told.map_err(fault)?;

@@ -43,13 +43,13 @@ impl<'a> Mirrors<'a> {
         let number = self.nodes.len();
         self.nodes.push(node.to_owned());
         self.scanning.insert(number);
-        self.tell("block-dirty-bitmap-add", bitmap(node)).await?;
+        self.execute("block-dirty-bitmap-add", bitmap(node)).await?;
         // Each write goes to both hosts, so the mirror catches up with any guest.
         let job = json!({
             "job-id": name(number), "device": node, "target": name(number), "sync": sync,
             "copy-mode": "write-blocking", "auto-dismiss": false,
         });
-        self.tell("blockdev-mirror", job).await
+        self.execute("blockdev-mirror", job).await
     }
 
     /// Whether all are ready, and the bytes that they have copied and have to copy.
@@ -62,7 +62,7 @@ impl<'a> Mirrors<'a> {
                     && (job["status"] == "ready" || job["total-progress"].as_u64() > Some(0))
             };
             if jobs.iter().any(has_scanned) {
-                self.tell("block-dirty-bitmap-disable", bitmap(&self.nodes[number]))
+                self.execute("block-dirty-bitmap-disable", bitmap(&self.nodes[number]))
                     .await?;
                 self.scanning.remove(&number);
             }
@@ -80,7 +80,7 @@ impl<'a> Mirrors<'a> {
     pub async fn finish(&self) -> Result<(), qmp::Error> {
         for number in 0..self.nodes.len() {
             // On a mirror that is ready, this flushes the target and succeeds.
-            self.tell("block-job-cancel", json!({ "device": name(number) }))
+            self.execute("block-job-cancel", json!({ "device": name(number) }))
                 .await?;
         }
         self.concluded().await?;
@@ -90,7 +90,7 @@ impl<'a> Mirrors<'a> {
                 "sync": "bitmap", "bitmap": EARLY_WRITES, "bitmap-mode": "never",
                 "auto-dismiss": false,
             });
-            self.tell("blockdev-backup", job).await?;
+            self.execute("blockdev-backup", job).await?;
         }
         self.concluded().await
     }
@@ -111,8 +111,11 @@ impl<'a> Mirrors<'a> {
         }
     }
 
-    async fn tell(&self, command: &str, arguments: Value) -> Result<(), qmp::Error> {
-        self.control.tell(command, arguments, None).await.map(drop)
+    async fn execute(&self, command: &str, arguments: Value) -> Result<(), qmp::Error> {
+        self.control
+            .execute(command, arguments, None)
+            .await
+            .map(drop)
     }
 }
 
@@ -136,7 +139,7 @@ pub async fn cancel(control: &Qmp) -> Result<bool, qmp::Error> {
             _ => "job-cancel",
         };
         match control
-            .tell(command, json!({ "id": job["id"] }), None)
+            .execute(command, json!({ "id": job["id"] }), None)
             .await
         {
             // It has changed its state meanwhile, and the next round sees that.
@@ -153,7 +156,7 @@ pub async fn remove(control: &Qmp) -> Result<(), qmp::Error> {
         volume::remove(control, "blockdev-del", json!({ "node-name": name })).await?;
         volume::remove(control, "closefd", json!({ "fdname": name })).await?;
     }
-    let nodes = control.tell("query-named-block-nodes", json!({ "flat": true }), None);
+    let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
     for node in nodes.await?.as_array().into_iter().flatten() {
         let mut bitmaps = node["dirty-bitmaps"].as_array().into_iter().flatten();
         if let Some(name) = node["node-name"].as_str()
@@ -191,7 +194,7 @@ mod test {
             "file": { "driver": "file", "filename": "target" },
         });
         control
-            .tell("blockdev-add", target, None)
+            .execute("blockdev-add", target, None)
             .await
             .expect("target");
     }
@@ -236,7 +239,7 @@ mod test {
         for cluster in 1.. {
             let write = format!("qemu-io guest \"write -q -P 7 {}k 4k\"", cluster * 64);
             let write = json!({ "command-line": write });
-            let said = control.tell("human-monitor-command", write, None).await;
+            let said = control.execute("human-monitor-command", write, None).await;
             assert_eq!(said.expect("write"), "");
             if mirrors.poll().await.expect("poll").0 {
                 assert!(cluster > 1, "no write fell into the scan");
@@ -249,7 +252,7 @@ mod test {
         remove(&control).await.expect("remove");
         let flush = json!({ "command-line": "qemu-io guest flush" });
         control
-            .tell("human-monitor-command", flush, None)
+            .execute("human-monitor-command", flush, None)
             .await
             .expect("flush");
         run(

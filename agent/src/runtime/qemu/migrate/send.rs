@@ -250,7 +250,7 @@ impl Sender<'_> {
                 "driver": "nbd", "node-name": name, "export": node, "discard": "unmap",
                 "server": { "type": "fd", "str": name },
             });
-            control.tell("blockdev-add", nbd, None).await?;
+            control.execute("blockdev-add", nbd, None).await?;
             self.mirrors.start(node, sync).await?;
         }
         self.connect(target, MEMORY).await?;
@@ -265,20 +265,20 @@ impl Sender<'_> {
         ];
         set_capabilities(control, &capabilities).await?;
         control
-            .tell(
+            .execute(
                 "migrate-set-parameters",
                 json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": self.downtime_ms }),
                 None,
             )
             .await?;
         control
-            .tell("migrate", json!({ "uri": format!("fd:{MEMORY}") }), None)
+            .execute("migrate", json!({ "uri": format!("fd:{MEMORY}") }), None)
             .await?;
         self.await_migration("pre-switchover").await?;
         nube_failpoint::reach("move-paused");
         self.mirrors.finish().await?;
         control
-            .tell(
+            .execute(
                 "migrate-continue",
                 json!({ "state": "pre-switchover" }),
                 None,

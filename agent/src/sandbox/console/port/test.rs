@@ -58,7 +58,7 @@ async fn a_follower_gets_the_newest_and_then_each_line_once() {
 }
 
 #[tokio::test]
-async fn a_slow_follower_skips_and_is_told() {
+async fn a_slow_follower_skips_and_is_notified() {
     let (_directory, port) = port();
     let mut slow = port.follow(0);
     let line = vec![b'x'; 8 * 1024];
@@ -85,7 +85,7 @@ async fn a_slow_follower_skips_and_is_told() {
 }
 
 #[tokio::test]
-async fn the_second_console_takes_over_and_the_first_is_told() {
+async fn the_second_console_takes_over_and_the_first_is_notified() {
     let (_directory, port) = port();
     assert!(port.console().is_none(), "nothing runs");
     let (run, mut machine, _held) = connected(&port);

@@ -30,7 +30,7 @@ pub async fn create_all(
             )),
             Err(error) if error.exit() == Exit::NotFound => {
                 create(client, &name, boot, disk, progress).await?;
-                progress.say(&format!(
+                progress.print(&format!(
                     "disk {number} is a volume: launch with --volume {name}"
                 ));
             }

@@ -296,7 +296,7 @@ fn time_never_goes_back_and_never_runs_away() {
 }
 
 #[test]
-fn a10_a_newcomer_that_no_leader_reached_asks_those_that_it_was_told_of() {
+fn a10_a_newcomer_that_no_leader_reached_asks_the_members_from_its_join() {
     assert_eq!(whom_to_ask(&[1, 2, 3], &[2, 3, 4]), [1, 2, 3]);
     assert_eq!(whom_to_ask(&[], &[2, 3]), [2, 3]);
 }

@@ -155,7 +155,7 @@ fn verdict() -> impl Strategy<Value = TargetVerdict> {
     })
 }
 
-fn said_by_hosts() -> impl Strategy<Value = Command> {
+fn host_reports() -> impl Strategy<Value = Command> {
     let epoch = prop_oneof![5 => Just(1_u32), 2 => Just(2), 1 => Just(3)];
     let bytes = || prop_oneof![8 => 0..3_000_u64, 1 => Just(u64::MAX), 1 => 0..1_u64 << 50];
     let totals = (instance(), epoch, bytes(), bytes());
@@ -174,7 +174,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         4 => groups(),
         4 => addresses(),
         3 => balancers(),
-        4 => said_by_hosts(),
+        4 => host_reports(),
     ]
 }
 
@@ -271,7 +271,7 @@ fn picture(state: &State, id: NetworkId) -> Picture {
 }
 
 /// A host whose networks changed is marked by the same entry.
-pub fn every_host_hears(before: &State, after: &State) -> Result<(), TestCaseError> {
+pub fn every_host_is_notified(before: &State, after: &State) -> Result<(), TestCaseError> {
     for node in after.nodes.iter().map(|node| node.facts.id) {
         let heard = after.derived.node_networks.get(&node);
         let (was, is) = (pictures(before, node), pictures(after, node));

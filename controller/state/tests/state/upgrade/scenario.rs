@@ -21,7 +21,7 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// A state and the entries that led to it.
 #[derive(Default)]
-struct Teller {
+struct LogBuilder {
     state: State,
     index: u64,
     now_ms: u64,
@@ -30,8 +30,8 @@ struct Teller {
     entries: Vec<(u64, Envelope)>,
 }
 
-impl Teller {
-    fn tell_as(&mut self, request: Option<Request>, command: Command) {
+impl LogBuilder {
+    fn append_as(&mut self, request: Option<Request>, command: Command) {
         // Raft uses some indexes for its own entries.
         self.index += 1 + u64::from(self.index.is_multiple_of(17));
         self.now_ms += 730;
@@ -54,17 +54,17 @@ impl Teller {
     /// A user's mutation.
     fn ask(&mut self, command: Command) {
         self.requests = self.requests.wrapping_add(1);
-        self.tell_as(Some(fixture::request(self.requests, 1)), command);
+        self.append_as(Some(fixture::request(self.requests, 1)), command);
     }
 
     /// A command of the control plane.
-    fn tell(&mut self, command: Command) {
-        self.tell_as(None, command);
+    fn append(&mut self, command: Command) {
+        self.append_as(None, command);
     }
 
     fn wait(&mut self, seconds: u64) {
         self.now_ms += seconds * 1_000;
-        self.tell(fixture::tick());
+        self.append(fixture::tick());
     }
 
     fn report(&mut self, instance: InstanceId, state: InstanceState) {
@@ -81,7 +81,7 @@ impl Teller {
         let mut seen = vec![fixture::observed(instance, state, generation)];
         seen[0].epoch = known.epoch;
         let report = fixture::report(node, epoch, self.sequence, seen);
-        self.tell(Command::ReportInstances(report));
+        self.append(Command::ReportInstances(report));
     }
 
     fn launch(&mut self, id: u64, node: NodeId) {
@@ -92,13 +92,13 @@ impl Teller {
     }
 }
 
-fn beginning(t: &mut Teller) {
-    t.tell(fixture::init());
-    t.tell(fixture::init());
-    t.tell(fixture::members(&[1, 2, 3]));
+fn beginning(t: &mut LogBuilder) {
+    t.append(fixture::init());
+    t.append(fixture::init());
+    t.append(fixture::members(&[1, 2, 3]));
     for (epoch, node) in NODES.into_iter().enumerate() {
-        t.tell(fixture::node(node, 1 + epoch as u64));
-        t.tell(fixture::tick_seen(node, at_ms(t.now_ms)));
+        t.append(fixture::node(node, 1 + epoch as u64));
+        t.append(fixture::tick_seen(node, at_ms(t.now_ms)));
     }
     t.ask(fixture::ssh_key(KEY, "alice", "AAAA"));
     t.ask(fixture::ssh_key(SshKeyId(2), "bob", "BBBB"));
@@ -112,7 +112,7 @@ fn beginning(t: &mut Teller) {
     ));
 }
 
-fn tenants(t: &mut Teller) {
+fn tenants(t: &mut LogBuilder) {
     t.ask(fixture::project(OTHER, "other", Some(Quota::DEFAULT)));
     t.ask(fixture::project(ProjectId(3), "empty", None));
     t.ask(Command::SetProjectQuota(OTHER, Quota::UNLIMITED));
@@ -144,11 +144,11 @@ fn tenants(t: &mut Teller) {
     t.ask(Command::DeleteProject(ProjectId(3)));
     // A missing project, then a repeated request id with the same and with other parameters.
     t.ask(Command::DeleteProject(ProjectId(3)));
-    t.tell_as(Some(fixture::request(3, 1)), fixture::tick());
-    t.tell_as(Some(fixture::request(3, 2)), fixture::tick());
+    t.append_as(Some(fixture::request(3, 1)), fixture::tick());
+    t.append_as(Some(fixture::request(3, 2)), fixture::tick());
 }
 
-fn guests(t: &mut Teller) {
+fn guests(t: &mut LogBuilder) {
     t.launch(1, NODES[0]);
     t.launch(2, NODES[1]);
     t.launch(3, NODES[2]);
@@ -181,7 +181,7 @@ fn guests(t: &mut Teller) {
 }
 
 /// One snapshot is restored and deleted, and its file stays with the instance. Another is kept.
-fn snapshots(t: &mut Teller) {
+fn snapshots(t: &mut LogBuilder) {
     t.ask(fixture::snapshot(70, "before", InstanceId(2)));
     t.ask(fixture::snapshot(71, "before", InstanceId(2)));
     t.ask(fixture::snapshot(71, "kept", InstanceId(1)));
@@ -192,55 +192,55 @@ fn snapshots(t: &mut Teller) {
 }
 
 /// A host becomes unreachable, and returns with a restarted agent that found a guest dead.
-fn silence(t: &mut Teller) {
+fn silence(t: &mut LogBuilder) {
     let last_seen = at_ms(t.now_ms);
     t.now_ms += 30_000;
-    t.tell(fixture::reachable(NODES[1], false, last_seen));
+    t.append(fixture::reachable(NODES[1], false, last_seen));
     t.ask(fixture::action(InstanceId(2), PowerAction::Stop, true));
     t.wait(600);
-    t.tell(fixture::node(NODES[1], 9));
-    t.tell(fixture::reachable(NODES[1], true, at_ms(t.now_ms)));
+    t.append(fixture::node(NODES[1], 9));
+    t.append(fixture::reachable(NODES[1], true, at_ms(t.now_ms)));
     let mut dead = fixture::observed(InstanceId(2), InstanceState::Stopped, 1);
     (dead.found_dead, dead.reason) = (true, "it was not there any more".to_owned());
     let mut report = fixture::report(NODES[1], 9, 1, vec![dead]);
     (report.full, report.unknown) = (true, vec!["process 4711".to_owned()]);
-    t.tell(Command::ReportInstances(report));
+    t.append(Command::ReportInstances(report));
     t.report(InstanceId(2), InstanceState::Stopped);
     // A host reports on another host's instance.
     let lie = vec![fixture::observed(InstanceId(1), InstanceState::Deleted, 9)];
-    t.tell(Command::ReportInstances(fixture::report(
+    t.append(Command::ReportInstances(fixture::report(
         NODES[2], 3, 99, lie,
     )));
 }
 
-fn newcomers(t: &mut Teller) {
+fn newcomers(t: &mut LogBuilder) {
     t.ask(fixture::join_token(1, JoinRole::Controller, "spare"));
     t.ask(fixture::join_token(2, JoinRole::Agent, "n7"));
-    t.tell(fixture::redeem(1, 1, Some("10.0.0.4:7000")));
-    t.tell(fixture::redeem(2, 2, None));
-    t.tell(fixture::redeem(2, 3, None));
+    t.append(fixture::redeem(1, 1, Some("10.0.0.4:7000")));
+    t.append(fixture::redeem(2, 2, None));
+    t.append(fixture::redeem(2, 3, None));
     t.ask(fixture::remove_member(1, &[1, 2, 3], &[]));
     t.ask(fixture::remove_member(2, &[2, 3, 4], &[3, 4]));
     t.ask(Command::SetNodeDrained(NODES[2], false));
 }
 
 /// A host is lost: one of its instances is replaced, and the eviction stays pending.
-fn loss(t: &mut Teller) {
+fn loss(t: &mut LogBuilder) {
     t.ask(fixture::launch_replaceable(InstanceId(8), NODES[2]));
     t.report(InstanceId(8), InstanceState::Running);
     let last_seen = at_ms(t.now_ms);
     t.wait(40);
-    t.tell(fixture::reachable(NODES[2], false, last_seen));
-    t.tell(fixture::fence(NODES[2], 1));
-    t.tell(fixture::fence(NODES[2], 1));
-    t.tell(fixture::replace(InstanceId(8), NODES[2], 1, NODES[0]));
+    t.append(fixture::reachable(NODES[2], false, last_seen));
+    t.append(fixture::fence(NODES[2], 1));
+    t.append(fixture::fence(NODES[2], 1));
+    t.append(fixture::replace(InstanceId(8), NODES[2], 1, NODES[0]));
     t.wait(5);
     t.report(InstanceId(8), InstanceState::Running);
-    t.tell(fixture::replace(InstanceId(8), NODES[2], 1, NODES[1]));
+    t.append(fixture::replace(InstanceId(8), NODES[2], 1, NODES[1]));
 }
 
 /// Networks and their resources. Some commands are refused, and some resources remain.
-fn networks(t: &mut Teller) {
+fn networks(t: &mut LogBuilder) {
     t.ask(net::network(20, "lab", net::range("10.9.0.0/24")));
     t.ask(net::network(21, "gone", net::range("192.168.0.0/16")));
     t.ask(net::gateway(20, false));
@@ -284,25 +284,25 @@ fn networks(t: &mut Teller) {
     balancer.elastic_address = Some(AddressId(51));
     t.ask(Command::CreateLoadBalancer(balancer));
     t.ask(Command::CreateLoadBalancer(net::balancer(61, "gone")));
-    t.tell(net::health(
+    t.append(net::health(
         NODES[0],
         vec![net::verdict(60, InstanceId(8), 2, true)],
     ));
     t.ask(net::drain(60, InstanceId(8), true));
     t.ask(net::delete_balancer(61));
-    t.tell(net::traffic(
+    t.append(net::traffic(
         NODES[0],
         vec![net::totals(InstanceId(8), 2, 5_000, 7_000)],
     ));
     t.wait(86_400);
-    t.tell(net::traffic(
+    t.append(net::traffic(
         NODES[0],
         vec![net::totals(InstanceId(8), 2, 6_000, 7_000)],
     ));
 }
 
 /// Weeks of launches, stops and deletes.
-fn weeks(t: &mut Teller) {
+fn weeks(t: &mut LogBuilder) {
     for round in 0..8 {
         let (id, node) = (100 + round, NODES[(round % 3) as usize]);
         t.launch(id, node);
@@ -322,14 +322,14 @@ fn weeks(t: &mut Teller) {
             // Skip ahead to an index at which replicas compare hashes.
             t.index = 1_000 + round;
             t.wait(1);
-            t.tell(hash_check::due(&t.state).expect("a mark"));
+            t.append(hash_check::due(&t.state).expect("a mark"));
         }
     }
     t.wait(90_000);
 }
 
 /// November is invoiced, corrected and archived.
-fn money(t: &mut Teller) {
+fn money(t: &mut LogBuilder) {
     for command in billing::settings() {
         t.ask(command);
     }
@@ -337,23 +337,23 @@ fn money(t: &mut Teller) {
     // The first round seals, and the second one invoices.
     for _ in 0..2 {
         for command in closing::plan(&t.state, 0) {
-            t.tell(command);
+            t.append(command);
         }
     }
     for command in billing::corrections() {
         t.ask(command);
     }
     let due = webhook::due(&t.state)[0].key;
-    t.tell(billing::attempt(due, Some("timed out")));
+    t.append(billing::attempt(due, Some("timed out")));
     let batch = archive::plan(&t.state).expect("rows of November");
-    t.tell(batch.command(Some(Blob {
+    t.append(batch.command(Some(Blob {
         sha256: [4; 32],
         size_bytes: 700,
     })));
 }
 
 /// Labels, names and keys change, and one instance is rebuilt and another expires.
-fn edits(t: &mut Teller) {
+fn edits(t: &mut LogBuilder) {
     let (vm, brief, dave) = (InstanceId(1), InstanceId(10), SshKeyId(4));
     t.ask(settings::relabel(Kind::Instance, vm.0, "db"));
     t.ask(settings::relabel(Kind::Address, 50, "edge"));
@@ -373,7 +373,7 @@ fn edits(t: &mut Teller) {
         .get(&vm)
         .and_then(|it| it.key_changes.as_ref());
     let result = settings::key_result(vm, 2, changes.expect("revoked").version, "");
-    t.tell(settings::report_keys(NODES[0], vec![result]));
+    t.append(settings::report_keys(NODES[0], vec![result]));
     let soon = at_ms(t.now_ms + 60_000);
     t.ask(settings::launch(brief, |it| {
         (it.disk, it.expires_at) = (Some(Mib(1_280)), Some(soon));
@@ -387,28 +387,28 @@ fn edits(t: &mut Teller) {
 }
 
 /// A group grows, has a member that fails to start, shrinks and is deleted.
-fn scaling(t: &mut Teller) {
+fn scaling(t: &mut LogBuilder) {
     let node = NodeId(78);
     let step = |id| groups::step(&groups::template(), &[(id, node.0)], false);
-    t.tell(fixture::node(node, 1));
+    t.append(fixture::node(node, 1));
     t.ask(groups::create(1, |_| ()));
     let created_at = t.state.time;
-    t.tell(step(200));
+    t.append(step(200));
     t.report(InstanceId(200), InstanceState::Running);
-    t.tell(groups::autoscale(created_at, 2));
-    t.tell(step(201));
+    t.append(groups::autoscale(created_at, 2));
+    t.append(step(201));
     t.report(InstanceId(201), InstanceState::Failed);
-    t.tell(step(202));
+    t.append(step(202));
     t.wait(10);
-    t.tell(step(203));
+    t.append(step(203));
     t.report(InstanceId(203), InstanceState::Running);
     t.ask(groups::scale(1));
-    t.tell(step(204));
+    t.append(step(204));
     t.ask(groups::delete());
 }
 
 /// A volume is backed up, moves with its instance and is deleted. Then the old host is removed.
-fn volumes(t: &mut Teller) {
+fn volumes(t: &mut LogBuilder) {
     for command in storage::scenario() {
         t.ask(command);
     }
@@ -417,30 +417,30 @@ fn volumes(t: &mut Teller) {
 
 /// The entries with their log indexes.
 pub fn entries() -> Vec<(u64, Envelope)> {
-    let mut teller = Teller::default();
-    beginning(&mut teller);
-    tenants(&mut teller);
-    guests(&mut teller);
-    silence(&mut teller);
-    newcomers(&mut teller);
-    loss(&mut teller);
-    networks(&mut teller);
-    weeks(&mut teller);
+    let mut builder = LogBuilder::default();
+    beginning(&mut builder);
+    tenants(&mut builder);
+    guests(&mut builder);
+    silence(&mut builder);
+    newcomers(&mut builder);
+    loss(&mut builder);
+    networks(&mut builder);
+    weeks(&mut builder);
     let [older, newer] = fixture::recorded::by_version();
     for command in older {
-        teller.ask(command);
+        builder.ask(command);
     }
-    money(&mut teller);
-    edits(&mut teller);
-    scaling(&mut teller);
-    volumes(&mut teller);
+    money(&mut builder);
+    edits(&mut builder);
+    scaling(&mut builder);
+    volumes(&mut builder);
     for command in fixture::routes::scenario() {
-        teller.ask(command);
+        builder.ask(command);
     }
     // Remove a separate host, so that the others' evictions stay in the history.
     let passing = NodeId(77);
-    teller.tell(fixture::node(passing, 1));
-    teller.ask(fixture::remove_node(passing, true));
-    newer.into_iter().for_each(|command| teller.ask(command));
-    teller.entries
+    builder.append(fixture::node(passing, 1));
+    builder.ask(fixture::remove_node(passing, true));
+    newer.into_iter().for_each(|command| builder.ask(command));
+    builder.entries
 }

@@ -16,7 +16,7 @@ const EXPLANATIONS: [(&str, &str); 4] = [
 ];
 
 /// Checks that `why` reports `state` and gives no other explanation.
-fn why_says(cloud: &Cloud, name: &str, state: &str) -> anyhow::Result<()> {
+fn check_why(cloud: &Cloud, name: &str, state: &str) -> anyhow::Result<()> {
     cloud.until(&format!("{name} is in the boot state {state}"), || {
         let found = &cloud.json(&["why", name])?["instance"]["boot_state"];
         anyhow::ensure!(*found == format!("BOOT_STATE_{state}"), "{found}");
@@ -36,7 +36,7 @@ fn wait_in_vain(cloud: &Cloud, cases: [(&str, (&str, &str)); 2]) -> anyhow::Resu
         let mut launch = vec!["launch", "--name", &name, "--wait-timeout=40"];
         launch.extend(arguments.split(' '));
         refused(&cloud.try_ctl(&launch)?, text)?;
-        why_says(cloud, &name, state)?;
+        check_why(cloud, &name, state)?;
         foreign::delete(cloud, &name)
     };
     thread::scope(|scope| {
@@ -48,7 +48,7 @@ fn wait_in_vain(cloud: &Cloud, cases: [(&str, (&str, &str)); 2]) -> anyhow::Resu
 
 #[test]
 #[ignore = "suite foreign"]
-fn launch_and_why_say_how_far_a_boot_got() -> anyhow::Result<()> {
+fn launch_and_why_report_how_far_a_boot_got() -> anyhow::Result<()> {
     let cloud = &foreign::cloud(1)?;
     // `int 18h` returns to the BIOS, as an MBR does that finds no active partition.
     let mut sectors = vec![0; 1 << 20];
@@ -78,11 +78,11 @@ fn launch_and_why_say_how_far_a_boot_got() -> anyhow::Result<()> {
             anyhow::ensure!(log.contains(last_line), "{log}");
             Ok(())
         })?;
-        why_says(cloud, card, state)?;
+        check_why(cloud, card, state)?;
         foreign::delete(cloud, card)?;
     }
 
     cloud.import("micro")?;
     cloud.ctl(&["launch", "micro", "--name", "control", "--cold"])?;
-    why_says(cloud, "control", "UP")
+    check_why(cloud, "control", "UP")
 }

@@ -269,7 +269,7 @@ fn the_host_key_is_served_only_after_boot_and_never_listed() {
 
 /// A guest program that fetches untrusted URLs (SSRF) must not be able to read anything.
 #[test]
-fn nothing_is_read_without_a_token_unless_the_image_says_so() {
+fn a_token_is_required_unless_the_image_opts_out() {
     let mut bench = Bench::new();
     for name in ["meta-data", "network-config", "vendor-data", "user-data"] {
         let path = format!("/nocloud/{name}");
