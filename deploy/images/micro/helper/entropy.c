@@ -1,8 +1,8 @@
-/* Credits the host's random bytes to the kernel and makes it reseed at once.
+/* Credits the host's random bytes to the kernel and forces an immediate reseed.
  *
- * Writing to /dev/urandom only mixes: the kernel would not count the bytes, and
- * would hand out numbers from its old state until the next periodic reseed. Two
- * guests restored from one memory image would then draw the same numbers. */
+ * Writing to /dev/urandom only mixes the bytes in: the kernel would not credit them, and
+ * would use its old state until the next periodic reseed. Two VMs that resume from one
+ * boot snapshot would then generate the same numbers. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -59,8 +59,8 @@ int credit_entropy(const char *seed_path)
 		perror("/dev/urandom");
 		return 1;
 	}
-	/* The kernel reads buf_size bytes behind the header: `bytes` follows it
-	 * without a gap, both being of 4-byte alignment or less. */
+	/* The kernel reads buf_size bytes after the header. `bytes` follows it without
+	 * padding, because neither is aligned to more than 4 bytes. */
 	status = ioctl(random_fd, RNDADDENTROPY, &pool) != 0 ||
 		 ioctl(random_fd, RNDRESEEDCRNG) != 0;
 	if (status)

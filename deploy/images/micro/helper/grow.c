@@ -1,5 +1,5 @@
-/* Grows a mounted ext4 to the size of its disk. The kernel does the work; this
- * only asks for it, which saves the image resize2fs and its five libraries. */
+/* Grows a mounted ext4 file system to the size of its disk. Calling the ioctl directly
+ * keeps resize2fs and its five libraries out of the image. */
 #include "nube-guest.h"
 
 #include <errno.h>
@@ -13,12 +13,12 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-/* Not in the kernel's exported headers of every release. */
+/* Some kernel releases do not export this definition. */
 #ifndef EXT4_IOC_RESIZE_FS
 #define EXT4_IOC_RESIZE_FS _IOW('f', 16, uint64_t)
 #endif
 
-/* The size of the block device behind `device`, in sectors of 512 bytes. */
+/* The size of the block device, in 512-byte sectors. */
 static int disk_sectors(dev_t device, uint64_t *sectors)
 {
 	char path[64];
@@ -47,8 +47,9 @@ int grow_file_system(const char *mount_point)
 		return 1;
 	}
 	blocks = sectors * 512 / (uint64_t)fs.f_bsize;
-	/* The same size is no error and changes nothing. EPERM: a bad super block
-	 * backup or a file system mounted after an error; the caller reports it. */
+	/* Resizing to the current size succeeds and has no effect. EPERM means a bad
+	 * backup superblock or a file system that was mounted with errors; the caller
+	 * reports it. */
 	if (ioctl(fd, EXT4_IOC_RESIZE_FS, &blocks) != 0) {
 		perror("nube-guest: grow");
 		status = 1;

@@ -1,8 +1,8 @@
-/* Turns an OpenSSH ed25519 private key into dropbear's form.
+/* Converts an OpenSSH ed25519 private key to dropbear's format.
  *
- * dropbearconvert does the same, but loading its six libraries takes ten
- * times as long under TCG. OpenSSH's form is described in its
- * PROTOCOL.key; dropbear's is two SSH strings: the name, and seed || public key. */
+ * dropbearconvert does the same, but loading its six libraries takes ten times as long
+ * under TCG. OpenSSH's format is described in its PROTOCOL.key. dropbear's is two SSH
+ * strings: the name, and seed || public key. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -101,8 +101,8 @@ static size_t decode_armour(char *text, struct cursor *blob)
 	return blob->left;
 }
 
-/* Finds the 64 bytes seed || public key. Refuses anything encrypted, holding
- * several keys or of another kind. The magic's terminating NUL is part of it. */
+/* Finds the 64 bytes seed || public key. Rejects encrypted files, files with several keys,
+ * and other key types. The magic includes its terminating NUL. */
 static const unsigned char *find_key(struct cursor blob)
 {
 	struct cursor cipher, kdf, options, public_blob, private_blob, name, public_key, pair;

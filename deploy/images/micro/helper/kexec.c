@@ -1,5 +1,5 @@
-/* Starts the kernel that is installed on the disk, unless it is the running one. The
- * host boots the image's kernel directly, also after the guest has installed a newer one. */
+/* Starts the kernel that is installed on the disk, unless it is already running. The host
+ * boots the image's kernel directly, even after the guest has installed a newer one. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -11,11 +11,12 @@
 #include <sys/utsname.h>
 #include <unistd.h>
 
-/* In the setup header of a bzImage: the offset of its version text, less one sector. */
+/* The field of the bzImage setup header that holds the offset of the version string, minus
+ * one sector. */
 #define VERSION_POINTER 0x20e
 #define SECTOR 0x200
 
-/* The text is "RELEASE (BUILDER) VERSION". An update may keep the release. */
+/* The string is "RELEASE (BUILDER) VERSION". An update may change only VERSION. */
 static int is_running(int kernel)
 {
 	struct utsname own;

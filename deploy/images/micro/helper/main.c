@@ -1,5 +1,5 @@
-/* nube-guest: picks the subcommand. Called by rootfs/usr/lib/nube/prepare and
- * finish; users of the guest have no need of it. */
+/* nube-guest: dispatches to a subcommand. Called by the boot scripts, such as
+ * rootfs/usr/lib/nube/prepare and finish; not intended for users. */
 #include "nube-guest.h"
 
 #include <stdio.h>

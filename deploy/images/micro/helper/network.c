@@ -1,5 +1,5 @@
-/* Gives the one interface of a guest what the seed's file `network` says. Each run of `ip`
- * would take an emulated guest up to forty milliseconds. */
+/* Configures the guest's only interface from the seed's `network` file. Each run of `ip`
+ * would take up to 40 ms under emulation. */
 #include "nube-guest.h"
 
 #include <arpa/inet.h>
@@ -15,7 +15,7 @@
 
 #define TEXT_BYTES_MAX 4096
 
-/* As in linux/ipv6.h, which does not go together with netinet/in.h everywhere. */
+/* Copied from linux/ipv6.h, which conflicts with netinet/in.h on some systems. */
 struct address_v6 {
 	struct in6_addr address;
 	uint32_t prefix_length;
@@ -53,7 +53,8 @@ static int read_lines(const char *path, char *text, struct network *network)
 	return network->address ? 0 : -1;
 }
 
-/* A guest that continues still has the MAC of the one that waited, so any will do. */
+/* A resumed VM still has the MAC address from the boot snapshot, so take the first
+ * Ethernet interface. */
 static int find_interface(int fd, struct ifreq *request)
 {
 	struct if_nameindex *all = if_nameindex(), *one;
@@ -70,7 +71,7 @@ static int find_interface(int fd, struct ifreq *request)
 	return found;
 }
 
-/* An address with a prefix length, as 10.0.0.5/16. */
+/* Parses an address with a prefix length, such as 10.0.0.5/16. */
 static int parse(int family, char *text, void *address, int *prefix_length)
 {
 	char *slash = strchr(text, '/');
@@ -82,8 +83,8 @@ static int parse(int family, char *text, void *address, int *prefix_length)
 	return inet_pton(family, text, address) == 1 ? 0 : -1;
 }
 
-/* Nobody else can have the port's addresses. Looking for such a neighbour would keep those of
- * IPv6 unusable for two seconds. */
+/* The port's addresses are unique. Duplicate address detection would leave the IPv6
+ * addresses unusable for two seconds. */
 static void skip_duplicate_detection(const char *interface)
 {
 	char path[96];
@@ -148,7 +149,7 @@ static int set_v4(int fd, struct ifreq *request, const struct network *network)
 		return 0;
 	if (inet_pton(AF_INET, network->gateway, &gateway) != 1)
 		return -1;
-	/* Alone in its network, a guest finds the gateway only by a route of its own. */
+	/* With a /32 address, the gateway needs an on-link route. */
 	if (prefix_length == 32 && set_route(fd, request->ifr_name, gateway, alone, any) != 0)
 		return -1;
 	return set_route(fd, request->ifr_name, any, any, gateway);
@@ -197,7 +198,7 @@ int set_network(const char *path)
 		perror("nube-guest: network");
 		return 1;
 	}
-	/* The guest's owner may have switched IPv6 off, and still has a network. */
+	/* Not fatal, because the user may have disabled IPv6. */
 	if (network.address6 && set_v6(&request, &network) != 0)
 		perror("nube-guest: IPv6");
 	close(fd);

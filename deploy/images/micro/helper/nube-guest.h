@@ -1,5 +1,5 @@
-/* The guest's one small program for what a shell cannot do: one file per
- * subcommand, each returns an exit status and prints its own error. */
+/* nube-guest does what the boot scripts cannot do in the shell. Each subcommand has its
+ * own file, prints its own errors and returns an exit status. */
 #ifndef NUBE_GUEST_H
 #define NUBE_GUEST_H
 

@@ -1,6 +1,6 @@
-/* Copies the seed of a guest that has continued to where its scripts read it.
+/* Copies the seed of a resumed VM to the directory that the boot scripts read.
  *
- * A shell needs a process for each file, which is slow under emulation. */
+ * A shell would need one process per file, which is slow under emulation. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -8,15 +8,16 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-/* More than the host gives. */
+/* Larger than any file that the host provides. */
 #define FILE_BYTES_MAX (512 * 1024)
 
-/* The host tells their lengths in this order (`seed::files` of the agent). */
+/* The host lists the lengths in this order (`seed::files` in the agent). */
 static const char *const names[] = { "meta-data", "network", "authorized-keys",
 				     "ssh-host-ed25519-key", "user-data" };
 static char bytes[FILE_BYTES_MAX];
 
-/* The driver believes each file to be as long as it was in the guest that waited. */
+/* The fw_cfg driver still reports the file sizes from the boot snapshot, so the caller
+ * passes the length. */
 static int copy(const char *from, const char *to, size_t length)
 {
 	size_t done = 0;

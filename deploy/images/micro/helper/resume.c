@@ -1,9 +1,8 @@
-/* Waits at the moment before the guest learns who it is.
+/* Waits for the guest's identity. The host takes the boot snapshot during this wait.
  *
- * The host keeps such a moment, memory and all, and lets other guests continue
- * from it. Each of them finds another text in the file: when it began, by the
- * host's clock, and how long the other files are. It takes fresh entropy before it
- * does anything else. */
+ * Each VM that resumes from the snapshot reads new contents from the fw_cfg file: the
+ * host's current time and the lengths of the other seed files. It reseeds the kernel's
+ * random number generator before it does anything else. */
 #include "nube-guest.h"
 
 #include <fcntl.h>
@@ -13,7 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The host never changes this length: the kernel has remembered it. */
+/* The length is fixed, because the kernel caches it. */
 #define TEXT_BYTES 64
 #define PAUSE_NS 4000000L
 
@@ -29,7 +28,7 @@ static int read_text(int fd, char *text)
 	return 0;
 }
 
-/* The clock stood still while the moment was kept. Moves the text to what follows. */
+/* The clock is stale after a resume. Advances `text` past the timestamp. */
 static int set_clock(char **text)
 {
 	struct timespec now = { .tv_sec = strtoll(*text, text, 10) };
@@ -41,8 +40,8 @@ static int set_clock(char **text)
 	return clock_settime(CLOCK_REALTIME, &now);
 }
 
-/* Returns 0 when the guest has continued, 1 when it boots by itself, and 2 when it
- * continued and must not go on: others would draw the same random numbers. */
+/* Returns 0 after a resume, 1 in a cold boot, and 2 if a resumed VM must not continue, for
+ * example because it would generate the same random numbers as other VMs. */
 int wait_for_identity(const char *seed, const char *directory)
 {
 	const struct timespec pause = { .tv_nsec = PAUSE_NS };
@@ -53,7 +52,7 @@ int wait_for_identity(const char *seed, const char *directory)
 	fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0 || read_text(fd, text) != 0 || strncmp(text, waits, sizeof(waits) - 1) != 0)
 		return 1;
-	/* The host looks for this line. */
+	/* The host waits for this console marker. */
 	puts("nube: waits for its identity");
 	fflush(stdout);
 	do {
@@ -63,7 +62,8 @@ int wait_for_identity(const char *seed, const char *directory)
 			return 2;
 		}
 	} while (strncmp(text, waits, sizeof(waits) - 1) == 0);
-	/* The moment may lie within that read, which then has bytes of both texts. */
+	/* The snapshot may have been taken during the last read, which then mixes old and
+	 * new bytes. */
 	if (read_text(fd, text) != 0) {
 		perror(path);
 		return 2;
