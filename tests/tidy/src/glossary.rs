@@ -1,9 +1,11 @@
-//! Rejects words for which the field has a standard term, in Rust, protobuf and Markdown files.
+//! Rejects words for which the field has a standard term, in every text file that is written by
+//! hand. Some further words are rejected only in the names of Rust functions and types.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::finding::Finding;
+use crate::rust_text::RustText;
 use crate::tree::TextFile;
 
 /// The forms of each word, and the term to use.
@@ -31,6 +33,14 @@ const REJECTED: &[(&str, &str)] = &[
     ("stranger strangers", "an untrusted source"),
 ];
 
+/// These are fine in prose, but do not name an operation.
+const REJECTED_IN_FUNCTIONS: &[&str] = &[
+    "tell", "tells", "told", "telling", "say", "says", "said", "saying", "hear", "hears", "heard",
+];
+
+/// Metaphors that do not describe what a type holds.
+const REJECTED_IN_TYPES: &[&str] = &["town", "lobby", "lasting", "complaints", "luck"];
+
 /// Names and stored texts that releases have published, and names from other libraries.
 const EXEMPT: &[&str] = &[
     "--cell",
@@ -51,6 +61,10 @@ const EXEMPT: &[&str] = &[
     "{Cell,",
     "nube-moment",
     "nube/moment",
+    "/moment/raw",
+    "nube-guest moment",
+    "\"$helper\" moment",
+    "moment SEED_DIRECTORY",
     "\"moment\"",
     "`moment`",
     "\"moments\"",
@@ -70,20 +84,43 @@ const EXEMPT: &[&str] = &[
     "Cell::",
 ];
 
-/// This list, and the files that are about the cells of a table.
+/// The licence, this list, and the files that are about the cells of a table.
 const EXEMPT_FILES: &[&str] = &[
+    "LICENSE",
     "tests/tidy/src/glossary.rs",
     "cli/src/output/table.rs",
     "deploy/xtask/src/bench/report.rs",
 ];
 
+/// Directories of recorded output and test inputs.
+const DATA_DIRECTORIES: &[&str] = &["golden", "corpus", "proptest-regressions"];
+
 pub fn check(file: &TextFile) -> Vec<Finding> {
-    let is_checked = [".rs", ".proto", ".md"]
-        .iter()
-        .any(|end| file.path.ends_with(end));
-    if !is_checked || EXEMPT_FILES.contains(&file.path.as_str()) {
-        return Vec::new();
+    let mut findings = Vec::new();
+    if !is_generated(&file.path) && !EXEMPT_FILES.contains(&file.path.as_str()) {
+        findings.extend(check_words(file));
     }
+    if file.path.ends_with(".rs") {
+        findings.extend(check_names(file));
+    }
+    findings
+}
+
+/// Whether a release, a test or a tool wrote the file, so that it must not be edited.
+fn is_generated(path: &str) -> bool {
+    let has_suffix = |suffixes: &[&str]| suffixes.iter().any(|suffix| path.ends_with(suffix));
+    if has_suffix(&[".rs", ".proto", ".md"]) {
+        return false;
+    }
+    let is_from_release = path
+        .strip_prefix("tests/releases/")
+        .is_some_and(|rest| rest.contains('/'));
+    is_from_release
+        || has_suffix(&[".snap", ".lock"])
+        || path.split('/').any(|part| DATA_DIRECTORIES.contains(&part))
+}
+
+fn check_words(file: &TextFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     // Line 0 is the file's name.
     for (at, line) in [file.path.as_str()]
@@ -99,6 +136,35 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
                 format!("`{word}`"),
                 format!("write {term}"),
             ));
+        }
+    }
+    findings
+}
+
+/// Checks the names that a Rust file declares.
+fn check_names(file: &TextFile) -> Vec<Finding> {
+    let code = RustText::of(&file.text).code;
+    let mut findings = Vec::new();
+    for (at, line) in code.lines().enumerate() {
+        let tokens: Vec<&str> = line.split_whitespace().collect();
+        for pair in tokens.windows(2) {
+            let (banned, advice) = match pair[0] {
+                "fn" => (
+                    REJECTED_IN_FUNCTIONS,
+                    "name the operation, such as send, print, parse or report",
+                ),
+                "struct" | "enum" | "union" | "trait" | "type" => {
+                    (REJECTED_IN_TYPES, "name what the type is")
+                }
+                _ => continue,
+            };
+            let mut parts = pair[1].split(|c: char| !c.is_alphanumeric() && c != '_');
+            let name = parts.next().unwrap_or_default();
+            let is_banned = |word: &String| banned.contains(&word.as_str());
+            if words(name).iter().any(is_banned) {
+                let what = format!("`{name}`");
+                findings.push(Finding::new(&file.path, at + 1, "glossary", what, advice));
+            }
         }
     }
     findings
@@ -167,6 +233,84 @@ mod test {
             "RefCell<u8>",
         ] {
             assert_eq!(rejected(line), [], "{line}");
+        }
+    }
+
+    /// The line of each finding.
+    fn lines(path: &str, text: &str) -> Vec<usize> {
+        let file = TextFile {
+            path: path.to_owned(),
+            text: text.to_owned(),
+        };
+        check(&file).iter().map(|finding| finding.line).collect()
+    }
+
+    #[test]
+    fn scripts_and_configuration_are_checked() {
+        for path in [
+            "deploy/quickstart",
+            "deploy/images/micro/helper/seed.c",
+            "deploy/images/micro/rootfs/etc/inittab",
+            "deploy/systemd/cloud-agent.service",
+            "deploy/needs.txt",
+            "tests/ec2/create.yml",
+            "tests/ec2/tenant.py",
+            "tests/releases/Cargo.toml",
+            "tests/releases/src/lib.rs",
+            "tests/suites.sh",
+        ] {
+            assert_eq!(lines(path, "\n# A kept moment.\n"), [2], "{path}");
+        }
+        assert_eq!(lines("helper/moment.c", ""), [0]);
+    }
+
+    #[test]
+    fn generated_files_are_skipped() {
+        for path in [
+            "Cargo.lock",
+            "agent/tests/golden/disk_boot_kvm.txt",
+            "cli/src/snapshots/status.snap",
+            "tests/fuzz/corpus/config/seed-00",
+            "tests/releases/042676a/interface.txt",
+        ] {
+            assert!(lines(path, "a cell\n").is_empty(), "{path}");
+        }
+    }
+
+    #[test]
+    fn only_the_names_of_the_guest_protocol_are_exempt() {
+        for line in [
+            "read -r text <$fw_cfg/moment/raw",
+            "nube-guest moment $fw_cfg $seed",
+            "ExecStart=/usr/lib/nube/moment",
+            "Wants=nube-moment.service",
+        ] {
+            assert_eq!(rejected(line), [], "{line}");
+            assert_eq!(rejected(&format!("{line} # a moment")).len(), 1, "{line}");
+        }
+    }
+
+    #[test]
+    fn function_and_type_names_are_checked() {
+        for line in [
+            "fn tell() {}",
+            "pub(crate) async fn tell_hosts<T>(to: T) {}",
+            "fn a_slow_follower_of_the_console_skips_and_is_told() {}",
+            "pub struct Town {",
+            "struct Luck(u64);",
+            "enum TestLobby<T> {",
+            "type Complaints = Vec<u8>;",
+        ] {
+            assert_eq!(lines("a.rs", line), [1], "{line}");
+            assert!(lines("a.md", line).is_empty(), "{line}");
+        }
+        for line in [
+            "fn essay(said: u8, hearth: fn(told: u8)) {}",
+            "// fn tell() in struct Town",
+            "let text = \"a fn say() {}\";",
+            "struct Township;",
+        ] {
+            assert!(lines("a.rs", line).is_empty(), "{line}");
         }
     }
 }
