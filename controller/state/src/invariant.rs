@@ -241,7 +241,7 @@ fn uniqueness(state: &State, found: &mut Vec<String>) {
     for facts in state.nodes.iter().map(|node| &node.facts) {
         if !overlay::claims(facts).all(|claim| claims.insert(claim)) {
             found.push(format!(
-                "C10: {} has another host's address or key",
+                "C21: {} has another host's address or key",
                 facts.id
             ));
         }

@@ -77,7 +77,7 @@ fn subnets(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C3: a network has one gateway unless it is isolated, and a subnet is in at most one route table,
+/// C20: a network has one gateway unless it is isolated, and a subnet is in at most one route table,
 /// which is of its network.
 fn routes(state: &State, found: &mut Vec<String>) {
     let (mut networks, mut subnets) = (BTreeSet::new(), BTreeSet::new());
@@ -87,7 +87,7 @@ fn routes(state: &State, found: &mut Vec<String>) {
             network.is_ok_and(|it| !it.isolated) && networks.insert(id)
         };
         if state.projects.get(&gateway.project).is_none() || !gateway.network.is_none_or(is_right) {
-            found.push(format!("C3: {} has a wrong network", gateway.id));
+            found.push(format!("C20: {} has a wrong network", gateway.id));
         }
     }
     for table in state.route_tables.iter() {
@@ -97,7 +97,7 @@ fn routes(state: &State, found: &mut Vec<String>) {
         };
         let network = network::find(state, table.project, table.network);
         if network.is_err() || !table.subnets.iter().all(is_right) {
-            found.push(format!("C3: {} has a wrong network or subnet", table.id));
+            found.push(format!("C20: {} has a wrong network or subnet", table.id));
         }
     }
 }

@@ -248,7 +248,7 @@ const CONSEQUENCES: [&str; 12] = [
     "webhook.failed",
 ];
 
-/// C2 for tenants: nothing is added beyond a quota, and every mutation that
+/// C19: nothing is added beyond a quota, and every mutation that
 /// took effect left exactly one audit record.
 fn quota_and_audit_hold(
     before: &State,

@@ -1,4 +1,4 @@
-//! C2 on real processes: quotas hold under concurrent launches and leader failure. Also tests that
+//! C19 on real processes: quotas hold under concurrent launches and leader failure. Also tests that
 //! deleting an access key revokes it on every controller.
 
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
 //! Checks the steps of scaling groups: they keep the number of members bounded (C14), and respect
-//! quotas (C2) and spending limits (D9).
+//! quotas (C19) and spending limits (D9).
 
 use nube_state::command::StepScalingGroup;
 use nube_state::scaling_group::{FAILURES_MAX, Phase, members, plan};
@@ -61,7 +61,7 @@ fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
         let used = state.project_use(group.project).instances;
         let project = state.projects.get(&group.project);
         let fits = project.is_some_and(|project| used <= project.quota.instances);
-        hold("C2", fits, || {
+        hold("C19", fits, || {
             format!("{id} launched past its quota at {index}")
         });
         hold("D9", budget::admit(state, group.project).is_ok(), || {

@@ -227,7 +227,7 @@ impl Reference {
         }
     }
 
-    /// A launch stays within its project's quota (C2). The quota may be lowered later, even below
+    /// A launch stays within its project's quota (C19). The quota may be lowered later, even below
     /// current usage.
     fn check_quota(&self, index: u64, command: &Command, outcome: &Outcome) {
         let (Command::LaunchInstances(launch), Outcome::Instances(_)) = (command, outcome) else {
@@ -240,7 +240,7 @@ impl Reference {
         if let Some(row) = rows.iter().find(|row| row.used > row.limit) {
             let (resource, used, limit) = (row.resource, row.used, row.limit);
             fail(
-                "C2",
+                "C19",
                 format!("{used} {resource} of {limit} after a launch at {index}"),
             );
         }
@@ -285,8 +285,8 @@ impl Reference {
     fn check(&self, broken: &[String]) {
         if let Some(broken) = broken.first() {
             let invariant = [
-                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C2", "C3", "C9", "D2", "D8", "D9",
-                "E5", "H",
+                "A5", "A7", "C13", "C14", "C15", "C16", "C1", "C20", "C21", "C2", "C3", "C9", "D2",
+                "D8", "D9", "E5", "H",
             ];
             let invariant = invariant
                 .into_iter()
