@@ -160,9 +160,16 @@ fn a_delete_finishes_after_an_interrupted_removal() -> anyhow::Result<()> {
                  rbd rm {image} & while rbd info {image}; do :; done; kill -9 $!"
             ))?;
             assert!(ceph.images()?.contains(&image), "the removal has ended");
+            let steps = || {
+                let log = std::fs::read_to_string(lab.dir("host-1").join("log"))?;
+                let done = log.lines().filter(|it| it.contains("storage step done"));
+                anyhow::Ok(done.filter(|it| it.contains(&id)).count())
+            };
+            let before = steps()?;
             ctl(&format!("volume delete {volume} --yes"))?;
-            lab.until("the image is gone", || {
-                anyhow::ensure!(!ceph.images()?.contains(&id));
+            // The agent's last `rbd` would hang if Ceph stopped first.
+            lab.until("the image is gone, and the agent has finished", || {
+                anyhow::ensure!(!ceph.images()?.contains(&id) && steps()? > before);
                 Ok(())
             })?;
         }
