@@ -86,6 +86,7 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     let ms = match (observed.state, observed.stage) {
         (Is::Starting, Stage::Continued) => RESUME_MS,
         (Is::Running | Is::Stopping, Stage::Running | Stage::Continued) => STOP_GRACE_MS,
+        (Is::Stopping, Stage::Paused) => return see_no_guest(state, instance, observed),
         // An agent of 0.2.0 does not say whether a guest that it stops still executes.
         (Is::Stopping | Is::Deleting, _) | (Is::Running, Stage::None | Stage::Boot) => return,
         _ => return see_no_guest(state, instance, observed),

@@ -33,8 +33,9 @@ impl Core {
         }
         let is_resuming = slot.is_resuming && matches!(slot.machine.phase, Phase::Starting(_));
         match (observed.state(), self.paused.contains(&id)) {
-            (InstanceState::Running, true) => observed.set_stage(InstanceStage::Paused),
-            (InstanceState::Stopping, true) => observed.set_stage(InstanceStage::Unspecified),
+            (InstanceState::Running | InstanceState::Stopping, true) => {
+                observed.set_stage(InstanceStage::Paused);
+            }
             (InstanceState::Starting, _) if is_resuming => {
                 observed.set_stage(InstanceStage::Continued);
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nube_agent::session::hub::TICK_MS;
 use nube_state::operation::moves;
-use nube_state::{DesiredState, Instance, State, version};
+use nube_state::{DesiredState, Instance, InstanceState, State, version};
 use nube_types::limits::STOP_GRACE_MS;
 use nube_types::{InstanceId, TimestampMs};
 
@@ -60,11 +60,11 @@ impl World {
         {
             let (id, is_wanted) = (instance.id, instance.desired == DesiredState::Running);
             let last = before.get(&id);
-            let Some(wanted_at) = is_wanted
-                .then_some(state.time)
-                .or(last.map(|it| it.wanted_at))
-            else {
-                continue;
+            let wanted_at = match last {
+                Some(last) if !is_wanted => last.wanted_at,
+                // A shutdown that began under other rules stays free, even if a start follows.
+                None if !is_wanted || instance.state == InstanceState::Stopping => continue,
+                _ => state.time,
             };
             let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
             let executes =

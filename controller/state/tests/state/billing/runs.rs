@@ -77,6 +77,17 @@ fn neither_a_second_command_nor_a_late_report_extends_the_30_seconds() {
 }
 
 #[test]
+fn a_guest_is_free_while_a_full_disk_pauses_its_shutdown() {
+    let mut cluster = accounted_cloud();
+    cluster.run(VM);
+    cluster.act(100, PowerAction::Stop);
+    cluster.shows(105, Is::Stopping, Stage::Paused);
+    cluster.shows(115, Is::Stopping, Stage::Running);
+    cluster.shows(120, Is::Stopped, Stage::None);
+    assert_eq!(cluster.billed(), [(0, Some(105)), (115, Some(120))]);
+}
+
+#[test]
 fn a_guest_that_never_started_is_free() {
     let mut cluster = accounted_cloud();
     cluster.done(launch(VM));
