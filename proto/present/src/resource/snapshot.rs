@@ -30,7 +30,7 @@ impl View for Snapshot {
             .with("COPY", copy)
             .with("->DISK", mib(self.virtual_size_bytes >> 20))
             .with(">STORED", stored(self))
-            .with(">A MONTH|Per month", money(self.price_nanos_per_month, 4))
+            .with("*>A MONTH|Per month", money(self.price_nanos_per_month, 4))
             .with("CREATED|Taken", time(self.created_at_ms))
             .with("+ID", &self.id)
             .with("/LABELS", Value::labels(&self.labels))
