@@ -50,6 +50,8 @@ fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ("expires_in_seconds", it.expires_in_seconds != 0),
         ("strategy", it.strategy() == v1::PlacementStrategy::Pack),
         ("on_host_failure", replaces),
+        ("root_disk_labels", !it.root_disk_labels.is_empty()),
+        ("port_labels", !it.port_labels.is_empty()),
     ];
     match fields.into_iter().find(|(_, is_set)| *is_set) {
         None => Ok(()),
