@@ -478,12 +478,10 @@ fn traces(cloud: &Cloud) -> anyhow::Result<(serde_json::Value, Vec<String>)> {
         "--last",
         "1",
     ])?;
-    let find = format!(
-        "find {} -name '{}'",
-        cloud.dir().display(),
-        "[0-9a-f]".repeat(64)
-    );
-    let files = nube_harness::shell(&format!("{find} | grep /controller- | sort"))?;
+    let files = nube_harness::shell(&format!(
+        "find {}/images -type f | sort",
+        cloud.dir().display()
+    ))?;
     let files: Vec<String> = files.lines().map(str::to_owned).collect();
     anyhow::ensure!(!files.is_empty(), "no image file was found");
     Ok((events["events"].take(), files))
@@ -502,8 +500,20 @@ async fn rehearse(
         Err(status) if is_dry_run(&status) || attempts == 1 => {}
         other => anyhow::bail!("{other:?}"),
     }
-    anyhow::ensure!(traces(cloud)? == before, "it has changed something");
+    let after = traces(cloud)?;
+    anyhow::ensure!(after.0 == before.0, "it was committed: {}", after.0);
+    let is_clean = after.1 == before.1 || backup_ran_since(cloud, &before.0)?;
+    anyhow::ensure!(is_clean, "it has stored files");
     Ok(())
+}
+
+/// An earlier call's backup stores its files in the background.
+fn backup_ran_since(cloud: &Cloud, events: &serde_json::Value) -> anyhow::Result<bool> {
+    let ms = |it: &serde_json::Value| it.as_str().and_then(|it| it.parse::<u64>().ok());
+    let since = ms(&events[0]["time_ms"]).context("an event")?;
+    let all = cloud.json(&["operation", "list"])?;
+    let mut all = all["operations"].as_array().context("operations")?.iter();
+    Ok(all.any(|it| ms(&it["ended_at_ms"]).is_some_and(|ms| ms == 0 || ms >= since)))
 }
 
 /// Adds [`LABEL`] to the fields that take labels for the result. Returns whether there is one.
@@ -629,6 +639,9 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
         let rehearsed = rehearse(cloud, admin, (method, &message), attempts).await;
         rehearsed.with_context(|| format!("the dry run of {name}"))?;
         let first = insist(admin, method, &message, attempts).await;
+        if name == "ClusterService/RevokeOperatorCertificates" {
+            cloud.certify_operator()?;
+        }
         let secrets = match first {
             Ok(answer) if is_labeled && !answer.iter().any(|it| it == LABEL) => {
                 anyhow::bail!("{name} has set no labels: {answer:?}")
