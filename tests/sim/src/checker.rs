@@ -49,7 +49,7 @@ pub struct Checker {
     /// What clients saw of limits (A2).
     pub registers: registers::Registers,
     /// What hosts ran (D12).
-    runs: runs::Runs,
+    pub runs: runs::Runs,
     /// What watchers saw (A9).
     pub watch: watch::Watchers,
     /// Coverage counters.

@@ -20,6 +20,8 @@ pub struct Runs {
     /// By agent: the time of its last tick, and its instances.
     hosts: BTreeMap<usize, (u64, BTreeMap<InstanceId, Watched>)>,
     liars: BTreeSet<usize>,
+    /// Cluster time at the last entry.
+    time: TimestampMs,
 }
 
 #[derive(Clone, Copy)]
@@ -37,6 +39,23 @@ fn follows_its_host(state: &State, instance: &Instance) -> bool {
         && node.is_some_and(|it| it.reachable && !it.trust.gone)
         && !account.is_some_and(|it| it.budget.is_some() || it.is_prepaid)
         && moves::of_instance(state, instance.id).is_none()
+}
+
+impl Runs {
+    /// Call after each entry, because other rules may apply only between two ticks of an agent. A
+    /// jump of cluster time ends every grace period at once.
+    pub(crate) fn forget_exempt(&mut self, state: &State) {
+        if state.time.since_ms(self.time) > STOP_GRACE_MS {
+            self.hosts.clear();
+        }
+        self.time = state.time;
+        for (_, watched) in self.hosts.values_mut() {
+            watched.retain(|id, _| {
+                let instance = state.instances.get(id);
+                instance.is_some_and(|it| follows_its_host(state, it))
+            });
+        }
+    }
 }
 
 impl World {
@@ -59,16 +78,18 @@ impl World {
             .filter(|it| follows_its_host(state, it))
         {
             let (id, is_wanted) = (instance.id, instance.desired == DesiredState::Running);
+            let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
+            let executes =
+                guest.is_some_and(|it| it.executes()) && !known.host.paused.contains(&id);
             let last = before.get(&id);
             let wanted_at = match last {
                 Some(last) if !is_wanted => last.wanted_at,
                 // A shutdown that began under other rules stays free, even if a start follows.
-                None if !is_wanted || instance.state == InstanceState::Stopping => continue,
+                None if !is_wanted || executes && instance.state != InstanceState::Running => {
+                    continue;
+                }
                 _ => state.time,
             };
-            let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
-            let executes =
-                guest.is_some_and(|it| it.executes()) && !known.host.paused.contains(&id);
             let is_metered = instance.is_metered(state);
             let is_wrong = match executes {
                 true => !is_metered && state.time.since_ms(wanted_at) < STOP_GRACE_MS,

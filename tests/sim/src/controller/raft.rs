@@ -234,6 +234,7 @@ impl World {
             self.check
                 .reference
                 .applied(self.now_ms, place, &entry.data, seen);
+            self.check.runs.forget_exempt(self.check.reference.state());
             if let Some(waiter) = entry.ticket.and_then(|t| controller.waiting.remove(&t)) {
                 controller.answers.push((waiter, index, outcome));
             }
