@@ -18,7 +18,7 @@ use crate::reason::Reason;
 use crate::state::State;
 use crate::table::Record;
 use crate::trust::{self, Trust};
-use crate::{event, network, overlay, resource};
+use crate::{event, network, overlay, resource, version};
 
 /// Limit on the unknown objects that are stored per host.
 const UNKNOWN_LISTED_MAX: usize = 20;
@@ -434,6 +434,11 @@ pub(crate) fn set_drained(
     node: NodeId,
     drained: bool,
 ) -> Result<Outcome, Refusal> {
+    // A removed host may still count as reachable. Only its drain keeps new instances away.
+    let is_removed = state.nodes.get(&node).is_some_and(|it| it.trust.gone);
+    if is_removed && !drained && version::of(state) >= version::CONTINUITY {
+        return Err(resource::absent::<Node>(&node));
+    }
     let index = state.index;
     let found = state.nodes.update(&node, |node| {
         if node.drained != drained {

@@ -275,6 +275,20 @@ fn a_removed_host_is_no_longer_oversold_once_its_instances_are_replaced() {
 }
 
 #[test]
+fn a_removed_host_stays_drained() {
+    let mut cluster = TestCluster::with_nodes(&[ONE, TWO]);
+    cluster.done(fixture::raise_version(2));
+    cluster.done(fixture::remove_node(ONE, true));
+    cluster.done(Command::SetNodeDrained(TWO, true));
+
+    let refusal = cluster.refused(Command::SetNodeDrained(ONE, false));
+    assert!(matches!(refusal, Refusal::NotFound { .. }), "{refusal:?}");
+    cluster.refused(launch_one(InstanceId(1), ONE));
+    cluster.done(Command::SetNodeDrained(TWO, false));
+    cluster.done(launch_one(InstanceId(1), TWO));
+}
+
+#[test]
 fn a_host_bills_no_more_than_its_link_carries() {
     let mut cluster = TestCluster::with_nodes(&[ONE]);
     let id = InstanceId(1);
