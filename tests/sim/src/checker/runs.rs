@@ -79,13 +79,13 @@ impl World {
         {
             let (id, is_wanted) = (instance.id, instance.desired == DesiredState::Running);
             let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
-            let executes =
-                guest.is_some_and(|it| it.executes()) && !known.host.paused.contains(&id);
+            let is_alive = guest.is_some_and(|it| it.executes());
+            let executes = is_alive && !known.host.paused.contains(&id);
             let last = before.get(&id);
             let wanted_at = match last {
                 Some(last) if !is_wanted => last.wanted_at,
                 // A shutdown that began under other rules stays free, even if a start follows.
-                None if !is_wanted || executes && instance.state != InstanceState::Running => {
+                None if !is_wanted || is_alive && instance.state != InstanceState::Running => {
                     continue;
                 }
                 _ => state.time,
