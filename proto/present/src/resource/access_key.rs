@@ -1,4 +1,4 @@
-//! Access keys.
+//! How access keys are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::AccessKey;
 

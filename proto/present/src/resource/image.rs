@@ -1,4 +1,4 @@
-//! Images.
+//! How images are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::{Blob, Datasource, DiskFormat, DiskUse, Firmware, Image, UserDataSupport};
 

@@ -1,4 +1,4 @@
-//! Instances.
+//! How instances are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::{
     HostFailurePolicy, Instance, InstanceKind, InstanceState, SshKeyState, Volume,

@@ -1,4 +1,4 @@
-//! SSH keys.
+//! How SSH keys are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::SshKey;
 

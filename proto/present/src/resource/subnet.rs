@@ -1,4 +1,4 @@
-//! Subnets.
+//! How subnets are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::Subnet;
 

@@ -1,4 +1,4 @@
-//! Volumes.
+//! How volumes are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::{Volume, VolumeContent, VolumeState};
 

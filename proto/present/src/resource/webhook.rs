@@ -1,4 +1,4 @@
-//! Webhooks.
+//! How webhooks are shown, in `cloudctl` and the console alike.
 
 use nube_proto::v1::Webhook;
 
