@@ -127,7 +127,7 @@ mod test {
             (InstanceId(n), seen)
         };
         let view = View {
-            instances: BTreeMap::from([
+            instances: imbl::OrdMap::from_iter([
                 seen(1, InstanceState::Running, "r1"),
                 seen(2, InstanceState::Running, "r2"),
                 seen(3, InstanceState::Stopped, "r3"),

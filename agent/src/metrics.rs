@@ -33,6 +33,8 @@ pub struct Events {
     pub reports_unacknowledged: Gauge,
     pub heartbeats_sent: Counter,
     pub heartbeats_acknowledged: Counter,
+    pub resumes_sent: Counter,
+    pub digest_mismatches: Counter,
 }
 
 pub fn events() -> &'static Events {
@@ -64,6 +66,8 @@ impl Events {
             reports_unacknowledged: Gauge::default(),
             heartbeats_sent: Counter::default(),
             heartbeats_acknowledged: Counter::default(),
+            resumes_sent: Counter::default(),
+            digest_mismatches: Counter::default(),
         }
     }
 
@@ -127,6 +131,10 @@ impl Events {
         ] {
             registry.register(name, help, gauge.clone());
         }
+        self.register_messages(registry);
+    }
+
+    fn register_messages(&self, registry: &mut Registry) {
         for (name, help, counter) in [
             (
                 "nube_agent_reports_sent",
@@ -142,6 +150,16 @@ impl Events {
                 "nube_agent_reports_acknowledged",
                 "Reports that a leader has committed",
                 &self.reports_acknowledged,
+            ),
+            (
+                "nube_agent_resumes_sent",
+                "Requests for the changes that this host lacks",
+                &self.resumes_sent,
+            ),
+            (
+                "nube_agent_digest_mismatches",
+                "Times that this host's view differed from the leader's",
+                &self.digest_mismatches,
             ),
             (
                 "nube_agent_heartbeats_sent",

@@ -1,12 +1,14 @@
-//! Tenant networks on this host. `spec` validates the desired state and `task` applies it.
+//! Tenant networks on this host. `desired` keeps and validates the leader's records, and `task`
+//! applies them.
 //!
 //! ```text
-//!  hub ─ DesiredNetworks ─► spec ─► task ─┬─► apply (devices, routes, rules)
-//!                                         ├─► service/* (metadata, DHCP, DNS)
-//!                                         └─► meter, health ─► hub ─► leader
+//!  hub ─ NetworkChanges ─► desired ─► task ─┬─► apply, update (devices, routes, rules)
+//!                                           ├─► service/* (metadata, DHCP, DNS)
+//!                                           └─► meter, health ─► hub ─► leader
 //! ```
 
 pub mod apply;
+pub mod desired;
 pub mod elastic;
 pub mod firewall;
 pub mod guests;
@@ -15,6 +17,7 @@ pub mod hosts;
 pub mod kernel;
 pub mod keys;
 pub mod meter;
+pub mod mirror;
 pub mod plan;
 pub mod port;
 pub mod rules;
@@ -26,6 +29,7 @@ pub mod store;
 pub mod task;
 pub mod tenant;
 pub mod testbed;
+pub mod update;
 pub mod veth;
 pub mod wireguard;
 

@@ -64,9 +64,11 @@ const IDLE_MS: u64 = 60_000;
 /// Messages from the session to the reconciler.
 #[derive(Debug)]
 pub enum Event {
-    /// The leader's complete list of this node's instances.
+    /// The leader's list of this node's instances.
     Desired {
         desired_list: Vec<DesiredInstance>,
+        /// If the list has only changes: the instances that have left it.
+        unlisted: Option<Vec<InstanceId>>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
@@ -176,9 +178,9 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                 // would disable this branch until the next event.
                 joined = self.verbs.join_next(), if !self.verbs.is_empty() => self.joined(joined),
                 event = events.recv() => match event {
-                    Some(Event::Desired { desired_list, fence_epoch }) => {
+                    Some(Event::Desired { desired_list, unlisted, fence_epoch }) => {
                         self.cancel_starts(&desired_list);
-                        self.feed(Input::Desired { desired_list, fence_epoch });
+                        self.feed(Input::Desired { desired_list, unlisted, fence_epoch });
                     }
                     Some(Event::Lease(held)) => self.feed(Input::Lease(held)),
                     Some(Event::Told(ids)) => self.feed(Input::Told(ids)),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use nube_proto::agent::v1::{DesiredNetworks, Hello, agent_message};
+use nube_proto::agent::v1::{Hello, NetworkChanges, agent_message};
 use nube_types::hardware;
 use nube_types::net::Ipv4Prefix;
 use tokio::signal::unix::{SignalKind, signal};
@@ -153,7 +153,7 @@ impl TenantNetworks {
     fn task(
         self,
         config: &Config,
-        desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+        desired: mpsc::UnboundedReceiver<NetworkChanges>,
         tell: mpsc::Sender<agent_message::Message>,
         handshake: watch::Sender<Option<PublicKeys>>,
     ) -> Task {
@@ -163,6 +163,7 @@ impl TenantNetworks {
         Task::new(Parts {
             networks: self.networks,
             guests: self.guests,
+            node: config.node_id,
             desired,
             tell,
             store: self.store,
@@ -229,7 +230,7 @@ async fn serve<D: Driver + Storage>(
     let (to_hub, for_hub) = mpsc::channel(EVENTS_QUEUED);
     let (roster, wanted) = Roster::new(config.controllers.clone(), journal.controllers()?);
     let overlay = networks.as_ref().and_then(|networks| networks.overlay);
-    let (desired, requested) = watch::channel(None);
+    let (desired, requested) = mpsc::unbounded_channel();
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
     let (handshake, keys) = watch::channel(None);
     let senders = (to_reconciler.clone(), tell.clone());
@@ -472,6 +473,7 @@ fn hello(
         host_cpu_features: String::new(),
         guest_cpu_features: String::new(),
         capabilities: capabilities(),
+        accepts_changes: true,
     }
 }
 

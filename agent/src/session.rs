@@ -16,13 +16,14 @@ pub mod link;
 pub mod renew;
 pub mod roster;
 pub mod rules;
+mod streams;
 pub mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_proto::agent::v1::{AgentMessage, DesiredNetworks, agent_message, controller_message};
+use nube_proto::agent::v1::{AgentMessage, NetworkChanges, agent_message, controller_message};
 use tokio::sync::{mpsc, watch};
 
 use crate::host::clock::Clock;
@@ -48,8 +49,7 @@ pub enum LinkEvent {
 /// Channels between the hub and the tasks for networks and SSH keys.
 #[derive(Debug)]
 pub struct Channels {
-    /// The leader's latest list; `None` before the first.
-    pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
+    pub desired: mpsc::UnboundedSender<NetworkChanges>,
     pub keys: watch::Sender<crate::keys::Changed>,
     /// Reports for the leader. They are periodic, so they are dropped while
     /// there is no leader.
@@ -160,22 +160,36 @@ impl HubTask {
             HubOutput::Send(link, message) => self.send(link, *message),
             HubOutput::Obey {
                 desired_list,
+                unlisted,
                 fence_epoch,
             } => {
                 let changed = desired_list.iter().filter_map(|it| match &it.desire {
                     Desire::Running(spec) if spec.login.version > 0 => Some(Arc::clone(spec)),
                     _ => None,
                 });
-                self.channels.keys.send_replace(changed.collect());
+                let named = desired_list.iter().map(|it| it.instance);
+                let named: BTreeSet<_> = named.chain(unlisted.iter().flatten().copied()).collect();
+                self.channels.keys.send_modify(|all| {
+                    all.retain(|it| unlisted.is_some() && !named.contains(&it.instance));
+                    all.extend(changed);
+                });
                 let event = Event::Desired {
                     desired_list,
+                    unlisted,
                     fence_epoch,
                 };
                 self.notify_reconciler(event).await;
             }
             HubOutput::Networks(networks) => {
                 // There is no receiver when guests are simulated.
-                let _ = self.channels.desired.send(Some(networks));
+                let _ = self.channels.desired.send(networks);
+            }
+            HubOutput::Mismatch(stream) => {
+                tracing::error!(
+                    stream,
+                    "this host's view differs from the leader's; asking for a snapshot"
+                );
+                metrics::events().digest_mismatches.inc();
             }
             HubOutput::Storage(desired) => self.notify_reconciler(Event::Storage(desired)).await,
             HubOutput::Warm(specs) => self.notify_reconciler(Event::Warm(specs)).await,
@@ -207,6 +221,7 @@ impl HubTask {
             Some(agent_message::Message::Traffic(_) | agent_message::Message::Health(_)) => {
                 &metrics::events().network_reports_sent
             }
+            Some(agent_message::Message::Resume(_)) => &metrics::events().resumes_sent,
             _ => &metrics::events().heartbeats_sent,
         };
         let up = self.links.get(&link);

@@ -1,6 +1,7 @@
 //! Agent sessions. Every agent has a session with every controller, but only the leader sends
 //! desired state and accepts reports.
 
+pub mod cache;
 pub mod desired;
 pub mod facts;
 pub mod metrics;
@@ -10,3 +11,5 @@ pub mod protocol;
 pub mod service;
 pub mod session;
 mod storage;
+mod streams;
+pub mod wake;

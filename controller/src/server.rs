@@ -74,6 +74,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let mut loops = JoinSet::new();
     loops.spawn(reconcile::clock::run(Arc::clone(&context)));
     loops.spawn(reconcile::run(Arc::clone(&context)));
+    loops.spawn(agents::wake::run(Arc::clone(&context)));
     let own = Arc::clone(&context);
     loops.spawn(async move { own.versions.follow(&own.views, &own.raft, &own.peers).await });
     loops.spawn(gc::run(Arc::clone(&context)));
@@ -344,7 +345,7 @@ fn serve(
         .add_service(bounded!(
             context,
             AgentServiceServer,
-            agents::service::Service
+            agents::service::Service::new
         ))
         .add_service(bounded!(context, PeerServiceServer, peer::Service));
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;

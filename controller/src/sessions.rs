@@ -14,7 +14,7 @@ use nube_proto::host::{CAPABILITIES, LATEST_HARDWARE, REQUIRES_KVM};
 use nube_scheduler::{Driver, Request};
 use nube_state::Instance;
 use nube_types::{InstanceId, NodeId, ProjectId};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -53,6 +53,8 @@ struct Session {
     /// Stream requests have their own queue, and senders wait while it is full. Otherwise tenants
     /// could overflow the session queue and close the session.
     streams: mpsc::Sender<Down>,
+    /// Makes the session look at the newest view.
+    woken: Arc<Notify>,
     /// Absent before the agent's first message.
     health: Option<HostHealth>,
 }
@@ -97,7 +99,12 @@ impl Agents {
     }
 
     /// Registers a session, replacing an older one of the same node.
-    pub(crate) fn enter(&self, node: NodeId, streams: mpsc::Sender<Down>) -> u64 {
+    pub(crate) fn enter(
+        &self,
+        node: NodeId,
+        streams: mpsc::Sender<Down>,
+        woken: Arc<Notify>,
+    ) -> u64 {
         self.with(|registry| {
             registry.opened += 1;
             let number = registry.opened;
@@ -106,6 +113,7 @@ impl Agents {
                 Session {
                     number,
                     streams,
+                    woken,
                     health: None,
                 },
             );
@@ -123,6 +131,24 @@ impl Agents {
                 registry.sessions.remove(&node);
                 registry.impaired.remove(&node);
             }
+        });
+    }
+
+    pub(crate) fn wake(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.with(|registry| {
+            let sessions = nodes
+                .into_iter()
+                .filter_map(|it| registry.sessions.get(&it));
+            sessions.for_each(|it| it.woken.notify_one());
+        });
+    }
+
+    pub(crate) fn wake_all(&self) {
+        self.with(|registry| {
+            registry
+                .sessions
+                .values()
+                .for_each(|it| it.woken.notify_one())
         });
     }
 

@@ -10,6 +10,7 @@ pub mod hardware;
 pub mod host;
 pub mod image;
 pub mod machine;
+pub mod networks;
 pub mod rpc;
 mod unary;
 

@@ -4,9 +4,11 @@
 //! chain named after the hash of its content, so a restarted agent need not compare rules. Names
 //! and values come from ids and typed values, never from user input.
 
+mod filled;
 pub mod frames;
 mod standing;
 
+use std::collections::BTreeSet;
 use std::io;
 
 use serde_json::{Value, json};
@@ -14,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use super::tool;
 
+pub use filled::{Element, Filled};
 pub use standing::Standing;
 
 const NFT: &str = "/usr/sbin/nft";
@@ -24,14 +27,16 @@ const MARK_PREFIX: &str = "content_";
 pub struct Table {
     family: &'static str,
     name: String,
-    mark: String,
+    marks: Vec<String>,
+    /// The sets whose elements a [`Filled`] changes.
+    filled: BTreeSet<String>,
     commands: Vec<Value>,
 }
 
 impl Table {
-    /// Name of the chain that holds the content hash.
-    pub fn mark(&self) -> &str {
-        &self.mark
+    /// Names of the chains that hold the content's hashes.
+    pub fn marks(&self) -> &[String] {
+        &self.marks
     }
 
     /// The transaction, for tests and debugging.
@@ -80,6 +85,7 @@ fn run(commands: &Value) -> io::Result<String> {
 pub struct Rules {
     family: &'static str,
     table: String,
+    filled: BTreeSet<String>,
     commands: Vec<Value>,
 }
 
@@ -91,6 +97,7 @@ impl Rules {
         Self {
             family,
             table: table.to_owned(),
+            filled: BTreeSet::new(),
             commands: vec![
                 json!({ "add": { "table": name } }),
                 json!({ "delete": { "table": name } }),
@@ -162,6 +169,12 @@ impl Rules {
         self.add("set", set);
     }
 
+    /// A set that may be large, and gets its elements from a [`Filled`].
+    pub fn filled_set(&mut self, name: &str, types: &[&str]) {
+        self.set(name, types, Vec::new());
+        self.filled.insert(name.to_owned());
+    }
+
     /// A set whose elements count the packets that match them.
     pub fn counting_set(&mut self, name: &str, of: &str) {
         let mut set = self.named(name);
@@ -182,8 +195,14 @@ impl Rules {
     }
 
     /// Adds the content hash.
-    pub fn finish(mut self) -> Table {
-        let mark = format!("{MARK_PREFIX}{:016x}", self.digest());
+    pub fn finish(self) -> Table {
+        let digest = self.digest();
+        self.finish_as(digest)
+    }
+
+    /// Adds the hash of an equivalent table.
+    pub fn finish_as(mut self, digest: u64) -> Table {
+        let mark = format!("{MARK_PREFIX}{digest:016x}");
         self.chain(&mark);
         // `nft flush table` keeps chains, and removes this rule with all others.
         self.rule(&mark, vec![json!({ "return": null })]);
@@ -191,7 +210,8 @@ impl Rules {
         Table {
             family: self.family,
             name: self.table,
-            mark,
+            marks: vec![mark],
+            filled: self.filled,
             commands: self.commands,
         }
     }

@@ -13,6 +13,7 @@ use super::namespace;
 const TUNSETIFF: libc::Ioctl = 0x4004_54ca;
 const TUNSETPERSIST: libc::Ioctl = 0x4004_54cb;
 const IFF_TAP: u16 = 0x0002;
+const IFF_MULTI_QUEUE: u16 = 0x0100;
 const IFF_NO_PI: u16 = 0x1000;
 /// Frames carry a virtio header: the guest may hand over large segments.
 const IFF_VNET_HDR: u16 = 0x4000;
@@ -27,6 +28,16 @@ struct InterfaceRequest {
 /// Opens the tap of this name, making it when it is absent. The descriptor is
 /// one queue: the device refuses a second one while the first is open.
 pub fn open(name: &str) -> io::Result<OwnedFd> {
+    open_with(name, 0)
+}
+
+/// Fails with `EINVAL` if the tap was made for one queue and now needs several, or the reverse.
+pub fn open_queues(name: &str, queues: u32) -> io::Result<Vec<OwnedFd>> {
+    let flags = if queues > 1 { IFF_MULTI_QUEUE } else { 0 };
+    (0..queues).map(|_| open_with(name, flags)).collect()
+}
+
+fn open_with(name: &str, flags: u16) -> io::Result<OwnedFd> {
     if name.is_empty() || name.len() > 15 {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
@@ -37,7 +48,7 @@ pub fn open(name: &str) -> io::Result<OwnedFd> {
         .open("/dev/net/tun")?;
     let mut request = InterfaceRequest {
         name: [0; 16],
-        flags: IFF_TAP | IFF_NO_PI | IFF_VNET_HDR,
+        flags: IFF_TAP | IFF_NO_PI | IFF_VNET_HDR | flags,
         padding: [0; 22],
     };
     request.name[..name.len()].copy_from_slice(name.as_bytes());
@@ -53,12 +64,12 @@ pub fn open(name: &str) -> io::Result<OwnedFd> {
 
 /// A tap in an anonymous network namespace. It is not connected to anything, and is destroyed when
 /// its descriptor is closed.
-pub async fn without_network() -> io::Result<OwnedFd> {
-    let open_tap = || {
+pub async fn without_network(queues: u32) -> io::Result<Vec<OwnedFd>> {
+    let open_tap = move || {
         // SAFETY: only the network namespace of this new thread changes; descriptors stay
         // shared with the process.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNET) }?;
-        open("alone")
+        open_queues("alone", queues)
     };
     namespace::run_in(None, open_tap).await
 }
@@ -72,7 +83,7 @@ fn set_persistent(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the device for one guest's vhost-net.
+/// Opens the device for one queue of vhost-net.
 pub fn open_vhost() -> io::Result<OwnedFd> {
     let device = OpenOptions::new()
         .read(true)

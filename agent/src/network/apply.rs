@@ -1,5 +1,5 @@
-//! Applies a network's plan and policy on this host: the VXLAN device, routes and rules. Only
-//! differences are changed.
+//! Applies a network's plan and policy on this host: the VXLAN device, routes and rules. It compares
+//! all of them with the kernel's state, and changes the differences. `update` is the short way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,8 +15,9 @@ use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo
 use super::elastic::{self, Announced};
 use super::kernel::{self, Changes};
 use super::plan::plan;
-use super::rules::{self, OVERLAY, Policy, overlay};
+use super::rules::{self, OVERLAY, Policy};
 use super::spec::NetworkSpec;
+use super::update::Installed;
 use crate::guest::PortSpec;
 use crate::host::link::{Links, fault};
 use crate::host::nft::{self, Standing, Table};
@@ -42,12 +43,12 @@ impl Networks {
         overlay: Option<Ipv4Addr>,
         guests: &BTreeMap<InstanceId, PortSpec>,
         closed: &Closed,
-    ) -> io::Result<Changes> {
+    ) -> io::Result<(Changes, Option<Installed>)> {
         let turn = self.turn().await;
         let namespace = self.namespace(number);
         let uplink = self.uplink(number).await?;
         let (true, Some(uplink)) = (namespace.exists(), uplink) else {
-            return Ok(Changes::new());
+            return Ok((Changes::new(), None));
         };
         // Rules may name devices that do not exist yet, so they are ready when a container starts.
         // Routes need the device, and a container's veth disappears when it exits.
@@ -57,15 +58,16 @@ impl Networks {
         guests.retain(|instance, _| devices.contains(&tap_name(*instance)));
         let plan = plan(spec, overlay, &guests, uplink);
         let mut tables = vec![rules::closed()];
-        let mut device = None;
+        let (mut device, mut installed) = (None, None);
         if let Some(spec) = spec {
             let policy = Policy {
                 spec,
                 overlay,
                 guests: &present,
             };
-            tables = vec![guard_rules(closed), rules::table(&policy)];
-            device = overlay::table(&policy).zip(overlay).map(|(table, own)| {
+            let (new, rules, sources) = Installed::new(&policy, uplink);
+            (installed, tables) = (Some(new), vec![guard_rules(closed), rules]);
+            device = sources.zip(overlay).map(|(table, own)| {
                 let mtu = spec.mtu;
                 Overlay {
                     number,
@@ -99,7 +101,7 @@ impl Networks {
         };
         let mut changes = made?;
         changes.extend(counted("rules", replaced));
-        Ok(changes)
+        Ok((changes, installed))
     }
 
     async fn ensure_overlay(&self, device: Overlay) -> io::Result<Changes> {
@@ -191,7 +193,7 @@ impl Networks {
     }
 }
 
-fn counted(kind: &'static str, changes: u64) -> Changes {
+pub(super) fn counted(kind: &'static str, changes: u64) -> Changes {
     match changes {
         0 => Changes::new(),
         changes => Changes::from([(kind, changes)]),

@@ -14,7 +14,7 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
-use rtnetlink::{IpVersion, RouteMessageBuilder};
+use rtnetlink::{IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
 use super::plan::{Plan, Way};
 use super::rules::{OVERLAY, UPLINK};
@@ -24,6 +24,7 @@ use crate::host::link::{Links, fault};
 pub type Changes = BTreeMap<&'static str, u64>;
 
 /// The kernel's current state, with the messages needed to delete each entry.
+#[derive(Default)]
 struct Found {
     links: BTreeMap<String, u32>,
     addresses: BTreeMap<(String, IpAddr, u8), AddressMessage>,
@@ -45,7 +46,59 @@ pub async fn apply(plan: &Plan) -> io::Result<Changes> {
     Ok(changes)
 }
 
+/// Writes `added` and deletes what only `before` has, without reading the namespace.
+pub async fn change(before: &Plan, after: &Plan, added: &Plan) -> io::Result<Changes> {
+    let (links, mut found) = (Links::open()?, Found::default());
+    for device in BTreeSet::from_iter(before.devices().chain(added.devices())) {
+        let index = links.index(device).await?;
+        found
+            .links
+            .extend(index.map(|index| (device.to_owned(), index)));
+    }
+    let mut changes = Changes::new();
+    let mut count = |kind: &'static str| *changes.entry(kind).or_default() += 1;
+    found.add_addresses(added, &links, &mut count).await?;
+    found.add_neighbours(added, &links, &mut count).await?;
+    found.add_routes(added, &links, &mut count).await?;
+    found.assume(before, &links);
+    found.remove(after, &links, &mut count).await?;
+    Ok(changes)
+}
+
 impl Found {
+    /// Takes a plan as written. The entries of a device are gone with it.
+    fn assume(&mut self, plan: &Plan, links: &Links) {
+        let (handle, index) = (links.handle(), |device: &str| {
+            self.links.get(device).copied()
+        });
+        for key @ (device, address, length) in &plan.addresses {
+            if let Some(index) = index(device) {
+                let mut add = handle.address().add(index, *address, *length);
+                self.addresses
+                    .insert(key.clone(), add.message_mut().clone());
+            }
+        }
+        for (range, way) in &plan.routes {
+            if let Some(index) = way.device().map_or(Some(0), index) {
+                self.routes
+                    .insert(*range, (way.clone(), route(*range, way, index)));
+            }
+        }
+        for (key @ (device, address), mac) in &plan.neighbours {
+            if let Some(index) = index(device) {
+                let mut add = handle.neighbours().add(index, *address);
+                self.neighbours
+                    .insert(key.clone(), (*mac, add.message_mut().clone()));
+            }
+        }
+        for key in &plan.forwards {
+            if let Some(index) = index(OVERLAY) {
+                self.forwards
+                    .insert(*key, forward(links, index, *key).message_mut().clone());
+            }
+        }
+    }
+
     async fn read(links: &Links) -> io::Result<Self> {
         let by_index = links.names().await?;
         let mut found = Self {
@@ -53,10 +106,7 @@ impl Found {
                 .iter()
                 .map(|(index, name)| (name.clone(), *index))
                 .collect(),
-            addresses: BTreeMap::new(),
-            routes: BTreeMap::new(),
-            neighbours: BTreeMap::new(),
-            forwards: BTreeMap::new(),
+            ..Self::default()
         };
         let handle = links.handle();
         let messages: Vec<_> = handle
@@ -154,13 +204,7 @@ impl Found {
             if self.forwards.contains_key(&(*mac, *host)) {
                 continue;
             }
-            let add = links
-                .handle()
-                .neighbours()
-                .add_bridge(self.index(OVERLAY)?, mac);
-            let add = add
-                .destination(IpAddr::V4(*host))
-                .flags(NeighbourFlags::Own);
+            let add = forward(links, self.index(OVERLAY)?, (*mac, *host));
             add.replace().execute().await.map_err(fault)?;
             count("forward");
         }
@@ -181,10 +225,7 @@ impl Found {
             {
                 continue;
             }
-            let index = match way {
-                Way::Link(device) | Way::Via(_, device) => self.index(device)?,
-                Way::Unreachable => 0,
-            };
+            let index = way.device().map_or(Ok(0), |it| self.index(it))?;
             links.route_message(route(*range, way, index)).await?;
             count("route");
         }
@@ -229,6 +270,11 @@ impl Found {
         }
         Ok(())
     }
+}
+
+fn forward(links: &Links, index: u32, (mac, host): ([u8; 6], Ipv4Addr)) -> NeighbourAddRequest {
+    let add = links.handle().neighbours().add_bridge(index, &mac);
+    add.destination(IpAddr::V4(host)).flags(NeighbourFlags::Own)
 }
 
 fn is_absent(error: &io::Error) -> bool {

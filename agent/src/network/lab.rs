@@ -51,7 +51,6 @@ pub struct LabHost {
     pub overlay: Ipv4Addr,
     pub networks: Arc<Networks>,
     guests: Guests,
-    desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
     pub task: Option<Task>,
     pub told: mpsc::Receiver<Message>,
     /// The keys that it sends in its handshake.
@@ -157,9 +156,8 @@ impl Lab {
             networks,
             hosts,
         };
-        host.desired.send(Some(Arc::new(desired))).expect("heard");
         let task = host.task.as_mut().expect("an agent");
-        task.take_desired();
+        task.take_desired(vec![super::mirror::from_complete(desired)]);
         assert!(task.settle().await, "everything could be made");
     }
 
@@ -198,15 +196,7 @@ impl Lab {
     pub fn restart(&mut self, host: usize) {
         let host = &mut self.hosts[host];
         host.task = None;
-        let (sender, desired) = watch::channel(None);
-        host.desired = sender;
-        let (task, told, keys) = task(
-            &host.networks,
-            &host.guests,
-            desired,
-            &host.dir,
-            host.overlay,
-        );
+        let (task, told, keys) = task(&host.networks, &host.guests, &host.dir, host.overlay);
         host.task = Some(task);
         (host.told, host.keys) = (told, keys);
     }
@@ -246,14 +236,12 @@ impl LabHost {
         let name = Some(host.namespace.as_str());
         let networks = Arc::new(Networks::new(node, name, Vec::new(), meter));
         let guests = Guests::default();
-        let (sender, desired) = watch::channel(None);
-        let (task, told, keys) = task(&networks, &guests, desired, &dir, host.address);
+        let (task, told, keys) = task(&networks, &guests, &dir, host.address);
         Self {
             namespace,
             overlay: host.address,
             networks,
             guests,
-            desired: sender,
             task: Some(task),
             told,
             keys,
@@ -289,7 +277,6 @@ impl LabHost {
 fn task(
     networks: &Arc<Networks>,
     guests: &Guests,
-    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     dir: &tempfile::TempDir,
     overlay: Ipv4Addr,
 ) -> (
@@ -298,12 +285,16 @@ fn task(
     watch::Receiver<Option<PublicKeys>>,
 ) {
     let (tell, told) = mpsc::channel(64);
+    let (hub, desired) = mpsc::unbounded_channel();
+    // A task ends when its hub is gone. The lab hands over the changes itself.
+    std::mem::forget(hub);
     let (handshake, connection) = watch::channel(None);
     let store = Store::open(dir.path()).expect("a store");
     let keys = OwnKeys::open(dir.path(), 0).expect("keys");
     let task = Task::new(Parts {
         networks: Arc::clone(networks),
         guests: guests.watch(),
+        node: nube_types::NodeId(1),
         desired,
         tell,
         store,

@@ -19,7 +19,7 @@ use nube_types::net::{
 };
 
 use super::rules::{OVERLAY, UPLINK};
-use super::spec::NetworkSpec;
+use super::spec::{NetworkPortSpec, NetworkSpec};
 use crate::guest::PortSpec;
 use crate::network::tenant::tap_name;
 
@@ -62,6 +62,26 @@ pub fn plan(
     guests: &BTreeMap<InstanceId, PortSpec>,
     uplink: Ipv4Addr,
 ) -> Plan {
+    let mut plan = local(spec, overlay, guests, uplink);
+    if let Some((spec, own)) = spec.zip(overlay) {
+        for (instance, port) in &spec.ports {
+            plan.add_port(own, port, guests.get_key_value(instance));
+        }
+        let hosts = spec.ports.values().filter_map(|it| it.remote_host(own));
+        BTreeSet::from_iter(hosts)
+            .into_iter()
+            .for_each(|it| plan.add_host(it));
+    }
+    plan
+}
+
+/// The plan without other hosts and their ports.
+pub fn local(
+    spec: Option<&NetworkSpec>,
+    overlay: Option<Ipv4Addr>,
+    guests: &BTreeMap<InstanceId, PortSpec>,
+    uplink: Ipv4Addr,
+) -> Plan {
     let mut plan = Plan::default();
     plan.services();
     for (instance, port) in guests {
@@ -91,7 +111,9 @@ pub fn plan(
             .insert(all, Way::Via(uplink.into(), UPLINK.to_owned()));
     }
     if let Some(overlay) = overlay {
-        plan.elsewhere(spec, overlay, guests);
+        plan.own(transit_address(overlay).into(), 32);
+        let link_local = (OVERLAY.to_owned(), transit_v6(overlay).into(), 64);
+        plan.addresses.insert(link_local);
     }
     plan
 }
@@ -120,44 +142,69 @@ impl Plan {
         }
     }
 
-    /// Adds routes to guests on other hosts.
-    fn elsewhere(
+    /// Adds the routes to a port if it is on another host. `guest` is its tap here, if it has one.
+    pub fn add_port(
         &mut self,
-        spec: &NetworkSpec,
-        overlay: Ipv4Addr,
-        guests: &BTreeMap<InstanceId, PortSpec>,
+        own: Ipv4Addr,
+        port: &NetworkPortSpec,
+        guest: Option<(&InstanceId, &PortSpec)>,
     ) {
-        let device = || OVERLAY.to_owned();
-        self.own(transit_address(overlay).into(), 32);
-        self.addresses
-            .insert((device(), transit_v6(overlay).into(), 64));
-        for (instance, port) in &spec.ports {
-            let Some(host) = port.host.filter(|host| *host != overlay) else {
-                continue;
-            };
-            if guests.contains_key(instance) {
-                // It has moved, and its tap here is about to be removed.
-                self.forget_guest(*instance);
-            }
-            let (v4, v6) = (transit_address(host).into(), transit_v6(host).into());
-            let mac = transit_mac(host);
+        let Some(host) = port.remote_host(own) else {
+            return;
+        };
+        if let Some((instance, _)) = guest {
+            // It has moved, and its tap here is about to be removed.
+            let tap = Way::Link(tap_name(*instance));
+            self.routes.retain(|_, way| *way != tap);
+        }
+        let via = |gateway| Way::Via(gateway, OVERLAY.to_owned());
+        self.routes
+            .insert((port.address.into(), 32), via(transit_address(host).into()));
+        if let Some(address) = port.address_v6 {
             self.routes
-                .insert((port.address.into(), 32), Way::Via(v4, device()));
-            if let Some(address) = port.address_v6 {
-                self.routes
-                    .insert((address.into(), 128), Way::Via(v6, device()));
-            }
-            // Load balancer targets reply to the translating host's transit address.
-            self.routes.insert((v4, 32), Way::Via(v4, device()));
-            for address in [v4, v6] {
-                self.neighbours.insert((device(), address), mac);
-            }
-            self.forwards.insert((mac, host));
+                .insert((address.into(), 128), via(transit_v6(host).into()));
         }
     }
 
-    fn forget_guest(&mut self, instance: InstanceId) {
-        let tap = tap_name(instance);
-        self.routes.retain(|_, way| *way != Way::Link(tap.clone()));
+    /// Adds the way to another host that has ports of the network.
+    pub fn add_host(&mut self, host: Ipv4Addr) {
+        let (v4, v6) = (transit_address(host).into(), transit_v6(host).into());
+        let mac = transit_mac(host);
+        // Load balancer targets reply to the translating host's transit address.
+        self.routes
+            .insert((v4, 32), Way::Via(v4, OVERLAY.to_owned()));
+        for address in [v4, v6] {
+            self.neighbours.insert((OVERLAY.to_owned(), address), mac);
+        }
+        self.forwards.insert((mac, host));
+    }
+
+    /// Leaves out the entries that `other` has too.
+    pub fn without(mut self, other: &Self) -> Self {
+        self.addresses.retain(|it| !other.addresses.contains(it));
+        self.routes
+            .retain(|key, way| other.routes.get(key) != Some(way));
+        self.neighbours
+            .retain(|key, mac| other.neighbours.get(key) != Some(mac));
+        self.forwards.retain(|it| !other.forwards.contains(it));
+        self
+    }
+
+    /// The devices that its entries name.
+    pub fn devices(&self) -> impl Iterator<Item = &str> {
+        let routes = self.routes.values().filter_map(Way::device);
+        let addresses = self.addresses.iter().map(|it| it.0.as_str());
+        routes
+            .chain(addresses)
+            .chain(self.neighbours.keys().map(|it| it.0.as_str()))
+    }
+}
+
+impl Way {
+    pub fn device(&self) -> Option<&str> {
+        match self {
+            Self::Link(device) | Self::Via(_, device) => Some(device),
+            Self::Unreachable => None,
+        }
     }
 }

@@ -248,11 +248,27 @@ impl Networks {
     }
 
     /// Opens the guest's end of its tap, for one QEMU process.
-    pub async fn open_tap(&self, instance: InstanceId, port: &PortSpec) -> io::Result<OwnedFd> {
-        let name = tap_name(instance);
-        self.namespace(port.network_number)
-            .run(move || tap::open(&name))
-            .await
+    pub async fn open_tap(
+        &self,
+        instance: InstanceId,
+        port: &PortSpec,
+        queues: u32,
+    ) -> io::Result<Vec<OwnedFd>> {
+        let namespace = self.namespace(port.network_number);
+        let open = move || tap::open_queues(&tap_name(instance), queues);
+        match namespace.run(open).await {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
+            opened => return opened,
+        }
+        // Whether a tap can have several queues is fixed when it is made.
+        let (_turn, port) = (self.turn().await, port.clone());
+        let replace = move || async move {
+            super::tenant::unplug(&Links::open()?, &tap_name(instance)).await?;
+            let opened = open()?;
+            ensure_ports(vec![(instance, port)]).await?;
+            Ok(opened)
+        };
+        namespace.run_async(replace).await
     }
 
     /// A TCP socket in the network's namespace, which connects from the gateway address.

@@ -9,9 +9,10 @@
 //!        ─► postrouting (nat: elastic addresses, transit, masquerade)
 //! ```
 //!
-//! A network's whole policy is in one table, `inet nube`, which is replaced in one transaction.
-//! Accepted flows carry the policy's generation as their conntrack mark, so after a change every
-//! flow is evaluated again, in both directions.
+//! A network's whole policy is in one table, `inet nube`, which changes in one transaction.
+//! Accepted flows carry the policy's generation as their conntrack mark, so with a new generation
+//! every flow is evaluated again, in both directions. Rules only allow, so a new member of a group
+//! needs no new generation.
 
 pub mod balance;
 pub mod filter;
@@ -52,9 +53,12 @@ pub struct Policy<'a> {
 impl<'a> Policy<'a> {
     /// Ports on this host that the policy knows, by tap.
     pub(super) fn local(&self) -> BTreeMap<String, &'a NetworkPortSpec> {
-        let ports = self.spec.ports.iter();
+        let ports = self
+            .guests
+            .iter()
+            .filter_map(|id| self.spec.ports.get_key_value(id));
         ports
-            .filter(|(instance, port)| port.local && self.guests.contains(instance))
+            .filter(|(_, port)| port.local)
             .map(|(instance, port)| (tap_name(*instance), port))
             .collect()
     }
@@ -80,11 +84,10 @@ impl<'a> Policy<'a> {
     }
 }
 
-pub fn table(policy: &Policy<'_>) -> Table {
-    // The generation is the hash of the rules rendered with generation 0.
-    let draft = render(policy, 0).digest();
-    let generation = (draft as u32).max(1);
-    render(policy, generation).finish()
+/// The rules without the members of groups. `generation` must be new, and is no part of their hash.
+pub fn table(policy: &Policy<'_>, generation: u32) -> Table {
+    // Flows start with the mark 0.
+    render(policy, generation.max(1)).finish_as(render(policy, 0).digest())
 }
 
 fn render(policy: &Policy<'_>, generation: u32) -> Rules {

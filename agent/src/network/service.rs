@@ -72,8 +72,8 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    fn of(site: Site) -> Arc<Self> {
-        let names = Zone::of(&site.spec);
+    fn of(site: Site, before: Option<&Self>) -> Arc<Self> {
+        let names = before.map_or_else(|| Zone::of(&site.spec), |it| it.names.updated(&site.spec));
         Arc::new(Self { site, names })
     }
 
@@ -137,7 +137,10 @@ impl Services {
     /// Updates a network's services, and starts them on the first call.
     pub async fn update(&self, number: u32, site: Site) {
         let mut running = self.running.lock().await;
-        let current = Current::of(site);
+        let before = running
+            .get(&number)
+            .map(|it| Arc::clone(&it.current.borrow()));
+        let current = Current::of(site, before.as_deref());
         if let Some(found) = running.get(&number) {
             if found.current.borrow().site.namespace == current.site.namespace {
                 found.current.send_replace(current);

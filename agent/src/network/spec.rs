@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use nube_proto::agent::v1::{
     DesiredListener, DesiredLoadBalancer, DesiredNetwork, DesiredSecurityRule, ElasticAddress,
     NetworkPort, OverlayHost, desired_security_rule,
@@ -25,6 +27,27 @@ const NUMBER_MAX: u32 = (1 << 24) - 1;
 /// IPv6 needs 1280 bytes; 9000 is the usual size of jumbo frames.
 const MTU: std::ops::RangeInclusive<u32> = 1_280..=9_000;
 
+/// Cheap to clone, and to compare with an earlier version.
+pub type Ports = OrdMap<InstanceId, NetworkPortSpec>;
+
+/// A port as it was and as it is.
+pub type PortChange<'a> = (
+    InstanceId,
+    Option<&'a NetworkPortSpec>,
+    Option<&'a NetworkPortSpec>,
+);
+
+pub fn changed_ports<'a>(
+    before: &'a Ports,
+    after: &'a Ports,
+) -> impl Iterator<Item = PortChange<'a>> {
+    before.diff(after).map(|item| match item {
+        DiffItem::Add(id, new) => (*id, None, Some(new)),
+        DiffItem::Update { old, new } => (*new.0, Some(old.1), Some(new.1)),
+        DiffItem::Remove(id, old) => (*id, Some(old), None),
+    })
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkSpec {
     pub id: NetworkId,
@@ -38,7 +61,7 @@ pub struct NetworkSpec {
     pub mtu: u16,
     /// In order of their ranges; they do not overlap.
     pub subnets: Vec<SubnetSpec>,
-    pub ports: BTreeMap<InstanceId, NetworkPortSpec>,
+    pub ports: Ports,
     pub groups: BTreeMap<SecurityGroupId, Vec<RuleSpec>>,
     /// Elastic addresses that point into the network.
     pub elastic: BTreeMap<Ipv4Addr, ElasticSpec>,
@@ -77,6 +100,13 @@ pub struct NetworkPortSpec {
     pub groups: Vec<SecurityGroupId>,
     /// For the metadata service. Older controllers do not send it.
     pub image: Option<ImageId>,
+}
+
+impl NetworkPortSpec {
+    /// Its host's overlay address, unless that is `own`.
+    pub fn remote_host(&self, own: Ipv4Addr) -> Option<Ipv4Addr> {
+        self.host.filter(|host| *host != own)
+    }
 }
 
 /// Which packets a rule is about.
@@ -151,21 +181,33 @@ pub struct LoadBalancerSpec {
     pub health_threshold: u8,
 }
 
-pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
+/// `wire` has the network's settings, and those of the `changed` ports that still exist. The other
+/// ports and their elastic addresses come from `base`. `taken` follows the ports' addresses.
+pub fn network(
+    wire: &DesiredNetwork,
+    base: Option<&NetworkSpec>,
+    changed: &BTreeSet<InstanceId>,
+    taken: &mut BTreeSet<Ipv4Addr>,
+) -> Result<NetworkSpec, String> {
     let number = Some(wire.number).filter(|number| (1..=NUMBER_MAX).contains(number));
     let mtu = Some(wire.mtu).filter(|mtu| MTU.contains(mtu));
-    let groups = groups(&wire)?;
-    let ports = ports(&wire.ports, &groups)?;
+    let groups = groups(wire)?;
+    let mut ports = base.map(|it| it.ports.clone()).unwrap_or_default();
+    for port in changed.iter().filter_map(|id| ports.remove(id)) {
+        taken.remove(&port.address);
+    }
+    add_ports(&mut ports, taken, &wire.ports, &groups)?;
     let load_balancers = wire
         .load_balancers
         .iter()
         .map(|balancer| load_balancer(balancer, &ports))
         .collect::<Result<BTreeMap<_, _>, _>>()?;
-    let elastic = wire
-        .addresses
-        .iter()
-        .map(|address| elastic(address, &ports, &load_balancers))
-        .collect::<Result<BTreeMap<_, _>, _>>()?;
+    let mut public = base.map(|it| it.elastic.clone()).unwrap_or_default();
+    public
+        .retain(|_, it| matches!(it.target, ElasticTarget::Instance(id) if !changed.contains(&id)));
+    for address in &wire.addresses {
+        public.extend([elastic(address, &ports, &load_balancers)?]);
+    }
     Ok(NetworkSpec {
         id: id("network_id", &wire.network_id)?,
         number: number
@@ -174,10 +216,10 @@ pub fn network(wire: DesiredNetwork) -> Result<NetworkSpec, String> {
         internet_gateway: wire.internet_gateway || wire.partial_gateway,
         project: wire.project_id.parse().ok(),
         mtu: u16::try_from(mtu.ok_or_else(|| format!("mtu: {}", wire.mtu))?).expect("in range"),
-        subnets: subnets(&wire)?,
+        subnets: subnets(wire)?,
         ports,
         groups,
-        elastic,
+        elastic: public,
         load_balancers,
     })
 }
@@ -312,15 +354,15 @@ fn port(number: u32) -> Result<u16, String> {
         .ok_or_else(|| format!("port: {number} is not 1 to 65535"))
 }
 
-fn ports(
+fn add_ports(
+    ports: &mut Ports,
+    taken: &mut BTreeSet<Ipv4Addr>,
     wire: &[NetworkPort],
     groups: &BTreeMap<SecurityGroupId, Vec<RuleSpec>>,
-) -> Result<BTreeMap<InstanceId, NetworkPortSpec>, String> {
-    if wire.len() > PORTS_PER_NETWORK_MAX {
+) -> Result<(), String> {
+    if ports.len() + wire.len() > PORTS_PER_NETWORK_MAX {
         return Err("ports: too many".to_owned());
     }
-    let mut taken = BTreeSet::new();
-    let mut ports = BTreeMap::new();
     for wire in wire {
         let port = network_port(wire)?;
         if !taken.insert(port.address) {
@@ -331,7 +373,7 @@ fn ports(
         }
         ports.insert(id("instance_id", &wire.instance_id)?, port);
     }
-    Ok(ports)
+    Ok(())
 }
 
 fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
@@ -363,7 +405,7 @@ fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
 
 fn load_balancer(
     wire: &DesiredLoadBalancer,
-    ports: &BTreeMap<InstanceId, NetworkPortSpec>,
+    ports: &Ports,
 ) -> Result<(LoadBalancerId, LoadBalancerSpec), String> {
     let count = wire.listeners.len();
     if count == 0 || count > LISTENERS_PER_LOAD_BALANCER_MAX {
@@ -409,7 +451,7 @@ fn listener(wire: &DesiredListener) -> Result<ListenerSpec, String> {
 
 fn elastic(
     wire: &ElasticAddress,
-    ports: &BTreeMap<InstanceId, NetworkPortSpec>,
+    ports: &Ports,
     load_balancers: &BTreeMap<LoadBalancerId, LoadBalancerSpec>,
 ) -> Result<(Ipv4Addr, ElasticSpec), String> {
     let public: Ipv4Addr = address("address", &wire.address)?;

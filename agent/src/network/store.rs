@@ -1,20 +1,31 @@
-//! Stores the latest list of networks on disk, so that an agent can restore them when it starts
-//! without a reachable controller.
+//! Stores the networks on disk, so that an agent can restore them when it starts without a reachable
+//! controller. The file is a snapshot and the changes after it. It is rewritten when the changes
+//! have outgrown the snapshot.
 
-use std::io;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use nube_os::durable;
-use nube_proto::agent::v1::DesiredNetworks;
+use nube_proto::agent::v1::{DesiredNetworks, NetworkChanges};
 use prost::Message;
+
+use super::mirror;
+
+/// Changes that may follow even the smallest snapshot.
+const ROOM_BYTES_MIN: usize = 64 << 10;
 
 /// The directory `data_dir/networks`, for this user only.
 #[derive(Debug, Clone)]
 pub struct Store {
     path: PathBuf,
+    /// The complete message that 0.2.0 has stored.
+    complete: PathBuf,
     overlay: PathBuf,
+    /// Bytes that may be appended. 0 while the file's end is unknown.
+    room: usize,
 }
 
 impl Store {
@@ -25,7 +36,9 @@ impl Store {
             .mode(0o700)
             .create(&dir)?;
         Ok(Self {
-            path: dir.join("desired"),
+            path: dir.join("changes"),
+            complete: dir.join("desired"),
+            room: 0,
             overlay: dir.join("overlay"),
         })
     }
@@ -44,27 +57,84 @@ impl Store {
         Ok(found.or(kept))
     }
 
-    /// A damaged file is moved aside; the leader sends the list again.
-    pub fn load(&self) -> io::Result<Option<DesiredNetworks>> {
-        let bytes = match std::fs::read(&self.path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
+    /// The snapshot and its changes, up to the first damaged one. A file without an intact snapshot
+    /// is moved aside; the leader sends another.
+    pub fn load(&self) -> io::Result<Vec<NetworkChanges>> {
+        // Where both exist, an agent of 0.2.0 has run last.
+        let (path, loaded) = match (read(&self.complete)?, read(&self.path)?) {
+            (Some(bytes), _) => {
+                let complete = unsealed(&bytes).and_then(|it| DesiredNetworks::decode(it).ok());
+                (
+                    &self.complete,
+                    Vec::from_iter(complete.map(mirror::from_complete)),
+                )
+            }
+            (None, Some(bytes)) => {
+                let mut rest = &bytes[..];
+                (
+                    &self.path,
+                    std::iter::from_fn(|| entry(&mut rest)).collect(),
+                )
+            }
+            (None, None) => return Ok(Vec::new()),
         };
-        let decoded = unsealed(&bytes).and_then(|body| DesiredNetworks::decode(body).ok());
-        if decoded.is_none() {
-            tracing::error!(path = %self.path.display(), "unreadable networks are moved aside");
-            std::fs::rename(&self.path, self.path.with_extension("unreadable"))?;
+        if loaded.is_empty() {
+            tracing::error!(path = %path.display(), "unreadable networks are moved aside");
+            std::fs::rename(path, path.with_extension("unreadable"))?;
         }
-        Ok(decoded)
+        Ok(loaded)
     }
 
-    pub fn keep(&self, networks: &DesiredNetworks) -> io::Result<()> {
-        let body = networks.encode_to_vec();
-        let mut bytes = digest(&body).to_vec();
-        bytes.extend(body);
-        durable::replace(&self.path, &bytes, 0o600)
+    /// `snapshot` gives the result of the changes.
+    pub fn keep(
+        &mut self,
+        changes: &[NetworkChanges],
+        snapshot: impl FnOnce() -> NetworkChanges,
+    ) -> io::Result<()> {
+        let room = std::mem::take(&mut self.room);
+        if changes.iter().all(|it| it.since > 0) {
+            let filled = changes.iter().filter(|it| !it.networks.is_empty());
+            let bytes: Vec<u8> = filled.flat_map(sealed).collect();
+            if bytes.len() < room {
+                if !bytes.is_empty() {
+                    let mut file = OpenOptions::new().append(true).open(&self.path)?;
+                    file.write_all(&bytes)?;
+                    file.sync_data()?;
+                }
+                self.room = room - bytes.len();
+                return Ok(());
+            }
+        }
+        let bytes = sealed(&snapshot());
+        durable::replace(&self.path, &bytes, 0o600)?;
+        if self.complete.exists() {
+            std::fs::remove_file(&self.complete)?;
+            durable::sync_directory(self.path.parent().unwrap_or(&self.path))?;
+        }
+        self.room = bytes.len().max(ROOM_BYTES_MIN);
+        Ok(())
     }
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        bytes => bytes.map(Some),
+    }
+}
+
+/// The length of the rest, the digest of the message, and the message.
+fn sealed(changes: &NetworkChanges) -> Vec<u8> {
+    let body = changes.encode_to_vec();
+    let length = (32 + body.len() as u64).to_be_bytes();
+    [&length[..], &digest(&body), &body].concat()
+}
+
+fn entry(bytes: &mut &[u8]) -> Option<NetworkChanges> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (entry, rest) = rest.split_at_checked(u64::from_be_bytes(*length).try_into().ok()?)?;
+    *bytes = rest;
+    NetworkChanges::decode(unsealed(entry)?).ok()
 }
 
 fn digest(body: &[u8]) -> [u8; 32] {
@@ -93,25 +163,67 @@ mod test {
         }
     }
 
+    fn changes(since: u64) -> NetworkChanges {
+        NetworkChanges {
+            since,
+            revision: since + 1,
+            networks: vec![Default::default()],
+            digest: None,
+        }
+    }
+
     #[test]
-    fn networks_come_back_and_damage_is_noticed() {
+    fn changes_come_back_up_to_the_first_damaged_one() {
         let dir = tempfile::tempdir().expect("dir");
-        let store = Store::open(dir.path()).expect("open");
-        assert_eq!(store.load().expect("none"), None);
+        let mut store = Store::open(dir.path()).expect("open");
+        assert_eq!(store.load().expect("none"), []);
+        let all = [0, 1, 2].map(changes);
+        store.keep(&all[..1], || changes(0)).expect("kept");
+        store.keep(&all[1..], || panic!("appended")).expect("kept");
+        assert_eq!(store.load().expect("kept"), all);
+        let good = std::fs::read(&store.path).expect("bytes");
+        let owners = (0..3).flat_map(|number| vec![number; sealed(&all[number]).len()]);
+        for (at, intact) in owners.enumerate() {
+            let mut bad = good.clone();
+            bad[at] ^= 1;
+            for bytes in [&bad[..], &good[..at]] {
+                std::fs::write(&store.path, bytes).expect("damage");
+                assert_eq!(store.load().expect("noticed"), all[..intact], "byte {at}");
+            }
+        }
+        assert!(store.path.with_extension("unreadable").exists());
+    }
+
+    #[test]
+    fn the_file_is_rewritten_before_it_grows_large() {
+        let dir = tempfile::tempdir().expect("dir");
+        let mut store = Store::open(dir.path()).expect("open");
+        for _ in 0..10 {
+            store
+                .keep(&vec![changes(1); 500], || changes(0))
+                .expect("kept");
+            let size = std::fs::read(&store.path).expect("bytes").len();
+            assert!(size < 2 * ROOM_BYTES_MIN, "{size}");
+        }
+    }
+
+    #[test]
+    fn the_file_of_0_2_0_is_read_until_it_is_replaced() {
+        let dir = tempfile::tempdir().expect("dir");
+        let mut store = Store::open(dir.path()).expect("open");
         let networks = DesiredNetworks {
             revision: 7,
             networks: vec![DesiredNetwork::default()],
             hosts: Vec::new(),
         };
-        store.keep(&networks).expect("kept");
-        assert_eq!(store.load().expect("kept"), Some(networks));
-        let good = std::fs::read(&store.path).expect("bytes");
-        for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 1;
-            std::fs::write(&store.path, &bad).expect("damage");
-            assert_eq!(store.load().expect("noticed"), None, "byte {at}");
-            assert!(store.path.with_extension("unreadable").exists());
-        }
+        let body = networks.encode_to_vec();
+        let bytes = [&digest(&body)[..], &body].concat();
+        std::fs::write(dir.path().join("networks/desired"), bytes).expect("written");
+        assert_eq!(
+            store.load().expect("read"),
+            [mirror::from_complete(networks)]
+        );
+        store.keep(&[changes(0)], || changes(0)).expect("kept");
+        assert_eq!(store.load().expect("read"), [changes(0)]);
     }
 }

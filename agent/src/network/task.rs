@@ -9,20 +9,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_proto::agent::v1::DesiredNetworks;
+use nube_proto::agent::v1::NetworkChanges;
 use nube_proto::agent::v1::agent_message::Message;
-use nube_types::InstanceId;
+use nube_types::{InstanceId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::apply::HostPlan;
+use super::desired::{Desired, News};
 use super::guests::{Guest, Present};
 use super::health::{self, Health};
 use super::hosts::Hosts;
 use super::kernel::Changes;
 use super::meter::Owners;
-use super::spec::{self, NetworkSpec};
+use super::spec::NetworkSpec;
 use super::store::Store;
+use super::update::{Installed, Version};
 use crate::guest::PortSpec;
 use crate::host::{self, clock};
 use crate::metrics;
@@ -50,8 +52,9 @@ const HEALTH: Duration = Duration::from_secs(5);
 pub struct Parts {
     pub networks: Arc<Networks>,
     pub guests: watch::Receiver<Present>,
-    /// The latest list from the leader.
-    pub desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    pub node: NodeId,
+    /// Unbounded, because the hub must not wait. All of it is taken before each pass.
+    pub desired: mpsc::UnboundedReceiver<NetworkChanges>,
     pub tell: mpsc::Sender<Message>,
     pub store: Store,
     pub hosts: Hosts,
@@ -60,16 +63,18 @@ pub struct Parts {
 }
 
 /// The inputs that a network was last configured from.
-#[derive(PartialEq, Eq)]
 struct Made {
     spec: Option<NetworkSpec>,
     guests: Present,
     closed: Closed,
+    installed: Option<Installed>,
+    /// False after a later change has failed, perhaps halfway.
+    is_complete: bool,
 }
 
 pub struct Task {
     parts: Parts,
-    specs: BTreeMap<u32, NetworkSpec>,
+    desired: Desired,
     /// A list has come, from disk or from a leader.
     informed: bool,
     made: BTreeMap<u32, Made>,
@@ -87,11 +92,11 @@ impl Task {
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
         let kept = parts.store.load().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the networks that were kept");
-            None
+            Vec::new()
         });
         let mut task = Self {
+            desired: Desired::new(parts.node),
             parts,
-            specs: BTreeMap::new(),
             informed: false,
             made: BTreeMap::new(),
             served: BTreeSet::new(),
@@ -100,9 +105,7 @@ impl Task {
             answers,
             changed: Changes::new(),
         };
-        if let Some(kept) = kept {
-            task.learn(&kept);
-        }
+        task.learn(&kept);
         task
     }
 
@@ -117,14 +120,13 @@ impl Task {
         let mut rested = Instant::now();
         loop {
             tokio::select! {
-                changed = self.parts.desired.changed() => match changed {
-                    Ok(()) => {
-                        let known = self.local_ports();
-                        self.take_desired();
-                        self.await_guests(&self.local_ports() - &known).await;
+                first = self.parts.desired.recv() => match first {
+                    Some(first) => {
+                        let new = self.take_desired(vec![first]);
+                        self.await_guests(new).await;
                         whole = self.settle().await;
                     }
-                    Err(_) => return,
+                    None => return,
                 },
                 changed = self.parts.guests.changed() => match changed {
                     Ok(()) => {
@@ -157,14 +159,6 @@ impl Task {
                 }
             }
         }
-    }
-
-    fn local_ports(&self) -> BTreeSet<InstanceId> {
-        let ports = self.specs.values().flat_map(|spec| &spec.ports);
-        ports
-            .filter(|(_, port)| port.local)
-            .map(|(id, _)| *id)
-            .collect()
     }
 
     /// The leader sends a port just before its instance. Rules written in between would be outdated
@@ -202,36 +196,30 @@ impl Task {
         self.settle().await
     }
 
-    pub(super) fn take_desired(&mut self) {
-        let Some(desired) = self.parts.desired.borrow_and_update().clone() else {
-            return;
-        };
-        self.learn(&desired);
-        if let Err(error) = self.parts.store.keep(&desired) {
-            // The list is applied anyway; a restart would use an older one.
-            tracing::error!(%error, "cannot keep the list of networks");
+    /// Takes these changes and all that wait. Returns the ports that have come to this host.
+    pub(super) fn take_desired(
+        &mut self,
+        mut changes: Vec<NetworkChanges>,
+    ) -> BTreeSet<InstanceId> {
+        changes.extend(std::iter::from_fn(|| self.parts.desired.try_recv().ok()));
+        let new = self.learn(&changes);
+        if let Err(error) = self.parts.store.keep(&changes, || self.desired.snapshot()) {
+            // They are applied anyway; a restart would use older networks.
+            tracing::error!(%error, "cannot keep the networks");
         }
+        new
     }
 
-    /// An invalid network keeps its previous spec.
-    fn learn(&mut self, desired: &DesiredNetworks) {
-        self.informed = true;
-        self.parts.hosts.learn(&desired.hosts);
-        let mut specs = BTreeMap::new();
-        for wire in &desired.networks {
-            match spec::network(wire.clone()) {
-                Ok(spec) => {
-                    specs.insert(spec.number, spec);
-                }
-                Err(reason) => {
-                    tracing::error!(reason, "ignored an invalid network from the leader");
-                    if let Some(known) = self.specs.remove(&wire.number) {
-                        specs.insert(wire.number, known);
-                    }
-                }
-            }
+    fn learn(&mut self, changes: &[NetworkChanges]) -> BTreeSet<InstanceId> {
+        let mut news = News::default();
+        for changes in changes {
+            self.informed = true;
+            self.desired.apply(changes, &mut news);
         }
-        self.specs = specs;
+        if news.of_hosts {
+            self.parts.hosts.learn(&self.desired.hosts());
+        }
+        news.local
     }
 
     /// Applies everything that differs. Returns whether all of it succeeded.
@@ -291,29 +279,79 @@ impl Task {
         whole
     }
 
+    /// Writes what has changed since `before`, or else compares everything with the kernel.
+    async fn install(
+        &self,
+        number: u32,
+        before: Option<&mut Made>,
+        made: &mut Made,
+    ) -> std::io::Result<Changes> {
+        let (networks, guests) = (&self.parts.networks, ports(&made.guests));
+        if let Some(before) = before.filter(|it| it.closed == made.closed)
+            && let (Some(mut installed), Some(old), Some(spec)) =
+                (before.installed.take(), &before.spec, &made.spec)
+        {
+            let all = before.guests.keys().chain(made.guests.keys());
+            let restarted = all.filter(|id| before.guests.get(id) != made.guests.get(id));
+            let old = Version {
+                spec: old,
+                guests: &ports(&before.guests),
+            };
+            let new = Version {
+                spec,
+                guests: &guests,
+            };
+            match networks
+                .update(&mut installed, [old, new], restarted.copied().collect())
+                .await
+            {
+                Ok(Some(changes)) => {
+                    made.installed = Some(installed);
+                    return Ok(changes);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(number, %error, "cannot change a network; checking all of it")
+                }
+            }
+        }
+        let own = self.parts.hosts.own();
+        let applied = networks.apply(number, made.spec.as_ref(), own, &guests, &made.closed);
+        let (changes, installed) = applied.await?;
+        made.installed = installed;
+        Ok(changes)
+    }
+
     async fn settle_network(&mut self, number: u32, guests: &Present, closed: &Closed) -> bool {
-        let made = Made {
-            spec: self.specs.get(&number).cloned(),
-            guests: guests.clone(),
-            closed: closed.clone(),
+        let spec = self.desired.specs().get(&number);
+        let is_same = |it: &Made| {
+            it.is_complete && (it.spec.as_ref(), &it.guests, &it.closed) == (spec, guests, closed)
         };
-        if self.made.get(&number) == Some(&made) {
+        if self.made.get(&number).is_some_and(is_same) {
             return true;
         }
-        let ports: BTreeMap<InstanceId, PortSpec> = guests
-            .iter()
-            .map(|(instance, guest)| (*instance, guest.port.clone()))
-            .collect();
-        let networks = Arc::clone(&self.parts.networks);
-        let applied = networks
-            .apply(
+        let mut made = Made {
+            spec: spec.cloned(),
+            guests: guests.clone(),
+            closed: closed.clone(),
+            installed: None,
+            is_complete: true,
+        };
+        let mut before = self.made.remove(&number);
+        let applied = self.install(number, before.as_mut(), &mut made).await;
+        let counted = before.as_ref().map(|it| self::owners(&it.guests));
+        // Its traffic is read also while it cannot be changed.
+        self.made.extend(before.map(|it| {
+            (
                 number,
-                made.spec.as_ref(),
-                self.parts.hosts.own(),
-                &ports,
-                closed,
+                Made {
+                    installed: None,
+                    is_complete: false,
+                    ..it
+                },
             )
-            .await;
+        }));
+        let networks = Arc::clone(&self.parts.networks);
         if !self.done("make network", applied) {
             return false;
         }
@@ -322,10 +360,6 @@ impl Task {
             return true;
         }
         let owners = owners(guests);
-        let counted = self
-            .made
-            .get(&number)
-            .map(|made| self::owners(&made.guests));
         if counted.as_ref() != Some(&owners)
             && let Err(error) = networks.meter().ensure(&namespace, number, owners).await
         {
@@ -357,7 +391,7 @@ impl Task {
 
     fn host_plan(&self, by_number: &BTreeMap<u32, Present>) -> HostPlan {
         let mut host = HostPlan::default();
-        for (number, spec) in &self.specs {
+        for (number, spec) in self.desired.specs() {
             let announced = spec.elastic.iter().filter(|(_, elastic)| elastic.announced);
             if spec.internet_gateway && by_number.contains_key(number) {
                 host.elastic
@@ -370,7 +404,7 @@ impl Task {
     fn check_targets(&mut self, by_number: &BTreeMap<u32, Present>) {
         let mut wanted = BTreeMap::new();
         for (number, guests) in by_number {
-            if let Some(spec) = self.specs.get(number) {
+            if let Some(spec) = self.desired.specs().get(number) {
                 let namespace = self.parts.networks.namespace(*number);
                 wanted.extend(health::checks(&namespace, spec, |id| {
                     guests.contains_key(&id)
@@ -430,6 +464,13 @@ impl Task {
     pub fn changed(&self) -> &Changes {
         &self.changed
     }
+}
+
+fn ports(guests: &Present) -> BTreeMap<InstanceId, PortSpec> {
+    guests
+        .iter()
+        .map(|(id, it)| (*id, it.port.clone()))
+        .collect()
 }
 
 fn owners(guests: &Present) -> Owners {

@@ -14,6 +14,7 @@ mod arrival;
 mod exchange;
 mod show;
 mod slot;
+mod slots;
 mod terms;
 #[cfg(test)]
 mod test;
@@ -31,6 +32,7 @@ use crate::reconciler::report::{Change, View};
 use crate::sandbox::watch::{GuestEnded, GuestExit};
 pub use exchange::{Input, Output};
 use slot::{Next, Slot, Writing};
+use slots::Slots;
 use terms::Terms;
 
 /// A record that could not be written is tried again this soon.
@@ -38,7 +40,7 @@ const RECORD_RETRY_MS: u64 = 1_000;
 
 #[derive(Debug)]
 pub struct Core {
-    slots: BTreeMap<InstanceId, Slot>,
+    slots: Slots,
     /// Resources that the driver found and that belong to no instance.
     unexplained: Vec<String>,
     /// Whether the leader's list has come.
@@ -71,7 +73,7 @@ impl Core {
         found: Vec<Recovered>,
         unexplained: Vec<String>,
     ) -> Self {
-        let mut slots = BTreeMap::new();
+        let mut slots = Slots::default();
         for found in found {
             let (spec, found) = Found::of(found);
             let id = spec.instance;
@@ -121,16 +123,18 @@ impl Core {
         match input {
             Input::Started => {
                 self.pin_images();
-                self.settle_all();
+                self.settle_those(self.slots.keys().copied().collect());
             }
             Input::Desired {
                 desired_list,
+                unlisted,
                 fence_epoch,
-            } => self.desired(desired_list, fence_epoch),
+            } => self.desired(desired_list, unlisted, fence_epoch),
             Input::Lease(held) => {
+                let before = self.terms.permit(now_ms);
                 self.terms.granted(held);
                 self.prolong();
-                self.settle_leased();
+                self.follow_lease(before);
             }
             Input::Incoming(incoming) => self.expect(incoming),
             Input::Arrived { found, was_live } => self.arrived(found, was_live),
@@ -150,24 +154,43 @@ impl Core {
             Input::Recorded { instance, durable } => self.recorded(instance, durable),
             Input::Wake => self.wake(),
         }
-        let fenced = self.slots.values().any(Slot::may_be_fenced);
-        let deadline_ms = self.terms.ends_at_ms(now_ms).filter(|_| fenced);
-        let wakes = self.slots.values().filter_map(|slot| slot.wake_at_ms);
-        let next = wakes.chain(deadline_ms).min();
+        let index = self.slots.index();
+        let deadline_ms = self
+            .terms
+            .ends_at_ms(now_ms)
+            .filter(|_| !index.fenceable.is_empty());
+        let next = index
+            .wakes
+            .first()
+            .map(|it| it.0)
+            .into_iter()
+            .chain(deadline_ms)
+            .min();
         self.outputs.extend(next.map(Output::WakeAt));
         std::mem::take(&mut self.outputs)
     }
 
-    fn desired(&mut self, desired_list: Vec<DesiredInstance>, fence_epoch: u64) {
+    fn desired(
+        &mut self,
+        desired_list: Vec<DesiredInstance>,
+        unlisted: Option<Vec<InstanceId>>,
+        fence_epoch: u64,
+    ) {
+        let permit = self.terms.permit(self.now_ms);
         self.listed = true;
         self.terms.listed(fence_epoch);
-        let listed: BTreeSet<_> = desired_list
-            .iter()
-            .map(|desired| desired.instance)
-            .collect();
+        let mut named: BTreeSet<_> = desired_list.iter().map(|it| it.instance).collect();
+        let others = || {
+            self.slots
+                .keys()
+                .filter(|id| !named.contains(id))
+                .copied()
+                .collect()
+        };
+        let unlisted = unlisted.unwrap_or_else(others);
         for desired in desired_list {
             let id = desired.instance;
-            let slot = self.slots.entry(id).or_insert_with(|| Slot::new(id));
+            let slot = self.slots.get_or_new(id);
             if slot.machine.take(&desired) {
                 if let Desire::Running(spec) = &desired.desire {
                     slot.leased |= spec.leased;
@@ -177,14 +200,16 @@ impl Core {
                 tracing::warn!(instance = %id, desired = ?desired.version, "refused a stale state");
             }
         }
-        for (id, slot) in &mut self.slots {
-            if !listed.contains(id) {
+        for id in unlisted {
+            if let Some(slot) = self.slots.get_mut(&id) {
                 slot.desired = None;
+                named.insert(id);
             }
         }
         self.pin_images();
         self.prolong();
-        self.settle_all();
+        self.settle_those(named);
+        self.follow_lease(permit);
         self.show_unknown();
     }
 
@@ -225,30 +250,34 @@ impl Core {
 
     fn wake(&mut self) {
         let (now_ms, over) = (self.now_ms, self.terms.is_over(self.now_ms));
-        self.settle_those(|slot| {
-            let due = slot.wake_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-            due || over && slot.may_be_fenced()
-        });
+        let index = self.slots.index();
+        let due = index
+            .wakes
+            .iter()
+            .take_while(|it| it.0 <= now_ms)
+            .map(|it| it.1);
+        let ids = due
+            .chain(index.fenceable.iter().copied().take_while(|_| over))
+            .collect();
+        self.settle_those(ids);
     }
 
-    fn settle_all(&mut self) {
-        self.settle_those(|_| true);
+    /// A renewal in time changes nothing for the leased guests.
+    fn follow_lease(&mut self, before: LeasePermit) {
+        if [before, self.terms.permit(self.now_ms)] != [LeasePermit::Start; 2] {
+            let leased = self.slots.index().leased.clone();
+            self.settle_those(leased);
+        }
     }
 
-    fn settle_leased(&mut self) {
-        self.settle_those(|slot| slot.leased);
-    }
-
-    fn settle_those(&mut self, which: impl Fn(&Slot) -> bool) {
-        let chosen = self.slots.iter().filter(|(_, slot)| which(slot));
-        let ids: Vec<_> = chosen.map(|(id, _)| *id).collect();
+    fn settle_those(&mut self, ids: BTreeSet<InstanceId>) {
         ids.into_iter().for_each(|id| self.settle(id));
     }
 
     /// Extends the fencers' deadline to match the lease, if any guest is leased.
     fn prolong(&mut self) {
         let is_expected = self.expected().any(|spec| spec.leased);
-        if (is_expected || self.slots.values().any(|slot| slot.leased))
+        if (is_expected || !self.slots.index().leased.is_empty())
             && let Some(deadline_ms) = self.terms.prolong()
         {
             self.outputs.push(Output::Prolong { deadline_ms });

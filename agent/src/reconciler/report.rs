@@ -5,8 +5,8 @@
 //! bounded by the number of instances however long there is no leader. One report is in flight at a
 //! time, and later changes go into the next.
 
-use std::collections::BTreeMap;
-
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use nube_proto::agent::v1::{ObservedInstance, Report};
 use nube_proto::v1::{InstanceStage, InstanceState};
 use nube_types::InstanceId;
@@ -21,11 +21,11 @@ pub const RESEND_MS: u64 = 3_000;
 /// Instances in one partial report: keeps it below the message limit.
 const INSTANCES_PER_REPORT_MAX: usize = 1_000;
 
-/// The host's state as reported to the leader.
+/// The host's state as reported to the leader. Cheap to clone, and to compare with an earlier one.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct View {
     /// Every instance on this host, whether or not the leader lists it.
-    pub instances: BTreeMap<InstanceId, ObservedInstance>,
+    pub instances: OrdMap<InstanceId, ObservedInstance>,
     /// Descriptions of resources that belong to no known instance.
     pub unknown: Vec<String>,
 }
@@ -61,6 +61,7 @@ pub struct Outbox {
 #[derive(Debug)]
 struct UnderWay {
     report: Report,
+    /// What the leader knows once it has committed the report.
     told: View,
     sent_at_ms: u64,
 }
@@ -96,22 +97,24 @@ impl Outbox {
             return Some(under_way.report.clone());
         }
         let full = self.full_due;
-        let changed = |(id, seen): &(&InstanceId, &ObservedInstance)| {
-            full || self.acked.instances.get(id) != Some(seen)
-        };
-        let limit = if full {
-            usize::MAX
-        } else {
-            INSTANCES_PER_REPORT_MAX
-        };
-        let instances: BTreeMap<_, _> = view
-            .instances
-            .iter()
-            .filter(changed)
-            .take(limit)
-            .map(|(k, v)| (*k, v.clone()))
-            .collect();
+        if full {
+            self.acked = View::default();
+        }
+        let (mut instances, mut told) = (Vec::new(), view.clone());
+        for item in self.acked.instances.diff(&view.instances) {
+            let is_left_out = !full && instances.len() == INSTANCES_PER_REPORT_MAX;
+            match item {
+                DiffItem::Add(id, _) | DiffItem::Update { new: (id, _), .. } if is_left_out => {
+                    told.instances.remove(id);
+                }
+                DiffItem::Add(_, seen) | DiffItem::Update { new: (_, seen), .. } => {
+                    instances.push(seen.clone())
+                }
+                DiffItem::Remove(..) => {}
+            }
+        }
         if !full && instances.is_empty() && self.acked.unknown == view.unknown {
+            self.acked = told;
             return None;
         }
         self.sequence += 1;
@@ -119,12 +122,8 @@ impl Outbox {
             agent_epoch: self.agent_epoch,
             sequence: self.sequence,
             full,
-            instances: instances.values().cloned().collect(),
-            unknown_resources: view.unknown.clone(),
-        };
-        let told = View {
             instances,
-            unknown: view.unknown.clone(),
+            unknown_resources: view.unknown.clone(),
         };
         self.under_way = Some(UnderWay {
             report: report.clone(),
@@ -143,26 +142,10 @@ impl Outbox {
         let Some(under_way) = self.under_way.take_if(fits) else {
             return Vec::new();
         };
-        if under_way.report.full {
-            self.full_due = false;
-            self.acked = View::default();
-        }
-        let told_dead = under_way
-            .told
-            .instances
-            .iter()
-            .filter(|(_, seen)| seen.found_dead);
-        let told_dead = told_dead.map(|(id, _)| *id).collect();
-        self.acked.instances.extend(under_way.told.instances);
-        self.acked.unknown = under_way.told.unknown;
-        told_dead
-    }
-
-    /// Forgets what was acknowledged of instances that are gone.
-    pub fn trim(&mut self, view: &View) {
-        self.acked
-            .instances
-            .retain(|id, _| view.instances.contains_key(id));
+        self.full_due &= !under_way.report.full;
+        self.acked = under_way.told;
+        let dead = under_way.report.instances.iter().filter(|it| it.found_dead);
+        dead.filter_map(|it| it.instance_id.parse().ok()).collect()
     }
 }
 
@@ -315,7 +298,7 @@ mod test {
         assert!(!report.full);
         assert_eq!(
             report.instances,
-            running.instances.into_values().collect::<Vec<_>>()
+            running.instances.values().cloned().collect::<Vec<_>>()
         );
     }
 

@@ -251,6 +251,7 @@ impl Agent {
         self.events
             .send(Event::Desired {
                 desired_list,
+                unlisted: None,
                 fence_epoch: 0,
             })
             .await

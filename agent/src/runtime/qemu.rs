@@ -49,8 +49,9 @@ use crate::volume::{Disk, User};
 /// QEMU's own memory: code, device state, thread stacks, and the page cache that is charged to
 /// it. Too little kills guests under load.
 const OVERHEAD_MIB: u64 = 256;
-/// Threads besides the vCPUs: the main loop and at most 64 disk workers.
-const TASKS: u32 = 96;
+/// Threads besides the vCPUs: the main loop and the I/O thread with at most 64 disk workers each,
+/// and vhost's workers.
+const TASKS: u32 = 176;
 /// A guest agent starts some seconds after the guest's SSH server.
 const GUEST_AGENT_WAIT: Duration = Duration::from_secs(5);
 

@@ -8,13 +8,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nube_proto::agent::v1::controller_message::Message;
-use nube_proto::agent::v1::{AgentMessage, Desired, DesiredNetworks, Heartbeat, agent_message};
+use nube_proto::agent::v1::{
+    AgentMessage, Desired, DesiredNetworks, Heartbeat, HeartbeatAck, NetworkChanges, agent_message,
+};
 use nube_types::InstanceId;
 use nube_types::limits::HEARTBEAT_MS;
 
 use super::roster::Roster;
-use super::rules::{Leadership, LinkId, RevisionGate};
+use super::rules::{Leadership, LinkId};
+use super::streams::{Streams, Taken};
 use crate::guest::GuestSpec;
+use crate::network::mirror;
 use crate::reconciler::convert;
 use crate::reconciler::instance::DesiredInstance;
 use crate::reconciler::lease::{Held, Lease};
@@ -46,15 +50,20 @@ pub enum HubOutput {
     /// The leader's list of this node's instances, for the reconciler.
     Obey {
         desired_list: Vec<DesiredInstance>,
+        /// If the list has only changes: the instances that have left it.
+        unlisted: Option<Vec<InstanceId>>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },
-    /// The volumes and moves of the same list, before `Obey`. Left out while there are none.
+    /// The volumes and moves of the same list, before `Obey`. Left out while there are none, and
+    /// if the leader says that they are the same.
     Storage(Arc<storage::Desired>),
     /// The VMs whose boot snapshots to build.
     Warm(Vec<GuestSpec>),
-    /// The leader's list of networks, for the network task.
-    Networks(Arc<DesiredNetworks>),
+    /// For the network task.
+    Networks(NetworkChanges),
+    /// The digest of the named stream is not the leader's.
+    Mismatch(&'static str),
     /// A lease from the leader, for the reconciler.
     Lease(Held),
     /// The leader has committed that these instances were found dead.
@@ -68,8 +77,7 @@ pub enum HubOutput {
 
 pub struct Hub {
     leadership: Leadership,
-    gate: RevisionGate,
-    networks_gate: RevisionGate,
+    streams: Streams,
     outbox: Outbox,
     links: BTreeMap<LinkId, Link>,
     leader: Option<LinkId>,
@@ -84,13 +92,15 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Link {
-    /// The latest list from this controller. Held until the link becomes the leader, which may
+    /// The latest complete list from this controller. Held until the link becomes the leader, which may
     /// happen after the list arrives.
     desired: Option<Desired>,
     /// The same for networks.
     networks: Option<DesiredNetworks>,
     /// Its list of controllers.
     controllers: Vec<String>,
+    /// False for a controller of 0.2.0.
+    sends_changes: bool,
     /// When the next heartbeat is due.
     beat_at_ms: u64,
 }
@@ -100,8 +110,7 @@ impl Hub {
     pub fn recover(agent_epoch: u64, obeyed_term: u64, roster: Roster, view: View) -> Self {
         Self {
             leadership: Leadership::new(obeyed_term),
-            gate: RevisionGate::default(),
-            networks_gate: RevisionGate::default(),
+            streams: Streams::default(),
             outbox: Outbox::new(agent_epoch),
             links: BTreeMap::new(),
             leader: None,
@@ -120,6 +129,11 @@ impl Hub {
 
     pub fn obeyed_term(&self) -> u64 {
         self.leadership.obeyed_term()
+    }
+
+    /// See [`Streams::revisions`].
+    pub fn revisions(&self) -> [u64; 2] {
+        self.streams.revisions()
     }
 
     pub fn awaits_acknowledgement(&self) -> bool {
@@ -174,12 +188,16 @@ impl Hub {
         match message {
             Message::Leadership(said) => {
                 link.controllers = said.controllers;
+                link.sends_changes = said.sends_changes;
                 self.leadership
                     .record_claim(from, said.leader, said.term, now_ms);
             }
             Message::Desired(desired) if leads => self.accept_desired(desired),
-            Message::Desired(desired) => link.desired = Some(desired),
-            Message::Networks(networks) if leads => self.obey_networks(networks),
+            Message::Desired(desired) => link.desired = Some(desired).filter(|it| it.since == 0),
+            Message::NetworkChanges(changes) if leads => self.obey_networks(changes),
+            Message::Networks(networks) if leads => {
+                self.obey_networks(mirror::from_complete(networks))
+            }
             Message::Networks(networks) => link.networks = Some(networks),
             Message::WarmImages(warm) => {
                 let specs = warm.specs.into_iter().map(convert::warm);
@@ -187,23 +205,63 @@ impl Hub {
                 self.outputs
                     .push(HubOutput::Warm(specs.flatten().collect()));
             }
-            Message::ReportAck(ack) if leads => {
+            Message::ReportAck(ack) if leads && self.has_desired(ack.desired_revision) => {
                 let told_dead = self.outbox.acked(ack.agent_epoch, ack.sequence);
                 if !told_dead.is_empty() {
                     self.outputs.push(HubOutput::Told(told_dead));
                 }
             }
-            Message::HeartbeatAck(ack) if leads => {
-                if let Some(grant) = ack.lease {
-                    let (fence_epoch, duration_ms) = (grant.fence_epoch, grant.duration_ms);
-                    if self.lease.granted(ack.sequence, fence_epoch, duration_ms) {
-                        self.outputs.extend(self.lease.held().map(HubOutput::Lease));
-                    }
-                }
-            }
-            // Acks from a former leader do not count. The link handles streams.
-            Message::ReportAck(_) | Message::HeartbeatAck(_) | Message::OpenStream(_) => {}
+            Message::HeartbeatAck(ack) if leads => self.answered(&ack),
+            // A former leader's messages do not count. The link handles streams.
+            Message::ReportAck(_)
+            | Message::HeartbeatAck(_)
+            | Message::NetworkChanges(_)
+            | Message::OpenStream(_) => {}
         }
+    }
+
+    /// A lease or an acknowledgement lets guests start, so it needs the list that it came after.
+    fn has_desired(&self, revision: u64) -> bool {
+        self.revisions()[0] >= revision
+    }
+
+    fn answered(&mut self, ack: &HeartbeatAck) {
+        if let Some(grant) = ack
+            .lease
+            .filter(|_| self.has_desired(ack.desired_revision()))
+            && self
+                .lease
+                .granted(ack.sequence, grant.fence_epoch, grant.duration_ms)
+        {
+            self.outputs.extend(self.lease.held().map(HubOutput::Lease));
+        }
+        self.resume(Some(ack));
+    }
+
+    fn leader_sends_changes(&self) -> bool {
+        let link = self.leader.and_then(|link| self.links.get(&link));
+        link.is_some_and(|it| it.sends_changes)
+    }
+
+    fn resume(&mut self, answer: Option<&HeartbeatAck>) {
+        if let Some(link) = self.leader.filter(|_| self.leader_sends_changes())
+            && let Some(resume) = self.streams.resume(self.beats, answer)
+        {
+            let resume = message(agent_message::Message::Resume(resume));
+            self.outputs.push(HubOutput::Send(link, resume));
+        }
+    }
+
+    /// Returns whether to act on the message.
+    fn took(&mut self, stream: &'static str, revision: u64, taken: Taken) -> bool {
+        match taken {
+            Taken::No => tracing::warn!(stream, revision, "ignored a message that is out of order"),
+            Taken::WithMismatch => self.outputs.push(HubOutput::Mismatch(stream)),
+            // A message of 0.2.0 has no checksums.
+            Taken::Yes if !self.leader_sends_changes() => self.streams.interrupt(),
+            Taken::Yes => {}
+        }
+        taken != Taken::No
     }
 
     fn elect(&mut self, now_ms: u64) {
@@ -222,14 +280,16 @@ impl Hub {
                     before,
                     "following an unchallenged leader with a lower term: the cluster was restored"
                 );
-                self.gate.reset();
-                self.networks_gate.reset();
+                self.streams.reset();
             }
         }
-        if leader == self.leader {
+        let is_same = std::mem::replace(&mut self.leader, leader) == leader;
+        if !is_same || term != before {
+            self.resume(None);
+        }
+        if is_same {
             return;
         }
-        self.leader = leader;
         self.lease.obey_another();
         self.outbox.restart();
         let Some(link) = leader else {
@@ -242,29 +302,29 @@ impl Hub {
         };
         let (desired, networks) = (waiting.desired.take(), waiting.networks.take());
         if let Some(networks) = networks {
-            self.obey_networks(networks);
+            self.obey_networks(mirror::from_complete(networks));
         }
         if let Some(desired) = desired {
             self.accept_desired(desired);
         }
     }
 
-    fn obey_networks(&mut self, networks: DesiredNetworks) {
-        if self.networks_gate.passes(networks.revision) {
-            self.outputs.push(HubOutput::Networks(Arc::new(networks)));
-        } else {
-            let revision = networks.revision;
-            tracing::warn!(revision, "ignored an older list of networks");
+    fn obey_networks(&mut self, changes: NetworkChanges) {
+        let taken = self.streams.take_networks(&changes);
+        if self.took("networks", changes.revision, taken) {
+            self.outputs.push(HubOutput::Networks(changes));
         }
     }
 
     fn accept_desired(&mut self, desired: Desired) {
-        if !self.gate.passes(desired.revision) {
-            tracing::warn!(revision = desired.revision, "ignored an older list");
+        let taken = self.streams.take_desired(&desired);
+        if !self.took("instances", desired.revision, taken) {
             return;
         }
         let has_storage = !desired.volumes.is_empty() || !desired.moves.is_empty();
-        if std::mem::replace(&mut self.has_storage, has_storage) || has_storage {
+        if !desired.same_storage
+            && (std::mem::replace(&mut self.has_storage, has_storage) || has_storage)
+        {
             let storage = storage::convert::desired(desired.volumes, desired.moves);
             self.outputs.push(HubOutput::Storage(Arc::new(storage)));
         }
@@ -275,8 +335,10 @@ impl Hub {
                 Err(reason) => tracing::error!(reason, "ignored an instance without a valid id"),
             }
         }
+        let unlisted = desired.unlisted.into_iter().map(InstanceId);
         self.outputs.push(HubOutput::Obey {
             desired_list,
+            unlisted: (desired.since > 0).then(|| unlisted.collect()),
             fence_epoch: desired.fence_epoch,
         });
     }
@@ -323,7 +385,6 @@ impl Hub {
         let Some(link) = self.leader else {
             return;
         };
-        self.outbox.trim(&self.view);
         if let Some(report) = self.outbox.next(&self.view, now_ms) {
             let report = message(agent_message::Message::Report(report));
             self.outputs.push(HubOutput::Send(link, report));

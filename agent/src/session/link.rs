@@ -100,7 +100,8 @@ pub async fn run<D: Driver>(shared: Arc<Shared<D>>, link: LinkId, controller: St
     }
 }
 
-fn pause(failures: u32, rng: &mut impl Rng) -> Duration {
+/// The wait before the next attempt to connect.
+pub fn pause(failures: u32, rng: &mut impl Rng) -> Duration {
     let full = (BACKOFF_MS_FIRST << failures.min(8)).min(BACKOFF_MS_MAX);
     Duration::from_millis(rng.random_range(full / 2..=full))
 }
@@ -170,7 +171,7 @@ async fn exchange<D: Driver>(
     }
 }
 
-/// The desired state of a host is one message, and each instance adds up to 100 KiB of keys and
+/// A snapshot of a host is one message, and each instance adds up to 100 KiB of keys and
 /// user-data to it.
 const DESIRED_BYTES_MAX: usize = 1 << 30;
 

@@ -69,6 +69,7 @@ impl Controller {
             leader,
             term,
             controllers: controllers.iter().map(|c| (*c).to_owned()).collect(),
+            sends_changes: false,
         }))
         .await;
     }
@@ -97,6 +98,7 @@ impl Controller {
         let ack = ReportAck {
             agent_epoch: report.agent_epoch,
             sequence: report.sequence,
+            desired_revision: 0,
         };
         self.sends(Message::ReportAck(ack)).await;
     }
@@ -127,7 +129,7 @@ impl Rig {
             to_reconciler,
             Channels {
                 keys: watch::Sender::default(),
-                desired: watch::channel(None).0,
+                desired: mpsc::unbounded_channel().0,
                 said: mpsc::channel(1).1,
             },
             Clock::Tokio(tokio::time::Instant::now()),

@@ -2,7 +2,7 @@
 //! user-data reach only the host that runs it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port, WarmImages};
 use nube_proto::machine;
@@ -16,7 +16,7 @@ use nube_types::hardware::{Hardware, VERSION_LATEST};
 use nube_types::limits::GUEST_MTU;
 use nube_types::{InstanceId, NodeId, net};
 
-use super::storage;
+use super::{cache, storage};
 use crate::auth::secret;
 use crate::auth::secret::Secret;
 use crate::wire::convert;
@@ -24,11 +24,26 @@ use crate::wire::convert;
 /// Each boot snapshot takes a boot, and as much disk space as the guest has used of its memory.
 const WARM_MAX: usize = 4;
 
-/// The private SSH host keys of a node's last desired state. Deriving one takes much longer than the
+/// The private SSH host keys in the last message to a node. Deriving one takes much longer than the
 /// rest of an instance's specification.
 pub type HostKeys = BTreeMap<InstanceId, String>;
 
+/// The complete desired state of a node.
 pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId) -> Desired {
+    Desired {
+        unlisted: Vec::new(),
+        ..of_some(state, secret, keys, node, all_ids(state, node))
+    }
+}
+
+/// The desired state of a node, with only these of its instances.
+pub(super) fn of_some(
+    state: &State,
+    secret: &Secret,
+    keys: &mut HostKeys,
+    node: NodeId,
+    ids: BTreeSet<InstanceId>,
+) -> Desired {
     let mut earlier = std::mem::take(keys);
     let mut with_key = |placed: &Instance| {
         let mut desired = instance(state, secret, placed);
@@ -39,21 +54,81 @@ pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId
         }
         desired
     };
-    let moves = storage::moves(state, secret, node, &mut with_key);
     let (arriving, arriving_volumes) = storage::arriving(state, node);
-    let settled = state
-        .instances_on(node)
-        .filter(|it| !arriving.contains(&it.id));
-    let instances = settled.map(with_key);
-    let known = state.nodes.get(&node);
-    Desired {
+    let mut desired = Desired {
         revision: state.index,
-        instances: instances
-            .chain(state.evictions_on(node).map(eviction))
-            .collect(),
-        fence_epoch: known.map_or(0, |node| node.fence_epoch),
+        fence_epoch: state.nodes.get(&node).map_or(0, |node| node.fence_epoch),
         volumes: storage::volumes(state, node, &arriving_volumes),
-        moves,
+        moves: storage::moves(state, secret, node, &mut with_key),
+        ..Desired::default()
+    };
+    for id in ids {
+        let Some(listed) = Listed::find(state, node, &arriving, id) else {
+            desired.unlisted.push(id.0);
+            continue;
+        };
+        let message = match listed {
+            Listed::Placed(it) => with_key(it),
+            Listed::Evicted(it) => eviction(it),
+        };
+        let checksum = listed.checksum();
+        desired.instances.push(DesiredInstance {
+            checksum,
+            ..message
+        });
+    }
+    desired
+}
+
+/// The sum of the checksums of a node's instances.
+pub(super) fn digest(state: &State, node: NodeId) -> u64 {
+    let (arriving, _) = storage::arriving(state, node);
+    let all = all_ids(state, node).into_iter();
+    let listed = all.filter_map(|id| Listed::find(state, node, &arriving, id));
+    listed.map(Listed::checksum).fold(0, u64::wrapping_add)
+}
+
+fn all_ids(state: &State, node: NodeId) -> BTreeSet<InstanceId> {
+    let evicted = state.evictions_on(node).map(|it| it.instance);
+    state
+        .instances_on(node)
+        .map(|it| it.id)
+        .chain(evicted)
+        .collect()
+}
+
+/// An entry in a node's list of instances.
+#[derive(Clone, Copy)]
+enum Listed<'a> {
+    Placed(&'a Instance),
+    Evicted(&'a Eviction),
+}
+
+impl<'a> Listed<'a> {
+    fn find(
+        state: &'a State,
+        node: NodeId,
+        arriving: &[InstanceId],
+        id: InstanceId,
+    ) -> Option<Self> {
+        let is_here =
+            |it: &&Instance| it.node == node && it.holds_place() && !arriving.contains(&id);
+        let placed = state.instances.get(&id).filter(is_here).map(Self::Placed);
+        placed.or_else(|| state.evictions.get(&(id, node)).map(Self::Evicted))
+    }
+
+    /// Covers what a host must receive at once. The rest, such as its image's name or its type's
+    /// limits, comes with the instance's next change.
+    fn checksum(self) -> u64 {
+        let text = match self {
+            Self::Placed(it) => {
+                let keys = it.key_changes.as_ref().map(|keys| keys.version);
+                let order = (it.generation, it.desired, it.reboot_count, it.disk.0, keys);
+                format!("{} {} {} {order:?}", it.id, it.epoch.0, it.name)
+            }
+            Self::Evicted(it) => format!("{} {} {}", it.instance, it.epoch.0, it.generation),
+        };
+        cache::checksum(text.as_bytes())
     }
 }
 
@@ -83,6 +158,7 @@ fn instance(state: &State, secret: &Secret, instance: &Instance) -> DesiredInsta
         force: instance.force,
         spec,
         on_host_failure: convert::host_failure(instance.on_host_failure).into(),
+        checksum: 0,
     }
 }
 
@@ -187,7 +263,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             revoked: keys::revoked(state, instance.project).to_vec(),
         }),
         user_data: user_data.unwrap_or_default().into(),
-        // Set by `of_node`.
+        // Set by `of_some`.
         ssh_host_private_key: String::new(),
         cold: instance.needs.cold == Some(true),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),

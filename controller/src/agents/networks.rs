@@ -1,56 +1,59 @@
-//! Builds the network configuration of a node. It is complete each time and covers only the
-//! networks that have a port on the node.
+//! Builds the parts of a network: its settings and its ports. Each is the same for every host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use nube_proto::agent::v1::{
     DesiredListener, DesiredLoadBalancer, DesiredNetwork, DesiredNetworks, DesiredSecurityGroup,
-    DesiredSecurityRule, DesiredSubnet, DesiredTarget, ElasticAddress, NetworkPort, OverlayHost,
-    desired_security_rule,
+    DesiredSecurityRule, DesiredSubnet, DesiredTarget, ElasticAddress, NetworkPart, NetworkPort,
+    OverlayHost, desired_security_rule,
 };
-use nube_state::operation::{self, moves::Step};
+use nube_proto::networks::assemble;
+use nube_state::change_log::Item;
 use nube_state::security_group::{Direction, Peer};
 use nube_state::{
-    Address, AddressTarget, Instance, LoadBalancer, Network, SecurityGroup, SecurityRule, State,
-    address, load_balancer, network, route_table, security_group, subnet,
+    Instance, LoadBalancer, Network, SecurityRule, State, address, load_balancer, network,
+    route_table, security_group, subnet,
 };
 use nube_types::limits::GUEST_MTU;
-use nube_types::{NetworkId, NodeId, ProjectId, SecurityGroupId, net};
+use nube_types::{NetworkId, NodeId, SecurityGroupId, net};
 
 use crate::wire::convert;
 
+/// The complete message for an agent of 0.2.0.
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
-    // The target of a move prepares its tunnels and rules before the guest arrives.
-    let copying = operation::running(state).filter_map(|it| {
-        let to = it.as_move().filter(|it| it.step != Step::Queued)?.to?;
-        Some((state.instances.get(&it.instance()?)?.network, to))
-    });
-    let incoming: Vec<(NetworkId, NodeId)> = copying.collect();
-    let mut placed: BTreeSet<NetworkId> = state.instances_on(node).map(|i| i.network).collect();
-    placed.extend(
-        incoming
-            .iter()
-            .filter(|(_, to)| *to == node)
-            .map(|(id, _)| id),
-    );
-    let networks = placed.iter().filter_map(|id| state.networks.get(id));
-    let all = |id: &NetworkId| (*id, NodeId(0))..=(*id, NodeId(u64::MAX));
-    let hosts = placed
-        .iter()
-        .flat_map(|id| state.derived.network.port_hosts.range(all(id)));
-    let mut hosts: BTreeSet<NodeId> = hosts.map(|((_, node), _)| *node).collect();
-    hosts.extend(
-        incoming
-            .iter()
-            .filter(|(id, _)| placed.contains(id))
-            .map(|(_, to)| to),
-    );
+    let (mut networks, mut hosts) = (Vec::new(), BTreeMap::new());
+    for id in network::of_node(state, node) {
+        let mut parts: Vec<_> = parts(state, id).map(|(_, part)| part).collect();
+        for host in parts.iter_mut().flat_map(|it| it.hosts.drain(..)) {
+            hosts.insert(host.address.clone(), host);
+        }
+        networks.extend(assemble(parts, node));
+    }
     DesiredNetworks {
         revision: state.index,
-        networks: networks.map(|one| desired(state, one, node)).collect(),
-        hosts: hosts.iter().filter_map(|id| host(state, *id)).collect(),
+        networks,
+        hosts: hosts.into_values().collect(),
     }
+}
+
+/// All parts of a network, with the ports in address order.
+pub(super) fn parts(state: &State, id: NetworkId) -> impl Iterator<Item = (Item, NetworkPart)> {
+    let ports = network::instances(state, id).map(|it| (Some(it.id), port(state, it)));
+    part(state, id, None)
+        .map(|it| (None, it))
+        .into_iter()
+        .chain(ports)
+}
+
+/// `None` if it no longer exists.
+pub(super) fn part(state: &State, id: NetworkId, item: Item) -> Option<NetworkPart> {
+    let Some(instance) = item else {
+        return Some(settings(state, state.networks.get(&id)?));
+    };
+    let instance = state.instances.get(&instance);
+    let instance = instance.filter(|it| it.holds_place() && it.network == id)?;
+    Some(port(state, instance))
 }
 
 /// The overlay endpoint of a host, or `None` if it lacks an address or key.
@@ -64,14 +67,7 @@ fn host(state: &State, node: NodeId) -> Option<OverlayHost> {
     })
 }
 
-fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
-    let mut carried = BTreeSet::new();
-    let mut ports = Vec::new();
-    for instance in network::instances(state, network.id) {
-        let groups: Vec<SecurityGroupId> = security_group::ids_of(instance).collect();
-        carried.extend(&groups);
-        ports.push(port(state, instance, node, &groups));
-    }
+fn settings(state: &State, network: &Network) -> NetworkPart {
     let subnets = network::subnets(state, network.id);
     let subnets = subnets.iter().map(|subnet| DesiredSubnet {
         cidr: subnet.range.to_string(),
@@ -81,8 +77,8 @@ fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
     });
     let subnets: Vec<_> = subnets.collect();
     let is_partial = subnets.iter().any(|it| it.private);
-    let balancers = load_balancer::of_network(state, network.id);
-    DesiredNetwork {
+    let balancers = || load_balancer::of_network(state, network.id);
+    let settings = DesiredNetwork {
         network_id: network.id.to_string(),
         number: network.number,
         name: network.name().to_owned(),
@@ -91,62 +87,71 @@ fn desired(state: &State, network: &Network, node: NodeId) -> DesiredNetwork {
         project_id: network.project.to_string(),
         mtu: GUEST_MTU,
         subnets,
-        ports,
-        security_groups: groups(state, network.project, carried),
-        addresses: addresses(state, network, node),
-        load_balancers: balancers.map(|one| balancer(state, one)).collect(),
+        security_groups: groups(state, network),
+        load_balancers: balancers().map(|one| balancer(state, one)).collect(),
+        ..DesiredNetwork::default()
+    };
+    let incoming = network::incoming(state).filter(|(id, _)| *id == network.id);
+    NetworkPart {
+        settings: Some(settings),
+        port: None,
+        addresses: balancers()
+            .filter_map(|it| elastic(state, network, it))
+            .collect(),
+        hosts: incoming.filter_map(|(_, to)| host(state, to)).collect(),
     }
 }
 
-fn port(
-    state: &State,
-    instance: &Instance,
-    node: NodeId,
-    groups: &[SecurityGroupId],
-) -> NetworkPort {
+fn port(state: &State, instance: &Instance) -> NetworkPart {
     let address = Ipv4Addr::from_bits(instance.address);
-    let host = state.nodes.get(&instance.node);
-    let host = host.and_then(|host| host.facts.overlay_address);
-    NetworkPort {
+    let node = state.nodes.get(&instance.node);
+    let overlay = node.and_then(|node| node.facts.overlay_address);
+    let port = NetworkPort {
         instance_id: instance.id.to_string(),
         name: instance.name.to_string(),
         address: address.to_string(),
         ipv6_address: net::address_v6(instance.network, address).to_string(),
         mac_address: convert::mac_text(instance.mac),
-        host_address: host
+        host_address: overlay
             .map(|host| Ipv4Addr::from_bits(host).to_string())
             .unwrap_or_default(),
         placement_epoch: instance.epoch.0,
-        local: instance.node == node,
-        image_id: convert::id_or_empty((instance.node == node).then_some(instance.image)),
-        security_group_ids: groups.iter().map(ToString::to_string).collect(),
+        local: false,
+        node: instance.node.0,
+        image_id: instance.image.to_string(),
+        security_group_ids: security_group::ids_of(instance)
+            .map(|id| id.to_string())
+            .collect(),
+    };
+    let elastic = address::of_instance(state, instance.id).map(|held| ElasticAddress {
+        address: Ipv4Addr::from_bits(held.address).to_string(),
+        instance_id: instance.id.to_string(),
+        announcer: instance.node.0,
+        ..ElasticAddress::default()
+    });
+    NetworkPart {
+        settings: None,
+        port: Some(port),
+        addresses: Vec::from_iter(elastic),
+        hosts: Vec::from_iter(host(state, instance.node)),
     }
 }
 
-/// The attached security groups and, transitively, those that their rules refer to.
-fn groups(
-    state: &State,
-    project: ProjectId,
-    carried: BTreeSet<SecurityGroupId>,
-) -> Vec<DesiredSecurityGroup> {
-    let mut known: BTreeMap<SecurityGroupId, SecurityGroup> = BTreeMap::new();
-    let mut open: Vec<SecurityGroupId> = carried.into_iter().collect();
-    while let Some(id) = open.pop() {
-        if known.contains_key(&id) {
-            continue;
+/// The groups of the network's ports. Others that their rules refer to come without rules.
+fn groups(state: &State, network: &Network) -> Vec<DesiredSecurityGroup> {
+    let mut known: BTreeMap<SecurityGroupId, Vec<DesiredSecurityRule>> = BTreeMap::new();
+    let carried = network::groups(state, network.id);
+    for group in carried.filter_map(|id| security_group::find(state, network.project, id)) {
+        for rule in &group.rules {
+            if let Peer::Group(named) = rule.peer {
+                known.entry(named).or_default();
+            }
         }
-        let Some(group) = security_group::find(state, project, id) else {
-            continue;
-        };
-        open.extend(group.rules.iter().filter_map(|rule| match rule.peer {
-            Peer::Group(named) => Some(named),
-            Peer::Range(_) => None,
-        }));
-        known.insert(id, group);
+        known.insert(group.id, group.rules.iter().map(rule).collect());
     }
-    let shown = known.values().map(|group| DesiredSecurityGroup {
-        security_group_id: group.id.to_string(),
-        rules: group.rules.iter().map(rule).collect(),
+    let shown = known.into_iter().map(|(id, rules)| DesiredSecurityGroup {
+        security_group_id: id.to_string(),
+        rules,
     });
     shown.collect()
 }
@@ -166,44 +171,19 @@ fn rule(rule: &SecurityRule) -> DesiredSecurityRule {
     }
 }
 
-/// The elastic addresses associated with this network, and whether this node announces each.
-fn addresses(state: &State, network: &Network, node: NodeId) -> Vec<ElasticAddress> {
-    address::of_project(state, network.project)
-        .filter_map(|held| elastic(state, network, node, held))
-        .collect()
-}
-
-fn elastic(
-    state: &State,
-    network: &Network,
-    node: NodeId,
-    held: &Address,
-) -> Option<ElasticAddress> {
-    let mut message = ElasticAddress {
+/// In a private subnet, no host announces a load balancer's address.
+fn elastic(state: &State, network: &Network, balancer: &LoadBalancer) -> Option<ElasticAddress> {
+    let held = address::of_load_balancer(state, balancer.id)?;
+    let subnet = subnet::around(state, network, balancer.address);
+    let table = subnet.map(|it| route_table::of_subnet(state, network, it.id));
+    let is_public = table.is_some_and(|it| it.has_internet(state));
+    let host = load_balancer::announcer(state, balancer).filter(|_| is_public);
+    Some(ElasticAddress {
         address: Ipv4Addr::from_bits(held.address).to_string(),
+        load_balancer_id: balancer.id.to_string(),
+        announcer: host.map_or(0, |host| host.0),
         ..ElasticAddress::default()
-    };
-    let (place, host) = match held.target? {
-        AddressTarget::Instance(id) => {
-            let instance = state.instances.get(&id).filter(|one| one.holds_place())?;
-            message.instance_id = id.to_string();
-            (instance.network, Some(instance.node))
-        }
-        AddressTarget::LoadBalancer(id) => {
-            let balancer = state.load_balancers.get(&id)?;
-            message.load_balancer_id = id.to_string();
-            let subnet = subnet::around(state, network, balancer.address);
-            let table = subnet.map(|it| route_table::of_subnet(state, network, it.id));
-            let host = load_balancer::announcer(state, balancer);
-            (
-                balancer.network,
-                host.filter(|_| table.is_some_and(|it| it.has_internet(state))),
-            )
-        }
-    };
-    // An isolated network accepts no inbound traffic, so no host announces the address.
-    message.announced = host == Some(node) && !network.isolated;
-    (place == network.id).then_some(message)
+    })
 }
 
 fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {

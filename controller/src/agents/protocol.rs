@@ -14,7 +14,7 @@ use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_proto::agent::v1::{
     AgentMessage, HealthReport, HeartbeatAck, KeyReport, Leadership, LeaseGrant, Report, ReportAck,
-    StorageReport, TrafficReport, WarmImages,
+    Resume, StorageReport, TrafficReport, WarmImages,
 };
 use nube_state::instance::keys;
 use nube_state::{Command, NodeFacts, Outcome, State, member, trust};
@@ -23,7 +23,9 @@ use nube_types::limits::LEASE_MS;
 use tonic::Status;
 
 pub use self::io::{Input, Output, Proposed};
-use super::{desired, facts, networks, news, storage};
+use super::cache::Cache;
+use super::streams::{DesiredStream, NetworkStream};
+use super::{facts, news, storage};
 use crate::auth::secret::Secret;
 use crate::sessions::lease::{Grant, Leases};
 
@@ -31,6 +33,7 @@ use crate::sessions::lease::{Grant, Leases};
 #[derive(Clone, Copy)]
 pub struct ControllerView<'a> {
     pub state: &'a State,
+    pub cache: &'a Cache,
     /// Raft reports this member as ready to lead.
     pub leader_ready: bool,
     pub term: u64,
@@ -47,15 +50,15 @@ pub struct AgentSession {
     node: NodeId,
     member_id: u64,
     secret: Secret,
-    host_keys: desired::HostKeys,
     /// From the newest hello.
     facts: Option<NodeFacts>,
     /// Leader flag, term and members table digest of the last `Leadership` message.
     told_leadership: Option<(bool, u64, [u64; 4])>,
-    /// Term and log index of the last desired state sent.
-    sent_revision: Option<(u64, u64)>,
-    /// Term and log index of the last network configuration sent.
-    told_networks: Option<(u64, u64)>,
+    /// Also from the hello: the agent starts the streams itself.
+    accepts_changes: bool,
+    /// Both end with the term.
+    desired: Option<DesiredStream>,
+    networks: Option<NetworkStream>,
     under_way: Option<UnderWay>,
     waiting: Option<Report>,
     traffic: Option<TrafficReport>,
@@ -86,11 +89,11 @@ impl AgentSession {
             node,
             member_id,
             secret,
-            host_keys: desired::HostKeys::new(),
             facts: None,
             told_leadership: None,
-            sent_revision: None,
-            told_networks: None,
+            accepts_changes: false,
+            desired: None,
+            networks: None,
             under_way: None,
             waiting: None,
             traffic: None,
@@ -118,18 +121,12 @@ impl AgentSession {
         input: Input<'_>,
         out: &mut Vec<Output>,
     ) -> Result<(), Status> {
+        self.send_leadership(controller_view, out);
         match input {
             Input::LeaderView => {}
             Input::Up(message) => self.listen(controller_view, *message, out)?,
             Input::Proposed(Proposed::Applied(outcome)) => {
-                // The acknowledgement lets the host boot a guest, which may have moved meanwhile.
-                if controller_view.leads()
-                    && matches!(self.under_way, Some(UnderWay::Report { .. }))
-                {
-                    self.send_networks(controller_view, out);
-                    self.send_desired(controller_view, out);
-                }
-                self.applied(outcome, out)?;
+                self.applied(controller_view, outcome, out)?;
             }
             Input::Proposed(Proposed::Lost) => {
                 self.under_way = None;
@@ -155,7 +152,6 @@ impl AgentSession {
         controller_view: ControllerView<'_>,
         out: &mut Vec<Output>,
     ) -> Result<(), Status> {
-        self.send_leadership(controller_view, out);
         if controller_view.leads() {
             self.go_on(controller_view, out)?;
         } else {
@@ -176,7 +172,13 @@ impl AgentSession {
         out: &mut Vec<Output>,
     ) -> Result<(), Status> {
         match message.message {
-            Some(Up::Hello(hello)) => self.facts = Some(facts::node(self.node, &hello)?),
+            Some(Up::Hello(hello)) => {
+                self.facts = Some(facts::node(self.node, &hello)?);
+                self.accepts_changes = hello.accepts_changes;
+            }
+            Some(Up::Resume(resume)) if self.facts.is_some() => {
+                self.resume(controller_view.state, &resume);
+            }
             Some(Up::Heartbeat(beat)) if self.facts.is_some() => {
                 self.heartbeat(controller_view, beat.sequence, out);
             }
@@ -204,6 +206,15 @@ impl AgentSession {
         Ok(())
     }
 
+    fn resume(&mut self, state: &State, resume: &Resume) {
+        if let revision @ Some(_) = resume.desired_revision {
+            self.desired = Some(DesiredStream::new(state, self.node, revision));
+        }
+        if resume.networks_revision.is_some() {
+            self.networks = Some(NetworkStream::new(state, self.node, Some(resume)));
+        }
+    }
+
     fn heartbeat(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -211,12 +222,12 @@ impl AgentSession {
         out: &mut Vec<Output>,
     ) {
         if !controller_view.leads() {
-            out.push(ack(sequence, None));
+            out.push(self.ack(sequence, None));
         } else if self.confirming.is_none() {
             self.confirming = Some((sequence, controller_view.term));
             out.push(Output::Confirm);
         } else if let Some(older) = self.beat.replace(sequence) {
-            out.push(ack(older, None));
+            out.push(self.ack(older, None));
         }
     }
 
@@ -234,20 +245,44 @@ impl AgentSession {
         // ReadIndex also succeeds on a follower, through another leader. It confirms this member's
         // leadership only if the term is unchanged.
         let led = confirmed && controller_view.leads() && controller_view.term == term;
-        let told = self.sent_revision == Some(self.desired_now(controller_view));
+        let is_current = self.sent_revision(controller_view.state).is_some();
         // A host that is committed as unreachable may be fenced, or have its instances replaced, by
         // any later entry. It must register again first, so that the grant uses a view from after
         // its return.
         let node = controller_view.state.nodes.get(&self.node);
-        let node = node.filter(|node| led && told && node.reachable);
+        let node = node.filter(|node| led && is_current && node.reachable);
         let grant = node.and_then(|node| leases.grant(self.node, term, node.fence_epoch, now_ms));
-        out.push(ack(sequence, grant));
+        out.push(self.ack(sequence, grant));
         if let Some(newer) = self.beat.take() {
             self.heartbeat(controller_view, newer, out);
         }
     }
 
-    fn applied(&mut self, outcome: Outcome, out: &mut Vec<Output>) -> Result<(), Status> {
+    fn ack(&self, sequence: u64, grant: Option<Grant>) -> Output {
+        let duration_ms = u32::try_from(LEASE_MS).expect("seconds");
+        Output::Down(Down::HeartbeatAck(HeartbeatAck {
+            sequence,
+            lease: grant.map(|grant| LeaseGrant {
+                fence_epoch: grant.fence_epoch,
+                duration_ms,
+            }),
+            desired_revision: self.desired.as_ref().map(DesiredStream::revision),
+            networks_revision: self.networks.as_ref().map(NetworkStream::revision),
+        }))
+    }
+
+    /// Of the desired state, if what was sent is still current.
+    fn sent_revision(&self, state: &State) -> Option<u64> {
+        let current = self.desired.as_ref().filter(|it| it.is_current(state));
+        current.map(DesiredStream::revision)
+    }
+
+    fn applied(
+        &mut self,
+        controller_view: ControllerView<'_>,
+        outcome: Outcome,
+        out: &mut Vec<Output>,
+    ) -> Result<(), Status> {
         let ended = self.under_way.take();
         if let Outcome::Refused(refusal) = outcome {
             return Err(Status::failed_precondition(refusal.to_string()));
@@ -256,11 +291,19 @@ impl AgentSession {
             agent_epoch,
             sequence,
         }) = ended
+            && controller_view.leads()
         {
-            out.push(Output::Down(Down::ReportAck(ReportAck {
-                agent_epoch,
-                sequence,
-            })));
+            // The acknowledgement lets the host boot a guest, which may have moved meanwhile.
+            self.send_networks(controller_view, out);
+            self.send_desired(controller_view.state, out);
+            let ack = |desired_revision| {
+                Output::Down(Down::ReportAck(ReportAck {
+                    agent_epoch,
+                    sequence,
+                    desired_revision,
+                }))
+            };
+            out.extend(self.sent_revision(controller_view.state).map(ack));
         }
         Ok(())
     }
@@ -271,13 +314,20 @@ impl AgentSession {
         if self.told_leadership == Some(now) {
             return;
         }
-        self.told_leadership = Some(now);
+        let before = self.told_leadership.replace(now);
+        if before.is_some_and(|before| (before.0, before.1) != (leader, term)) {
+            (self.desired, self.networks) = (None, None);
+            if !leader {
+                controller_view.cache.clear();
+            }
+        }
         let controllers = member::present(controller_view.state).map(|m| m.for_agents().to_owned());
         out.push(Output::Down(Down::Leadership(Leadership {
             member_id: self.member_id,
             leader,
             term,
             controllers: controllers.collect(),
+            sends_changes: true,
         })));
     }
 
@@ -296,9 +346,9 @@ impl AgentSession {
         }
         self.send_networks(controller_view, out);
         if self.has_shown_its_disks(controller_view.state) {
-            self.send_desired(controller_view, out);
+            self.send_desired(controller_view.state, out);
         }
-        self.send_warm_images(controller_view.state, out);
+        self.send_warm_images(controller_view, out);
         if self.under_way.is_some() {
             return Ok(());
         }
@@ -412,69 +462,37 @@ impl AgentSession {
         }
     }
 
-    fn desired_now(&self, controller_view: ControllerView<'_>) -> (u64, u64) {
-        let desired = controller_view
-            .state
-            .derived
-            .desired_revision
-            .get(&self.node)
-            .copied();
-        (controller_view.term, desired.unwrap_or_default())
-    }
-
     /// Sent before the desired state: a guest's port passes traffic only once its rules are known.
     fn send_networks(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
-        let changed = controller_view
-            .state
-            .derived
-            .node_networks
-            .get(&self.node)
-            .copied();
-        let now = (controller_view.term, changed.unwrap_or_default());
-        if self.told_networks == Some(now) {
-            return;
+        let ControllerView { state, cache, .. } = controller_view;
+        if !self.accepts_changes && self.networks.is_none() {
+            self.networks = Some(NetworkStream::new(state, self.node, None));
         }
-        self.told_networks = Some(now);
-        let networks = networks::of_node(controller_view.state, self.node);
-        out.push(Output::Down(Down::Networks(networks)));
+        let next = self.networks.as_mut().and_then(|it| it.next(state, cache));
+        out.extend(next.map(Output::Down));
     }
 
-    fn send_warm_images(&mut self, state: &State, out: &mut Vec<Output>) {
+    fn send_desired(&mut self, state: &State, out: &mut Vec<Output>) {
+        if !self.accepts_changes && self.desired.is_none() {
+            self.desired = Some(DesiredStream::new(state, self.node, None));
+        }
+        let next = self
+            .desired
+            .as_mut()
+            .and_then(|it| it.next(state, &self.secret));
+        out.extend(next.map(Output::Down));
+    }
+
+    fn send_warm_images(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
+        let ControllerView { state, cache, .. } = controller_view;
         let (digest, told) = &mut self.told_warm;
         if std::mem::replace(digest, state.images.digest()) != *digest {
-            let warm = desired::warm_images(state);
+            let warm = cache.warm_images(state);
             if std::mem::replace(told, warm.clone()) != warm {
                 out.push(Output::Down(Down::WarmImages(warm)));
             }
         }
     }
-
-    /// Sends the full desired state after a change or at the start of a term.
-    fn send_desired(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
-        let now = self.desired_now(controller_view);
-        if self.sent_revision == Some(now) {
-            return;
-        }
-        self.sent_revision = Some(now);
-        let desired = desired::of_node(
-            controller_view.state,
-            &self.secret,
-            &mut self.host_keys,
-            self.node,
-        );
-        out.push(Output::Down(Down::Desired(desired)));
-    }
-}
-
-fn ack(sequence: u64, grant: Option<Grant>) -> Output {
-    let duration_ms = u32::try_from(LEASE_MS).expect("seconds");
-    Output::Down(Down::HeartbeatAck(HeartbeatAck {
-        sequence,
-        lease: grant.map(|grant| LeaseGrant {
-            fence_epoch: grant.fence_epoch,
-            duration_ms,
-        }),
-    }))
 }
 
 #[cfg(test)]

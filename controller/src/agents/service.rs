@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::cache::Cache;
 use super::desired;
 use super::session::Session;
 use crate::auth::identity;
@@ -23,7 +24,13 @@ use crate::sessions::SESSION_QUEUE;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, field};
 
-pub struct Service(pub SharedContext);
+pub struct Service(SharedContext, Arc<Cache>);
+
+impl Service {
+    pub fn new(context: SharedContext) -> Self {
+        Self(context, Arc::default())
+    }
+}
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -61,6 +68,7 @@ impl AgentService for Service {
         let (streams, asked) = mpsc::channel(SESSION_QUEUE);
         let session = Session {
             context: Arc::clone(&self.0),
+            cache: Arc::clone(&self.1),
             node,
             installation,
             down,

@@ -3,22 +3,31 @@
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nube_proto::agent::v1::controller_message::Message;
 use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
 use nube_state::{Command, Envelope};
 use nube_types::NodeId;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tonic::{Status, Streaming};
 
+use super::cache::Cache;
 use super::protocol::{AgentSession, ControllerView, Input, Output, Proposed};
 use super::service::check_current;
 use crate::context::SharedContext;
 use crate::metrics;
+use crate::replica::clock::mono_ms;
 use crate::sessions::Down;
+
+/// Without messages, a session looks at the view this often, to notice that its host was removed.
+const IDLE: Duration = Duration::from_millis(1_500);
+/// The heartbeats of all hosts within this time share one confirmation of leadership.
+const CONFIRM_EVERY_MS: u64 = 50;
 
 pub struct Session {
     pub context: SharedContext,
+    pub cache: Arc<Cache>,
     /// From the agent's certificate, as is `installation`.
     pub node: NodeId,
     pub installation: u64,
@@ -54,20 +63,16 @@ async fn ended<T>(work: &mut Work<T>) -> T {
     answer
 }
 
-fn or_over(goes_on: bool) -> Event {
-    if goes_on {
-        Event::LeaderView
-    } else {
-        Event::Over
-    }
-}
-
 impl Session {
     /// Runs until either side ends.
     pub async fn run(self, mut up: Streaming<AgentMessage>) {
-        let number = self.context.agents.enter(self.node, self.streams.clone());
+        let woken = Arc::new(Notify::new());
+        let number = self
+            .context
+            .agents
+            .enter(self.node, self.streams.clone(), Arc::clone(&woken));
         tracing::info!(node = %self.node, "agent connected");
-        let ended = self.serve(&mut up, number).await;
+        let ended = self.serve(&mut up, number, &woken).await;
         self.context.agents.leave(self.node, number);
         match ended {
             Ok(()) => tracing::info!(node = %self.node, "agent disconnected"),
@@ -79,10 +84,13 @@ impl Session {
         }
     }
 
-    async fn serve(&self, up: &mut Streaming<AgentMessage>, number: u64) -> Result<(), Status> {
+    async fn serve(
+        &self,
+        up: &mut Streaming<AgentMessage>,
+        number: u64,
+        woken: &Notify,
+    ) -> Result<(), Status> {
         let context = &self.context;
-        let mut views = context.views.clone();
-        let mut raft = context.raft.watch_status();
         let mut agent_session =
             AgentSession::new(self.node, context.config.id, context.secret.clone());
         let mut under_way = UnderWay::default();
@@ -102,14 +110,12 @@ impl Session {
             for output in outputs {
                 self.perform(output, number, &mut under_way)?;
             }
-            // A follower sends no desired state, and Raft's status wakes it within a tick of a view.
-            let is_leader = raft.borrow().is_leader();
             event = tokio::select! {
                 message = up.message() => message?.map_or(Event::Over, |m| Event::Received(Box::new(m))),
                 proposed = ended(&mut under_way.proposal) => Event::Proposed(proposed),
                 confirmed = ended(&mut under_way.confirmation) => Event::Confirmed(confirmed),
-                goes_on = views.changed(), if is_leader => or_over(goes_on),
-                changed = raft.changed() => or_over(changed.is_ok()),
+                () = woken.notified() => Event::LeaderView,
+                () = tokio::time::sleep(IDLE) => Event::LeaderView,
                 () = self.down.closed() => Event::Over,
             };
         }
@@ -120,6 +126,7 @@ impl Session {
         let (status, state) = (context.raft.status(), context.views.now());
         let controller_view = ControllerView {
             state: &state,
+            cache: &self.cache,
             leader_ready: status.leader_ready,
             term: status.term,
         };
@@ -158,9 +165,12 @@ impl Session {
                 under_way.proposal = Some(Box::pin(proposal));
             }
             Output::Confirm => {
-                // Consensus batches the reads of all sessions.
                 let raft = self.context.raft.clone();
-                let confirmation = async move { raft.read_index().await.is_ok() };
+                let wait_ms = CONFIRM_EVERY_MS - mono_ms() % CONFIRM_EVERY_MS;
+                let confirmation = async move {
+                    tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+                    raft.read_index().await.is_ok()
+                };
                 under_way.confirmation = Some(Box::pin(confirmation));
             }
             Output::End(status) => return Err(status),

@@ -1,11 +1,12 @@
 //! Caches the scheduler's host index between launches, and updates only the hosts that changed.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use imbl::OrdMap;
 use nube_scheduler::Fleet;
-use nube_state::State;
 use nube_state::node::NodeUse;
+use nube_state::{Node, State, Table, table};
 use nube_types::NodeId;
 
 use crate::placement;
@@ -21,7 +22,8 @@ pub struct Kept {
     pub fleet: Fleet,
     /// The `placement_revision` that the index reflects.
     revision: u64,
-    known: BTreeMap<NodeId, (u64, NodeUse)>,
+    nodes: Table<Node>,
+    used: OrdMap<NodeId, NodeUse>,
 }
 
 impl Hosts {
@@ -39,21 +41,15 @@ impl Kept {
     /// A launch with an older view may move the index back. That is safe, because `apply` checks
     /// every placement.
     fn refresh(&mut self, state: &State) {
-        for node in state.nodes.iter() {
-            let id = node.facts.id;
-            let now = (node.revision, state.node_use(id));
-            if self.known.insert(id, now) != Some(now) {
-                self.fleet.upsert(placement::host(state, node));
+        let used = &state.derived.node_use;
+        let changed = self.nodes.differences(&state.nodes);
+        for id in BTreeSet::from_iter(changed.chain(table::differences(&self.used, used))) {
+            match state.nodes.get(id) {
+                Some(node) => self.fleet.upsert(placement::host(state, node)),
+                None => drop(self.fleet.remove(*id)),
             }
         }
-        if self.known.len() > state.nodes.len() {
-            let gone = |id: &&NodeId| state.nodes.get(id).is_none();
-            let gone: Vec<NodeId> = self.known.keys().filter(gone).copied().collect();
-            for id in gone {
-                self.known.remove(&id);
-                self.fleet.remove(id);
-            }
-        }
+        (self.nodes, self.used) = (state.nodes.clone(), used.clone());
         self.revision = state.placement_revision;
     }
 }

@@ -54,12 +54,9 @@ impl Revision {
     pub fn shown(&self, view: &State) -> &[Shown] {
         self.shown.get_or_init(|| {
             // Several writes of one record within an entry are one change.
-            let mut last: Vec<&Change> = Vec::with_capacity(self.changes.len());
-            for change in &self.changes {
-                last.retain(|known| known.key != change.key);
-                last.push(change);
-            }
-            let read = last.into_iter().filter_map(watched::read);
+            let (mut keys, all) = (BTreeSet::new(), self.changes.iter().rev());
+            let last: Vec<&Change> = all.filter(|it| keys.insert(&it.key)).collect();
+            let read = last.into_iter().rev().filter_map(watched::read);
             read.filter(|(record, removed)| *removed || record.revision() == self.index)
                 .map(|(record, removed)| show(view, &record, removed))
                 .collect()

@@ -283,6 +283,7 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
             };
             state.derived.note_eviction(&eviction);
             state.evictions.put(eviction);
+            crate::change_log::notify_node(state, node, Some(instance));
             volume::notify_host(state, node);
         }
         Origin::Volume(volume) => {

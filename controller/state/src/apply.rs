@@ -3,7 +3,7 @@
 use crate::command::{Command, Envelope, When};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{clock, event, hash_check, instance, invoice, kept, network, request};
+use crate::{clock, event, hash_check, instance, invoice, kept, request};
 
 /// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
@@ -42,7 +42,6 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         Ok(outcome) => outcome,
         Err(refusal) => return Outcome::Refused(refusal),
     };
-    network::notify_hosts(state);
     kept::settle(state);
     let mutation = before.or_else(|| note(state, When::After));
     event::record(state, envelope, mutation);

@@ -14,6 +14,7 @@ use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch};
 
+use crate::change_log::notify_node;
 use crate::instance::{
     self, DesiredState, HostFailurePolicy, Instance, InstanceStage, InstanceState,
 };
@@ -115,10 +116,7 @@ pub(crate) fn fence(state: &mut State, command: &FenceNode) -> Result<Outcome, R
     let (id, name) = (reference(), node.facts.name.to_string());
     state.nodes.put(node);
     // The desired state that its agent receives includes the fence epoch.
-    state
-        .derived
-        .desired_revision
-        .insert(command.node, state.index);
+    notify_node(state, command.node, None);
     state.placement_revision = state.index;
     event::note_node(state, id, name, Reason::NodeFenced);
     end_runs(state, command.node);
@@ -161,6 +159,7 @@ pub(crate) fn owe(state: &mut State, instance: &Instance) {
     // A removed host does no cleanup.
     if !trust::is_stranded(state, instance) {
         state.derived.note_eviction(&eviction);
+        notify_node(state, instance.node, Some(instance.id));
         state.evictions.put(eviction);
     }
 }
@@ -270,7 +269,7 @@ pub(crate) fn observe(
     }
     state.evictions.remove(&key);
     state.derived.forget_eviction(&eviction);
-    state.derived.desired_revision.insert(node, state.index);
+    notify_node(state, node, Some(eviction.instance));
     state.placement_revision = state.index;
     node::settle(state, node);
     true

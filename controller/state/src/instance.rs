@@ -31,6 +31,7 @@ use nube_types::{
     ScalingGroupId, SecurityGroupId, SshKeyId, TimestampMs,
 };
 
+use crate::change_log::notify_node;
 use crate::instance_type::InstanceType;
 use crate::operation::moves;
 use crate::outcome::Kind;
@@ -39,8 +40,8 @@ use crate::placement::HostNeeds;
 use crate::project::ProjectUse;
 use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
-use crate::state::State;
-use crate::{load_balancer, network, resource};
+use crate::state::{Derived, State};
+use crate::{load_balancer, network, resource, security_group};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
@@ -362,8 +363,14 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     // A removed host will never confirm the cleanup.
     instance.host_owes_cleanup &= !crate::trust::is_stranded(state, &instance);
     instance.revision = state.index;
+    let reindexes = !before
+        .as_ref()
+        .is_some_and(|it| Derived::indexes_alike(it, &instance));
     if let Some(before) = &before {
-        state.derived.forget_instance(before);
+        state.derived.index_deadlines(before, false);
+        if reindexes {
+            state.derived.forget_instance(before);
+        }
     }
     // A new disk size, name or key does not change the generation, but the host needs it.
     let action = |b: &Instance| {
@@ -371,16 +378,10 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         (b.generation, b.epoch, b.node, b.holds_place(), b.disk, keys)
     };
     let is_renamed = before.as_ref().is_some_and(|b| b.name != instance.name);
-    if is_renamed {
-        network::touch(state, instance.network);
-    }
     if is_renamed || before.as_ref().map(action) != Some(action(&instance)) {
-        let left = before.as_ref().map_or(instance.node, |before| before.node);
-        state.derived.desired_revision.insert(left, state.index);
-        state
-            .derived
-            .desired_revision
-            .insert(instance.node, state.index);
+        for it in before.iter().chain([&instance]) {
+            notify_node(state, it.node, Some(it.id));
+        }
     }
     resize::meter_disk(state, &instance);
     note_networks(state, before.as_ref(), &instance);
@@ -401,7 +402,10 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if before_was_absent {
         state.derived.owned.insert((instance.project, instance.id));
     }
-    state.derived.note_instance(&instance);
+    state.derived.index_deadlines(&instance, true);
+    if reindexes {
+        state.derived.note_instance(&instance);
+    }
     if changes_room {
         let hosts = before.iter().chain([&instance]);
         hosts.for_each(|it| crate::node::settle(state, it.node));
@@ -414,29 +418,33 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     }
 }
 
-/// Marks the instance's network as changed if the change affects its hosts or load balancers.
+/// Notes what the change means for the instance's port, its network's groups and load balancers.
 fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    let port = |i: &Instance| (i.holds_place(), i.node, i.epoch, i.security_groups.clone());
-    if before.map(port) != Some(port(instance)) {
-        network::touch(state, instance.network);
-        // The old host may have no port left in the network, so notify it directly.
-        if let Some(before) = before {
-            state.derived.node_networks.insert(before.node, state.index);
+    let network = instance.network;
+    let port = |it: &Instance| {
+        let groups: Vec<_> = security_group::ids_of(it).collect();
+        let port = (groups, it.name.clone(), it.node, it.epoch, it.image, it.mac);
+        it.holds_place().then_some(port)
+    };
+    let (old, new) = (before.and_then(port), port(instance));
+    if old != new {
+        network::touch_port(state, network, instance.id);
+        let [old, new] = [old, new].map(|it| it.map(|it| it.0).unwrap_or_default());
+        // If its groups differ, the index counts only the other ports now.
+        let counts = &state.derived.network.group_ports;
+        let is_first_or_last = |id: &SecurityGroupId| {
+            old.contains(id) != new.contains(id) && !counts.contains_key(&(*id, network))
+        };
+        if old.iter().chain(&new).any(is_first_or_last) {
+            network::touch(state, network);
         }
     }
-    if network::load_balancers(state, instance.network)
-        .next()
-        .is_none()
-    {
+    if network::load_balancers(state, network).next().is_none() {
         return;
     }
-    let target = |i: &Instance| (i.state == InstanceState::Running, i.desired);
-    let is_relabeled = before.is_some_and(|before| before.labels != instance.labels);
-    if is_relabeled {
+    load_balancer::follow_instance(state, before, instance);
+    if before.is_some_and(|before| before.labels != instance.labels) {
         load_balancer::forget_former_target(state, instance);
-    }
-    if is_relabeled || before.map(target) != Some(target(instance)) {
-        network::touch(state, instance.network);
     }
     // After a live move, the same process goes on serving.
     let has_moved_live = before.is_some_and(|before| before.node != instance.node)

@@ -347,7 +347,6 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && rebuilt.addresses == state.derived.addresses
         && rebuilt.network == state.derived.network
         && rebuilt.overlay == state.derived.overlay
-        && networks::every_host_is_notified(state)
         && rebuilt.placed == state.derived.placed
         && rebuilt.owed == state.derived.owed
         && rebuilt.storage == state.derived.storage

@@ -24,6 +24,7 @@ pub mod archive;
 pub mod backup;
 pub mod books;
 pub mod budget;
+pub mod change_log;
 pub mod clock;
 pub mod closing;
 pub mod codec;

@@ -20,7 +20,7 @@ use crate::state::State;
 use crate::table::Record;
 
 pub(crate) use change::{
-    create, delete, drain, drain_everywhere, forget_former_target, forget_target,
+    create, delete, drain, drain_everywhere, follow_instance, forget_former_target, forget_target,
 };
 use health::forget_verdicts;
 pub(crate) use health::{forget_of_instance, report};
@@ -154,12 +154,21 @@ pub(crate) fn is_target(balancer: &LoadBalancer, instance: &Instance) -> bool {
         && nube_types::label::matches(&instance.labels, &balancer.target_labels)
 }
 
+/// A load balancer's entries in the index of targets.
+fn selected(
+    state: &State,
+    id: LoadBalancerId,
+) -> impl Iterator<Item = (LoadBalancerId, u32, InstanceId)> {
+    let all = (id, 0, InstanceId(0))..=(id, u32::MAX, InstanceId(u64::MAX));
+    state.derived.network.targets.range(all).copied()
+}
+
 fn target_instances<'a>(
     state: &'a State,
     balancer: &'a LoadBalancer,
 ) -> impl Iterator<Item = &'a Instance> {
-    network::instances(state, balancer.network)
-        .filter(|instance| is_target(balancer, instance))
+    selected(state, balancer.id)
+        .filter_map(|(.., id)| state.instances.get(&id))
         .take(TARGETS_PER_LOAD_BALANCER_MAX)
 }
 

@@ -8,12 +8,16 @@ mod allocate;
 pub(crate) mod command;
 pub mod index;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::{ADDRESS_QUARANTINE_MS, NETWORKS_PER_PROJECT_MAX};
 use nube_types::net::Ipv4Prefix;
-use nube_types::{InstanceId, LoadBalancerId, Name, NetworkId, ProjectId, SubnetId, TimestampMs};
+use nube_types::{
+    InstanceId, LoadBalancerId, Name, NetworkId, NodeId, ProjectId, SecurityGroupId, SubnetId,
+    TimestampMs,
+};
 
 use crate::command::CreateNetwork;
 use crate::instance::Instance;
@@ -28,7 +32,7 @@ use crate::{gateway, route_table, security_group, subnet};
 pub use crate::subnet::{SubnetView, subnets};
 pub(crate) use allocate::{Ask, allocate, expire, release, usable, waits_until};
 pub use index::Holder;
-pub(crate) use index::{notify_hosts, touch, touch_group, touch_host};
+pub(crate) use index::{touch, touch_group, touch_host, touch_port, touch_targets};
 
 /// The name of a project's first network and of a network's first subnet.
 pub const DEFAULT: &str = "default";
@@ -192,6 +196,39 @@ pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance
         Holder::Instance(id) => state.instances.get(&id),
         Holder::LoadBalancer(_) => None,
     })
+}
+
+/// The networks and targets of moves that have begun. A target prepares its tunnels and rules before
+/// the guest arrives.
+pub fn incoming(state: &State) -> impl Iterator<Item = (NetworkId, NodeId)> {
+    let moves = crate::operation::moves::under_way(state);
+    moves.filter_map(|(id, to)| Some((state.instances.get(&id)?.network, to)))
+}
+
+/// The networks that a host must know.
+pub fn of_node(state: &State, node: NodeId) -> BTreeSet<NetworkId> {
+    let all = (node, NetworkId(0))..=(node, NetworkId(u64::MAX));
+    let placed = state.derived.network.host_networks.range(all);
+    let incoming = incoming(state).filter(|(_, to)| *to == node);
+    placed
+        .map(|it| it.1)
+        .chain(incoming.map(|it| it.0))
+        .collect()
+}
+
+/// The hosts that must know a network. One may come twice.
+pub fn hosts(state: &State, id: NetworkId) -> impl Iterator<Item = NodeId> {
+    let all = (id, NodeId(0))..=(id, NodeId(u64::MAX));
+    let placed = state.derived.network.port_hosts.range(all);
+    let incoming = incoming(state).filter(move |(of, _)| *of == id);
+    placed.map(|(it, _)| it.1).chain(incoming.map(|it| it.1))
+}
+
+/// The security groups of its ports, in id order.
+pub fn groups(state: &State, id: NetworkId) -> impl Iterator<Item = SecurityGroupId> {
+    let all = (id, SecurityGroupId(0))..=(id, SecurityGroupId(u64::MAX));
+    let groups = state.derived.network.network_groups.range(all);
+    groups.map(|it| it.1)
 }
 
 /// Load balancers in it, in id order.

@@ -324,7 +324,7 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
     node.facts = believed;
     node.update_reachability(true, state.time);
     if !was_reachable {
-        network::touch_host(state, facts.id);
+        network::touch_targets(state, facts.id);
     }
     node.oversold = node.exceeded_by(&state.node_use(facts.id));
     node.revision = state.index;
@@ -419,7 +419,7 @@ pub(crate) fn set_reachable(
         } else {
             Reason::NodeUnreachable
         };
-        network::touch_host(state, command.node);
+        network::touch_targets(state, command.node);
         event::note_node(state, command.node.to_string(), name, word);
     }
     if !command.reachable {

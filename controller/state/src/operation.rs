@@ -203,6 +203,13 @@ pub(crate) fn store(state: &mut State, mut operation: Operation) {
         state.derived.index_operation(before, false);
     }
     state.derived.index_operation(&operation, true);
+    let instance = operation.instance().and_then(|id| state.instances.get(&id));
+    if let Some(network) = instance.map(|it| it.network)
+        && before.as_ref().and_then(moves::target) != moves::target(&operation)
+    {
+        // Its hosts learn the target's WireGuard key now, which shortens the downtime.
+        crate::network::touch(state, network);
+    }
     let is_changed = before.is_none_or(|it| it.work != operation.work);
     if let Some(it) = operation
         .as_move()
@@ -210,7 +217,7 @@ pub(crate) fn store(state: &mut State, mut operation: Operation) {
     {
         for node in [Some(it.from), it.to].into_iter().flatten() {
             volume::notify_host(state, node);
-            state.derived.node_networks.insert(node, state.index);
+            crate::change_log::notify_node(state, node, operation.instance());
         }
     }
     operation.revision = state.index;

@@ -8,6 +8,7 @@ use nube_types::{
     ImageId, InstanceId, Mib, Name, NetworkId, NodeId, ProjectId, RequestId, TimestampMs,
 };
 
+use crate::change_log::ChangeLog;
 use crate::event::{self, EventId};
 use crate::eviction::Eviction;
 use crate::instance::{Instance, InstanceState};
@@ -20,6 +21,7 @@ use crate::overlay::{self, Claim};
 use crate::project::{self, Project, ProjectUse, Quota};
 use crate::ring::Rings;
 use crate::table::{Change, Record};
+use crate::volume::mark;
 
 pub use crate::tables::State;
 
@@ -58,13 +60,9 @@ pub struct Derived {
     pub owned: OrdSet<(ProjectId, InstanceId)>,
     pub addresses: OrdMap<(NetworkId, u32), Holder>,
     pub network: NetworkIndex,
-    /// Log index of the last change in a network with a port on the node, which its agent must
-    /// receive. After a restart it is the index of the restart, or newer.
-    pub node_networks: OrdMap<NodeId, u64>,
+    pub changes: ChangeLog,
     /// Which host has an overlay address or key.
     pub overlay: OrdMap<Claim, NodeId>,
-    /// Networks changed by the current entry; empty between entries.
-    pub(crate) touched: OrdSet<NetworkId>,
     /// Instances with reserved capacity, by node.
     pub placed: OrdSet<(NodeId, InstanceId)>,
     /// Pending evictions, by node.
@@ -72,16 +70,13 @@ pub struct Derived {
     pub storage: crate::volume::Index,
     /// Sums over `placed`, `pinned`, `owed`, local volumes and moves.
     pub node_use: OrdMap<NodeId, NodeUse>,
-    /// Log index of the last change to a node's desired state, which its agent must receive. After
-    /// a restart it is the newest revision of its instances, which is never older.
-    pub desired_revision: OrdMap<NodeId, u64>,
     pub project_names: OrdMap<Name, ProjectId>,
-    /// Instances with a deadline.
-    pub transitional: OrdSet<InstanceId>,
+    /// Instances with a deadline, by the start of their state.
+    pub transitional: OrdSet<(TimestampMs, InstanceId)>,
     /// Instances by their expiry time.
     pub expiring: OrdSet<(TimestampMs, InstanceId)>,
-    /// Deleted, still visible.
-    pub deleted: OrdSet<InstanceId>,
+    /// Deleted instances that their hosts have removed, by the time of the delete.
+    pub deleted: OrdSet<(TimestampMs, InstanceId)>,
     /// Remembered requests by the log index of their effect.
     pub request_rings: Rings<ProjectId, u64, RequestId>,
     /// See [`event::Ring`].
@@ -120,19 +115,31 @@ impl Derived {
         }
     }
 
+    pub(crate) fn index_deadlines(&mut self, instance: &Instance, is_present: bool) {
+        let (id, since) = (instance.id, Some((instance.state_changed_at, instance.id)));
+        let waits = since.filter(|_| instance.state.is_transitional());
+        mark(&mut self.transitional, waits, is_present);
+        let gone = since.filter(|_| !instance.holds_place());
+        mark(&mut self.deleted, gone, is_present);
+        let expiry = instance.expires_at.zip(Some(id));
+        mark(&mut self.expiring, expiry, is_present);
+    }
+
+    /// Whether `note_instance` adds the same for both. Most changes are progress that it ignores.
+    pub(crate) fn indexes_alike(a: &Instance, b: &Instance) -> bool {
+        let place = |it: &Instance| (it.node, it.network, it.address, it.image, it.pinned);
+        ![a.state, b.state].contains(&InstanceState::Deleted)
+            && (place(a), NodeUse::of_instance(a)) == (place(b), NodeUse::of_instance(b))
+            && (a.project, &a.name, &a.security_groups) == (b.project, &b.name, &b.security_groups)
+    }
+
     pub(crate) fn note_instance(&mut self, instance: &Instance) {
         if instance.state == InstanceState::Deleted {
-            self.deleted.insert(instance.id);
             self.totals.count_deleted(instance, true);
         } else {
             self.files.count_use(instance.project, instance.image, true);
             self.names
                 .insert((instance.project, instance.name.clone()), instance.id);
-        }
-        self.expiring
-            .extend(instance.expires_at.map(|at| (at, instance.id)));
-        if instance.state.is_transitional() {
-            self.transitional.insert(instance.id);
         }
         if instance.holds_place() {
             let place = (instance.network, instance.address);
@@ -145,16 +152,11 @@ impl Derived {
     }
 
     pub(crate) fn forget_instance(&mut self, instance: &Instance) {
-        self.deleted.remove(&instance.id);
         match instance.state {
             InstanceState::Deleted => self.totals.count_deleted(instance, false),
             _ => self
                 .files
                 .count_use(instance.project, instance.image, false),
-        }
-        self.transitional.remove(&instance.id);
-        if let Some(at) = instance.expires_at {
-            self.expiring.remove(&(at, instance.id));
         }
         let name = (instance.project, instance.name.clone());
         if self.names.get(&name) == Some(&instance.id) {
@@ -181,18 +183,14 @@ impl Derived {
 
     /// From the tables alone, as after a restart.
     pub fn rebuild(state: &State) -> Self {
-        let mut derived = Self::default();
+        let mut derived = Self {
+            changes: ChangeLog::after(state.index),
+            ..Self::default()
+        };
         for instance in state.instances.iter() {
             derived.owned.insert((instance.project, instance.id));
             derived.note_instance(instance);
-        }
-        for instance in state
-            .instances
-            .iter()
-            .filter(|instance| instance.holds_place())
-        {
-            let action = derived.desired_revision.entry(instance.node).or_default();
-            *action = instance.revision.max(*action);
+            derived.index_deadlines(instance, true);
         }
         for eviction in state.evictions.iter() {
             derived.note_eviction(eviction);
@@ -204,9 +202,6 @@ impl Derived {
             let place = (balancer.network, balancer.address);
             let holder = Holder::LoadBalancer(balancer.id);
             derived.addresses.insert(place, holder);
-        }
-        for (node, _) in &derived.network.host_networks {
-            derived.node_networks.insert(*node, state.index);
         }
         for project in state.projects.iter() {
             derived

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
 use nube_types::{KeyBytes, ProjectId};
@@ -184,6 +185,14 @@ impl<R: Record> Table<R> {
         self.taken.get(&project).copied().unwrap_or_default()
     }
 
+    /// The keys whose records differ in another version of this table. Shared parts are skipped.
+    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a R::Key>
+    where
+        R: Eq,
+    {
+        differences(&self.records, &other.records)
+    }
+
     /// Moves the noted changes out, oldest first.
     pub fn take_changes(&mut self, into: &mut Vec<Change>) {
         into.append(&mut self.changes);
@@ -237,6 +246,18 @@ impl<R: Record> Table<R> {
             *lane = lane.wrapping_sub(word);
         }
     }
+}
+
+/// The keys that only one of two maps has, or whose values differ.
+pub fn differences<'a, K: Ord, V: PartialEq>(
+    one: &'a OrdMap<K, V>,
+    other: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = &'a K> {
+    one.diff(other).map(|item| match item {
+        DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. } => key,
+    })
 }
 
 /// Counts a key up or down. Returns whether that was its first or its last.

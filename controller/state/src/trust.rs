@@ -249,6 +249,7 @@ fn forget_debts(state: &mut State, node: NodeId) {
     for eviction in owed {
         state.evictions.remove(&(eviction.instance, node));
         state.derived.forget_eviction(&eviction);
+        crate::change_log::notify_node(state, node, Some(eviction.instance));
     }
     crate::node::settle(state, node);
 }

@@ -22,6 +22,7 @@ use nube_types::{
     BackupId, ImageId, InstanceId, Mib, Name, NodeId, OperationId, ProjectId, TimestampMs, VolumeId,
 };
 
+use crate::change_log::notify_node;
 use crate::image::{Blob, DiskFormat};
 use crate::node::{self, Node, NodeUse};
 use crate::outcome::{Kind, Refusal};
@@ -374,7 +375,7 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a V
 
 /// Called after a change to what a host must do, or to what is reserved on it.
 pub(crate) fn notify_host(state: &mut State, node: NodeId) {
-    state.derived.desired_revision.insert(node, state.index);
+    notify_node(state, node, None);
     state.placement_revision = state.index;
     node::settle(state, node);
 }
@@ -394,6 +395,14 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
     }
     let desired = |it: &Volume| (it.node, it.generation, it.is_filled);
     if before.as_ref().map(desired) != Some(desired(&volume)) {
+        // An instance's specification names its root volume, and has its UEFI variables.
+        for root in before.iter().chain([&volume]).filter(|it| it.is_root()) {
+            let user = root.attachment.as_ref();
+            let user = user.and_then(|it| state.instances.get(&it.instance));
+            if let Some((node, id)) = user.map(|it| (it.node, it.id)) {
+                notify_node(state, node, Some(id));
+            }
+        }
         for node in [before.and_then(|it| it.node), volume.node]
             .into_iter()
             .flatten()
@@ -427,7 +436,7 @@ pub(crate) fn owe(state: &mut State, remnant: Remnant) {
     // Counted first, so that the host never seems to have more space than it has.
     state.derived.count_disk(node, remnant.local_size, true);
     forget_remnant(state, remnant.key());
-    state.derived.desired_revision.insert(node, state.index);
+    notify_node(state, node, None);
     state.remnants.put(remnant);
 }
 

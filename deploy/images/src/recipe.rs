@@ -157,9 +157,10 @@ pub const BOOT_MODULES: [&str; 6] = [
     "evdev",
 ];
 
-/// Drivers on the root disk only: for the guest agent, which starts after SSH, and for the NoCloud
-/// fallback.
-pub const SPARE_MODULES: [&str; 6] = [
+/// Drivers on the root disk only: for the guest agent, which starts after SSH, for the NoCloud
+/// fallback, and for those who want a VM to give back its free memory.
+pub const SPARE_MODULES: [&str; 7] = [
+    "virtio_balloon",
     "virtio_console",
     "virtio-rng",
     "isofs",

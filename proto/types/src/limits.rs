@@ -164,6 +164,9 @@ pub const TICK_MS: u64 = 1_000;
 pub const NODE_SEEN_COMMIT_MS: u64 = 30 * 1000;
 /// How often an agent sends a heartbeat to each controller.
 pub const HEARTBEAT_MS: u64 = 1_000;
+/// How often a host compares its desired state and networks with the leader's. Each time, the leader
+/// reads all instances of the cluster once.
+pub const DIGEST_EVERY_MS: u64 = 60 * 1000;
 /// After this long without a heartbeat, the leader marks a host unreachable.
 pub const NODE_UNREACHABLE_MS: u64 = 10 * 1000;
 /// Serial output that is kept for each guest.

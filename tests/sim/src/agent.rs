@@ -20,6 +20,7 @@ use nube_agent::session::hub::Hub;
 use nube_types::{InstanceId, NodeId};
 use tokio::sync::watch;
 
+use crate::checker::views::HostView;
 use crate::clock::Clock;
 use host::Host;
 use links::Link;
@@ -47,6 +48,7 @@ pub struct Process {
     pub(crate) hub: Hub,
     storage: storage::Storage,
     pub(crate) view: View,
+    pub(crate) received: HostView,
     pub(crate) agent_epoch: u64,
     pub(crate) wanted: watch::Receiver<Vec<String>>,
     pub(crate) links: BTreeMap<usize, Link>,
@@ -68,6 +70,11 @@ impl Agent {
             lies: false,
             fate: Fate::Stays,
         }
+    }
+
+    /// Whether its sessions use complete messages, as with an agent or a controller of 0.2.0.
+    pub(crate) fn is_old(&self) -> bool {
+        self.node.0 % 8 == 3
     }
 
     /// Whether the lease of a leased guest has expired since the agent decided to start it. The

@@ -11,10 +11,12 @@ mod hosts;
 mod networks;
 pub mod reference;
 pub mod registers;
+pub mod reports;
 mod runs;
 mod settings;
 pub mod storage;
 pub mod terms;
+pub mod views;
 pub mod watch;
 
 use crate::marks::Marks;
@@ -42,7 +44,7 @@ pub fn hold(invariant: &'static str, holds: bool, text: impl FnOnce() -> String)
 pub struct Checker {
     /// One leader per term (A6).
     pub terms: terms::Terms,
-    /// The reference history (A4, A5, A6, C2, C3, C14, C15, C16, C19, D2, D4, D8, D9, H).
+    /// The reference history (A4, A5, A6, C2, C3, C14, C15, C16, C19, C23, D2, D4, D8, D9, H).
     pub reference: reference::Reference,
     /// What clients saw (A1, A2, A3).
     pub calls: calls::Calls,
@@ -50,6 +52,8 @@ pub struct Checker {
     pub registers: registers::Registers,
     /// What hosts ran (D12).
     pub runs: runs::Runs,
+    /// What hosts must have received (C22).
+    pub sent: views::Sent,
     /// What watchers saw (A9).
     pub watch: watch::Watchers,
     /// Coverage counters.

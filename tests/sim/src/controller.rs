@@ -13,6 +13,7 @@ pub mod storage;
 use std::collections::{BTreeMap, VecDeque};
 
 use nube_consensus::{Core, Persist, SnapshotMeta, Status, Ticket};
+use nube_controller::agents::cache::Cache;
 use nube_controller::placement::fleet::Hosts;
 use nube_controller::replica::clock::cluster::ClusterClock;
 use nube_controller::replica::watch::{History, Recorder};
@@ -93,6 +94,7 @@ pub struct Controller {
     pub(crate) sessions: BTreeMap<u64, Session>,
     pub(crate) by_node: BTreeMap<NodeId, u64>,
     pub(crate) leases: Leases,
+    pub(crate) cache: Cache,
     /// The index, term and readiness that sessions were last informed of.
     pub(crate) told: (u64, u64, bool),
     /// When a message from each host came last, and whether the state knew its agent.
@@ -135,6 +137,7 @@ impl Controller {
             sessions: BTreeMap::new(),
             by_node: BTreeMap::new(),
             leases: Leases::default(),
+            cache: Cache::default(),
             told: (0, 0, false),
             heard_ms: BTreeMap::new(),
             seen_at_ms: 0,

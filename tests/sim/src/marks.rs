@@ -35,6 +35,7 @@ pub const SOMETIMES: &[&str] = &[
     "a call was repeated under its request id",
     "a deposed leader was asked to read",
     "a follower was restored by snapshot",
+    "a host compared its digest",
     "a lease ran out and its guest was ended",
     "a log waited for disk space",
     "a member that lost its memory stayed out",

@@ -77,6 +77,8 @@ pub struct Faults {
     pub lying_agents: bool,
     /// The disks of hosts are full, which pauses their VMs.
     pub full_host_disks: bool,
+    /// Changes for hosts, and their reports, are lost, repeated and reordered.
+    pub stray_messages: bool,
 }
 
 /// A kind of fault: its name, whether it is on, and how to turn it off.
@@ -96,7 +98,7 @@ const SWITCHES: &[Switch] = switches! {
     loss_permille twice_permille late_permille partitions one_way crashes pauses clock_jumps
     clock_drift transfers membership slow_disks failing_disks full_disks rot agent_crashes
     agent_amnesia host_crashes host_pauses host_cuts host_removals failing_verbs guest_ends lying_agents
-    full_host_disks
+    full_host_disks stray_messages
 };
 
 fn is_on<T: Default + PartialEq>(value: &T) -> bool {
@@ -202,6 +204,7 @@ impl Scenario {
         scenario.groups = random.random_bool(0.25);
         scenario.storage = random.random_bool(0.35);
         scenario.networks = random.random_bool(0.25);
+        scenario.drawn.stray_messages = random.random_bool(0.35);
         scenario.cut(cut);
         scenario
     }

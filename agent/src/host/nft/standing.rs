@@ -125,8 +125,11 @@ impl Standing {
 
     /// Whether the table is installed with this content.
     pub(super) fn is(&self, table: &Table) -> bool {
-        let mut chains = self.chains(table.family, &table.name);
-        chains.any(|chain| chain == table.mark)
+        table.marks.iter().all(|mark| self.has_chain(table, mark))
+    }
+
+    pub(super) fn has_chain(&self, table: &Table, name: &str) -> bool {
+        self.chains(table.family, &table.name).any(|it| it == name)
     }
 }
 

@@ -40,7 +40,11 @@ impl RealGuest {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let namespace = Namespace::named(format!("nbguest-{}-{number}", std::process::id()));
         namespace.create().expect("a guest");
-        let outer = networks.open_tap(instance, &port).await.expect("a tap");
+        let outer = networks
+            .open_tap(instance, &port, 1)
+            .await
+            .expect("a tap")
+            .remove(0);
         let inner = namespace.run(|| tap::open("eth0")).await.expect("eth0");
         let own = port.clone();
         namespace

@@ -162,3 +162,42 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
     assert!(exchange(&mut stream, &mut other));
     drop(one.connect(two.v4(), 7000).await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_write_only_themselves_and_leave_nothing_to_repair() {
+    let mut lab = Lab::new(&[3]).await;
+    let one = lab.guest(3, 0, 11, &[1]).await;
+    let mut seen = Changes::new();
+    // What host 0 has written since the last call. A full comparison must find nothing else.
+    let mut written = async |lab: &mut Lab| {
+        lab.sync_networks().await;
+        let task = lab.hosts[0].task.as_mut().expect("an agent");
+        let changed = task.changed().clone();
+        assert!(task.repair(0).await);
+        assert_eq!(task.changed(), &changed);
+        let before = std::mem::replace(&mut seen, changed);
+        ["rules", "elements", "route"]
+            .map(|kind| seen.get(kind).unwrap_or(&0) - before.get(kind).unwrap_or(&0))
+    };
+    let two = lab.guest(3, 1, 12, &[1]).await;
+    written(&mut lab).await;
+    let three = lab.guest(3, 1, 13, &[1]).await;
+    assert_eq!(written(&mut lab).await, [0, 1, 2], "a remote port");
+    let listener = one.listen(7000).await;
+    for address in [one.v4(), one.v6()] {
+        drop(three.connect(address, 7000).await);
+        let _ = listener.accept();
+    }
+    let four = lab.guest(3, 0, 14, &[1]).await;
+    assert_eq!(written(&mut lab).await, [1, 0, 2], "a local port");
+    drop(four.connect(one.v4(), 7000).await);
+    // Last, the other host leaves the network.
+    for (host, guest, routes) in [(0, four, 0), (1, three, 2), (1, two, 3)] {
+        lab.remove(host, &guest).await;
+        let network = lab.desired_list.get_mut(&3).expect("network");
+        network
+            .ports
+            .retain(|it| it.instance_id != guest.instance.to_string());
+        assert_eq!(written(&mut lab).await, [1, 0, routes]);
+    }
+}

@@ -277,15 +277,18 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
         ranges: networks.closed().await.expect("the host's addresses"),
         except: BTreeSet::new(),
     };
-    let (policy, apply) = (open(&ports), |spec| {
-        networks.apply(3, spec, None, &guests, &closed)
+    let (policy, apply) = (open(&ports), async |spec| {
+        networks
+            .apply(3, spec, None, &guests, &closed)
+            .await
+            .map(|it| it.0)
     });
     apply(None).await.expect("closed");
     assert!(!apply(Some(&policy)).await.expect("opened").is_empty());
     let again = apply(Some(&policy)).await;
     assert_eq!(again.expect("applied"), Changes::new(), "nothing to do");
-    let tap = |instance| networks.open_tap(instance, &ports[0].1);
-    let mut guest = FakeGuest::new(tap(one).await.expect("tap"), &ports[0].1);
+    let tap = |instance| networks.open_tap(instance, &ports[0].1, 1);
+    let mut guest = FakeGuest::new(tap(one).await.expect("tap").remove(0), &ports[0].1);
     let _other = tap(two).await.expect("tap");
     let world = World::new(9).await;
 
@@ -353,8 +356,14 @@ async fn networks_with_the_same_addresses_stay_apart() {
     }
     // A server in one network is found from its own namespace only.
     for (instance, port) in [&one, &two] {
-        let mut guest =
-            FakeGuest::new(networks.open_tap(*instance, port).await.expect("tap"), port);
+        let mut guest = FakeGuest::new(
+            networks
+                .open_tap(*instance, port, 1)
+                .await
+                .expect("tap")
+                .remove(0),
+            port,
+        );
         assert!(guest.ping(port.gateway, PATIENCE));
     }
     networks
@@ -403,11 +412,11 @@ async fn a_revoked_rule_goes_even_if_a_route_fails() {
     set_tap("down").await;
     apply(&revoked).await.expect_err("the route fails");
     set_tap("up").await;
-    let rest = apply(&revoked).await.expect("applied");
+    let rest = apply(&revoked).await.expect("applied").0;
     assert!(
         rest.contains_key("route") && !rest.contains_key("rules"),
         "{rest:?}"
     );
-    let back = apply(&allowed).await.expect("applied");
+    let back = apply(&allowed).await.expect("applied").0;
     assert!(back.contains_key("rules"), "{back:?}");
 }

@@ -5,20 +5,20 @@
 //! chain per set of groups, not per port.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use nube_types::SecurityGroupId;
 use nube_types::net::{LINK_LOCAL, METADATA, METADATA_V6, RESOLVER, TRANSIT};
 use serde_json::{Value, json};
 
-use super::super::spec::{Peer, Protocol, RuleSpec};
+use super::super::spec::{NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec};
 use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance};
-use crate::host::nft::Rules;
 use crate::host::nft::word::{
     accept, any_of, back, concat, count, differs, direction, drop, established, first_destination,
     from_link, goto, invalid, jump, matches, meta, payload, prefix, state, text, to_link,
     translated,
 };
+use crate::host::nft::{Element, Rules};
 
 /// Conntrack entries per guest. The host's table holds 262,144 by default.
 const FLOWS_PER_GUEST_MAX: u32 = 16_384;
@@ -76,7 +76,10 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
         known.push(json!(UPLINK));
     }
     rules.set("known", &["ifname"], known);
-    members(rules, policy);
+    for group in named(policy.spec) {
+        rules.filled_set(&set_name(group, 4), &["ipv4_addr"]);
+        rules.filled_set(&set_name(group, 6), &["ipv6_addr"]);
+    }
     balance::sets(rules, policy);
     elastic_pairs(rules, policy);
     let verdicts = group_chains(rules, policy);
@@ -242,31 +245,29 @@ fn set_name(group: SecurityGroupId, family: u8) -> String {
     format!("g{:016x}_{family}", group.0)
 }
 
-/// Adds a set of member addresses for each group that a rule refers to.
-fn members(rules: &mut Rules, policy: &Policy<'_>) {
-    let spec = policy.spec;
+/// The groups that rules refer to. Each has sets of its members' addresses.
+pub fn named(spec: &NetworkSpec) -> BTreeSet<SecurityGroupId> {
     let peer = |rule: &RuleSpec| match rule.peer {
         Peer::Group(group) => Some(group),
         Peer::Range(_) => None,
     };
-    let named: BTreeSet<SecurityGroupId> =
-        spec.groups.values().flatten().filter_map(peer).collect();
-    let mut v4: BTreeMap<SecurityGroupId, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-    let mut v6: BTreeMap<SecurityGroupId, BTreeSet<Ipv6Addr>> = BTreeMap::new();
-    for port in spec.ports.values() {
-        for group in port.groups.iter().filter(|group| named.contains(group)) {
-            v4.entry(*group).or_default().insert(port.address);
-            v6.entry(*group).or_default().extend(port.address_v6);
-        }
-    }
-    for group in named {
-        let elements = v4.remove(&group).unwrap_or_default();
-        let elements = elements.into_iter().map(text).collect();
-        rules.set(&set_name(group, 4), &["ipv4_addr"], elements);
-        let elements = v6.remove(&group).unwrap_or_default();
-        let elements = elements.into_iter().map(text).collect();
-        rules.set(&set_name(group, 6), &["ipv6_addr"], elements);
-    }
+    spec.groups.values().flatten().filter_map(peer).collect()
+}
+
+/// A port's elements in the sets of the `named` groups.
+pub fn members(named: &BTreeSet<SecurityGroupId>, port: &NetworkPortSpec) -> Vec<Element> {
+    let groups = port.groups.iter().filter(|it| named.contains(it));
+    let elements = groups.flat_map(|group| {
+        let addresses = [
+            (4, Some(text(port.address))),
+            (6, port.address_v6.map(text)),
+        ];
+        addresses.into_iter().filter_map(|(family, value)| {
+            let set = set_name(*group, family);
+            value.map(|value| Element { set, value })
+        })
+    });
+    elements.collect()
 }
 
 /// One of the four chain kinds: ingress or egress, for the original or the reply direction.
@@ -330,7 +331,7 @@ fn group_chains(rules: &mut Rules, policy: &Policy<'_>) -> Vec<(&'static str, Ve
             }
             rules.rule(&chain, vec![count(way.counter), drop()]);
         }
-        let of_tap = |(tap, port): (&String, &&super::NetworkPortSpec)| {
+        let of_tap = |(tap, port): (&String, &&NetworkPortSpec)| {
             let number = numbers[port.groups.as_slice()];
             json!([tap, jump(&format!("{}_{number}", way.chain))])
         };

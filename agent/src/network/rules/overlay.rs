@@ -1,50 +1,59 @@
 //! Filters packets from other hosts: each source address is accepted only from the host where its
 //! port is placed. A host that lost an instance can no longer send as it.
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use nube_types::net::{transit_address, transit_mac};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{OVERLAY, Policy};
+use super::OVERLAY;
 use crate::host::nft::word::{accept, concat, count, drop, mac, matches, payload, text};
-use crate::host::nft::{Rules, Table};
+use crate::host::nft::{Element, Rules, Table};
+use crate::network::spec::NetworkPortSpec;
 
 /// Name of the table, in the family `netdev`.
 pub const TABLE: &str = "nube_overlay";
 
-/// `None` if this host has no overlay address.
-pub fn table(policy: &Policy<'_>) -> Option<Table> {
-    let own = policy.overlay?;
-    let mut hosts = BTreeSet::new();
-    let (mut v4, mut v6) = (Vec::new(), Vec::new());
-    for port in policy.spec.ports.values() {
-        let Some(host) = port.host.filter(|host| *host != own) else {
-            continue;
-        };
-        hosts.insert(host);
-        v4.push(pair(host, text(port.address)));
-        v6.extend(port.address_v6.map(|address| pair(host, text(address))));
-    }
-    v4.extend(
-        hosts
-            .iter()
-            .map(|host| pair(*host, text(transit_address(*host)))),
-    );
+/// The rules without their sources.
+pub fn table() -> Table {
     let mut rules = Rules::replacing("netdev", TABLE);
     rules.counter("fenced");
-    rules.set("sources_4", &["ether_addr", "ipv4_addr"], v4);
-    rules.set("sources_6", &["ether_addr", "ipv6_addr"], v6);
+    rules.filled_set("sources_4", &["ether_addr", "ipv4_addr"]);
+    rules.filled_set("sources_6", &["ether_addr", "ipv6_addr"]);
     rules.ingress_chain("c_in", OVERLAY);
     for (family, set) in [("ip", "@sources_4"), ("ip6", "@sources_6")] {
         let source = concat(vec![payload("ether", "saddr"), payload(family, "saddr")]);
         rules.rule("c_in", vec![matches(source, json!(set)), accept()]);
     }
     rules.rule("c_in", vec![count("fenced"), drop()]);
-    Some(rules.finish())
+    rules.finish()
 }
 
-fn pair(host: Ipv4Addr, address: Value) -> Value {
-    concat(vec![mac(transit_mac(host)), address])
+/// The sources that a port adds on the host with the overlay address `own`.
+pub fn of_port(own: Ipv4Addr, port: &NetworkPortSpec) -> Vec<Element> {
+    let Some(host) = port.remote_host(own) else {
+        return Vec::new();
+    };
+    let v6 = port.address_v6.map(|it| source(host, it.into()));
+    [source(host, port.address.into())]
+        .into_iter()
+        .chain(v6)
+        .collect()
+}
+
+/// The source that a host has for itself.
+pub fn of_host(host: Ipv4Addr) -> Element {
+    source(host, transit_address(host).into())
+}
+
+fn source(host: Ipv4Addr, address: IpAddr) -> Element {
+    let set = if address.is_ipv4() {
+        "sources_4"
+    } else {
+        "sources_6"
+    };
+    Element {
+        set: set.to_owned(),
+        value: concat(vec![mac(transit_mac(host)), text(address)]),
+    }
 }

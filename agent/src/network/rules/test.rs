@@ -10,9 +10,10 @@ use super::super::plan::{Way, plan};
 use super::super::spec::{
     ElasticSpec, ElasticTarget, NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec, SubnetSpec,
 };
-use super::{Policy, overlay, table};
+use super::Policy;
 use crate::guest::PortSpec;
 use crate::network::tenant::tap_name;
+use crate::network::update::Installed;
 
 const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const FAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
@@ -54,7 +55,9 @@ fn spec() -> NetworkSpec {
             id: None,
             private: false,
         }],
-        ports: BTreeMap::from([(ONE, port(11, OWN)), (TWO, port(12, FAR))]),
+        ports: [(ONE, port(11, OWN)), (TWO, port(12, FAR))]
+            .into_iter()
+            .collect(),
         groups: BTreeMap::from([(GROUP, vec![rule(1, true), rule(2, false)])]),
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
@@ -69,8 +72,8 @@ fn rendered(spec: &NetworkSpec) -> (String, String) {
         overlay: Some(OWN),
         guests: &guests,
     };
-    let table = table(&policy);
-    (table.mark().to_owned(), format!("{:?}", table.commands()))
+    let table = Installed::new(&policy, OWN).1;
+    (table.marks().concat(), format!("{:?}", table.commands()))
 }
 
 #[test]
@@ -114,7 +117,9 @@ fn each_address_comes_from_its_own_host() {
             overlay,
             guests: &guests,
         };
-        overlay::table(&policy).map(|table| format!("{:?}", table.commands()))
+        Installed::new(&policy, OWN)
+            .2
+            .map(|table| format!("{:?}", table.commands()))
     };
     let text = of(Some(OWN)).expect("a table");
     assert!(text.contains("06:4e:c0:00:02:02") && text.contains("10.0.0.12"));

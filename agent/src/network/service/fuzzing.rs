@@ -9,7 +9,7 @@ use super::metadata::token::Tokens;
 use super::metadata::{About, answer, converse};
 use super::{dhcp, dhcp6, dns};
 use crate::guest::GuestSpec;
-use crate::network::spec::{NetworkPortSpec, NetworkSpec, SubnetSpec};
+use crate::network::spec::{NetworkPortSpec, NetworkSpec, Ports, SubnetSpec};
 
 /// The network that this guest is alone in.
 pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
@@ -37,7 +37,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
             id: None,
             private: false,
         }],
-        ports: BTreeMap::from([(guest.instance, of_port)]),
+        ports: Ports::unit(guest.instance, of_port),
         groups: BTreeMap::new(),
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),

@@ -17,9 +17,11 @@ use crate::sandbox::watch::GuestEnded;
 pub enum Input {
     /// The first input, sent once.
     Started,
-    /// The leader's complete list of this node's instances.
+    /// The leader's list of this node's instances.
     Desired {
         desired_list: Vec<DesiredInstance>,
+        /// If the list has only changes: the instances that have left it.
+        unlisted: Option<Vec<InstanceId>>,
         /// How often this node had been fenced when the list was read.
         fence_epoch: u64,
     },

@@ -9,7 +9,7 @@ use nube_types::InstanceId;
 use super::slot::Slot;
 use super::{Core, Output};
 use crate::image;
-use crate::reconciler::instance::{Desire, Phase};
+use crate::reconciler::instance::Phase;
 use crate::reconciler::plan::LeasePermit;
 use crate::reconciler::report;
 use crate::reconciler::report::Change;
@@ -55,17 +55,25 @@ impl Core {
 
     /// Publishes what the driver cannot explain, and instances that the leader does not list.
     pub(super) fn show_unknown(&mut self) {
-        let mut unknown = self.unexplained.clone();
+        let (mut unknown, ids) = (
+            self.unexplained.clone(),
+            self.slots.index().unlisted.clone(),
+        );
         let unlisted = |slot: &&Slot| {
             let is_arriving = self.incoming.contains_key(&slot.machine.id);
-            slot.desired.is_none() && !slot.is_being_dropped() && !is_arriving
+            !slot.is_being_dropped() && !is_arriving
         };
-        unknown.extend(self.slots.values().filter(unlisted).map(|slot| {
-            format!(
-                "instance {} is not in the controllers' list; it is left alone",
-                slot.machine.id
-            )
-        }));
+        unknown.extend(
+            ids.iter()
+                .filter_map(|id| self.slots.get(id))
+                .filter(unlisted)
+                .map(|slot| {
+                    format!(
+                        "instance {} is not in the controllers' list; it is left alone",
+                        slot.machine.id
+                    )
+                }),
+        );
         if self.view.unknown != unknown {
             self.change(Change::Unknown(unknown));
         }
@@ -80,18 +88,7 @@ impl Core {
     pub(super) fn pin_images(&mut self) {
         let expected = self.expected().flat_map(|spec| image::digests(&spec.image));
         let mut pinned: BTreeSet<String> = expected.cloned().collect();
-        for slot in self.slots.values() {
-            let desired = slot
-                .desired
-                .as_ref()
-                .and_then(|desired| match &desired.desire {
-                    Desire::Running(spec) => Some(&spec.image),
-                    _ => None,
-                });
-            for image in slot.image.iter().chain(desired) {
-                pinned.extend(image::digests(image).cloned());
-            }
-        }
+        pinned.extend(self.slots.index().files.keys().cloned());
         self.outputs.push(Output::PinImages(pinned));
     }
 }

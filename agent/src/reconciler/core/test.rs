@@ -165,6 +165,7 @@ impl World {
                 let desired_list = chosen.iter().map(|(n, desire)| self.desired(*n, *desire));
                 let input = Input::Desired {
                     desired_list: desired_list.collect(),
+                    unlisted: None,
                     fence_epoch: *fence_epoch,
                 };
                 self.feed(core, input);

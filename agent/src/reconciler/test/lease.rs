@@ -34,6 +34,7 @@ impl Agent {
     async fn fenced_list(&self, desired_list: Vec<DesiredInstance>, fence_epoch: u64) {
         let event = Event::Desired {
             desired_list,
+            unlisted: None,
             fence_epoch,
         };
         self.events.send(event).await.expect("alive");

@@ -121,6 +121,18 @@ impl<'a> StartMode<'a> {
         }
     }
 
+    /// Also after a move, because the guest keeps the devices that it has seen.
+    pub fn has_snapshot_memory(self) -> bool {
+        !matches!(
+            self,
+            Self::Boot
+                | Self::Incoming {
+                    was_resumed: false,
+                    ..
+                }
+        )
+    }
+
     /// The value of `-cpu`, unless it is the default.
     pub fn cpu(self, config: &Settings) -> Option<String> {
         match self {
@@ -246,13 +258,16 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     }
     let accelerator = config.accelerator();
     let numbers = Descriptors {
-        tap: 0,
-        vhost: super::start::vhost(spec, accelerator).map(|_| 0),
+        tap: vec![0],
+        vhost: vec![0; super::start::vhost(spec, accelerator).len()],
         own_disk: Some(Chain {
             base: 0,
             base_format: spec.image.disk_format,
             layer: spec.image.layer.as_ref().map(|_| 0),
-            overlay: 0,
+            overlay: command_line::DiskFile {
+                number: 0,
+                is_direct: false,
+            },
         }),
         volumes: Vec::new(),
         boot: Some((0, 0)),
@@ -267,6 +282,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         unplugged: Vec::new(),
         local_time: None,
         cpu: StartMode::Boot.cpu(config),
+        has_snapshot_memory: true,
     };
     let spec = anonymous(spec, InstanceId(0));
     let arguments = command_line::arguments(&spec, accelerator, &numbers).ok()?;

@@ -19,7 +19,7 @@ use nube_types::limits::CMDLINE_BYTES_MAX;
 use nube_types::net::METADATA;
 use serde_json::{Value, json};
 
-pub(super) use self::devices::{is_seed_writable, volume as volume_device};
+pub(super) use self::devices::{is_seed_writable, network_queues, volume as volume_device};
 use super::volume;
 use crate::guest::{DiskFormat, GuestSpec};
 use crate::host::accelerator::Accelerator;
@@ -47,14 +47,14 @@ pub const GUEST_AGENT: &str = "guest-agent";
 /// Numbers of the file descriptors that QEMU inherits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Descriptors {
-    /// The tap device of the guest's network port.
-    pub tap: RawFd,
-    /// `/dev/vhost-net`, for KVM guests on hosts that have it.
-    pub vhost: Option<RawFd>,
+    /// The queues of the tap device of the guest's network port.
+    pub tap: Vec<RawFd>,
+    /// `/dev/vhost-net` for each queue, for KVM guests on hosts that have it.
+    pub vhost: Vec<RawFd>,
     /// `None` if the root disk is a volume.
     pub own_disk: Option<Chain>,
     /// Each with its open file, unless QEMU reaches it through a socket.
-    pub volumes: Vec<(Disk, Option<RawFd>)>,
+    pub volumes: Vec<(Disk, Option<DiskFile>)>,
     /// The volumes that get no device, because a VM that moves here has none for them yet.
     pub unplugged: Vec<VolumeId>,
     /// Kernel and initial RAM disk.
@@ -79,6 +79,16 @@ pub struct Descriptors {
     pub local_time: Option<jiff::civil::DateTime>,
     /// The value of `-cpu`, unless it is [`default_cpu`].
     pub cpu: Option<String>,
+    /// The VM's memory is, or once was, mapped from a boot snapshot.
+    pub has_snapshot_memory: bool,
+}
+
+/// A file that the guest writes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskFile {
+    pub number: RawFd,
+    /// It is open with `O_DIRECT`.
+    pub is_direct: bool,
 }
 
 /// The files of an instance's own disk.
@@ -89,7 +99,7 @@ pub struct Chain {
     pub base_format: DiskFormat,
     pub layer: Option<RawFd>,
     /// The differences to the image.
-    pub overlay: RawFd,
+    pub overlay: DiskFile,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -229,7 +239,7 @@ fn firmware(line: &mut Line, uefi: Option<(RawFd, RawFd)>) {
 /// that the disk can be copied. `qmp` is a connected socket.
 pub fn copier(
     own_disk: Option<Chain>,
-    volumes: &[(Disk, Option<RawFd>)],
+    volumes: &[(Disk, Option<DiskFile>)],
     qmp: RawFd,
 ) -> Vec<OsString> {
     let mut line = Line::default();
@@ -244,15 +254,15 @@ pub fn copier(
     line.0
 }
 
-fn nodes(line: &mut Line, own_disk: Option<Chain>, volumes: &[(Disk, Option<RawFd>)]) {
+fn nodes(line: &mut Line, own_disk: Option<Chain>, volumes: &[(Disk, Option<DiskFile>)]) {
     if let Some(chain) = own_disk {
         root_disk(line, chain);
     }
     for (disk, file) in volumes {
-        if let Some(number) = file {
-            line.fdset(volume::fd_set(&disk.user), *number);
+        if let Some(file) = file {
+            line.fdset(volume::fd_set(&disk.user), file.number);
         }
-        line.blockdev(&volume::node(disk));
+        line.blockdev(&volume::node(disk, file.is_some_and(|it| it.is_direct)));
     }
 }
 
@@ -265,7 +275,7 @@ fn root_disk(line: &mut Line, chain: Chain) {
     };
     // QEMU finds a set member by access mode: the base is only ever readable.
     line.fdset(1, chain.base);
-    line.fdset(2, chain.overlay);
+    line.fdset(2, chain.overlay.number);
     line.blockdev(&json!({
         "driver": "file", "node-name": "base-file", "filename": "/dev/fdset/1", "read-only": true,
     }));
@@ -277,9 +287,9 @@ fn root_disk(line: &mut Line, chain: Chain) {
         node["backing"] = Value::Null;
     }
     line.blockdev(&node);
-    line.blockdev(&json!({
-        "driver": "file", "node-name": "root-file", "filename": "/dev/fdset/2", "discard": "unmap",
-    }));
+    let mut file = volume::file_node(2, chain.overlay.is_direct);
+    file["node-name"] = json!("root-file");
+    line.blockdev(&file);
     if let Some(number) = chain.layer {
         line.fdset(7, number);
         line.blockdev(&json!({
@@ -314,11 +324,16 @@ fn seed_node(line: &mut Line, spec: &GuestSpec, file: Option<RawFd>) {
 }
 
 fn tap(line: &mut Line, descriptors: &Descriptors) {
-    let vhost = descriptors
-        .vhost
-        .map(|fd| format!(",vhost=on,vhostfd={fd}"));
-    let (tap, vhost) = (descriptors.tap, vhost.unwrap_or_default());
-    line.pair("-netdev", format!("tap,id=port0,fd={tap}{vhost}"));
+    let option = |name: &str, numbers: &[RawFd]| {
+        let plural = if numbers.len() > 1 { "s" } else { "" };
+        let numbers: Vec<_> = numbers.iter().map(RawFd::to_string).collect();
+        format!("{name}{plural}={}", numbers.join(":"))
+    };
+    let mut tap = format!("tap,id=port0,{}", option("fd", &descriptors.tap));
+    if !descriptors.vhost.is_empty() {
+        tap = format!("{tap},vhost=on,{}", option("vhostfd", &descriptors.vhost));
+    }
+    line.pair("-netdev", tap);
 }
 
 /// Adds the serial port, the control channel and the guest agent's. QEMU keeps listening on their

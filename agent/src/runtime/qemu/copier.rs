@@ -1,7 +1,6 @@
 //! A QEMU without a CPU that opens disks of no running VM. It is confined like a VM, because the
 //! agent should not parse what a guest may have written.
 
-use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +36,7 @@ pub struct Copier {
 pub struct Disks {
     pub inherited: Inherited,
     pub own_disk: Option<Chain>,
-    pub volumes: Vec<(Disk, Option<RawFd>)>,
+    pub volumes: Vec<(Disk, Option<command_line::DiskFile>)>,
     pub sockets: Option<PathBuf>,
 }
 
@@ -47,7 +46,7 @@ impl Copier {
             .directory(record.spec.instance)
             .overlay(record.spec.epoch);
         let mut disks = Disks::default();
-        disks.own_disk = Some(disks.inherited.own_disk(record, &overlay)?);
+        disks.own_disk = Some(disks.inherited.own_disk(record, &overlay, None)?);
         Self::open(host, record.uid, disks).await
     }
 

@@ -170,11 +170,10 @@ impl Qemu {
         let mut overlay = self.host.volumes.scratch().map_err(fault)?;
         overlay::write_empty(&mut overlay, mib).map_err(fault)?;
         let mut disks = Disks::default();
-        disks.own_disk = Some(
-            disks
-                .inherited
-                .chain((&files.disk, format, files.layer.as_deref()), overlay)?,
-        );
+        disks.own_disk = Some(disks.inherited.chain(
+            (&files.disk, format, files.layer.as_deref()),
+            (overlay, false),
+        )?);
         let uid = uid::of_snapshot_builder(self.host.config.uid_base);
         let copier = Copier::open(&self.host, uid, disks).await?;
         let job = Job {
@@ -214,7 +213,7 @@ impl Qemu {
         for job in jobs {
             let copier = if let Some(disk) = job.source {
                 let mut disks = Disks::default();
-                disks.volumes = disks.inherited.volumes(std::slice::from_ref(disk))?;
+                disks.volumes = disks.inherited.volumes(std::slice::from_ref(disk), None)?;
                 disks.sockets = self.sockets(instance)?;
                 Copier::open(&self.host, record.uid, disks).await?
             } else {

@@ -1,13 +1,13 @@
 //! Opens the files that a QEMU process inherits: disks, kernel, firmware and seed.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use super::boot_snapshot::StartMode;
-use super::command_line::{self, Chain};
+use super::command_line::{self, Chain, DiskFile};
 use super::{overlay, uefi, volume};
 use crate::error::{DriverError, fault};
 use crate::guest::{DiskFormat, GuestSpec, ignition, seed};
@@ -20,7 +20,7 @@ impl Inherited {
     pub(super) fn chain(
         &mut self,
         (disk, base_format, layer): (&Path, DiskFormat, Option<&Path>),
-        overlay: File,
+        overlay: (File, bool),
     ) -> Result<Chain, DriverError> {
         let mut open = |path, format| {
             let mut file = File::open(path).map_err(fault("open image"))?;
@@ -35,16 +35,25 @@ impl Inherited {
             layer: layer
                 .map(|path| open(path, DiskFormat::Qcow2))
                 .transpose()?,
-            overlay: self.add(overlay),
+            overlay: self.disk_file(overlay),
         })
     }
 
+    fn disk_file(&mut self, (file, is_direct): (File, bool)) -> DiskFile {
+        DiskFile {
+            number: self.add(file),
+            is_direct,
+        }
+    }
+
+    /// `guest` is `None` for a QEMU that only copies.
     pub(super) fn own_disk(
         &mut self,
         record: &Record,
         overlay: &Path,
+        guest: Option<&GuestSpec>,
     ) -> Result<Chain, DriverError> {
-        let overlay = OpenOptions::new().read(true).write(true).open(overlay);
+        let overlay = volume::open_file(overlay, guest);
         let image = (
             &*record.disk,
             record.spec.image.disk_format,
@@ -56,10 +65,11 @@ impl Inherited {
     pub(super) fn volumes(
         &mut self,
         disks: &[Disk],
-    ) -> Result<Vec<(Disk, Option<RawFd>)>, DriverError> {
+        guest: Option<&GuestSpec>,
+    ) -> Result<Vec<(Disk, Option<DiskFile>)>, DriverError> {
         let open = |disk: &Disk| {
-            let file = volume::open(disk).map_err(fault("open volume"))?;
-            Ok((disk.clone(), file.map(|file| self.add(file))))
+            let file = volume::open(disk, guest).map_err(fault("open volume"))?;
+            Ok((disk.clone(), file.map(|file| self.disk_file(file))))
         };
         disks.iter().map(open).collect()
     }

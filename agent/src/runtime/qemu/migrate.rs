@@ -77,14 +77,7 @@ impl Machine {
             version: spec.hardware.version,
             has_kvm: config.accelerator() == Accelerator::Kvm,
             has_chosen_cpu: mode.cpu(config).is_some(),
-            was_resumed: matches!(
-                mode,
-                StartMode::Resume(_)
-                    | StartMode::Incoming {
-                        was_resumed: true,
-                        ..
-                    }
-            ),
+            was_resumed: mode.has_snapshot_memory(),
             moving: None,
         }
     }

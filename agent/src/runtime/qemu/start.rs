@@ -147,7 +147,14 @@ impl Qemu {
         lock: Lock,
     ) -> Result<Spawned, DriverError> {
         let (host, spec) = (&self.host, &record.spec);
-        let tap = host.networks.open_tap(spec.instance, &spec.port).await;
+        let tap = host
+            .networks
+            .open_tap(
+                spec.instance,
+                &spec.port,
+                command_line::network_queues(spec),
+            )
+            .await;
         let tap = tap.map_err(fault("open tap"))?;
         let directory = host.directory(spec.instance);
         let place = (&directory, spec.instance.hex());
@@ -190,20 +197,20 @@ pub(super) fn machine(
     cgroups: &Cgroups,
     (record, disks): (&Record, &[Disk]),
     (directory, cgroup): (&Directory, String),
-    tap: OwnedFd,
+    tap: Vec<OwnedFd>,
     mode: StartMode<'_>,
 ) -> Result<(Launch, Buffer), DriverError> {
     let spec = &record.spec;
     let accelerator = config.accelerator();
     check_host(spec, config, accelerator)?;
     let mut inherited = Inherited::default();
-    let tap = inherited.add(tap);
-    let vhost = vhost(spec, accelerator).map(|device| inherited.add(device));
+    let [tap, vhost] = [tap, vhost(spec, accelerator)]
+        .map(|files| files.into_iter().map(|it| inherited.add(it)).collect());
     let own_disk = match spec.root_volume {
         Some(_) => None,
-        None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch))?),
+        None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch), Some(spec))?),
     };
-    let volumes = inherited.volumes(disks)?;
+    let volumes = inherited.volumes(disks, Some(spec))?;
     let boot = inherited.boot(record)?;
     let cidata = seed::has_volume(spec).then(|| inherited.volume(spec));
     let cidata = cidata.transpose().map_err(fault("make seed volume"))?;
@@ -214,9 +221,8 @@ pub(super) fn machine(
     let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
     let serial_log = inherited.add(serial_log);
     let mut listen = |name| {
-        let socket = socket::listen(directory.path(), name);
-        let socket = socket.map_err(fault("listen for QEMU"))?;
-        Ok::<_, DriverError>(inherited.add(socket))
+        let socket = socket::listen(directory.path(), name).map_err(fault("listen for QEMU"));
+        socket.map(|it| inherited.add(it))
     };
     let descriptors = Descriptors {
         tap,
@@ -235,6 +241,7 @@ pub(super) fn machine(
         unplugged: mode.unplugged().to_vec(),
         local_time: local_time(spec),
         cpu: mode.cpu(config),
+        has_snapshot_memory: mode.has_snapshot_memory(),
     };
     let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
         .map_err(|error| DriverError::host("make command line", error))?;
@@ -245,7 +252,7 @@ pub(super) fn machine(
         program: config.qemu.clone(),
         arguments,
         inherited: inherited.0,
-        open_files: spawn::OPEN_FILES + open_files(spec.vcpus),
+        open_files: spawn::OPEN_FILES + open_files(spec),
         cgroups: cgroups.open_procs(&cgroup).map_err(fault("open cgroup"))?,
         uid: record.uid,
         group,
@@ -256,10 +263,11 @@ pub(super) fn machine(
     Ok((launch, buffer))
 }
 
-/// Each vCPU has a descriptor, and on each virtio disk a queue with two more.
-fn open_files(vcpus: u32) -> u64 {
+/// Each vCPU has a descriptor, and on each virtio disk a queue with two more. A network queue has
+/// its tap, vhost, and four events in each direction.
+fn open_files(spec: &GuestSpec) -> u64 {
     let disks = 2 + u64::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX);
-    u64::from(vcpus) * (1 + 2 * disks)
+    u64::from(spec.vcpus) * (1 + 2 * disks) + 10 * u64::from(command_line::network_queues(spec))
 }
 
 fn local_time(spec: &GuestSpec) -> Option<jiff::civil::DateTime> {
@@ -300,9 +308,16 @@ pub fn check_isolation(spec: &GuestSpec, accelerator: Accelerator) -> Result<(),
 
 /// The device with which the kernel moves a KVM guest's packets. Without it QEMU does that,
 /// more slowly, and the host's checks report why.
-pub(super) fn vhost(spec: &GuestSpec, accelerator: Accelerator) -> Option<OwnedFd> {
-    let is_virtio = spec.hardware.devices.network_card == NetworkCard::Virtio;
-    (is_virtio && accelerator == Accelerator::Kvm).then(|| tap::open_vhost().ok())?
+pub(super) fn vhost(spec: &GuestSpec, accelerator: Accelerator) -> Vec<OwnedFd> {
+    if spec.hardware.devices.network_card != NetworkCard::Virtio || accelerator != Accelerator::Kvm
+    {
+        return Vec::new();
+    }
+    let queues = 0..command_line::network_queues(spec);
+    queues
+        .map(|_| tap::open_vhost().ok())
+        .collect::<Option<_>>()
+        .unwrap_or_default()
 }
 
 /// The group that QEMU needs to open `/dev/kvm` as the instance's user. `None` if all users may.

@@ -4,10 +4,14 @@
 //! device. So it can grow, be copied and move with the VM, and the guest gets it at its next start.
 
 use std::fs::File;
+use std::io;
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::time::Duration;
 
 use nube_types::VolumeId;
+use nube_types::hardware::VERSION_DEVICES;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +39,16 @@ pub fn node_name(id: VolumeId, user: &User) -> String {
         .map_or_else(|| "root".to_owned(), |_| id.to_string())
 }
 
-pub fn node(disk: &Disk) -> Value {
+pub fn file_node(fd_set: u32, is_direct: bool) -> Value {
+    let filename = format!("/dev/fdset/{fd_set}");
+    let mut node = json!({ "driver": "file", "filename": filename, "discard": "unmap" });
+    if is_direct {
+        node["cache"] = json!({ "direct": true });
+    }
+    node
+}
+
+pub fn node(disk: &Disk, is_direct: bool) -> Value {
     let file = if disk.spec.is_served() {
         let path = format!("{SOCKETS}/{}", disk.spec.id.hex());
         json!({
@@ -43,17 +56,36 @@ pub fn node(disk: &Disk) -> Value {
             "server": { "type": "unix", "path": path }, "discard": "unmap",
         })
     } else {
-        let filename = format!("/dev/fdset/{}", fd_set(&disk.user));
-        json!({ "driver": "file", "filename": filename, "discard": "unmap" })
+        file_node(fd_set(&disk.user), is_direct)
     };
     let name = node_name(disk.spec.id, &disk.user);
     json!({ "driver": "raw", "node-name": name, "file": file, "discard": "unmap" })
 }
 
 /// The file that QEMU needs a descriptor of.
-pub fn open(disk: &Disk) -> std::io::Result<Option<File>> {
-    let open = || File::options().read(true).write(true).open(&disk.file);
-    (!disk.spec.is_served()).then(open).transpose()
+pub fn open(disk: &Disk, guest: Option<&GuestSpec>) -> io::Result<Option<(File, bool)>> {
+    (!disk.spec.is_served())
+        .then(|| open_file(&disk.file, guest))
+        .transpose()
+}
+
+/// Also returns whether the file bypasses the page cache, as it does for a `guest` from hardware
+/// version 2 on, if the file system allows it.
+pub fn open_file(path: &Path, guest: Option<&GuestSpec>) -> io::Result<(File, bool)> {
+    let open = |flags| {
+        File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(flags)
+            .open(path)
+    };
+    if guest.is_some_and(|it| it.hardware.version >= VERSION_DEVICES) {
+        match open(libc::O_DIRECT) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
+            opened => return Ok((opened?, true)),
+        }
+    }
+    Ok((open(0)?, false))
 }
 
 /// The entry of `query-block` for the device that has this node.
@@ -113,7 +145,7 @@ async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, q
         None if guest.hardware.devices.disk_bus.can_hot_plug() => {
             plug(guest, control, disk).await?
         }
-        None => return hold(control, disk).await.map(|()| false),
+        None => return hold(guest, control, disk).await.map(|()| false),
     };
     let (name, size) = (node_name(spec.id, user), spec.size_mib << 20);
     if found["inserted"]["image"]["virtual-size"].as_u64() < Some(size) {
@@ -158,7 +190,7 @@ pub async fn limit_own_disk(guest: &GuestSpec, live: &Live) {
     let limited = async {
         let control = live.control().await?;
         let found = block_of(&control, ROOT_DEVICE).await?;
-        let found = found.ok_or_else(|| std::io::Error::other("the VM has no disk"))?;
+        let found = found.ok_or_else(|| io::Error::other("the VM has no disk"))?;
         throttle(&control, &found, limits).await
     };
     if let Err(error) = limited.await {
@@ -167,7 +199,7 @@ pub async fn limit_own_disk(guest: &GuestSpec, live: &Live) {
 }
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.
-async fn hold(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
+async fn hold(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
     let (nodes, name) = (nodes.await?, node_name(disk.spec.id, &disk.user));
     let is_current = |it: &Value| {
@@ -176,29 +208,34 @@ async fn hold(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     };
     match nodes.as_array().into_iter().flatten().any(is_current) {
         true => Ok(()),
-        false => add_node(control, disk).await,
+        false => add_node(guest, control, disk).await,
     }
 }
 
-async fn add_node(control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
+async fn add_node(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     remove_node(control, disk.spec.id, &disk.user).await?;
-    if let Some(file) = open(disk)? {
+    let opened = open(disk, Some(guest))?;
+    if let Some((file, _)) = &opened {
         let set = json!({ "fdset-id": fd_set(&disk.user) });
         control.execute("add-fd", set, Some(file.as_fd())).await?;
     }
     control
-        .execute("blockdev-add", node(disk), None)
+        .execute(
+            "blockdev-add",
+            node(disk, opened.is_some_and(|it| it.1)),
+            None,
+        )
         .await
         .map(drop)
 }
 
 async fn plug(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<Value, qmp::Error> {
     let (id, user) = (disk.spec.id, &disk.user);
-    add_node(control, disk).await?;
+    add_node(guest, control, disk).await?;
     let device = command_line::volume_device(guest, disk);
     control.execute("device_add", device, None).await?;
     let found = plugged(control, id, user).await?;
-    Ok(found.ok_or_else(|| std::io::Error::other("the device did not appear"))?)
+    Ok(found.ok_or_else(|| io::Error::other("the device did not appear"))?)
 }
 
 pub async fn detach(live: &Live, id: VolumeId, user: &User) -> Result<(), DriverError> {

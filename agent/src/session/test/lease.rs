@@ -19,7 +19,11 @@ impl Controller {
             fence_epoch,
             duration_ms: LEASE_MS as u32,
         });
-        let ack = HeartbeatAck { sequence, lease };
+        let ack = HeartbeatAck {
+            sequence,
+            lease,
+            ..HeartbeatAck::default()
+        };
         self.sends(Message::HeartbeatAck(ack)).await;
     }
 
@@ -53,7 +57,11 @@ async fn only_the_obeyed_leader_grants_and_only_what_it_was_asked() {
     let sequence = leader.newest_beat();
     let lease = None;
     leader
-        .sends(Message::HeartbeatAck(HeartbeatAck { sequence, lease }))
+        .sends(Message::HeartbeatAck(HeartbeatAck {
+            sequence,
+            lease,
+            ..HeartbeatAck::default()
+        }))
         .await;
     // Another controller's heartbeat.
     leader.answers(follower.newest_beat(), 0).await;

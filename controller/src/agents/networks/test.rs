@@ -95,7 +95,7 @@ fn groups_come_with_those_that_their_rules_name() {
         .map(|group| group.security_group_id)
         .collect();
     known.sort();
-    assert_eq!(known, [front, middle, back].map(|id| id.to_string()));
+    assert_eq!(known, [front, middle].map(|id| id.to_string()));
 }
 
 #[test]
@@ -175,6 +175,15 @@ fn hosts_of_a_network_receive_each_others_keys_until_one_is_removed() {
         force: true,
     }));
     assert_eq!(keys(&cluster, HERE), [(own, 1)]);
-    let heard = cluster.state.derived.node_networks.get(&HERE);
-    assert_eq!(heard, Some(&cluster.state.index), "at once");
+    let (state, scope) = (
+        &cluster.state,
+        nube_state::change_log::Scope::Network(NETWORK),
+    );
+    assert!(
+        state
+            .derived
+            .changes
+            .may_have_changed(scope, state.index - 1),
+        "at once"
+    );
 }

@@ -21,6 +21,7 @@ struct Cloud {
     term: u64,
     now_ms: u64,
     leases: Leases,
+    cache: Cache,
     agent_session: AgentSession,
 }
 
@@ -61,6 +62,7 @@ fn word(output: &Output) -> String {
         Output::Down(Down::Leadership(l)) => format!("leadership {} {}", l.leader, l.term),
         Output::Down(Down::Desired(_)) => "desired".to_owned(),
         Output::Down(Down::Networks(_)) => "networks".to_owned(),
+        Output::Down(Down::NetworkChanges(_)) => "network changes".to_owned(),
         Output::Down(Down::ReportAck(ack)) => format!("report ack {}", ack.sequence),
         Output::Down(Down::HeartbeatAck(ack)) => match &ack.lease {
             Some(lease) => format!("beat ack {} fence {}", ack.sequence, lease.fence_epoch),
@@ -90,6 +92,7 @@ impl Cloud {
             term: 3,
             now_ms: 0,
             leases: Leases::default(),
+            cache: Cache::default(),
             agent_session: AgentSession::new(NODE, 7, Secret::new([1; 32])),
         };
         cloud.apply(Command::InitCluster(InitCluster {
@@ -125,6 +128,7 @@ impl Cloud {
     fn handle(&mut self, input: Input<'_>) -> Vec<String> {
         let controller_view = ControllerView {
             state: &self.state,
+            cache: &self.cache,
             leader_ready: self.leads,
             term: self.term,
         };
@@ -133,6 +137,13 @@ impl Cloud {
             .iter()
             .map(word)
             .collect()
+    }
+
+    /// An entry that changes the host's desired state.
+    fn change(&mut self) {
+        self.state.index += 1;
+        let (index, scope) = (self.state.index, nube_state::change_log::Scope::Node(NODE));
+        self.state.derived.changes.note(index, scope, None);
     }
 
     fn look(&mut self) -> Vec<String> {
@@ -178,13 +189,32 @@ fn leadership_and_desired_state_are_sent_once_per_change() {
     assert_eq!(cloud.look(), [""; 0], "one proposal at a time");
     assert_eq!(cloud.commit(), ["networks", "desired"]);
     assert_eq!(cloud.look(), [""; 0]);
-    cloud.state.derived.desired_revision.insert(NODE, 99);
+    cloud.change();
     assert_eq!(cloud.look(), ["desired"]);
-    cloud.state.derived.node_networks.insert(NODE, 99);
-    assert_eq!(cloud.look(), ["networks"]);
     cloud.term = 5;
     let words = cloud.look();
     assert_eq!(words, ["leadership true 5", "networks", "desired"]);
+}
+
+#[test]
+fn an_agent_that_accepts_changes_gets_no_list_and_no_lease_before_it_resumes() {
+    let mut cloud = Cloud::settled();
+    (cloud.agent_session.accepts_changes, cloud.term) = (true, 4);
+    assert_eq!(cloud.look(), ["leadership true 4"]);
+    cloud.receive(beat(1));
+    assert_eq!(cloud.confirmed(true), ["beat ack 1"]);
+    cloud.receive(report(1));
+    assert_eq!(cloud.done(), [""; 0], "it may act on an acknowledgement");
+    let resume = up(Up::Resume(Resume {
+        desired_revision: Some(cloud.state.index),
+        networks_revision: Some(cloud.state.index),
+        ..Resume::default()
+    }));
+    assert_eq!(cloud.receive(resume), ["heard"], "it lacks nothing");
+    cloud.receive(beat(2));
+    assert_eq!(cloud.confirmed(true), ["beat ack 2 fence 0"]);
+    cloud.change();
+    assert_eq!(cloud.look(), ["desired"]);
 }
 
 #[test]
@@ -300,12 +330,12 @@ fn a_heartbeat_gets_no_lease_without_confirmed_leadership() {
 fn a_lease_never_passes_the_list_it_belongs_to() {
     let mut cloud = Cloud::settled();
     cloud.receive(beat(1));
-    cloud.state.derived.desired_revision.insert(NODE, 99);
+    cloud.change();
     assert_eq!(cloud.confirmed(true), ["desired", "beat ack 1 fence 0"]);
     // The new facts are not committed yet, so the desired state was not sent.
     cloud.receive(beat(2));
     cloud.receive(hello(2));
-    cloud.state.derived.desired_revision.insert(NODE, 100);
+    cloud.change();
     assert_eq!(cloud.confirmed(true), ["beat ack 2"]);
 }
 
@@ -468,7 +498,7 @@ fn reports_of_networks_are_bounded_and_not_taken_by_followers() {
     let words = cloud.look();
     assert_eq!(
         words,
-        ["leadership true 3"],
+        ["leadership true 3", "networks", "desired"],
         "they come again by themselves"
     );
 }

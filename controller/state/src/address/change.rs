@@ -38,11 +38,17 @@ fn store(state: &mut State, mut address: Address) {
     }
     state.derived.network.note_address(&address);
     for target in targets.into_iter().flatten() {
-        if let Some(network) = network_of(state, target) {
-            network::touch(state, network);
-        }
+        touch(state, target);
     }
     state.addresses.put(address);
+}
+
+fn touch(state: &mut State, target: AddressTarget) {
+    match (network_of(state, target), target) {
+        (Some(network), AddressTarget::Instance(id)) => network::touch_port(state, network, id),
+        (Some(network), AddressTarget::LoadBalancer(_)) => network::touch(state, network),
+        (None, _) => {}
+    }
 }
 
 pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<Outcome, Refusal> {
@@ -243,8 +249,8 @@ pub(crate) fn release(
 
 fn give_back(state: &mut State, address: &Address) {
     let id = address.id;
-    if let Some(network) = address.target.and_then(|it| network_of(state, it)) {
-        network::touch(state, network);
+    if let Some(target) = address.target {
+        touch(state, target);
     }
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);

@@ -1,8 +1,9 @@
 //! Deadlines and the end of deletes. Every transitional state ends even if the agent never
 //! completes it, and every delete finishes.
 
+use imbl::OrdSet;
 use nube_types::limits::{DELETED_KEPT_MS, STARTING_DEADLINE_MS, STOPPING_DEADLINE_MS};
-use nube_types::{InstanceId, NodeId};
+use nube_types::{InstanceId, NodeId, TimestampMs};
 
 use crate::event::Note;
 use crate::instance::{self, DesiredState, Instance, InstanceStage, InstanceState};
@@ -80,21 +81,26 @@ fn delete_expired(state: &mut State) {
     }
 }
 
-fn enforce_deadlines(state: &mut State) {
-    let overdue: Vec<InstanceId> = state
-        .derived
-        .transitional
+/// The instances that have been in an index for `ms` and pass a check. The lowest ids come first.
+fn due(
+    state: &State,
+    index: &OrdSet<(TimestampMs, InstanceId)>,
+    ms: u64,
+    check: impl Fn(&Instance) -> bool,
+) -> Vec<InstanceId> {
+    let old = index
         .iter()
-        .filter(|id| {
-            state
-                .instances
-                .get(id)
-                .is_some_and(|i| is_overdue(state, i))
-        })
-        .take(AT_ONCE)
-        .copied()
-        .collect();
-    for id in overdue {
+        .take_while(|it| state.time.since_ms(it.0) >= ms);
+    let passes = |id: &InstanceId| state.instances.get(id).is_some_and(&check);
+    let mut ids: Vec<_> = old.map(|it| it.1).collect();
+    ids.sort_unstable();
+    ids.into_iter().filter(passes).take(AT_ONCE).collect()
+}
+
+fn enforce_deadlines(state: &mut State) {
+    let shortest_ms = STARTING_DEADLINE_MS.min(STOPPING_DEADLINE_MS);
+    let index = &state.derived.transitional;
+    for id in due(state, index, shortest_ms, |it| is_overdue(state, it)) {
         let Some(mut instance) = state.instances.get(&id).cloned() else {
             continue;
         };
@@ -134,17 +140,11 @@ fn is_overdue(state: &State, instance: &Instance) -> bool {
 }
 
 fn purge_deleted(state: &mut State) {
-    let over: Vec<Instance> = state
-        .derived
-        .deleted
-        .iter()
-        .filter_map(|id| state.instances.get(id))
-        .filter(|i| !i.host_owes_cleanup)
-        .filter(|i| state.time.since_ms(i.state_changed_at) >= DELETED_KEPT_MS)
-        .take(AT_ONCE)
-        .cloned()
-        .collect();
-    for instance in over {
+    for id in due(state, &state.derived.deleted, DELETED_KEPT_MS, |_| true) {
+        let Some(instance) = state.instances.get(&id).cloned() else {
+            continue;
+        };
+        state.derived.index_deadlines(&instance, false);
         crate::ledger::keep_description(state, instance.id);
         state.derived.forget_instance(&instance);
         state.derived.owned.remove(&(instance.project, instance.id));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use nube_types::{InstanceId, NetworkId};
+use nube_types::InstanceId;
 
 use crate::address::AddressTarget;
 use crate::load_balancer;
@@ -198,11 +198,4 @@ fn traffic(state: &State, found: &mut Vec<String>) {
             found.push(format!("D2: a counter of {} is left", counter.instance));
         }
     }
-}
-
-/// Every host with a port has the index of its last network change, and no change is pending.
-pub(super) fn every_host_is_notified(state: &State) -> bool {
-    let hosts = &state.derived.network.host_networks;
-    let heard = |(node, _): &(_, NetworkId)| state.derived.node_networks.contains_key(node);
-    state.derived.touched.is_empty() && hosts.iter().all(heard)
 }

@@ -10,7 +10,7 @@ use nube_types::{InstanceId, LoadBalancerId, NetworkId, ProjectId, label};
 use super::{LoadBalancer, is_target, of_network, of_project};
 use crate::address::{self, Address};
 use crate::command::{CreateLoadBalancer, SetTargetDraining};
-use crate::instance::Instance;
+use crate::instance::{Instance, InstanceState};
 use crate::network::{self, Holder};
 use crate::outcome::{Outcome, Refusal};
 use crate::reference::{self, Deleted};
@@ -121,6 +121,10 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
         created_at: state.time,
         revision: state.index,
     };
+    let targets = network::instances(state, command.network);
+    let targets = targets.filter(|it| super::is_target(&balancer, it));
+    let targets: Vec<_> = targets.map(|it| (command.id, it.address, it.id)).collect();
+    state.derived.network.targets.extend(targets);
     store(state, balancer);
     if let Some(elastic) = elastic {
         address::listen(state, elastic, command.id);
@@ -178,10 +182,32 @@ pub(crate) fn delete(
     network::release(state, balancer.network, balancer.address);
     state.derived.addresses.remove(&place);
     state.derived.network.forget_balancer(&balancer);
+    for target in Vec::from_iter(super::selected(state, id)) {
+        state.derived.network.targets.remove(&target);
+    }
     network::touch(state, balancer.network);
     state.load_balancers.remove(&id);
     crate::label::forget(state, crate::Kind::LoadBalancer, id.0);
     Ok(Outcome::Done)
+}
+
+/// Updates the index of targets for a changed instance, and notifies hosts if they must know.
+pub(crate) fn follow_instance(state: &mut State, before: Option<&Instance>, after: &Instance) {
+    let entries = |it: &Instance| -> Vec<_> {
+        let selecting = super::of_target(state, it);
+        selecting.map(|of| (of.id, it.address, it.id)).collect()
+    };
+    let (old, new) = (before.map(entries).unwrap_or_default(), entries(after));
+    let service = |it: &Instance| (it.state == InstanceState::Running, it.node);
+    if old != new {
+        for target in &old {
+            state.derived.network.targets.remove(target);
+        }
+        state.derived.network.targets.extend(new);
+    } else if new.is_empty() || before.map(service) == Some(service(after)) {
+        return;
+    }
+    network::touch(state, after.network);
 }
 
 /// Removes a deleted instance from all load balancers.
@@ -198,7 +224,7 @@ pub(crate) fn forget_target(state: &mut State, network: NetworkId, instance: Ins
 }
 
 /// Drops a relabeled instance from the load balancers that no longer select it.
-pub(crate) fn forget_former_target(state: &mut State, instance: &crate::Instance) {
+pub(crate) fn forget_former_target(state: &mut State, instance: &Instance) {
     let former = of_network(state, instance.network).filter(|it| !super::is_target(it, instance));
     for mut balancer in former.cloned().collect::<Vec<_>>() {
         let key = (balancer.id, instance.id);

@@ -1,5 +1,5 @@
-//! Network indexes, derived from the tables so that no command scans all instances. Also tracks
-//! which hosts must be notified of a change.
+//! Network indexes, derived from the tables so that no command scans all instances. Also notes
+//! the changes that hosts must receive.
 
 use imbl::{OrdMap, OrdSet};
 use nube_types::{
@@ -7,8 +7,9 @@ use nube_types::{
 };
 
 use crate::address::{Address, AddressTarget};
+use crate::change_log::{Item, Scope};
 use crate::instance::Instance;
-use crate::load_balancer::LoadBalancer;
+use crate::load_balancer::{self, LoadBalancer};
 use crate::network::Network;
 use crate::security_group::{self, SecurityGroup};
 use crate::state::State;
@@ -36,6 +37,8 @@ pub struct NetworkIndex {
     pub groups: OrdSet<(ProjectId, SecurityGroupId)>,
     /// The number of ports with each group, by network.
     pub group_ports: OrdMap<(SecurityGroupId, NetworkId), u32>,
+    /// The keys of `group_ports`, by network.
+    pub network_groups: OrdSet<(NetworkId, SecurityGroupId)>,
     /// Elastic addresses by owner.
     pub addresses: OrdSet<(ProjectId, AddressId)>,
     /// Elastic addresses by IPv4 address.
@@ -48,6 +51,8 @@ pub struct NetworkIndex {
     pub balancers: OrdSet<(ProjectId, LoadBalancerId)>,
     /// Load balancers by network.
     pub network_balancers: OrdSet<(NetworkId, LoadBalancerId)>,
+    /// The instances that each load balancer selects, by their addresses.
+    pub targets: OrdSet<(LoadBalancerId, u32, InstanceId)>,
 }
 
 fn add<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) -> u32 {
@@ -78,10 +83,13 @@ impl NetworkIndex {
     pub(crate) fn note_port(&mut self, instance: &Instance) {
         let (network, node) = (instance.network, instance.node);
         add(&mut self.ports, network);
-        add(&mut self.port_hosts, (network, node));
-        self.host_networks.insert((node, network));
+        if add(&mut self.port_hosts, (network, node)) == 1 {
+            self.host_networks.insert((node, network));
+        }
         for group in security_group::ids_of(instance) {
-            add(&mut self.group_ports, (group, network));
+            if add(&mut self.group_ports, (group, network)) == 1 {
+                self.network_groups.insert((network, group));
+            }
         }
     }
 
@@ -92,7 +100,9 @@ impl NetworkIndex {
             self.host_networks.remove(&(node, network));
         }
         for group in security_group::ids_of(instance) {
-            subtract(&mut self.group_ports, &(group, network));
+            if subtract(&mut self.group_ports, &(group, network)) == 0 {
+                self.network_groups.remove(&(network, group));
+            }
         }
     }
 
@@ -161,37 +171,56 @@ impl NetworkIndex {
         for balancer in state.load_balancers.iter() {
             self.note_balancer(balancer);
         }
+        for instance in state.instances.iter() {
+            let network = instance.network;
+            let all = (network, LoadBalancerId(0))..=(network, LoadBalancerId(u64::MAX));
+            let balancers = self.network_balancers.range(all);
+            let balancers = balancers.filter_map(|(_, id)| state.load_balancers.get(id));
+            let selecting = balancers.filter(|it| load_balancer::is_target(it, instance));
+            self.targets
+                .extend(selecting.map(|it| (it.id, instance.address, instance.id)));
+        }
     }
 }
 
-/// Marks a network as changed, so that its hosts are notified.
+/// Notes a change to a network's settings: everything but its ports.
 pub(crate) fn touch(state: &mut State, network: NetworkId) {
-    state.derived.touched.insert(network);
+    note(state, network, None);
 }
 
-/// Marks every network with a port on this host as changed.
+/// Notes a change to a port, its host or its elastic address.
+pub(crate) fn touch_port(state: &mut State, network: NetworkId, instance: InstanceId) {
+    note(state, network, Some(instance));
+}
+
+fn note(state: &mut State, network: NetworkId, item: Item) {
+    let (index, scope) = (state.index, Scope::Network(network));
+    state.derived.changes.note(index, scope, item);
+}
+
+/// Notes that a host has another overlay address or key.
 pub(crate) fn touch_host(state: &mut State, node: NodeId) {
-    let all = (node, NetworkId(0))..=(node, NetworkId(u64::MAX));
-    let networks = state.derived.network.host_networks.range(all);
-    let networks: Vec<NetworkId> = networks.map(|(_, network)| *network).collect();
-    state.derived.touched.extend(networks);
+    let ports = state.instances_on(node).map(|it| (it.network, Some(it.id)));
+    let incoming = super::incoming(state).filter(|(_, to)| *to == node);
+    let all: Vec<_> = ports.chain(incoming.map(|(id, _)| (id, None))).collect();
+    for (network, item) in all {
+        note(state, network, item);
+    }
 }
 
-/// Marks every network in which the group is used as changed.
+/// Notes that a host has become reachable or unreachable, which its load balancer targets follow.
+pub(crate) fn touch_targets(state: &mut State, node: NodeId) {
+    for network in super::of_node(state, node) {
+        if super::load_balancers(state, network).next().is_some() {
+            touch(state, network);
+        }
+    }
+}
+
+/// Notes a change to every network in which the group is used.
 pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
     let all = (group, NetworkId(0))..=(group, NetworkId(u64::MAX));
     let networks = state.derived.network.group_ports.range(all);
     let networks: Vec<NetworkId> = networks.map(|((_, network), _)| *network).collect();
-    state.derived.touched.extend(networks);
-}
-
-/// Called at the end of an entry: records its index for the hosts of each changed network.
-pub(crate) fn notify_hosts(state: &mut State) {
-    let index = state.index;
-    for network in std::mem::take(&mut state.derived.touched) {
-        let all = (network, NodeId(0))..=(network, NodeId(u64::MAX));
-        for ((_, node), _) in state.derived.network.port_hosts.range(all) {
-            state.derived.node_networks.insert(*node, index);
-        }
-    }
+    networks.into_iter().for_each(|id| touch(state, id));
 }

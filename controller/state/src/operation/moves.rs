@@ -133,10 +133,13 @@ pub fn of_instance(state: &State, id: InstanceId) -> Option<&Operation> {
 
 /// The instances whose moves have begun, with their targets.
 pub fn under_way(state: &State) -> impl Iterator<Item = (InstanceId, NodeId)> {
-    operation::running(state).filter_map(|operation| {
-        let begun = operation.as_move().filter(|it| it.step != Step::Queued)?;
-        operation.instance().zip(begun.to)
-    })
+    operation::running(state).filter_map(|it| it.instance().zip(target(it)))
+}
+
+/// The target of a move that has begun and not ended.
+pub(crate) fn target(operation: &Operation) -> Option<NodeId> {
+    let running = operation.as_move().filter(|_| operation.is_running());
+    running.filter(|it| it.step != Step::Queued)?.to
 }
 
 /// The running move that includes a volume.

@@ -10,6 +10,7 @@ pub mod routes;
 pub mod settings;
 pub mod storage;
 
+use nube_state::change_log::Scope;
 use nube_state::command::{
     ChangeInstance, CreateAccessKey, CreatePrincipal, CreateProject, ImportSshKey, InitCluster,
     LaunchInstances, NewInstance, NodeSeen, Observed, PowerAction, RegisterImage, ReportInstances,
@@ -543,4 +544,11 @@ impl TestCluster {
             .get(&id)
             .expect("the scenario keeps this instance")
     }
+}
+
+/// Whether the last entry has changed one of the host's networks.
+pub fn has_network_news(state: &State, node: NodeId) -> bool {
+    let mut networks = nube_state::network::of_node(state, node).into_iter();
+    let changes = &state.derived.changes;
+    networks.any(|id| changes.may_have_changed(Scope::Network(id), state.index - 1))
 }

@@ -67,7 +67,12 @@ fn transitional_states_and_no_others_have_a_deadline() {
         );
         let cluster = cluster_in(state);
         assert_eq!(
-            cluster.state.derived.transitional.contains(&ID),
+            cluster
+                .state
+                .derived
+                .transitional
+                .iter()
+                .any(|it| it.1 == ID),
             state.is_transitional()
         );
     }
@@ -160,7 +165,14 @@ fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
         cluster.done(fixture::reachable(NODE, false, fixture::at_ms(0)));
         cluster.pass(10 * deadline);
         assert_eq!(cluster.instance(ID).state, state, "while it is silent");
-        assert!(cluster.state.derived.transitional.contains(&ID));
+        assert!(
+            cluster
+                .state
+                .derived
+                .transitional
+                .iter()
+                .any(|it| it.1 == ID)
+        );
         let now = cluster.now_ms;
         cluster.done(fixture::reachable(NODE, true, fixture::at_ms(now)));
         cluster.pass(deadline - 1);

@@ -753,10 +753,9 @@ fn network_rows(state: &State, rows: &mut BTreeMap<String, String>) {
         let row = format!("{} out, {} in", row.bytes_out, row.bytes_in);
         rows.insert(key, row);
     }
-    for (node, index) in &state.derived.node_networks {
-        // The hosts that are notified of this entry.
-        if *index == state.index {
-            rows.insert(format!("told n{}", node.0), format!("at {index}"));
+    for node in state.nodes.iter().map(|it| it.facts.id) {
+        if crate::fixture::has_network_news(state, node) {
+            rows.insert(format!("told n{}", node.0), format!("at {}", state.index));
         }
     }
 }

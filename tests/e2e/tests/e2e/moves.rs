@@ -129,6 +129,40 @@ fn a_vm_moves_live_despite_a_crash_and_a_container_is_evacuated() -> anyhow::Res
     cloud.verify_bill()
 }
 
+/// The tap of the first boot has one queue, so the resize replaces it.
+#[test]
+fn a_vm_with_two_vcpus_has_fast_devices_and_keeps_them_when_it_moves() -> anyhow::Result<()> {
+    let cloud = Cloud::up(Size {
+        controllers: 1,
+        nodes: 2,
+    })?;
+    let ctl = |line: &str| cloud.ctl(&line.split(' ').collect::<Vec<_>>());
+    ctl("type create two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
+    ctl("launch micro --name web --cold")?;
+    ctl("resize web --type two")?;
+    ctl("reboot web --wait")?;
+    ctl(&format!(
+        "move web --to {}",
+        other_host(&host_of(&cloud, "web")?)
+    ))?;
+    let id = cloud.json(&["show", "web"])?["id"].to_string();
+    let qemu = cloud.until("one copy runs", || guest_of(id.trim_matches('"')))?;
+    let ssh = cloud.command(&["ssh", "web", "--"])?;
+    let mut check = std::process::Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../stock/fast-guest.sh"
+    ));
+    check
+        .arg(qemu.pid.to_string())
+        .arg(ssh.get_program())
+        .args(ssh.get_args());
+    check.envs(
+        ssh.get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    nube_harness::run(&mut check)?.ok().map(drop)
+}
+
 #[test]
 #[ignore = "suite moves"]
 fn ten_moves_lose_nothing() -> anyhow::Result<()> {

@@ -9,13 +9,11 @@ use crate::world::World;
 
 impl World {
     /// The report on the running guests whose keys were changed, if there are any.
-    pub(crate) fn key_report(
-        &mut self,
-        agent: usize,
-        desired_list: &[DesiredInstance],
-    ) -> Option<Message> {
+    pub(crate) fn key_report(&mut self, agent: usize) -> Option<Message> {
+        let listed = &self.agents[agent].process.as_ref()?.received.instances;
+        let desired_list: Vec<DesiredInstance> = listed.values().cloned().collect();
         let mut instances = Vec::new();
-        for desired in desired_list {
+        for desired in &desired_list {
             if let Desire::Running(spec) = &desired.desire
                 && spec.login.version > 0
                 && self.agents[agent]

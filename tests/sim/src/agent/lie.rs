@@ -28,6 +28,11 @@ impl World {
             return message;
         };
         self.check.marks.hit("fault: an agent lies");
+        self.check
+            .reference
+            .reports
+            .liars
+            .insert(self.agents[agent].node);
         for seen in &mut report.instances {
             match self.random.random_range(if own { 0 } else { 4 }..6) {
                 0 => seen.state = InstanceState::Running.into(),

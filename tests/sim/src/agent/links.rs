@@ -1,9 +1,12 @@
 //! Sessions between agents and controllers: ordered streams that break with the network. Each end
-//! detects a break independently, after a delay.
+//! detects a break independently, after a delay. A fault also loses, repeats and reorders changes
+//! and reports, which TCP would not.
 
 use nube_agent::session::hub::HubInput;
 use nube_controller::agents::protocol::{AgentSession, Input};
-use nube_proto::agent::v1::{AgentMessage, ControllerMessage, Hello, agent_message};
+use nube_proto::agent::v1::{
+    AgentMessage, ControllerMessage, Hello, agent_message, controller_message,
+};
 use nube_proto::host::{CEPH_VOLUMES, LOCAL_VOLUMES};
 use nube_types::hardware;
 use rand::Rng;
@@ -143,6 +146,13 @@ impl World {
             ]
             .map(str::to_owned)
             .into(),
+            overlay_address: format!("192.0.2.{}", agent + 1),
+            // The key changes with each start.
+            overlay_key: [known.node.0, agent_epoch, 0, 0]
+                .map(u64::to_be_bytes)
+                .concat()
+                .into(),
+            accepts_changes: !known.is_old(),
             ..Hello::default()
         };
         AgentMessage {
@@ -169,18 +179,42 @@ impl World {
             return;
         }
         session.up_ms = session.up_ms.max(due);
-        let (at_ms, message) = (session.up_ms, Box::new(message));
-        self.queue.push(
-            at_ms,
-            Event::Up {
-                at,
-                number,
-                message,
-            },
-        );
+        let in_order_ms = session.up_ms;
+        use agent_message::Message::{Report, Resume};
+        let may_stray = matches!(message.message, Some(Report(_) | Resume(_)));
+        for at_ms in self.arrivals(in_order_ms, may_stray) {
+            let message = Box::new(message.clone());
+            self.queue.push(
+                at_ms,
+                Event::Up {
+                    at,
+                    number,
+                    message,
+                },
+            );
+        }
     }
 
-    pub(crate) fn down(&mut self, at: usize, number: u64, message: ControllerMessage) {
+    /// When the copies of a message arrive.
+    fn arrivals(&mut self, in_order_ms: u64, may_stray: bool) -> Vec<u64> {
+        if !may_stray || !self.scenario.faults.stray_messages || self.calm || !self.chance(200) {
+            return vec![in_order_ms];
+        }
+        let most = [50, 2_000, 20_000][self.random.random_range(0..3)];
+        let late_ms = in_order_ms + self.random.random_range(1..most);
+        let (mark, times) = match self.random.random_range(0..4) {
+            0 => ("fault: a change or report is lost", Vec::new()),
+            1 => ("fault: a change or report is late", vec![late_ms]),
+            _ => (
+                "fault: a change or report is repeated",
+                vec![in_order_ms, late_ms],
+            ),
+        };
+        self.check.marks.hit(mark);
+        times
+    }
+
+    pub(crate) fn down(&mut self, at: usize, number: u64, mut message: ControllerMessage) {
         let from = self.controllers[at].id;
         let Some(session) = self.controllers[at].sessions.get(&number) else {
             return;
@@ -193,9 +227,22 @@ impl World {
             return self.break_session(at, number);
         }
         let due = self.now_ms + self.random.random_range(1..5);
-        if let Some(session) = self.controllers[at].sessions.get_mut(&number) {
-            session.down_ms = session.down_ms.max(due);
-            let (at_ms, message) = (session.down_ms, Box::new(message));
+        use controller_message::Message::{Desired, NetworkChanges};
+        let is_old = self.agents[agent].is_old();
+        if is_old {
+            strip_new_fields(&mut message);
+        }
+        let is_change = !is_old && matches!(message.message, Some(Desired(_) | NetworkChanges(_)));
+        if is_change {
+            self.check.sent.note(&self.controllers[at].state);
+        }
+        let Some(session) = self.controllers[at].sessions.get_mut(&number) else {
+            return;
+        };
+        session.down_ms = session.down_ms.max(due);
+        let in_order_ms = session.down_ms;
+        for at_ms in self.arrivals(in_order_ms, is_change) {
+            let message = Box::new(message.clone());
             let event = Event::Down {
                 agent,
                 life,
@@ -288,5 +335,18 @@ impl World {
         let controller = &mut self.controllers[at];
         controller.sessions.remove(&number);
         controller.by_node.retain(|_, newest| *newest != number);
+    }
+}
+
+/// Leaves what an agent of 0.2.0 can read, and a controller of 0.2.0 would send.
+fn strip_new_fields(message: &mut ControllerMessage) {
+    use controller_message::Message;
+    match &mut message.message {
+        Some(Message::Leadership(said)) => said.sends_changes = false,
+        Some(Message::ReportAck(ack)) => ack.desired_revision = 0,
+        Some(Message::HeartbeatAck(ack)) => {
+            (ack.desired_revision, ack.networks_revision) = (None, None)
+        }
+        _ => {}
     }
 }

@@ -13,6 +13,7 @@ use rand::Rng;
 use super::Process;
 use super::removal::Fate;
 use super::storage::Storage;
+use crate::checker::views::HostView;
 use crate::network::HOST;
 use crate::numbers::Owner;
 use crate::world::{Event, World};
@@ -55,6 +56,7 @@ impl World {
         let core = Core::recover(host.journal.clone(), host.found(), Vec::new());
         let core = core.with_deadline(host.deadline_ms);
         let view = core.view().clone();
+        self.check.reference.reports.recovered(known.node, &view);
         let (roster, wanted) = Roster::new(seeds, host.controllers.clone());
         let hub = Hub::recover(agent_epoch, host.leader_term, roster, view.clone());
         known.life += 1;
@@ -64,6 +66,7 @@ impl World {
             hub,
             storage: Storage::default(),
             view,
+            received: HostView::default(),
             agent_epoch,
             wanted,
             links: std::collections::BTreeMap::new(),
@@ -147,6 +150,7 @@ impl World {
             return;
         };
         for output in process.hub.handle(now_ms, input) {
+            self.check_view(agent, &output);
             match output {
                 HubOutput::Send(link, message) => {
                     let message = self.maybe_lie(agent, *message);
@@ -154,11 +158,13 @@ impl World {
                 }
                 HubOutput::Obey {
                     desired_list,
+                    unlisted,
                     fence_epoch,
                 } => {
-                    let report = self.key_report(agent, &desired_list);
+                    let report = self.key_report(agent);
                     let input = Input::Desired {
                         desired_list,
+                        unlisted,
                         fence_epoch,
                     };
                     self.core(agent, input);
@@ -167,7 +173,7 @@ impl World {
                     }
                 }
                 // Simulated hosts have no networks or boot snapshots.
-                HubOutput::Networks(_) | HubOutput::Warm(_) => {}
+                HubOutput::Networks(_) | HubOutput::Warm(_) | HubOutput::Mismatch(_) => {}
                 HubOutput::Storage(desired) => self.desire_storage(agent, desired),
                 HubOutput::Lease(held) => self.core(agent, Input::Lease(held)),
                 HubOutput::Told(ids) => self.core(agent, Input::Told(ids)),
@@ -244,7 +250,10 @@ impl World {
                 });
                 self.begin_step(agent, life, step);
             }
-            Output::Show(change) => process.view.apply(change),
+            Output::Show(change) => {
+                self.check.reference.reports.changed(known.node, &change);
+                process.view.apply(change);
+            }
             Output::WakeAt(at_ms) => {
                 process.wake_at_ms = Some(at_ms);
                 let here = known.boottime_ms(self.now_ms);

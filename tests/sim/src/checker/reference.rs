@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::books::Books;
 use super::groups::Groups;
+use super::reports::Reports;
 use super::storage::Storage;
 use super::{fail, hold, networks, settings};
 use crate::clock::{Calendar, Clock};
@@ -89,6 +90,7 @@ pub struct Reference {
     pub books: Books,
     pub groups: Groups,
     pub storage: Storage,
+    pub reports: Reports,
 }
 
 impl Reference {
@@ -157,7 +159,9 @@ impl Reference {
         let command = networks::unlabeled(&envelope.command);
         let compares = recalled.is_none() && Books::compares(&self.state, command);
         let earlier = compares.then(|| self.state.clone());
+        let reported = self.reports.before(&self.state, command);
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
+        self.reports.after(&self.state, reported);
         let is_enabled = version::needed(&envelope.command) <= enabled;
         hold(
             "A8",

@@ -180,6 +180,7 @@ impl World {
         controller.tasks.clear();
         controller.answers.clear();
         controller.leases = Leases::default();
+        controller.cache = Default::default();
         controller.heard_ms.clear();
         controller.told = (0, 0, false);
         let power = self.random.random_bool(0.5);

@@ -70,6 +70,7 @@ impl World {
         };
         let controller_view = ControllerView {
             state: &controller.state,
+            cache: &controller.cache,
             leader_ready: core.leader_ready(),
             term: core.term(),
         };

@@ -34,6 +34,24 @@ pub fn vm_uses_vhost_net(host: &Host) -> Result<()> {
     Ok(())
 }
 
+pub fn new_vm_has_fast_devices(host: &Host) -> Result<()> {
+    let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fast-guest.sh");
+    host.upload(&script, "fast-guest.sh")?;
+    host.run("cloudctl type create two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
+    host.run("cloudctl launch micro --name fast --type two --cold")?;
+    let cgroup = cluster::cgroup(host, "fast")?;
+    let files = cluster::open_files(host, &cgroup)?;
+    ensure!(
+        files.matches("/dev/vhost-net").count() == 2,
+        "QEMU's files:\n{files}"
+    );
+    host.run(&format!(
+        "bash fast-guest.sh $(pgrep -f guest={}) cloudctl ssh fast --",
+        cluster::field(host, "fast", "id")?.replacen('i', "[i]", 1)
+    ))?;
+    host.run("cloudctl delete fast").map(drop)
+}
+
 pub fn clock_is_correct(host: &Host, instance: &str) -> Result<()> {
     // The first exchange absorbs the login, so the second brackets the guest's reading
     // closely. A slow host widens the bracket and cannot fail the check.

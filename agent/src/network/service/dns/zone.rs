@@ -1,15 +1,16 @@
 //! Answers DNS queries for a network's zone. No I/O. Queries for `.internal` and reverse lookups of
 //! private addresses are never forwarded.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, AAAA, PTR, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use imbl::OrdMap;
+use nube_types::InstanceId;
 
 use crate::guest::domain_of;
-use crate::network::spec::NetworkSpec;
+use crate::network::spec::{self, NetworkSpec, Ports};
 
 /// Short, because names come and go with instances.
 const TTL_SECONDS: u32 = 30;
@@ -18,12 +19,15 @@ const ABSENT_SECONDS: u32 = 5;
 pub const PAYLOAD_BYTES: u16 = 1_232;
 const HEADER_BYTES: usize = 12;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Zone {
     internal: Name,
     domain: Name,
-    hosts: HashMap<Name, (Ipv4Addr, Option<Ipv6Addr>)>,
-    pointers: HashMap<IpAddr, Name>,
+    ports: Ports,
+    /// By the first label. A deleted instance keeps its port until its host has removed it, so two
+    /// may have one name.
+    hosts: OrdMap<(String, InstanceId), (Ipv4Addr, Option<Ipv6Addr>)>,
+    pointers: OrdMap<IpAddr, String>,
     forwards: bool,
 }
 
@@ -65,23 +69,57 @@ fn name(text: &str) -> Name {
 impl Zone {
     /// Names of this network's ports, on all hosts.
     pub fn of(spec: &NetworkSpec) -> Self {
-        let domain = domain_of(spec.name.as_str());
-        let mut zone = Self {
+        let empty = Self {
             internal: name("internal."),
-            domain: name(&format!("{domain}.")),
-            hosts: HashMap::new(),
-            pointers: HashMap::new(),
-            forwards: spec.internet_gateway,
+            domain: Name::root(),
+            ports: Ports::new(),
+            hosts: OrdMap::new(),
+            pointers: OrdMap::new(),
+            forwards: false,
         };
-        for port in spec.ports.values() {
-            let host = name(&format!("{}.{domain}.", port.name));
-            zone.pointers.insert(port.address.into(), host.clone());
-            if let Some(address) = port.address_v6 {
-                zone.pointers.insert(address.into(), host.clone());
-            }
-            zone.hosts.insert(host, (port.address, port.address_v6));
+        empty.updated(spec)
+    }
+
+    /// The same as [`Zone::of`], from the differences to this zone's network.
+    pub fn updated(&self, spec: &NetworkSpec) -> Self {
+        let mut zone = Self {
+            domain: name(&format!("{}.", domain_of(spec.name.as_str()))),
+            ports: spec.ports.clone(),
+            forwards: spec.internet_gateway,
+            ..self.clone()
+        };
+        let changes = || spec::changed_ports(&self.ports, &spec.ports);
+        for (id, port) in changes().filter_map(|(id, old, _)| Some((id, old?))) {
+            zone.hosts.remove(&(port.name.to_string(), id));
+            zone.pointers.remove(&IpAddr::from(port.address));
+            port.address_v6
+                .map(|it| zone.pointers.remove(&IpAddr::from(it)));
+        }
+        for (id, port) in changes().filter_map(|(id, _, new)| Some((id, new?))) {
+            let label = port.name.to_string();
+            let addresses = [Some(port.address.into()), port.address_v6.map(IpAddr::from)];
+            zone.pointers.extend(
+                addresses
+                    .into_iter()
+                    .flatten()
+                    .map(|it| (it, label.clone())),
+            );
+            zone.hosts
+                .insert((label, id), (port.address, port.address_v6));
         }
         zone
+    }
+
+    fn addresses(&self, name: &Name) -> Option<&(Ipv4Addr, Option<Ipv6Addr>)> {
+        let label = name
+            .iter()
+            .next()
+            .filter(|_| name.base_name() == self.domain)?;
+        let label = str::from_utf8(label).ok()?.to_ascii_lowercase();
+        let ((found, _), addresses) = self
+            .hosts
+            .get_prev(&(label.clone(), InstanceId(u64::MAX)))?;
+        (*found == label).then_some(addresses)
     }
 
     fn soa(&self) -> Record {
@@ -100,7 +138,7 @@ impl Zone {
         let mut add = |data| {
             records.push(Record::from_rdata(query.name().clone(), TTL_SECONDS, data));
         };
-        if let Some((v4, v6)) = self.hosts.get(query.name()) {
+        if let Some((v4, v6)) = self.addresses(query.name()) {
             if wants(RecordType::A) {
                 add(RData::A(A(*v4)));
             }
@@ -121,9 +159,9 @@ impl Zone {
 
     /// Records of a reverse name.
     fn pointer_records(&self, query: &Query, address: IpAddr) -> Option<Vec<Record>> {
-        let host = self.pointers.get(&address)?;
+        let host = name(&format!("{}.{}", self.pointers.get(&address)?, self.domain));
         let wanted = matches!(query.query_type(), RecordType::PTR | RecordType::ANY);
-        let data = RData::PTR(PTR(host.clone()));
+        let data = RData::PTR(PTR(host));
         let record = Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
         Some(if wanted { vec![record] } else { Vec::new() })
     }
@@ -198,7 +236,8 @@ fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
     }
     // A partial reverse name exists only if a guest's address lies below it.
     if range.prefix_len() < range.max_prefix_len() {
-        let below = zone.pointers.keys().any(|address| range.contains(address));
+        let first = zone.pointers.get_next(&range.network());
+        let below = first.is_some_and(|(address, _)| range.contains(address));
         return Some(below.then(Vec::new));
     }
     Some(zone.pointer_records(query, range.addr()))

@@ -235,7 +235,8 @@ impl SnapshotBuilder {
         directory: &Directory,
         memory: &OwnedFd,
     ) -> Result<OwnedFd, DriverError> {
-        let tap = tap::without_network().await.map_err(fault)?;
+        let queues = crate::runtime::qemu::command_line::network_queues(&record.spec);
+        let tap = tap::without_network(queues).await.map_err(fault)?;
         let mode = StartMode::Capture(memory);
         let (launch, buffer) = start::machine(
             &self.config,

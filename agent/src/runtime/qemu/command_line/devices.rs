@@ -9,8 +9,9 @@
 //! | 4 to 7 | virtio volumes, behind root ports on q35 |
 //! | 8, 9 | the entropy source, and the guest agent's port |
 //! | 17 | the display adapter, from version 2 |
+//! | 18 | the balloon, which only reports free pages, from version 2 |
 //!
-//! New devices take slots from 18 on, with a new version.
+//! New devices take slots from 19 on, with a new version.
 
 use nube_types::hardware::{Devices, DiskBus, MachineType, NetworkCard, VERSION_DEVICES};
 use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
@@ -24,6 +25,10 @@ use crate::volume::Disk;
 const SEED_SLOT: u8 = 2;
 const I440FX_DISK_SLOT: u8 = 16;
 const DISPLAY_SLOT: u8 = 17;
+const BALLOON_SLOT: u8 = 18;
+/// Each queue costs the guest two interrupts and their buffers, and the host a thread.
+const NETWORK_QUEUES_MAX: u32 = 8;
+const IO_THREAD: &str = "io";
 /// The slots of the volumes are part of the layout above.
 const _: () = assert!(VOLUMES_PER_INSTANCE_MAX == 4);
 
@@ -47,6 +52,20 @@ fn network_slot(spec: &GuestSpec) -> u8 {
 
 fn volume_slot(spec: &GuestSpec, number: u8) -> u8 {
     network_slot(spec) + 1 + number
+}
+
+pub fn network_queues(spec: &GuestSpec) -> u32 {
+    match spec.hardware.devices.network_card {
+        NetworkCard::Virtio if spec.hardware.version >= VERSION_DEVICES => {
+            spec.vcpus.clamp(1, NETWORK_QUEUES_MAX)
+        }
+        _ => 1,
+    }
+}
+
+/// QEMU's other controllers can run only in its main loop.
+fn has_io_thread(spec: &GuestSpec) -> bool {
+    spec.hardware.version >= VERSION_DEVICES && spec.hardware.devices.disk_bus == DiskBus::Virtio
 }
 
 fn pci(driver: &str, slot: u8) -> Value {
@@ -82,7 +101,7 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
         Port::Volume(number) => 1 + number,
         Port::Seed => 1 + VOLUMES_PER_INSTANCE_MAX,
     };
-    let device = match (devices.disk_bus, port) {
+    let mut device = match (devices.disk_bus, port) {
         (DiskBus::Virtio, Port::Volume(number)) if devices.machine == MachineType::Q35 => virtio(
             spec,
             json!({ "driver": "virtio-blk-pci", "bus": format!("spare{number}") }),
@@ -107,6 +126,9 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
             json!({ "driver": "scsi-hd", "bus": "disks.0", "scsi-id": number, "wwn": wwn })
         }
     };
+    if has_io_thread(spec) && !matches!(port, Port::Seed) {
+        device["iothread"] = json!(IO_THREAD);
+    }
     with(device, more)
 }
 
@@ -151,7 +173,11 @@ fn network_card(spec: &GuestSpec) -> Value {
     let slot = network_slot(spec);
     let card = match spec.hardware.devices.network_card {
         NetworkCard::Virtio => {
-            let card = virtio(spec, pci("virtio-net-pci", slot));
+            let mut card = virtio(spec, pci("virtio-net-pci", slot));
+            if let queues @ 2.. = network_queues(spec) {
+                // Two more for the control queue and for changes of the configuration.
+                card = with(card, json!({ "mq": true, "vectors": 2 * queues + 2 }));
+            }
             with(card, json!({ "host_mtu": spec.port.mtu }))
         }
         NetworkCard::E1000e => pci("e1000e", slot),
@@ -166,6 +192,9 @@ fn network_card(spec: &GuestSpec) -> Value {
 }
 
 pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
+    if has_io_thread(spec) {
+        line.pair("-object", format!("iothread,id={IO_THREAD}"));
+    }
     let mut all = disks(spec, descriptors);
     all.push(network_card(spec));
     if spec.hardware.devices.machine == MachineType::Q35 {
@@ -197,6 +226,12 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
     }));
     if spec.hardware.version >= VERSION_DEVICES {
         all.push(pci("VGA", DISPLAY_SLOT));
+        // QEMU frees a page of a mapped file by punching a hole, and other VMs share that file.
+        let reporting = json!({ "free-page-reporting": !descriptors.has_snapshot_memory });
+        all.push(virtio(
+            spec,
+            with(pci("virtio-balloon-pci", BALLOON_SLOT), reporting),
+        ));
     }
     for device in all {
         line.pair("-device", device.to_string());

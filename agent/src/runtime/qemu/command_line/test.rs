@@ -65,13 +65,16 @@ fn spec() -> GuestSpec {
 
 fn descriptors(spec: &GuestSpec) -> Descriptors {
     Descriptors {
-        tap: 10,
-        vhost: None,
+        tap: vec![10],
+        vhost: Vec::new(),
         own_disk: Some(Chain {
             base: 11,
             base_format: spec.image.disk_format,
             layer: None,
-            overlay: 12,
+            overlay: DiskFile {
+                number: 12,
+                is_direct: false,
+            },
         }),
         volumes: Vec::new(),
         boot: spec.image.boot.as_ref().map(|_| (13, 14)),
@@ -86,6 +89,7 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
         local_time: None,
         unplugged: Vec::new(),
         cpu: None,
+        has_snapshot_memory: false,
     }
 }
 
@@ -127,11 +131,37 @@ fn disk_boot_of_a_raw_image_on_hardware() {
     spec.image.boot = None;
     spec.image.disk_format = DiskFormat::Raw;
     let with_vhost = Descriptors {
-        vhost: Some(24),
+        vhost: vec![24],
         ..descriptors(&spec)
     };
     let line = arguments(&spec, Accelerator::Kvm, &with_vhost).expect("arguments");
     check("disk_boot_kvm", &line);
+}
+
+#[test]
+fn version_2_has_a_queue_for_each_vcpu_and_reports_no_shared_pages() {
+    let mut spec = spec();
+    assert_eq!(network_queues(&spec), 1, "version 1 keeps its card");
+    spec.hardware.version = 2;
+    for (vcpus, queues) in [(1, 1), (64, 8), (2, 2)] {
+        spec.vcpus = vcpus;
+        assert_eq!(network_queues(&spec), queues);
+    }
+    for has_snapshot_memory in [false, true] {
+        let descriptors = Descriptors {
+            tap: vec![10, 24],
+            vhost: vec![25, 26],
+            has_snapshot_memory,
+            ..descriptors(&spec)
+        };
+        let line = arguments(&spec, Accelerator::Kvm, &descriptors).expect("arguments");
+        assert!(line.contains(&"tap,id=port0,fds=10:24,vhost=on,vhostfds=25:26".into()));
+        let reports = |it: &OsString| {
+            it.to_string_lossy()
+                .contains(r#""free-page-reporting":true"#)
+        };
+        assert_eq!(line.iter().any(reports), !has_snapshot_memory);
+    }
 }
 
 /// Guests name their disks and interfaces by these addresses, so they never change.

@@ -291,7 +291,7 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
     let to_stop = load
         .instance
         .filter(|it| !load.is_live && it.state != InstanceState::Stopped);
-    let (to_stop, network) = (to_stop.cloned(), load.instance.map(|it| it.network));
+    let to_stop = to_stop.cloned();
     operation.work = Work::Move(Move {
         step: if to_stop.is_some() {
             Step::Stopping
@@ -310,10 +310,6 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
         ..queued.clone()
     });
     operation::store(state, operation);
-    if let Some(network) = network {
-        // Its hosts learn the target's WireGuard key now, which shortens the downtime.
-        crate::network::touch(state, network);
-    }
     if let Some(instance) = to_stop {
         instance::power::stop(state, instance, false, String::new());
     }

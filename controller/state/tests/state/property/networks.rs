@@ -244,7 +244,6 @@ fn picture(state: &State, id: NetworkId) -> Picture {
             "{:?}",
             node.map(|n| (
                 id,
-                n.reachable,
                 n.facts.overlay_address,
                 n.facts.overlay_key,
                 n.facts.overlay_key_next
@@ -273,10 +272,11 @@ fn picture(state: &State, id: NetworkId) -> Picture {
 /// A host whose networks changed is marked by the same entry.
 pub fn every_host_is_notified(before: &State, after: &State) -> Result<(), TestCaseError> {
     for node in after.nodes.iter().map(|node| node.facts.id) {
-        let heard = after.derived.node_networks.get(&node);
+        let has_same_networks = network::of_node(before, node) == network::of_node(after, node);
         let (was, is) = (pictures(before, node), pictures(after, node));
-        if was != is {
-            prop_assert_eq!(heard, Some(&after.index), "{:#?} became {:#?}", was, is);
+        if was != is && has_same_networks {
+            let heard = crate::fixture::has_network_news(after, node);
+            prop_assert!(heard, "{:#?} became {:#?}", was, is);
         }
     }
     Ok(())

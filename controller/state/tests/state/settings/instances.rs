@@ -1,5 +1,6 @@
 //! Renaming, delete protection, expiry, the disk size at launch, and rebuilds.
 
+use nube_state::change_log::Scope;
 use nube_state::command::{PowerAction, RegisterImage};
 use nube_state::{Command, DiskFormat, InstanceState, Kind, Refusal, instance};
 use nube_types::{ImageId, InstanceId, Mib, TimestampMs};
@@ -29,9 +30,11 @@ fn a_rename_frees_the_old_name_and_reaches_the_host_without_a_restart() {
     assert_eq!(refusal, Refusal::NameTaken { kind, name: taken });
     cluster.done(rename(VM, "api"));
     let state = &cluster.state;
-    assert_eq!(
-        state.derived.desired_revision.get(&NODE),
-        Some(&state.index)
+    assert!(
+        state
+            .derived
+            .changes
+            .may_have_changed(Scope::Node(NODE), state.index - 1)
     );
     assert_eq!(cluster.instance(VM).generation, 1);
     cluster.done(rename(VM, "api"));

@@ -1,5 +1,6 @@
 //! Adding, removing and revoking the SSH keys of existing instances.
 
+use nube_state::change_log::Scope;
 use nube_state::command::{LaunchInstances, PowerAction};
 use nube_state::instance::keys::{self, KeyChanges, KeyState};
 use nube_state::{Command, Refusal};
@@ -71,9 +72,11 @@ fn the_key_state_follows_the_reports_the_instance_and_its_host() {
     assert_eq!(key_state(&cluster), Some(KeyState::Current));
     cluster.done(add(BOB));
     let state = &cluster.state;
-    assert_eq!(
-        state.derived.desired_revision.get(&NODE),
-        Some(&state.index)
+    assert!(
+        state
+            .derived
+            .changes
+            .may_have_changed(Scope::Node(NODE), state.index - 1)
     );
     assert_eq!(key_state(&cluster), Some(KeyState::Pending));
     set_agent(&mut cluster, "0.1.0");

@@ -123,7 +123,7 @@ fn the_limits_apply_to_the_merged_labels() {
 fn the_targets_of_a_load_balancer_follow_the_labels() {
     let targets = |cluster: &TestCluster| -> Vec<&'static str> {
         let state = &cluster.state;
-        assert_eq!(state.derived.node_networks.get(&NODE), Some(&state.index));
+        assert!(crate::fixture::has_network_news(state, NODE));
         let balancer = state.load_balancers.get(&LoadBalancerId(60));
         let all = load_balancer::targets(state, balancer.expect("created"));
         all.iter().map(|target| target.state).collect()

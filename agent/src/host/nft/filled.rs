@@ -1,0 +1,125 @@
+//! A table with large sets. Their elements change one by one, and stay in the kernel while the rules
+//! are replaced. An empty chain is named after the sum of the elements' hashes.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{Standing, Table};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Element {
+    pub set: String,
+    pub value: Value,
+}
+
+#[derive(Debug)]
+pub struct Filled {
+    /// Without the elements.
+    rules: Table,
+    sum: u64,
+}
+
+fn sum(elements: &[Element]) -> u64 {
+    let hash = |it: &Element| {
+        let bytes: [u8; 32] = Sha256::digest(format!("{} {}", it.set, it.value)).into();
+        u64::from_be_bytes(*bytes.first_chunk().expect("32 bytes"))
+    };
+    elements.iter().map(hash).fold(0, u64::wrapping_add)
+}
+
+impl Filled {
+    /// Also returns the whole table, which must be installed before any change.
+    pub fn new(rules: Table, elements: &[Element]) -> (Self, Table) {
+        let mut whole = rules.clone();
+        let filled = Self {
+            rules,
+            sum: sum(elements),
+        };
+        whole.commands.extend(filled.elements("add", elements));
+        whole
+            .commands
+            .push(filled.command("add", "chain", &filled.mark()));
+        whole.marks.push(filled.mark());
+        (filled, whole)
+    }
+
+    pub fn is_in(&self, standing: &Standing) -> bool {
+        standing.is(&self.rules) && standing.has_chain(&self.rules, &self.mark())
+    }
+
+    /// Whether these rules have the same large sets.
+    pub fn fits(&self, rules: &Table) -> bool {
+        self.rules.filled == rules.filled
+    }
+
+    pub fn has(&self, rules: &Table) -> bool {
+        self.rules.marks == rules.marks
+    }
+
+    /// The commands that replace everything but the large sets, with rules that fit.
+    pub fn replace_rules(&mut self, rules: Table) -> Vec<Value> {
+        let old = std::mem::replace(&mut self.rules, rules);
+        let table = json!({ "family": old.family, "name": old.name });
+        let mut commands = vec![json!({ "flush": { "table": table } })];
+        for kind in ["map", "set"] {
+            let small = names(&old, kind).filter(|it| !old.filled.contains(*it));
+            commands.extend(small.map(|name| self.command("flush", kind, name)));
+        }
+        let gone =
+            names(&old, "chain").filter(|it| names(&self.rules, "chain").all(|new| new != *it));
+        commands.extend(gone.map(|name| self.command("delete", "chain", name)));
+        let is_content = |it: &&Value| it["add"].is_object() && it["add"]["table"].is_null();
+        commands.extend(self.rules.commands.iter().filter(is_content).cloned());
+        commands
+    }
+
+    /// The commands that change elements.
+    pub fn edit(&mut self, removed: &[Element], added: &[Element]) -> Vec<Value> {
+        let mut commands = self.elements("delete", removed);
+        commands.extend(self.elements("add", added));
+        let old = self.mark();
+        self.sum = self.sum.wrapping_sub(sum(removed)).wrapping_add(sum(added));
+        if self.mark() != old {
+            commands.push(self.command("delete", "chain", &old));
+            commands.push(self.command("add", "chain", &self.mark()));
+        }
+        commands
+    }
+
+    fn mark(&self) -> String {
+        format!("elements_{:016x}", self.sum)
+    }
+
+    fn command(&self, verb: &str, kind: &str, name: &str) -> Value {
+        let Table {
+            family,
+            name: table,
+            ..
+        } = &self.rules;
+        json!({ verb: { kind: { "family": family, "table": table, "name": name } } })
+    }
+
+    fn elements(&self, verb: &str, elements: &[Element]) -> Vec<Value> {
+        let mut by_set = BTreeMap::<&str, Vec<Value>>::new();
+        for element in elements {
+            by_set
+                .entry(&element.set)
+                .or_default()
+                .push(element.value.clone());
+        }
+        let commands = by_set.into_iter().map(|(set, values)| {
+            let mut command = self.command(verb, "element", set);
+            command[verb]["element"]["elem"] = values.into();
+            command
+        });
+        commands.collect()
+    }
+}
+
+/// The names of a table's chains, sets or maps.
+fn names<'a>(table: &'a Table, kind: &'a str) -> impl Iterator<Item = &'a str> {
+    let commands = table.commands.iter();
+    commands.filter_map(move |it| it["add"][kind]["name"].as_str())
+}

@@ -1,0 +1,226 @@
+//! Applies a change to a network that `apply` has installed. The work depends on the change and on
+//! this host's guests, and not on the number of other ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+
+use nube_types::InstanceId;
+use serde_json::{Value, json};
+
+use super::apply::counted;
+use super::kernel::{self, Changes};
+use super::plan::{self, Plan};
+use super::port::Networks;
+use super::rules::{self, Policy, filter, overlay};
+use super::spec::{self, NetworkPortSpec, NetworkSpec, PortChange};
+use super::tenant::tap_name;
+use crate::guest::PortSpec;
+use crate::host::nft::{self, Element, Filled, Standing, Table};
+
+/// What the kernel has of a network.
+#[derive(Debug)]
+pub struct Installed {
+    rules: Filled,
+    /// With this host's overlay address.
+    sources: Option<(Ipv4Addr, Filled)>,
+    /// The number of ports on each other host.
+    hosts: BTreeMap<Ipv4Addr, u32>,
+    uplink: Ipv4Addr,
+}
+
+/// A network with this host's guests in it.
+#[derive(Clone, Copy)]
+pub struct Version<'a> {
+    pub spec: &'a NetworkSpec,
+    pub guests: &'a BTreeMap<InstanceId, PortSpec>,
+}
+
+/// The other hosts that have lost their last port, and those that have got their first.
+type HostChanges = [Vec<Ipv4Addr>; 2];
+
+impl Installed {
+    /// Also returns the whole tables to install: the rules, and the overlay's sources.
+    pub fn new(policy: &Policy<'_>, uplink: Ipv4Addr) -> (Self, Table, Option<Table>) {
+        let (ports, named) = (|| policy.spec.ports.values(), filter::named(policy.spec));
+        let members: Vec<_> = ports().flat_map(|it| filter::members(&named, it)).collect();
+        let (rules, whole) = Filled::new(rules::table(policy, rand::random()), &members);
+        let mut hosts = BTreeMap::new();
+        let sources = policy.overlay.map(|own| {
+            for host in ports().filter_map(|it| it.remote_host(own)) {
+                *hosts.entry(host).or_default() += 1;
+            }
+            let of_ports = ports().flat_map(|it| overlay::of_port(own, it));
+            let all: Vec<_> = of_ports
+                .chain(hosts.keys().copied().map(overlay::of_host))
+                .collect();
+            let (filled, whole) = Filled::new(overlay::table(), &all);
+            ((own, filled), whole)
+        });
+        let (sources, whole_sources) = sources.unzip();
+        let installed = Self {
+            rules,
+            sources,
+            hosts,
+            uplink,
+        };
+        (installed, whole, whole_sources)
+    }
+
+    fn own(&self) -> Option<Ipv4Addr> {
+        self.sources.as_ref().map(|it| it.0)
+    }
+
+    fn is_in(&self, standing: &Standing) -> bool {
+        self.rules.is_in(standing) && self.sources.iter().all(|it| it.1.is_in(standing))
+    }
+
+    fn count_hosts(&mut self, ports: &[PortChange<'_>]) -> HostChanges {
+        let own = self.own();
+        let host = |port: Option<&NetworkPortSpec>| port?.remote_host(own?);
+        let mut differences = BTreeMap::<Ipv4Addr, i32>::new();
+        for (_, old, new) in ports {
+            for (host, step) in [host(*old).zip(Some(-1)), host(*new).zip(Some(1))]
+                .into_iter()
+                .flatten()
+            {
+                *differences.entry(host).or_default() += step;
+            }
+        }
+        let [mut gone, mut new] = HostChanges::default();
+        for (host, difference) in differences {
+            let before = self.hosts.remove(&host).unwrap_or_default();
+            let after = before.saturating_add_signed(difference);
+            self.hosts.extend((after > 0).then_some((host, after)));
+            gone.extend((after == 0).then_some(host));
+            new.extend((before == 0).then_some(host));
+        }
+        [gone, new]
+    }
+
+    /// The transaction, and whether it replaces the rules. `None` if other groups need sets.
+    fn transaction(
+        &mut self,
+        [before, after]: [Version<'_>; 2],
+        ports: &[PortChange<'_>],
+        [gone, new]: &HostChanges,
+    ) -> Option<(Vec<Value>, bool)> {
+        let named = filter::named(after.spec);
+        let (removed, added) = elements(ports, |port| filter::members(&named, port));
+        let settings = |spec: &NetworkSpec| NetworkSpec {
+            ports: spec::Ports::new(),
+            ..spec.clone()
+        };
+        let only_adds_remote_ports = before.guests.keys().eq(after.guests.keys())
+            && settings(before.spec) == settings(after.spec)
+            && ports
+                .iter()
+                .all(|(_, old, new)| old.is_none() && new.is_some_and(|it| !it.local));
+        let mut commands = Vec::new();
+        if !only_adds_remote_ports {
+            let policy = Policy {
+                spec: after.spec,
+                overlay: self.own(),
+                guests: &after.guests.keys().copied().collect(),
+            };
+            let rules = rules::table(&policy, rand::random());
+            if !self.rules.fits(&rules) {
+                return None;
+            }
+            // A former member's flows must be evaluated again.
+            if !self.rules.has(&rules) || !removed.is_empty() {
+                commands = self.rules.replace_rules(rules);
+            }
+        }
+        let replaces_rules = !commands.is_empty();
+        commands.extend(self.rules.edit(&removed, &added));
+        if let Some((own, sources)) = &mut self.sources {
+            let (mut removed, mut added) = elements(ports, |port| overlay::of_port(*own, port));
+            removed.extend(gone.iter().copied().map(overlay::of_host));
+            added.extend(new.iter().copied().map(overlay::of_host));
+            commands.extend(sources.edit(&removed, &added));
+        }
+        Some((commands, replaces_rules))
+    }
+
+    /// The plan for only these instances and hosts.
+    fn plan(&self, version: Version<'_>, ids: &BTreeSet<InstanceId>, hosts: &[Ipv4Addr]) -> Plan {
+        let guests = ids
+            .iter()
+            .filter_map(|id| Some((*id, version.guests.get(id)?.clone())));
+        let guests: BTreeMap<_, _> = guests.collect();
+        let mut plan = plan::local(Some(version.spec), self.own(), &guests, self.uplink);
+        for id in ids {
+            if let Some((own, port)) = self.own().zip(version.spec.ports.get(id)) {
+                plan.add_port(own, port, guests.get_key_value(id));
+            }
+        }
+        hosts.iter().for_each(|host| plan.add_host(*host));
+        plan
+    }
+}
+
+/// The elements that the ports have lost, and those that they have gained.
+fn elements(
+    ports: &[PortChange<'_>],
+    of: impl Fn(&NetworkPortSpec) -> Vec<Element>,
+) -> (Vec<Element>, Vec<Element>) {
+    let (mut removed, mut added) = (Vec::new(), Vec::new());
+    for (_, old, new) in ports {
+        let [old, new] = [old, new].map(|port| port.map(&of).unwrap_or_default());
+        removed.extend(old.iter().filter(|it| !new.contains(it)).cloned());
+        added.extend(new.into_iter().filter(|it| !old.contains(it)));
+    }
+    (removed, added)
+}
+
+impl Networks {
+    /// `restarted` are guests whose devices may be new. After `None` or an error, `installed` is
+    /// invalid, and the network needs [`Networks::apply`].
+    pub async fn update(
+        &self,
+        installed: &mut Installed,
+        [before, after]: [Version<'_>; 2],
+        restarted: BTreeSet<InstanceId>,
+    ) -> io::Result<Option<Changes>> {
+        let namespace = self.namespace(after.spec.number);
+        // The namespace may have been removed with its last guest, and created again.
+        if before.spec.mtu != after.spec.mtu
+            || !namespace.exists()
+            || !installed.is_in(&namespace.run(Standing::read).await?)
+        {
+            return Ok(None);
+        }
+        let ports: Vec<_> = spec::changed_ports(&before.spec.ports, &after.spec.ports).collect();
+        let hosts = installed.count_hosts(&ports);
+        let Some((commands, replaces_rules)) =
+            installed.transaction([before, after], &ports, &hosts)
+        else {
+            return Ok(None);
+        };
+        let mut changes = counted("rules", replaces_rules.into());
+        if !commands.is_empty() {
+            let transaction = json!({ "nftables": commands });
+            namespace.run(move || nft::apply(&transaction)).await?;
+            changes.extend(counted("elements", (!replaces_rules).into()));
+        }
+        let mut ids = restarted;
+        ids.extend(ports.iter().map(|it| it.0));
+        let _turn = self.turn().await;
+        let mut plugged = after.guests.clone();
+        if ids.iter().any(|id| plugged.contains_key(id)) {
+            let devices = namespace.run_async(kernel::devices).await?;
+            plugged.retain(|id, _| devices.contains(&tap_name(*id)));
+        }
+        let guests = &plugged;
+        let old = installed.plan(before, &ids, &hosts[0]);
+        let new = installed.plan(Version { guests, ..after }, &ids, &hosts[1]);
+        // The driver writes routes too, so those of these instances are written in any case.
+        let added = new
+            .clone()
+            .without(&installed.plan(before, &BTreeSet::new(), &[]));
+        let change = move || async move { kernel::change(&old, &new, &added).await };
+        changes.extend(namespace.run_async(change).await?);
+        Ok(Some(changes))
+    }
+}

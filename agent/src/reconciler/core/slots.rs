@@ -1,0 +1,105 @@
+//! All instances of the core, with indexes, so that no input scans them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use nube_types::InstanceId;
+
+use super::slot::Slot;
+use crate::image;
+use crate::reconciler::instance::Desire;
+
+#[derive(Debug, Default)]
+pub struct Slots {
+    all: BTreeMap<InstanceId, Slot>,
+    /// Those that may have changed since the index was updated.
+    touched: BTreeSet<InstanceId>,
+    index: Index,
+}
+
+#[derive(Debug, Default)]
+pub struct Index {
+    pub wakes: BTreeSet<(u64, InstanceId)>,
+    pub leased: BTreeSet<InstanceId>,
+    /// Those that an expired lease affects.
+    pub fenceable: BTreeSet<InstanceId>,
+    /// Those without a desired state.
+    pub unlisted: BTreeSet<InstanceId>,
+    /// How often each image file is needed.
+    pub files: BTreeMap<String, u32>,
+    /// Each instance's wake time and files.
+    entries: BTreeMap<InstanceId, (Option<u64>, Vec<String>)>,
+}
+
+impl Deref for Slots {
+    type Target = BTreeMap<InstanceId, Slot>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl Slots {
+    pub fn get_mut(&mut self, id: &InstanceId) -> Option<&mut Slot> {
+        self.touched.insert(*id);
+        self.all.get_mut(id)
+    }
+
+    pub fn get_or_new(&mut self, id: InstanceId) -> &mut Slot {
+        self.touched.insert(id);
+        self.all.entry(id).or_insert_with(|| Slot::new(id))
+    }
+
+    pub fn insert(&mut self, id: InstanceId, slot: Slot) {
+        self.touched.insert(id);
+        self.all.insert(id, slot);
+    }
+
+    pub fn remove(&mut self, id: &InstanceId) {
+        self.touched.insert(*id);
+        self.all.remove(id);
+    }
+
+    pub fn index(&mut self) -> &Index {
+        for id in std::mem::take(&mut self.touched) {
+            self.index.update(id, self.all.get(&id));
+        }
+        &self.index
+    }
+}
+
+impl Index {
+    fn update(&mut self, id: InstanceId, slot: Option<&Slot>) {
+        for (set, is_in) in [
+            (&mut self.leased, slot.is_some_and(|it| it.leased)),
+            (&mut self.fenceable, slot.is_some_and(Slot::may_be_fenced)),
+            (
+                &mut self.unlisted,
+                slot.is_some_and(|it| it.desired.is_none()),
+            ),
+        ] {
+            match is_in {
+                true => set.insert(id),
+                false => set.remove(&id),
+            };
+        }
+        let (wake, files) = self.entries.remove(&id).unwrap_or_default();
+        wake.map(|at_ms| self.wakes.remove(&(at_ms, id)));
+        for file in files {
+            let rest = self.files.remove(&file).filter(|count| *count > 1);
+            self.files.extend(rest.map(|count| (file, count - 1)));
+        }
+        let Some(slot) = slot else { return };
+        let desired = slot.desired.as_ref().and_then(|it| match &it.desire {
+            Desire::Running(spec) => Some(&spec.image),
+            _ => None,
+        });
+        let images = slot.image.iter().chain(desired);
+        let files: Vec<String> = images.flat_map(image::digests).cloned().collect();
+        for file in &files {
+            *self.files.entry(file.clone()).or_default() += 1;
+        }
+        self.wakes.extend(slot.wake_at_ms.zip(Some(id)));
+        self.entries.insert(id, (slot.wake_at_ms, files));
+    }
+}

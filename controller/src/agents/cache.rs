@@ -1,0 +1,152 @@
+//! What the leader computes once for all of its sessions: the encoded records of networks, and the
+//! list of likely images. It also paces snapshots.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nube_proto::agent::v1::{NetworkPart, NetworkRecord, WarmImages};
+use nube_proto::networks::SETTINGS;
+use nube_state::State;
+use nube_state::change_log::{Item, Scope};
+use nube_types::NetworkId;
+use nube_types::limits::DIGEST_EVERY_MS;
+use prost::Message;
+
+use super::{desired, networks};
+
+/// About 100 MB. The snapshot that passes this number is still sent.
+const SNAPSHOT_RECORDS_PER_SECOND: usize = 500_000;
+
+#[derive(Default)]
+pub struct Cache {
+    networks: Mutex<Option<Networks>>,
+    /// With the digest of the images table that it was built from.
+    warm: Mutex<([u64; 4], WarmImages)>,
+}
+
+pub(super) struct Networks {
+    /// The newest that a session has brought. Sessions with older views use it too, because the
+    /// records cannot go back.
+    pub state: State,
+    pub encoded: Encoded,
+    /// A second of cluster time, and the records of the snapshots in it.
+    paced: (u64, usize),
+}
+
+#[derive(Default)]
+pub(super) struct Encoded(BTreeMap<NetworkId, Network>);
+
+#[derive(Default)]
+pub(super) struct Network {
+    /// The log index of the state that it equals.
+    index: u64,
+    records: BTreeMap<Item, NetworkRecord>,
+    /// The sum of the records' checksums.
+    pub digest: u64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Cache {
+    /// Runs `work` on this state or a newer one. It blocks the other sessions.
+    pub(super) fn networks<T>(&self, state: &State, work: impl FnOnce(&mut Networks) -> T) -> T {
+        let mut kept = lock(&self.networks);
+        let kept = kept.get_or_insert_with(|| Networks {
+            state: state.clone(),
+            encoded: Encoded::default(),
+            paced: (0, 0),
+        });
+        if kept.state.index < state.index {
+            // Digests then come from the tables, and reveal a change that the log has missed.
+            if kept.state.time.0 / DIGEST_EVERY_MS != state.time.0 / DIGEST_EVERY_MS {
+                kept.encoded = Encoded::default();
+            }
+            kept.state = state.clone();
+        }
+        work(kept)
+    }
+
+    pub(super) fn warm_images(&self, state: &State) -> WarmImages {
+        let mut warm = lock(&self.warm);
+        if warm.0 != state.images.digest() {
+            *warm = (state.images.digest(), desired::warm_images(state));
+        }
+        warm.1.clone()
+    }
+
+    /// Frees the memory on a controller that does not lead.
+    pub(super) fn clear(&self) {
+        *lock(&self.networks) = None;
+    }
+}
+
+impl Networks {
+    /// Whether a snapshot of this size may be sent now.
+    pub fn admits(&mut self, records: usize) -> bool {
+        let second = self.state.time.seconds();
+        let sent = if self.paced.0 == second {
+            self.paced.1
+        } else {
+            0
+        };
+        self.paced = (second, sent.saturating_add(records));
+        sent < SNAPSHOT_RECORDS_PER_SECOND
+    }
+}
+
+impl Encoded {
+    pub fn get(&mut self, state: &State, id: NetworkId) -> &Network {
+        let (network, log) = (self.0.entry(id).or_default(), &state.derived.changes);
+        if network.index == 0 || !log.reaches(network.index) {
+            *network = Network::default();
+            for (item, part) in networks::parts(state, id) {
+                network.put(item, Some(part));
+            }
+        } else if network.index < state.index {
+            for item in BTreeSet::from_iter(log.items(Scope::Network(id), network.index)) {
+                network.put(item, networks::part(state, id, item));
+            }
+        }
+        network.index = state.index;
+        network
+    }
+}
+
+impl Network {
+    fn put(&mut self, item: Item, part: Option<NetworkPart>) {
+        let old = match part.map(|it| it.encode_to_vec()) {
+            Some(part) => {
+                let (id, checksum, part) = (id_of(item), checksum(&part), part.into());
+                self.digest = self.digest.wrapping_add(checksum);
+                self.records
+                    .insert(item, NetworkRecord { id, checksum, part })
+            }
+            None => self.records.remove(&item),
+        };
+        self.digest = self.digest.wrapping_sub(old.map_or(0, |it| it.checksum));
+    }
+
+    pub fn all(&self) -> Vec<NetworkRecord> {
+        self.records.values().cloned().collect()
+    }
+
+    /// The item's record, or its removal.
+    pub fn record(&self, item: Item) -> NetworkRecord {
+        let removal = || NetworkRecord {
+            id: id_of(item),
+            ..NetworkRecord::default()
+        };
+        self.records.get(&item).map_or_else(removal, Clone::clone)
+    }
+}
+
+fn id_of(item: Item) -> u64 {
+    item.map_or(SETTINGS, |instance| instance.0)
+}
+
+pub(super) fn checksum(bytes: &[u8]) -> u64 {
+    let hash = blake3::hash(bytes);
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"))
+}

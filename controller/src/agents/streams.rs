@@ -1,0 +1,247 @@
+//! The two streams to a host: its desired state and its networks. Each remembers what the host has,
+//! and builds the message that brings it up to date. No I/O.
+//!
+//! A change has the current values of what the state's change log names. So any leader can continue
+//! a stream, and many changes to one item are sent as one.
+
+use std::collections::BTreeSet;
+
+use nube_proto::agent::v1::controller_message::Message as Down;
+use nube_proto::agent::v1::{
+    Desired, DesiredMove, DesiredVolume, NetworkChange, NetworkChanges, Resume,
+};
+use nube_state::change_log::Scope;
+use nube_state::{State, network};
+use nube_types::limits::DIGEST_EVERY_MS;
+use nube_types::{NetworkId, NodeId};
+
+use super::cache::{Cache, Networks};
+use super::{desired, networks};
+use crate::auth::secret::Secret;
+
+#[derive(Clone, Copy)]
+struct Position {
+    /// Of the last message, or the one that the host has named. 0 if it has nothing.
+    revision: u64,
+    /// The log index up to which nothing has changed since.
+    checked: u64,
+    /// The period in which the last digest was due.
+    period: u64,
+}
+
+impl Position {
+    fn at(revision: u64, state: &State, node: NodeId) -> Self {
+        Self {
+            revision,
+            checked: revision,
+            period: period(state, node),
+        }
+    }
+
+    fn can_continue(self, state: &State) -> bool {
+        (1..=state.index).contains(&self.checked) && state.derived.changes.reaches(self.checked)
+    }
+
+    fn is_digest_due(self, state: &State, node: NodeId) -> bool {
+        period(state, node) > self.period
+    }
+}
+
+/// Each host's periods start at another time, which spreads the work.
+fn period(state: &State, node: NodeId) -> u64 {
+    state.time.0.saturating_add(node.0 % DIGEST_EVERY_MS) / DIGEST_EVERY_MS
+}
+
+pub struct DesiredStream {
+    node: NodeId,
+    /// The agent is of 0.2.0, and gets complete messages.
+    is_complete: bool,
+    position: Position,
+    /// As last sent.
+    storage: Option<(Vec<DesiredVolume>, Vec<DesiredMove>)>,
+    host_keys: desired::HostKeys,
+}
+
+impl DesiredStream {
+    /// Without a revision, every message is complete.
+    pub fn new(state: &State, node: NodeId, revision: Option<u64>) -> Self {
+        Self {
+            node,
+            is_complete: revision.is_none(),
+            position: Position::at(revision.unwrap_or(0), state, node),
+            storage: None,
+            host_keys: desired::HostKeys::new(),
+        }
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.position.revision
+    }
+
+    /// Whether the host was sent everything that this state has for it.
+    pub fn is_current(&self, state: &State) -> bool {
+        let (log, checked) = (&state.derived.changes, self.position.checked);
+        self.position.can_continue(state) && !log.may_have_changed(Scope::Node(self.node), checked)
+    }
+
+    pub fn next(&mut self, state: &State, secret: &Secret) -> Option<Down> {
+        let (node, position) = (self.node, self.position);
+        let with_digest = !self.is_complete && position.is_digest_due(state, node);
+        if self.is_current(state) && !with_digest {
+            self.position.checked = state.index;
+            return None;
+        }
+        self.position = Position::at(state.index, state, node);
+        if self.is_complete {
+            let complete = desired::of_node(state, secret, &mut self.host_keys, node);
+            return Some(Down::Desired(complete));
+        }
+        if !position.can_continue(state) {
+            self.storage = None;
+            let snapshot = desired::of_node(state, secret, &mut desired::HostKeys::new(), node);
+            return Some(Down::Desired(snapshot));
+        }
+        let changed = state
+            .derived
+            .changes
+            .items(Scope::Node(node), position.checked);
+        let mut message = Desired {
+            since: position.revision,
+            digest: with_digest.then(|| desired::digest(state, node)),
+            ..desired::of_some(
+                state,
+                secret,
+                &mut desired::HostKeys::new(),
+                node,
+                changed.flatten().collect(),
+            )
+        };
+        let storage = Some((message.volumes.clone(), message.moves.clone()));
+        if self.storage == storage {
+            (message.volumes, message.moves) = (Vec::new(), Vec::new());
+            message.same_storage = true;
+        }
+        self.storage = storage;
+        Some(Down::Desired(message))
+    }
+}
+
+pub struct NetworkStream {
+    node: NodeId,
+    /// The agent is of 0.2.0, and gets complete messages.
+    is_complete: bool,
+    position: Position,
+    /// The networks that the host has.
+    networks: BTreeSet<NetworkId>,
+    /// The host's digest, until it is sent something.
+    digest: Option<u64>,
+}
+
+impl NetworkStream {
+    /// Without a request to resume, every message is complete.
+    pub fn new(state: &State, node: NodeId, resume: Option<&Resume>) -> Self {
+        let revision = resume.map_or(0, Resume::networks_revision);
+        // A later one is from the log that a restore has replaced.
+        let revision = if revision > state.index { 0 } else { revision };
+        let networks = resume.iter().flat_map(|it| &it.networks);
+        Self {
+            node,
+            is_complete: resume.is_none(),
+            position: Position::at(revision, state, node),
+            networks: networks.copied().map(NetworkId).collect(),
+            digest: resume.filter(|_| revision > 0).map(|it| it.networks_digest),
+        }
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.position.revision
+    }
+
+    fn is_current(&self, state: &State) -> bool {
+        let (log, checked) = (&state.derived.changes, self.position.checked);
+        let is_same = |id: &NetworkId| !log.may_have_changed(Scope::Network(*id), checked);
+        checked > 0
+            && (log.newest() <= checked
+                || log.reaches(checked)
+                    && self.networks.iter().all(is_same)
+                    && self.networks == network::of_node(state, self.node))
+    }
+
+    pub fn next(&mut self, state: &State, cache: &Cache) -> Option<Down> {
+        let with_digest = !self.is_complete && self.position.is_digest_due(state, self.node);
+        if self.is_current(state) && !with_digest {
+            // The last message may be from a newer state than this one.
+            self.position.checked = self.position.checked.max(state.index);
+            return None;
+        }
+        if self.is_complete {
+            self.position = Position::at(state.index, state, self.node);
+            self.networks = network::of_node(state, self.node);
+            return Some(Down::Networks(networks::of_node(state, self.node)));
+        }
+        let changes = cache.networks(state, |shared| self.changes(shared));
+        changes.map(Down::NetworkChanges)
+    }
+
+    /// `None` while a snapshot must wait for its turn.
+    fn changes(&mut self, shared: &mut Networks) -> Option<NetworkChanges> {
+        let wanted = network::of_node(&shared.state, self.node);
+        let digest = |shared: &mut Networks| {
+            let each = |id: &NetworkId| shared.encoded.get(&shared.state, *id).digest;
+            wanted.iter().map(each).fold(0, u64::wrapping_add)
+        };
+        let mut position = self.position;
+        if !position.can_continue(&shared.state) {
+            // After a restart, the log reaches no host, but most have all that they need.
+            if self.digest.take().is_some_and(|it| it == digest(shared)) && self.networks == wanted
+            {
+                position.checked = shared.state.index;
+            } else {
+                let size = |id: &NetworkId| network::port_count(&shared.state, *id) as usize;
+                let records = wanted.iter().map(size).sum();
+                if !shared.admits(records) {
+                    return None;
+                }
+                position.revision = 0;
+                self.networks.clear();
+            }
+        }
+        let with_digest = position.is_digest_due(&shared.state, self.node);
+        let digest = with_digest.then(|| digest(shared));
+        let Networks { state, encoded, .. } = shared;
+        let change = |id: &NetworkId, replaces, records| NetworkChange {
+            network: id.0,
+            replaces,
+            records,
+        };
+        let left = self.networks.difference(&wanted);
+        let mut networks: Vec<_> = left.map(|id| change(id, true, Vec::new())).collect();
+        for id in &wanted {
+            if !self.networks.contains(id) {
+                networks.push(change(id, true, encoded.get(state, *id).all()));
+                continue;
+            }
+            let items = state
+                .derived
+                .changes
+                .items(Scope::Network(*id), position.checked);
+            let items = BTreeSet::from_iter(items);
+            if !items.is_empty() {
+                let network = encoded.get(state, *id);
+                let records = items.into_iter().map(|it| network.record(it));
+                networks.push(change(id, false, records.collect()));
+            }
+        }
+        (self.networks, self.digest) = (wanted, None);
+        self.position = Position::at(state.index, state, self.node);
+        Some(NetworkChanges {
+            since: position.revision,
+            revision: state.index,
+            networks,
+            digest,
+        })
+    }
+}
+
+#[cfg(test)]
+mod test;

@@ -1,0 +1,114 @@
+//! Wakes the sessions that a change concerns. A host's own change wakes it at once. The other hosts
+//! of a network take turns at a limited rate, so that each gets many changes in one message. Their
+//! heartbeats bound that delay to a second.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use nube_state::change_log::Scope;
+use nube_state::{State, network};
+use nube_types::{NetworkId, NodeId};
+use tokio::time::{Instant, sleep_until};
+
+use crate::context::SharedContext;
+
+/// So many hosts are woken for their networks at a time, and each delays the next turn by `PER_HOST`.
+const TURN_HOSTS: usize = 50;
+const PER_HOST: Duration = Duration::from_micros(500);
+
+/// The hosts that wait for changes of their networks. No I/O.
+#[derive(Default)]
+struct Waiting {
+    /// Their hosts are looked up only at the next turn.
+    networks: BTreeSet<NetworkId>,
+    queue: VecDeque<NodeId>,
+    queued: BTreeSet<NodeId>,
+}
+
+impl Waiting {
+    /// Notes the changes after a log index, and returns the hosts to wake at once.
+    fn note(&mut self, state: &State, index: u64) -> BTreeSet<NodeId> {
+        let mut own = BTreeSet::new();
+        for scope in state.derived.changes.scopes(index) {
+            match scope {
+                Scope::Node(node) => own.insert(node),
+                Scope::Network(id) => self.networks.insert(id),
+            };
+        }
+        own
+    }
+
+    fn is_empty(&self) -> bool {
+        self.networks.is_empty() && self.queue.is_empty()
+    }
+
+    fn turn(&mut self, state: &State) -> Vec<NodeId> {
+        for id in std::mem::take(&mut self.networks) {
+            let new = network::hosts(state, id).filter(|node| self.queued.insert(*node));
+            self.queue.extend(new);
+        }
+        let count = self.queue.len().min(TURN_HOSTS);
+        let turn = self.queue.drain(..count);
+        turn.filter(|node| self.queued.remove(node)).collect()
+    }
+}
+
+pub async fn run(context: SharedContext) {
+    let (mut views, mut raft) = (context.views.clone(), context.raft.watch_status());
+    let (mut waiting, mut next_turn) = (Waiting::default(), Instant::now());
+    let (mut seen, mut for_all) = (0, None);
+    loop {
+        let role = {
+            let status = raft.borrow_and_update();
+            (status.leader_ready, status.term)
+        };
+        let state = views.take();
+        let tables = (state.members.digest(), state.images.digest());
+        let now = Some((role, state.cluster.is_some(), tables));
+        let has_gap = role.0 && !state.derived.changes.reaches(seen);
+        if std::mem::replace(&mut for_all, now) != now || has_gap {
+            context.agents.wake_all();
+        } else if role.0 {
+            context.agents.wake(waiting.note(&state, seen));
+        }
+        seen = state.index;
+        if !waiting.is_empty() && next_turn <= Instant::now() {
+            let hosts = waiting.turn(&state);
+            next_turn = Instant::now() + hosts.iter().map(|_| PER_HOST).sum::<Duration>();
+            context.agents.wake(hosts);
+        }
+        drop(state);
+        // On a follower, Raft's status changes within a tick of a view.
+        let goes_on = tokio::select! {
+            goes_on = views.changed(), if role.0 => goes_on,
+            changed = raft.changed() => changed.is_ok(),
+            () = sleep_until(next_turn), if !waiting.is_empty() => true,
+        };
+        if !goes_on {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK};
+
+    #[test]
+    fn only_the_hosts_of_a_change_are_woken_and_its_own_host_first() {
+        let (mut cluster, mut waiting) = (ClusterFixture::new(), Waiting::default());
+        let island = cluster.network("island", true);
+        cluster.launch("db", 2, NETWORK, &[]);
+        for (name, network, hosts) in [("lone", island, 1), ("web", NETWORK, 2)] {
+            let seen = cluster.state.index;
+            cluster.launch(name, 1, network, &[]);
+            assert_eq!(waiting.note(&cluster.state, seen), [NodeId(1)].into());
+            assert_eq!(
+                waiting.turn(&cluster.state),
+                [NodeId(1), NodeId(2)][..hosts]
+            );
+            assert!(waiting.is_empty());
+        }
+    }
+}
