@@ -62,6 +62,10 @@ enum Name {
     Memory,
     /// Launch and list in a small and in a large cluster
     Scale,
+    /// 1,000 hosts with 116,000 instances: filling, launches, lists, and a failover
+    Fleet,
+    /// What a new port on another host costs an agent that has 10,000, and one that has 100
+    RemotePorts,
     /// A scaling group that grows to 1,000 and to 10,000 simulated instances
     ScalingGroup,
     /// Memory after 24 months, closing a month compared with DuckDB, and one project's bill
@@ -74,7 +78,7 @@ enum Name {
     Ec2,
 }
 
-const ALL: [Name; 19] = [
+const ALL: [Name; 21] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -89,6 +93,8 @@ const ALL: [Name; 19] = [
     Name::Mutations,
     Name::Failover,
     Name::Scale,
+    Name::Fleet,
+    Name::RemotePorts,
     Name::ScalingGroup,
     Name::Billing,
     Name::Ledger,
@@ -113,6 +119,8 @@ impl Name {
             Self::Placement => "placement",
             Self::Memory => "memory",
             Self::Scale => "scale",
+            Self::Fleet => "fleet",
+            Self::RemotePorts => "remote-ports",
             Self::ScalingGroup => "scaling-group",
             Self::Billing => "billing",
             Self::Ledger => "ledger",
@@ -183,12 +191,19 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         Name::Network,
         Name::Mutations,
         Name::Scale,
+        Name::Fleet,
+        Name::RemotePorts,
         Name::ScalingGroup,
         Name::Console,
         Name::Ec2,
     ];
     let systems = [Name::Images, Name::Debian, Name::Clones];
-    let contains = [Name::Containers, Name::Migration, Name::Network];
+    let contains = [
+        Name::Containers,
+        Name::Migration,
+        Name::Network,
+        Name::RemotePorts,
+    ];
     let own = env::current_exe().context("find this program")?;
     let image = |name| process::run(Command::new(&own).args(["image", name]).current_dir(root));
     if names.iter().any(|name| boots.contains(name)) {

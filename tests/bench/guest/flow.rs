@@ -22,7 +22,10 @@ fn main() -> io::Result<()> {
     match args.as_slice() {
         ["take", port] => {
             let listener = TcpListener::bind(("0.0.0.0", port.parse().expect("port")))?;
-            listener.incoming().try_for_each(|client| take(client?))
+            loop {
+                let (client, _) = listener.accept()?;
+                std::thread::spawn(|| take(client).expect("a flow"));
+            }
         }
         ["give", address, port, seconds] => {
             let to = (*address, port.parse().expect("port"));

@@ -131,17 +131,14 @@ impl Recipe {
                 _ => arguments.push(argument.to_owned()),
             }
         }
-        let nic = all.iter().find(|a| a.starts_with("virtio-net-pci,"));
-        let value = |name: &str| {
-            let value = nic?.split(',').find_map(|pair| pair.strip_prefix(name))?;
-            Some(value.to_owned())
-        };
+        let card = all.iter().find(|it| it.contains("virtio-net-pci"));
+        let card: Value = serde_json::from_str(card.context("no network card")?)?;
         Ok(Self {
             program: fs::read_link(process.join("exe"))?,
             base: base_of(&process, &boot)?,
             disk_mib,
-            mac: value("mac=").context("no MAC")?,
-            mtu: value("host_mtu=").context("no MTU")?,
+            mac: card["mac"].as_str().context("no MAC")?.to_owned(),
+            mtu: card["host_mtu"].to_string(),
             arguments,
         })
     }

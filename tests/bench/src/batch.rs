@@ -5,9 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use nube_proto::v1::LaunchInstancesRequest;
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use tonic::transport::Channel;
 
@@ -16,6 +13,7 @@ use crate::load;
 use crate::measurement::{Aim, Measurement};
 use crate::mutations::Pair;
 use crate::simulated;
+use crate::tenant::{Tenant, launch_of};
 use crate::write::Target;
 
 const CLIENTS: usize = 16;
@@ -27,9 +25,9 @@ pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let endpoints = Endpoints::read(&cloud)?;
     let (rounds, launches) = if quick { (3, 16) } else { (3, 32) };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for round in 0..rounds {
+    for _ in 0..rounds {
         let addresses = endpoints.addresses(&cloud, true)?;
-        ours.push(rate(&endpoints, &addresses, round, launches).await?);
+        ours.push(rate(&endpoints, &addresses, launches).await?);
         if let Some(etcd) = &pair.etcd {
             let length = Duration::from_secs(2);
             let (target, addresses) = (Target::Etcd(etcd), etcd.addresses());
@@ -51,12 +49,7 @@ pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
 }
 
 /// Instances per second for `launches` launches, shared among all clients.
-async fn rate(
-    endpoints: &Endpoints,
-    addresses: &[String],
-    round: usize,
-    launches: usize,
-) -> anyhow::Result<f64> {
+async fn rate(endpoints: &Endpoints, addresses: &[String], launches: usize) -> anyhow::Result<f64> {
     let mut channels = Vec::new();
     for address in addresses {
         channels.push(endpoints.connect(address).await?);
@@ -65,7 +58,7 @@ async fn rate(
     let begun = Instant::now();
     let clients = channels.iter().cycle().take(CLIENTS);
     let tasks: Vec<_> = clients
-        .map(|channel| tokio::spawn(client(channel.clone(), Arc::clone(&next), round, launches)))
+        .map(|channel| tokio::spawn(client(channel.clone(), Arc::clone(&next), launches)))
         .collect();
     let mut made = 0;
     for task in tasks {
@@ -77,31 +70,17 @@ async fn rate(
 async fn client(
     channel: Channel,
     next: Arc<AtomicUsize>,
-    round: usize,
     launches: usize,
 ) -> anyhow::Result<usize> {
-    let mut made = 0;
+    let (tenant, mut made) = (Tenant::default_on(channel), 0);
     loop {
         let n = next.fetch_add(1, Ordering::Relaxed);
         if n >= launches {
             return Ok(made);
         }
-        let name = format!("b-{round}-{n}");
-        made += launch(channel.clone(), &name, INSTANCES_PER_LAUNCH_MAX).await?;
+        made += tenant
+            .launch(launch_of(INSTANCES_PER_LAUNCH_MAX, "", ""))
+            .await?
+            .len();
     }
-}
-
-/// Returns the number of instances created.
-pub async fn launch(channel: Channel, name: &str, count: u32) -> anyhow::Result<usize> {
-    let request = LaunchInstancesRequest {
-        request_id: uuid::Uuid::new_v4().to_string(),
-        name: name.to_owned(),
-        image: "micro".to_owned(),
-        count,
-        ..LaunchInstancesRequest::default()
-    };
-    let mut client = InstanceServiceClient::new(channel);
-    let answer = client.launch_instances(request).await;
-    let answer = answer.with_context(|| format!("launch of {name}"))?;
-    Ok(answer.into_inner().instances.len())
 }

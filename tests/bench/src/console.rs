@@ -8,7 +8,6 @@ use anyhow::{Context, Result, ensure};
 use nube_harness::{Cloud, eventually};
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::{Instance, ListInstancesRequest, ListInstancesResponse};
-use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use tonic::transport::Channel;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -16,7 +15,8 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use crate::endpoints::Endpoints;
 use crate::launch::LIMIT;
 use crate::measurement::{Aim, Measurement};
-use crate::{batch, scale, simulated};
+use crate::simulated;
+use crate::tenant::Tenant;
 
 const HOSTS: u32 = 8;
 /// Must equal the number of rows on a list page of the console.
@@ -77,11 +77,10 @@ pub async fn run(quick: bool) -> Result<Vec<Measurement>> {
     let (large, rounds) = if quick { (4_000, 21) } else { (10_000, 41) };
     let (mut made, mut measurements) = (0, vec![assets(&session)?]);
     for size in [1_000, large] {
-        while made < size {
-            let name = format!("fill-{made}");
-            made += batch::launch(channel.clone(), &name, INSTANCES_PER_LAUNCH_MAX).await?;
-        }
-        scale::settle(&channel).await?;
+        Tenant::default_on(channel.clone())
+            .fill(size - made, "", "")
+            .await?;
+        made = size;
         let last = last_instance(&channel).await?;
         for (what, search) in [
             ("first page", ""),

@@ -15,7 +15,8 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use crate::endpoints::Endpoints;
 use crate::launch::LIMIT;
 use crate::measurement::{Aim, Measurement};
-use crate::{batch, scale, simulated};
+use crate::simulated;
+use crate::tenant::{Tenant, launch_of};
 
 const HOSTS: u32 = 8;
 const LAUNCHES: usize = 10;
@@ -116,11 +117,12 @@ pub async fn run(quick: bool) -> Result<Vec<Measurement>> {
         "Action=RunInstances&Version=2016-11-15&ImageId=ami-12c6146b&InstanceType=t3.micro\
          &MinCount={PER_LAUNCH}&MaxCount={PER_LAUNCH}"
     );
-    for number in 0..LAUNCHES {
-        batch::launch(channel.clone(), &format!("fill-{number}"), PER_LAUNCH).await?;
+    let tenant = Tenant::default_on(channel);
+    for _ in 0..LAUNCHES {
+        tenant.launch(launch_of(PER_LAUNCH, "", "")).await?;
         client.post(&moto.url, &launch)?;
     }
-    scale::settle(&channel).await?;
+    tenant.settle().await?;
 
     // The first round warms both servers up.
     let nube = &aws.settings["AWS_ENDPOINT_URL"];

@@ -65,6 +65,18 @@ impl Endpoints {
         Ok(all)
     }
 
+    /// The same controllers, for the holder of another certificate.
+    pub fn with_identity(&self, identity: Identity) -> Self {
+        Self {
+            endpoints: self.endpoints.clone(),
+            tls: self.tls.clone().identity(identity),
+        }
+    }
+
+    pub fn all(&self) -> &[String] {
+        &self.endpoints
+    }
+
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?;
         let endpoint = endpoint.tcp_nodelay(true).tls_config(self.tls.clone())?;

@@ -12,24 +12,29 @@ mod cluster;
 mod compressed;
 mod console;
 mod containers;
+mod cpu;
 mod debian;
 mod ec2;
 mod endpoints;
 mod etcd;
 mod failover;
+mod fleet;
 mod floor;
 mod guest;
 mod images;
 mod launch;
+mod light;
 mod load;
 mod measurement;
 mod memory;
 mod migration;
 mod mutations;
 mod network;
+mod remote_ports;
 mod scale;
 mod scaling_group;
 mod simulated;
+mod tenant;
 mod volumes;
 mod write;
 
@@ -69,6 +74,8 @@ enum Part {
     Failover,
     Memory,
     Scale,
+    Fleet,
+    RemotePorts,
     ScalingGroup,
     Billing,
     Ledger,
@@ -96,6 +103,8 @@ fn main() -> anyhow::Result<()> {
         Part::Failover => runtime.block_on(failover::run(args.quick))?,
         Part::Memory => memory::run(args.quick)?,
         Part::Scale => runtime.block_on(scale::run(args.quick))?,
+        Part::Fleet => runtime.block_on(fleet::run(args.quick))?,
+        Part::RemotePorts => runtime.block_on(remote_ports::run(args.quick))?,
         Part::ScalingGroup => runtime.block_on(scaling_group::run(args.quick))?,
         Part::Billing => runtime.block_on(billing::run(args.quick))?,
         Part::Ledger => runtime.block_on(billing::growth::run(billing::last_month()?))?,

@@ -95,6 +95,25 @@ impl Measurement {
         })
     }
 
+    /// Compares the medians, for samples that could not be taken in pairs.
+    pub fn against(
+        name: &str,
+        unit: &str,
+        ours: &[f64],
+        peer: &str,
+        theirs: &[f64],
+    ) -> anyhow::Result<Self> {
+        let measurement = Self::beside(name, unit, ours, peer, theirs)?;
+        let ratio = measurement
+            .peer
+            .as_ref()
+            .map(|it| measurement.ours.median / it.spread.median);
+        Ok(Self {
+            ratio: ratio.and_then(|it| Spread::of(&[it])),
+            ..measurement
+        })
+    }
+
     pub fn aim(mut self, aim: Aim) -> Self {
         let value = self.ratio.as_ref().unwrap_or(&self.ours).median;
         self.met = Some(match aim {

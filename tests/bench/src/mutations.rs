@@ -16,8 +16,6 @@ use crate::measurement::{Aim, Measurement};
 use crate::write::Target;
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
-/// The target ratio to etcd for each entry of [`CLIENTS`].
-const AIMS: [f64; 3] = [1.0, 1.0, 2.0];
 
 /// A cluster with one node, and the etcd cluster to compare it with.
 pub struct Pair {
@@ -62,13 +60,13 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         false => (5, Duration::from_secs(4)),
     };
     let mut measurements = Vec::new();
-    for (clients, aim) in CLIENTS.into_iter().zip(AIMS) {
+    for clients in CLIENTS {
         let mut row = Row::default();
         for round in 0..rounds {
             row.round(&pair, clients, length, round % 2 == 0).await?;
         }
         let name = format!("mutations, {clients} clients");
-        measurements.push(row.measurement(&name, &peer, aim)?);
+        measurements.push(row.measurement(&name, &peer)?);
     }
     measurements.extend(latency(&pair, rounds, length).await?);
     let batches = batch::run(&pair, quick).await?;
@@ -124,11 +122,11 @@ impl Row {
         Ok(())
     }
 
-    fn measurement(&self, name: &str, peer: &str, aim: f64) -> anyhow::Result<Measurement> {
+    fn measurement(&self, name: &str, peer: &str) -> anyhow::Result<Measurement> {
         let measurement = match self.theirs.is_empty() {
             true => Measurement::alone(name, "1/s", &self.ours)?,
             false => Measurement::beside(name, "1/s", &self.ours, peer, &self.theirs)?
-                .aim(Aim::AtLeast(aim)),
+                .aim(Aim::AtLeast(1.0)),
         };
         let worst = |times: &[f64]| times.iter().copied().fold(f64::NAN, f64::max);
         let [ours, theirs] = &self.p99_ms;

@@ -1,6 +1,6 @@
 //! Measures the cost of overlay encryption: TCP throughput between guests on two hosts, alternately
 //! encrypted and unencrypted. Runs with VMs and with containers, which isolate the network cost
-//! when VMs are emulated.
+//! when VMs are emulated. Under KVM, VMs also run one connection for each of their network queues.
 
 mod ways;
 
@@ -21,6 +21,8 @@ const SIZE: Size = Size {
 const PORT: &str = "7000";
 /// The duration of one connection.
 const SECONDS: &str = "4";
+/// The vCPUs, and so the network queues, of a VM under KVM.
+const QUEUES: usize = 4;
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let pairs = if quick { 3 } else { 9 };
@@ -28,22 +30,24 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let image = nube_harness::image("micro-container")?;
     cloud.ctl(&["image", "import", image.to_str().context("a UTF-8 path")?])?;
     let program = crate::guest::compile("flow", cloud.scratch())?;
-    let machines = Guests::launch(&cloud, "micro", &program)?;
-    let containers = Guests::launch(&cloud, "micro-container", &program)?;
+    let has_kvm = cloud.json(&["node", "show", "node-1"])?["accelerator"] == "kvm";
+    let vcpus = if has_kvm { QUEUES } else { 1 };
+    let create = format!("type create flows --vcpus {vcpus} --memory 512M --disk 1G --price 0");
+    cloud.ctl(&create.split(' ').collect::<Vec<_>>())?;
+    let machines = Guests::launch(&cloud, &["micro", "--type", "flows"], &program)?;
+    let containers = Guests::launch(&cloud, &["micro-container"], &program)?;
     let ways = Ways::between(&cloud)?;
-    let by = ways.encrypts()?;
-    let emulated = match machines.are_emulated()? {
-        true => "; the machines are emulated, so containers show the network alone",
-        false => "",
-    };
-    Ok(vec![
-        machines
-            .compare("machine to machine on another host", &ways, pairs)?
-            .note(format!("encrypted by {by}{emulated}")),
-        containers
-            .compare("container to container on another host", &ways, pairs)?
-            .note(format!("encrypted by {by}")),
-    ])
+    let mut rows = vec![
+        machines.compare("machine to machine on another host", &ways, (pairs, 1))?,
+        containers.compare("container to container on another host", &ways, (pairs, 1))?,
+    ];
+    if has_kvm {
+        let name = format!("machine to machine, {QUEUES} connections");
+        rows.push(machines.compare(&name, &ways, (pairs, QUEUES))?);
+    }
+    let machines = if has_kvm { "use KVM" } else { "are emulated" };
+    let note = format!("encrypted by {}; the machines {machines}", ways.encrypts()?);
+    Ok(rows.into_iter().map(|it| it.note(&note)).collect())
 }
 
 /// Two guests on different hosts. The first sends and the second receives.
@@ -53,11 +57,11 @@ struct Guests<'a> {
 }
 
 impl<'a> Guests<'a> {
-    fn launch(cloud: &'a Cloud, image: &str, program: &Path) -> anyhow::Result<Self> {
+    fn launch(cloud: &'a Cloud, what: &[&str], program: &Path) -> anyhow::Result<Self> {
         let program = program.to_str().context("a UTF-8 path")?;
         let launch = |end: &str| {
-            let name = format!("{image}-{end}");
-            cloud.ctl(&["launch", image, "--name", &name])?;
+            let name = format!("{}-{end}", what[0]);
+            cloud.ctl(&[&["launch", "--name", &name], what].concat())?;
             cloud.ctl(&["scp", program, &format!("{name}:flow")])?;
             cloud.json(&["show", &name])
         };
@@ -67,17 +71,16 @@ impl<'a> Guests<'a> {
         anyhow::ensure!(from != to, "both guests are on {from}");
         let take = format!("./flow take {PORT} </dev/null >said 2>&1 &");
         cloud.ssh(guests.text(1, "name")?, &[&take])?;
-        eventually("one guest reaches the other", LIMIT, || guests.flow("0"))?;
+        eventually("one guest reaches the other", LIMIT, || guests.flow("0", 1))?;
         Ok(guests)
     }
 
-    fn are_emulated(&self) -> anyhow::Result<bool> {
-        let host = self.text(0, "node_name")?;
-        let node = self.cloud.json(&["node", "show", host])?;
-        Ok(node["accelerator"] == "tcg")
-    }
-
-    fn compare(&self, name: &str, ways: &Ways, pairs: u32) -> anyhow::Result<Measurement> {
+    fn compare(
+        &self,
+        name: &str,
+        ways: &Ways,
+        (pairs, flows): (u32, usize),
+    ) -> anyhow::Result<Measurement> {
         let (mut encrypted, mut clear) = (Vec::new(), Vec::new());
         for pair in 0..pairs {
             // Alternate which path goes first.
@@ -90,21 +93,21 @@ impl<'a> Guests<'a> {
                     Way::Encrypted => &mut encrypted,
                     Way::Clear => &mut clear,
                 };
-                speeds.push(self.speed(ways, way)?);
+                speeds.push(self.speed(ways, way, flows)?);
             }
         }
         Measurement::beside(name, "Mbit/s", &encrypted, "in clear", &clear)
     }
 
-    /// The throughput of one connection in Mbit/s. Checks that the traffic took the chosen path.
-    fn speed(&self, ways: &Ways, way: Way) -> anyhow::Result<f64> {
+    /// The throughput of `flows` connections in Mbit/s. Checks that the traffic took the chosen path.
+    fn speed(&self, ways: &Ways, way: Way, flows: usize) -> anyhow::Result<f64> {
         let other = match way {
             Way::Encrypted => Way::Clear,
             Way::Clear => Way::Encrypted,
         };
         ways.choose(way)?;
         let before = [ways.sent(way)?, ways.sent(other)?];
-        let (bytes, seconds) = self.flow(SECONDS)?;
+        let (bytes, seconds) = self.flow(SECONDS, flows)?;
         let [here, there] = [ways.sent(way)? - before[0], ways.sent(other)? - before[1]];
         anyhow::ensure!(
             here >= bytes && there < bytes / 100,
@@ -114,12 +117,18 @@ impl<'a> Guests<'a> {
     }
 
     /// Sends for `seconds`. Returns the bytes received and the elapsed seconds.
-    fn flow(&self, seconds: &str) -> anyhow::Result<(u64, f64)> {
+    fn flow(&self, seconds: &str, flows: usize) -> anyhow::Result<(u64, f64)> {
         let to = self.text(1, "private_ip")?;
-        let give = ["./flow", "give", to, PORT, seconds];
-        let said = self.cloud.ssh(self.text(0, "name")?, &give)?;
-        let (bytes, micros) = said.split_once(' ').with_context(|| said.clone())?;
-        Ok((bytes.parse()?, micros.parse::<f64>()? / 1e6))
+        let give = format!("./flow give {to} {PORT} {seconds} & ").repeat(flows) + "wait";
+        let said = self.cloud.ssh(self.text(0, "name")?, &[&give])?;
+        anyhow::ensure!(said.lines().count() == flows, "a connection failed: {said}");
+        said.lines().try_fold((0, 0.0_f64), |(all, longest), line| {
+            let (bytes, micros) = line.split_once(' ').with_context(|| said.clone())?;
+            Ok((
+                all + bytes.parse::<u64>()?,
+                longest.max(micros.parse::<f64>()? / 1e6),
+            ))
+        })
     }
 
     fn text(&self, end: usize, key: &str) -> anyhow::Result<&str> {

@@ -7,21 +7,25 @@
 
 use std::time::{Duration, Instant};
 
-use nube_proto::v1::instance_service_client::InstanceServiceClient;
-use nube_proto::v1::{Instance, InstanceState, ListInstancesRequest, ListInstancesResponse};
+use nube_harness::Cloud;
 use nube_types::InstanceId;
-use nube_types::limits::{INSTANCES_MAX, INSTANCES_PER_LAUNCH_MAX, PAGE_SIZE_DEFAULT};
-use tonic::transport::Channel;
+use nube_types::limits::{INSTANCES_MAX, PAGE_SIZE_DEFAULT};
+use tokio::time::sleep;
 
 use crate::cluster::{Cluster, PROJECT};
 use crate::endpoints::Endpoints;
-use crate::launch::LIMIT;
-use crate::measurement::{Aim, Measurement, Spread};
-use crate::{batch, simulated};
+use crate::measurement::{Aim, Measurement};
+use crate::tenant::{Tenant, launch_of};
+use crate::{cpu, simulated};
 
 const NODES: u64 = 1_000;
 const SMALL: u64 = 1_000;
-const HOSTS: u32 = 8;
+const HOSTS: u32 = 32;
+const ROUNDS: u32 = 5;
+const IN_A_ROW: u32 = 20;
+const LONE: u32 = 5;
+/// Long enough for a change to reach all hosts.
+const SPREAD: Duration = Duration::from_millis(250);
 /// Just below the cluster's limit, so that the timed launches are accepted.
 const LARGE: u64 = INSTANCES_MAX as u64 - 10_000;
 const RATIO_MAX: f64 = 1.1;
@@ -31,7 +35,7 @@ const CALLS: u32 = 50;
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (large, rounds) = if quick { (100_000, 21) } else { (LARGE, 41) };
     let mut measurements = in_process(large, rounds)?;
-    measurements.extend(real(if quick { 4_000 } else { 10_000 }, rounds).await?);
+    measurements.extend(real(if quick { 4_000 } else { 10_000 }).await?);
     Ok(measurements)
 }
 
@@ -83,90 +87,84 @@ fn list_us(cluster: &Cluster) -> f64 {
     begun.elapsed().as_secs_f64() * 1e6 / f64::from(CALLS)
 }
 
-/// The same over gRPC. One cluster grows, so the two sizes cannot alternate.
-async fn real(large: usize, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
+/// What a cluster of one size costs.
+#[derive(Default)]
+struct Costs {
+    until_running_ms: Vec<f64>,
+    /// For launches that follow each other at once.
+    cpu_ms: Vec<f64>,
+    /// For launches so far apart that no host gets two in one message, without the idle load.
+    lone_cpu_ms: Vec<f64>,
+    page_ms: Vec<f64>,
+}
+
+/// The same over gRPC, in one network. The cluster grows, so the two sizes cannot alternate.
+async fn real(large: u32) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(HOSTS)?;
     let endpoints = Endpoints::read(&cloud)?;
     let leader = endpoints.addresses(&cloud, false)?;
-    let channel = endpoints.connect(&leader[0]).await?;
-    let mut made = 0;
-    let (mut launches, mut lists) = (Vec::new(), Vec::new());
-    for size in [usize::try_from(SMALL)?, large] {
-        while made < size {
-            let name = format!("fill-{made}");
-            made += batch::launch(channel.clone(), &name, INSTANCES_PER_LAUNCH_MAX).await?;
-        }
-        let token = settle(&channel).await?;
-        let (mut launch, mut list) = (Vec::new(), Vec::new());
-        for round in 0..rounds {
-            let begun = Instant::now();
-            let name = format!("one-{size}-{round}");
-            made += batch::launch(channel.clone(), &name, 1).await?;
-            launch.push(begun.elapsed().as_secs_f64() * 1e3);
-            let begun = Instant::now();
-            page(&channel, &token).await?;
-            list.push(begun.elapsed().as_secs_f64() * 1e3);
-        }
-        launches.push(launch);
-        lists.push(list);
-    }
-    let measurement = |name: &str, times: &[Vec<f64>]| {
-        let name = format!("{name}, {large} instances, three controllers");
-        let peer = format!("{SMALL} instances");
-        let measurement = Measurement::beside(&name, "ms", &times[1], &peer, &times[0])?;
-        // The samples are not paired, so compare the medians.
-        let ratio = measurement
-            .peer
-            .as_ref()
-            .map(|p| measurement.ours.median / p.spread.median);
-        let ratio = ratio.and_then(|ratio| Spread::of(&[ratio]));
-        anyhow::Ok(
-            Measurement {
-                ratio,
-                ..measurement
-            }
-            .aim(Aim::AtMost(RATIO_MAX)),
+    let tenant = Tenant::default_on(endpoints.connect(&leader[0]).await?);
+    let small = u32::try_from(SMALL)?;
+    tenant.fill(small, "", "").await?;
+    let few = costs(&cloud, &tenant).await?;
+    let (begun, rest) = (Instant::now(), large - small - ROUNDS * (IN_A_ROW + LONE));
+    tenant.fill(rest, "", "").await?;
+    let rate = f64::from(rest) / begun.elapsed().as_secs_f64();
+    let many = costs(&cloud, &tenant).await?;
+    let row = |name: &str, of: fn(&Costs) -> &Vec<f64>| {
+        let name = format!("{name}, {large} instances on {HOSTS} hosts");
+        Measurement::against(
+            &name,
+            "ms",
+            of(&many),
+            &format!("{SMALL} instances"),
+            of(&few),
         )
     };
+    let filling = format!("filling to {large} running instances");
     Ok(vec![
-        measurement("launch", &launches)?,
-        measurement("middle page", &lists)?,
+        row("CPU per launch", |it| &it.cpu_ms)?.aim(Aim::AtMost(1.5)),
+        row("CPU of a lone launch", |it| &it.lone_cpu_ms)?.aim(Aim::AtMost(1.5)),
+        row("launch until running", |it| &it.until_running_ms)?,
+        row("middle page", |it| &it.page_ms)?.aim(Aim::AtMost(RATIO_MAX)),
+        Measurement::alone(&filling, "1/s", &[rate])?.aim(Aim::AtLeast(1_000.0)),
     ])
 }
 
-/// Waits until all instances are running, and returns the token of a page in the middle.
-pub async fn settle(channel: &Channel) -> anyhow::Result<String> {
-    let begun = Instant::now();
-    loop {
-        let (tokens, starting) = walk(channel).await?;
-        if starting == 0 {
-            return Ok(tokens[tokens.len() / 2].clone());
+async fn costs(cloud: &Cloud, tenant: &Tenant) -> anyhow::Result<Costs> {
+    let (mut costs, token) = (Costs::default(), tenant.settle().await?);
+    let used_ms = || cpu::used_ms(cloud, &cloud.members());
+    for _ in 0..ROUNDS {
+        sleep(SPREAD).await;
+        let (before, begun) = (used_ms()?, Instant::now());
+        sleep(SPREAD * LONE).await;
+        let idle_per_s = (used_ms()? - before) / begun.elapsed().as_secs_f64();
+        let (before, begun) = (used_ms()?, Instant::now());
+        for _ in 0..LONE {
+            tenant.run(launch_of(1, "", "")).await?;
+            sleep(SPREAD).await;
         }
-        anyhow::ensure!(begun.elapsed() < LIMIT, "{starting} are starting still");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
-/// Returns the tokens of all pages, and the number of instances that are not running yet.
-async fn walk(channel: &Channel) -> anyhow::Result<(Vec<String>, usize)> {
-    let (mut tokens, mut starting) = (vec![String::new()], 0);
-    loop {
-        let token = tokens.last().cloned().unwrap_or_default();
-        let answer = page(channel, &token).await?;
-        let runs = |instance: &&Instance| instance.state() != InstanceState::Running;
-        starting += answer.instances.iter().filter(runs).count();
-        if answer.next_page_token.is_empty() {
-            return Ok((tokens, starting));
+        let idle = idle_per_s * begun.elapsed().as_secs_f64();
+        costs
+            .lone_cpu_ms
+            .push((used_ms()? - before - idle) / f64::from(LONE));
+        let before = used_ms()?;
+        for _ in 0..IN_A_ROW {
+            let begun = Instant::now();
+            tenant.run(launch_of(1, "", "")).await?;
+            costs
+                .until_running_ms
+                .push(begun.elapsed().as_secs_f64() * 1e3);
         }
-        tokens.push(answer.next_page_token);
+        sleep(SPREAD).await;
+        costs
+            .cpu_ms
+            .push((used_ms()? - before) / f64::from(IN_A_ROW));
+        for _ in 0..IN_A_ROW {
+            let begun = Instant::now();
+            tenant.page(&token, 0).await?;
+            costs.page_ms.push(begun.elapsed().as_secs_f64() * 1e3);
+        }
     }
-}
-
-async fn page(channel: &Channel, token: &str) -> anyhow::Result<ListInstancesResponse> {
-    let request = ListInstancesRequest {
-        page_token: token.to_owned(),
-        ..ListInstancesRequest::default()
-    };
-    let mut client = InstanceServiceClient::new(channel.clone());
-    Ok(client.list_instances(request).await?.into_inner())
+    Ok(costs)
 }

@@ -1,6 +1,7 @@
 //! Measures a VM's I/O on a local and on a Ceph volume, with the volume's limits out of reach.
 //!
-//! The baseline is plain QEMU with a raw file, or with its own RBD driver on the same pool.
+//! The baseline is plain QEMU with the same accelerator, direct I/O and an I/O thread, on a raw file
+//! or with its own RBD driver on the same pool.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,10 +21,11 @@ const PLAN: Plan = Plan {
     simulated: 0,
     controller_settings: "",
 };
-const PATTERNS: [(&str, &str); 3] = [
-    ("1 MiB writes", "write 1048576"),
-    ("4 KiB writes", "write 4096"),
-    ("4 KiB reads", "read 4096"),
+const PATTERNS: [(&str, &str); 4] = [
+    ("1 MiB writes", "write 1048576 1"),
+    ("4 KiB writes", "write 4096 1"),
+    ("4 KiB reads", "read 4096 1"),
+    ("4 KiB reads, 16 at a time", "read 4096 16"),
 ];
 
 pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
@@ -48,7 +50,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
             "driver": "rbd", "pool": "rbd", "image": "bare", "user": "nube", "conf": conf,
             "cache": { "direct": true },
         });
-        let file = json!({ "driver": "file", "filename": file });
+        let file = json!({ "driver": "file", "filename": file, "cache": { "direct": true } });
         for backend in [("local", &file), ("ceph", &image)] {
             measurements.extend(compare(lab, backend, &program, if quick { 3 } else { 9 })?);
         }
@@ -80,7 +82,7 @@ fn compare(
     );
     recipe.prepare(&dir)?;
     let node = json!({ "driver": "raw", "node-name": "data", "file": file }).to_string();
-    let device = "virtio-blk-pci,drive=data,disable-legacy=on";
+    let device = "virtio-blk-pci,drive=data,disable-legacy=on,iothread=io";
     let bare = recipe.start(&dir, &dir, &["-blockdev", &node, "-device", device])?;
     bare.await_banner()?;
     bare.install(program, "blocks")?;

@@ -214,7 +214,7 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
-        // Measures clouds from outside, and the pure crates in its own process.
+        // Measures clouds from outside, and runs the pure crates and the agent's hub in its own process.
         package: "nube-bench",
         may_know: &[
             "nube-types",
@@ -222,6 +222,7 @@ pub const CRATES: &[Crate] = &[
             "nube-proto",
             "nube-scheduler",
             "nube-state",
+            "nube-agent",
             "nube-harness",
         ],
         must_not_reach: &["raft", "sled", "nube-consensus"],
