@@ -32,9 +32,9 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let program = crate::guest::compile("flow", cloud.scratch())?;
     let has_kvm = cloud.json(&["node", "show", "node-1"])?["accelerator"] == "kvm";
     let vcpus = if has_kvm { QUEUES } else { 1 };
-    let create = format!("type create flows --vcpus {vcpus} --memory 512M --disk 1G --price 0");
+    let create = format!("type create m1.flows --vcpus {vcpus} --memory 512M --disk 1G --price 0");
     cloud.ctl(&create.split(' ').collect::<Vec<_>>())?;
-    let machines = Guests::launch(&cloud, &["micro", "--type", "flows"], &program)?;
+    let machines = Guests::launch(&cloud, &["micro", "--type", "m1.flows"], &program)?;
     let containers = Guests::launch(&cloud, &["micro-container"], &program)?;
     let ways = Ways::between(&cloud)?;
     let mut rows = vec![

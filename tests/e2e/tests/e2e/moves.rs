@@ -137,9 +137,9 @@ fn a_vm_with_two_vcpus_has_fast_devices_and_keeps_them_when_it_moves() -> anyhow
         nodes: 2,
     })?;
     let ctl = |line: &str| cloud.ctl(&line.split(' ').collect::<Vec<_>>());
-    ctl("type create two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
+    ctl("type create m1.two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
     ctl("launch micro --name web --cold")?;
-    ctl("resize web --type two")?;
+    ctl("resize web --type m1.two")?;
     ctl("reboot web --wait")?;
     ctl(&format!(
         "move web --to {}",

@@ -37,8 +37,8 @@ pub fn vm_uses_vhost_net(host: &Host) -> Result<()> {
 pub fn new_vm_has_fast_devices(host: &Host) -> Result<()> {
     let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fast-guest.sh");
     host.upload(&script, "fast-guest.sh")?;
-    host.run("cloudctl type create two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
-    host.run("cloudctl launch micro --name fast --type two --cold")?;
+    host.run("cloudctl type create m1.two --vcpus 2 --memory 256M --disk 1G --price 0.01")?;
+    host.run("cloudctl launch micro --name fast --type m1.two --cold")?;
     let cgroup = cluster::cgroup(host, "fast")?;
     let files = cluster::open_files(host, &cgroup)?;
     ensure!(
