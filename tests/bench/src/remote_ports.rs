@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_agent::network::tenant::namespace_name;
+use nube_agent::network::tenant::namespace_prefix;
 use nube_harness::{Cloud, Size, eventually, run as finish};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -61,8 +61,14 @@ impl Site {
         cloud.import("micro-container")?;
         cloud.ctl(&["launch", "micro-container", "--name", "here"])?;
         let node = cloud.json(&["node", "show", "node-1"])?;
-        // The default network is the first.
-        let namespace = namespace_name(node["id"].as_str().context("an id")?.parse()?, 1);
+        let prefix = namespace_prefix(node["id"].as_str().context("an id")?.parse()?);
+        let is_network = |name: &String| {
+            name.strip_prefix(&prefix)
+                .is_some_and(|it| it.parse::<u32>().is_ok())
+        };
+        let names = std::fs::read_dir("/run/netns")?.flatten();
+        let mut names = names.map(|it| it.file_name().to_string_lossy().into_owned());
+        let namespace = names.find(is_network).context("the host has no network")?;
         let endpoints = Endpoints::read(&cloud)?;
         let hosts = Hosts::start(&cloud, &endpoints, HOSTS)?;
         let tenant = Tenant::default_on(endpoints.connect(&endpoints.all()[0]).await?);
