@@ -150,6 +150,19 @@ pub fn choose(
     avoid: &[NodeId],
     in_full: bool,
 ) -> Option<(NodeId, Explanation)> {
+    choose_many(state, fleet, (request, 1), avoid, in_full, |_, _| ()).pop()
+}
+
+/// Like [`choose`], for up to `count` instances of the current group. If fewer fit, `on_lack` gets
+/// their number and the fleet with them in it. Nothing stays reserved.
+pub fn choose_many(
+    state: &State,
+    fleet: &mut Fleet,
+    (request, count): (&Request, usize),
+    avoid: &[NodeId],
+    in_full: bool,
+    on_lack: impl FnOnce(&Fleet, usize),
+) -> Vec<(NodeId, Explanation)> {
     let best = |fleet: &Fleet| {
         let (id, score) = fleet.place(request)?;
         Some(match in_full {
@@ -157,7 +170,25 @@ pub fn choose(
             false => (id, winner(state, request, id, score.total())),
         })
     };
-    fleet.without(avoid, best).or_else(|| best(fleet))
+    let mut chosen = Vec::new();
+    let mut fill = |fleet: &mut Fleet| {
+        while chosen.len() < count
+            && let Some(best) = best(fleet)
+        {
+            fleet.reserve(best.0, request);
+            chosen.push(best);
+        }
+    };
+    // Once for all instances, because an upgrade can put every host in `avoid`.
+    fleet.without(avoid, &mut fill);
+    fill(fleet);
+    if chosen.len() < count {
+        on_lack(fleet, chosen.len());
+    }
+    for (id, _) in &chosen {
+        fleet.release(*id, request);
+    }
+    chosen
 }
 
 /// The scheduler's decision: the chosen host, the next best, and some that did not fit.
@@ -290,6 +321,27 @@ mod test {
             refused_for: word.to_owned(),
             reason: "64 of 4096 MiB free".to_owned(),
         }
+    }
+
+    #[test]
+    fn avoided_hosts_are_used_only_when_the_others_are_full() {
+        let mut cluster = crate::fixture::ClusterFixture::new();
+        cluster.launch("web", 1, crate::fixture::NETWORK, &[]);
+        let (state, hosts) = (&cluster.state, fleet::Hosts::default());
+        let request = asked(state, state.instances.iter().next().expect("one"));
+        let (fleet, mut fitting) = (&mut hosts.at(state).fleet, 0);
+        let before = fleet.hosts().to_vec();
+        let all = choose_many(
+            state,
+            fleet,
+            (&request, usize::MAX),
+            &[NodeId(1)],
+            false,
+            |_, count| fitting = count,
+        );
+        let is_avoided: Vec<_> = all.iter().map(|it| it.0 == NodeId(1)).collect();
+        assert!(is_avoided.is_sorted() && !is_avoided[0] && is_avoided[fitting - 1]);
+        assert_eq!(fleet.hosts(), before);
     }
 
     fn twelve() -> Explanation {

@@ -314,6 +314,27 @@ fn serve(
     listeners: Vec<TcpListener>,
     limits: Limits,
 ) -> anyhow::Result<Serving> {
+    let cluster = context.config.cluster_id.clone();
+    let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
+    let [others, agents] = listener::split(incoming, move |chain| {
+        auth::identity::from_chain(chain, &cluster).is_some_and(|it| it.role == Role::Agent)
+    });
+    // Agents get their own threads. Behind the tasks of a thousand sessions, Raft's heartbeats
+    // would wait for longer than the election timeout.
+    let mut threads = tokio::runtime::Builder::new_multi_thread();
+    let threads = threads.thread_name("agents").enable_all().build()?;
+    // Sessions must outlive the listener, until the leadership has been handed over.
+    let agents = Box::leak(Box::new(threads)).spawn(serve_from(Arc::clone(&context), agents)?);
+    let others = serve_from(context, others)?;
+    Ok(Box::pin(async {
+        tokio::select! {
+            ended = others => ended,
+            Ok(ended) = agents => ended,
+        }
+    }))
+}
+
+fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::Result<Serving> {
     use api::join;
     let (health, health_service) = tonic_health::server::health_reporter();
     tokio::spawn(async move {
@@ -348,6 +369,5 @@ fn serve(
             agents::service::Service::new
         ))
         .add_service(bounded!(context, PeerServiceServer, peer::Service));
-    let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
     Ok(Box::pin(router.serve_with_incoming(incoming)))
 }

@@ -94,7 +94,7 @@ impl Fleet {
     }
 
     /// Runs `work` while some hosts count as not ready.
-    pub fn without<T>(&mut self, hosts: &[NodeId], work: impl FnOnce(&Self) -> T) -> T {
+    pub fn without<T>(&mut self, hosts: &[NodeId], work: impl FnOnce(&mut Self) -> T) -> T {
         let is_ready = |id: &NodeId| self.host(*id).is_some_and(|host| host.ready);
         let ready: Vec<NodeId> = hosts.iter().copied().filter(is_ready).collect();
         for id in &ready {

@@ -359,23 +359,15 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
     );
     let avoid = context.agents.to_avoid(request);
     let checked = fleet.hosts().len().saturating_mul(validated.names.len());
-    let mut chosen: Vec<(NodeId, Explanation)> = Vec::with_capacity(validated.names.len());
     let mut refusal = None;
+    let on_lack = |fleet: &nube_scheduler::Fleet, placed| {
+        let (decision, hosts) = (fleet.explain(request), fleet.hosts().len());
+        let lack = devices::lack(fleet, request.driver);
+        refusal = lack.or_else(|| Some(refuse(&decision, hosts, validated, placed)));
+    };
     fleet.start_group();
-    for _ in &validated.names {
-        let best = placement::choose(state, fleet, request, &avoid, checked <= CHECKED_MAX);
-        let Some((id, why)) = best else {
-            let (decision, hosts) = (fleet.explain(request), fleet.hosts().len());
-            let lack = devices::lack(fleet, request.driver);
-            refusal = lack.or_else(|| Some(refuse(&decision, hosts, validated, chosen.len())));
-            break;
-        };
-        fleet.reserve(id, request);
-        chosen.push((id, why));
-    }
-    for (id, _) in &chosen {
-        fleet.release(*id, request);
-    }
+    let (wanted, in_full) = ((request, validated.names.len()), checked <= CHECKED_MAX);
+    let chosen = placement::choose_many(state, fleet, wanted, &avoid, in_full, on_lack);
     Placed { chosen, refusal }
 }
 

@@ -93,24 +93,24 @@ pub(super) fn spread(
     for (node, count) in by_host {
         fleet.add_to_group(node, count);
     }
-    let mut chosen = Vec::new();
+    let (mut chosen, mut candidates) = (Vec::new(), BTreeMap::new());
     while chosen.len() < count as usize
         && let Some((&zone, _)) = by_zone.iter().min_by_key(|(_, count)| **count)
     {
-        let there = Request {
-            zone: Some(zone.clone()),
-            ..request.clone()
-        };
-        let Some(best) = placement::choose(state, fleet, &there, avoid, false) else {
+        let in_zone = candidates.entry(zone).or_insert_with(|| {
+            let there = Request {
+                zone: Some(zone.clone()),
+                ..request.clone()
+            };
+            let wanted = (&there, count as usize - chosen.len());
+            placement::choose_many(state, fleet, wanted, avoid, false, |_, _| ()).into_iter()
+        });
+        let Some(best) = in_zone.next() else {
             by_zone.remove(zone);
             continue;
         };
-        fleet.reserve(best.0, request);
         *by_zone.entry(zone).or_default() += 1;
         chosen.push(best);
-    }
-    for (node, _) in &chosen {
-        fleet.release(*node, request);
     }
     fleet.start_group();
     chosen

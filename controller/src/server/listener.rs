@@ -159,6 +159,34 @@ pub fn serve(sockets: Vec<TcpListener>, tls: &TlsAcceptor, limits: Limits) -> io
     Ok(Box::pin(ReceiverStream::new(incoming).map(arrive)))
 }
 
+/// Splits off the connections whose certificate `is_apart` selects. They move to the runtime that
+/// reads the second stream, and only arrive while the first is read.
+pub fn split(
+    incoming: Incoming,
+    is_apart: impl Fn(&[rustls::pki_types::CertificateDer<'static>]) -> bool + Send + 'static,
+) -> [Incoming; 2] {
+    // The limit on connections bounds it.
+    let (apart, selected) = mpsc::unbounded_channel();
+    let others = incoming.filter_map(move |arrived| {
+        std::future::ready(match arrived {
+            Ok(stream)
+                if stream
+                    .get_ref()
+                    .1
+                    .peer_certificates()
+                    .is_some_and(&is_apart) =>
+            {
+                // Without a reader, the connection is closed.
+                let _ = apart.send(Ok(stream));
+                None
+            }
+            other => Some(other),
+        })
+    });
+    let selected = tokio_stream::wrappers::UnboundedReceiverStream::new(selected);
+    [Box::pin(others), Box::pin(selected.map(arrive))]
+}
+
 /// Moves a connection to the runtime of the server.
 fn arrive(arrived: io::Result<TlsStream<Guarded>>) -> io::Result<TlsStream<Guarded>> {
     let mut stream = arrived?;

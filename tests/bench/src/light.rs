@@ -135,6 +135,7 @@ fn hello(number: u32) -> Hello {
             .map(|half| scattered(number.into(), half))
             .concat()
             .into(),
+        capabilities: nube_proto::host::CAPABILITIES.map(str::to_owned).into(),
         accepts_changes: true,
         ..Hello::default()
     }

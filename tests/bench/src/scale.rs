@@ -35,7 +35,7 @@ const CALLS: u32 = 50;
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (large, rounds) = if quick { (100_000, 21) } else { (LARGE, 41) };
     let mut measurements = in_process(large, rounds)?;
-    measurements.extend(real(if quick { 4_000 } else { 10_000 }).await?);
+    measurements.extend(real(10_000).await?);
     Ok(measurements)
 }
 
