@@ -208,7 +208,7 @@ async fn fill(own: &Tenant, work: Vec<Work>) -> anyhow::Result<Calls> {
     Ok(calls)
 }
 
-/// Counts how often a host is marked unreachable from now on. A watch that fails counts too.
+/// Counts the changes from now on that show a host as unreachable. A watch that fails counts too.
 async fn count_unreachable(channel: Channel) -> anyhow::Result<Arc<AtomicU32>> {
     let request = WatchRequest {
         kinds: vec!["node".to_owned()],
@@ -222,10 +222,8 @@ async fn count_unreachable(channel: Channel) -> anyhow::Result<Arc<AtomicU32>> {
         while let Ok(Some(message)) = watch.message().await {
             for change in message.changes {
                 if let Some(change::Object::Node(node)) = change.object {
-                    counted.fetch_add(
-                        (node.state() == NodeState::Unreachable).into(),
-                        Ordering::Relaxed,
-                    );
+                    let is_unreachable = node.state() == NodeState::Unreachable;
+                    counted.fetch_add(is_unreachable.into(), Ordering::Relaxed);
                 }
             }
         }

@@ -4,11 +4,11 @@
 //! A port is reachable when its route is in the network's namespace, because the agent writes the
 //! routes after the rules.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use nube_agent::network::tenant::namespace_prefix;
 use nube_harness::{Cloud, Size, eventually, run as finish};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -59,16 +59,10 @@ impl Site {
             nodes: 1,
         })?;
         cloud.import("micro-container")?;
+        let others = network_namespaces()?;
         cloud.ctl(&["launch", "micro-container", "--name", "here"])?;
-        let node = cloud.json(&["node", "show", "node-1"])?;
-        let prefix = namespace_prefix(node["id"].as_str().context("an id")?.parse()?);
-        let is_network = |name: &String| {
-            name.strip_prefix(&prefix)
-                .is_some_and(|it| it.parse::<u32>().is_ok())
-        };
-        let names = std::fs::read_dir("/run/netns")?.flatten();
-        let mut names = names.map(|it| it.file_name().to_string_lossy().into_owned());
-        let namespace = names.find(is_network).context("the host has no network")?;
+        let namespace = (&network_namespaces()? - &others).pop_first();
+        let namespace = namespace.context("the host has no network")?;
         let endpoints = Endpoints::read(&cloud)?;
         let hosts = Hosts::start(&cloud, &endpoints, HOSTS)?;
         let tenant = Tenant::default_on(endpoints.connect(&endpoints.all()[0]).await?);
@@ -117,4 +111,13 @@ impl Site {
             .push((used_ms()? - before) / f64::from(PER_ROUND));
         Ok(())
     }
+}
+
+/// Those of tenants' networks, of all agents on this machine.
+fn network_namespaces() -> anyhow::Result<BTreeSet<String>> {
+    let entries = std::fs::read_dir("/run/netns")?.flatten();
+    let names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
+    Ok(names
+        .filter(|it| it.starts_with("nb") && !it.ends_with("-hosts"))
+        .collect())
 }
