@@ -57,7 +57,7 @@ pub struct DesiredStream {
     /// The agent is of 0.2.0, and gets complete messages.
     is_complete: bool,
     position: Position,
-    /// As last sent.
+    /// The volumes and moves that were last sent. A change leaves them out if they are the same.
     storage: Option<(Vec<DesiredVolume>, Vec<DesiredMove>)>,
     host_keys: desired::HostKeys,
 }
