@@ -79,6 +79,8 @@ pub struct Cache<S> {
 #[derive(Default)]
 struct Shared {
     pinned: BTreeSet<String>,
+    /// The format that each file's header has passed as, since the last download.
+    inspected: BTreeMap<String, DiskFormat>,
     /// One lock per awaited file. If the fetching task is cancelled, the next waiter resumes its
     /// part file.
     fetching: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
@@ -124,7 +126,7 @@ impl<S: BlobSource> Cache<S> {
     async fn file(&self, wanted: &Wanted<'_>) -> Result<PathBuf, Error> {
         let path = self.path(wanted.sha256);
         if self.is_here(wanted) {
-            fetch::inspect(wanted, &path)?;
+            self.inspect(wanted, &path)?;
             return Ok(path);
         }
         let lock = {
@@ -140,10 +142,24 @@ impl<S: BlobSource> Cache<S> {
         };
         let _turn = lock.lock().await;
         if !self.is_here(wanted) {
+            self.shared().inspected.clear();
             self.fetch(wanted).await?;
         }
-        fetch::inspect(wanted, &path)?;
+        self.inspect(wanted, &path)?;
         Ok(path)
+    }
+
+    /// Reading the header again for each instance would be a large part of a launch's cost.
+    fn inspect(&self, wanted: &Wanted<'_>, path: &Path) -> Result<(), Error> {
+        if let Some(format) = wanted.format
+            && self.shared().inspected.get(wanted.sha256) != Some(&format)
+        {
+            fetch::inspect(wanted, path)?;
+            self.shared()
+                .inspected
+                .insert(wanted.sha256.to_owned(), format);
+        }
+        Ok(())
     }
 
     /// Whether a verified file is present; also marks it as recently used. The size is checked

@@ -57,9 +57,10 @@ async fn run<D: Driver>(
     let news = Arc::new(tokio::sync::Notify::new());
     let mut ticks = tokio::time::interval(REPORT_EVERY);
     loop {
+        let has_work = !changed.borrow().is_empty();
         let is_due = tokio::select! {
             Ok(()) = changed.changed() => false,
-            Ok(()) = view.changed() => false,
+            Ok(()) = view.changed(), if has_work => false,
             () = news.notified() => true,
             _ = ticks.tick() => true,
         };

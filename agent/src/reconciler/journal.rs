@@ -6,12 +6,15 @@
 //! treated as unrecorded, so that a damaged file does not stop the host.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::DirBuilderExt;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use nube_os::durable;
 use nube_types::InstanceId;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 
 use crate::reconciler::instance::record::Record;
 
@@ -82,18 +85,46 @@ impl Journal {
         let path = self.path(record.instance);
         let bytes = serde_json::to_vec(record)
             .map_err(|e| io_error("encode", &path, io::Error::other(e)))?;
-        self.replace(&path, &bytes)
+        nube_failpoint::reach("journal-before");
+        if let Err(error) = self.exchange(&path, &bytes) {
+            // After a crash it could still be a record, so it must not be overwritten.
+            remove(&self.spare())?;
+            return Err(io_error("write", &path, error));
+        }
+        nube_failpoint::reach("journal-after");
+        Ok(())
+    }
+
+    /// Replaces a record, and keeps the old file for the next one. Creating and freeing a file for
+    /// each step would cost more than the write. One task writes all records.
+    fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let (spare, mut options) = (self.spare(), fs::OpenOptions::new());
+        let mut file = options
+            .write(true)
+            .create(true)
+            .mode(durable::SECRET)
+            .open(&spare)?;
+        file.write_all(bytes)?;
+        file.set_len(bytes.len() as u64)?;
+        file.sync_data()?;
+        match renameat_with(CWD, &spare, CWD, path, RenameFlags::EXCHANGE) {
+            Ok(()) => durable::sync_directory(&self.dir),
+            // It is the first record, or the file system cannot exchange.
+            Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS) => durable::rename(&spare, path),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn spare(&self) -> PathBuf {
+        self.dir.join("record").with_extension(durable::UNFINISHED)
     }
 
     /// Deletes an instance's record. Idempotent.
     pub fn forget(&self, instance: InstanceId) -> Result<(), Error> {
-        let path = self.path(instance);
-        match fs::remove_file(&path) {
-            Ok(()) => {
-                durable::sync_directory(&self.dir).map_err(|e| io_error("sync", &self.dir, e))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(io_error("remove", &path, error)),
+        remove(&self.spare())?;
+        match remove(&self.path(instance))? {
+            true => durable::sync_directory(&self.dir).map_err(|e| io_error("sync", &self.dir, e)),
+            false => Ok(()),
         }
     }
 
@@ -177,6 +208,15 @@ impl Journal {
     }
 }
 
+/// Returns whether the file existed.
+fn remove(path: &Path) -> Result<bool, Error> {
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(io_error("remove", path, error)),
+    }
+}
+
 fn io_error(step: &'static str, path: &Path, source: io::Error) -> Error {
     Error::Io {
         step,
@@ -233,6 +273,24 @@ mod test {
     }
 
     #[test]
+    fn a_reused_file_keeps_nothing_of_its_longer_record() {
+        let dir = tempfile::tempdir().expect("dir");
+        let journal = Journal::open(dir.path()).expect("open");
+        let long = Record {
+            reboots: Some(u64::MAX),
+            ..record(1)
+        };
+        for it in [long, record(1), record(2), record(2), record(1)] {
+            journal.write(&it).expect("write");
+            assert_eq!(journal.load().expect("load")[&it.instance], it);
+        }
+        for id in [1, 2] {
+            journal.forget(InstanceId(id)).expect("forget");
+        }
+        assert_eq!(journal.files().expect("list"), Vec::<PathBuf>::new());
+    }
+
+    #[test]
     fn a_crash_at_any_byte_leaves_the_old_record() {
         let dir = tempfile::tempdir().expect("dir");
         let journal = Journal::open(dir.path()).expect("open");
@@ -242,9 +300,7 @@ mod test {
             ..record(1)
         })
         .expect("json");
-        let tmp = journal
-            .path(InstanceId(1))
-            .with_extension(durable::UNFINISHED);
+        let tmp = journal.spare();
         for cut in 0..=new.len() {
             // The crash came before the rename: a tmp file of any length.
             fs::write(&tmp, &new[..cut]).expect("tmp");

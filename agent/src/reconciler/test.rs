@@ -589,11 +589,9 @@ async fn a_delete_is_tried_until_it_works_and_overtakes_a_fetch() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_stops_starts_but_not_deletes() {
     let (dir, host, mut agent) = launched().await;
-    // A directory in the place of the file: no record can be written.
-    let journal = dir.path().join("journal");
+    // As on a full disk, no record can be written, and removals succeed.
+    std::fs::remove_dir_all(dir.path().join("journal")).expect("removed");
     let blocked = InstanceId(2);
-    std::fs::create_dir_all(journal.join(format!("{blocked}.unfinished"))).expect("dir");
-    std::fs::create_dir_all(journal.join(format!("{ID}.unfinished"))).expect("dir");
     let other = DesiredInstance {
         instance: blocked,
         desire: Desire::Running(Arc::new(spec(blocked, 1))),

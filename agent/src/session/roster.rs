@@ -67,13 +67,12 @@ impl Roster {
             return None;
         };
         self.led_at_ms = now_ms;
+        if *self.wanted.borrow() == said {
+            return None;
+        }
         let list = checked(said)?;
-        let news = self.wanted.send_if_modified(|wanted| {
-            let news = *wanted != list;
-            wanted.clone_from(&list);
-            news
-        });
-        news.then_some(list)
+        self.wanted.send_replace(list.clone());
+        Some(list)
     }
 
     /// Only adds controllers; the next leader's list removes them.
