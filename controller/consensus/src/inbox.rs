@@ -69,6 +69,8 @@ struct Lanes<R> {
     proposal_bytes: usize,
     reads: VecDeque<Read>,
     closed: bool,
+    /// The driver waits, and was not woken yet.
+    sleeps: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +111,7 @@ impl<R> Inbox<R> {
                 proposal_bytes: 0,
                 reads: VecDeque::new(),
                 closed: false,
+                sleeps: false,
             }),
             wake: Condvar::new(),
             limits,
@@ -120,14 +123,22 @@ impl<R> Inbox<R> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A notification is a system call even if nobody waits.
+    fn wake(&self, mut lanes: MutexGuard<'_, Lanes<R>>) {
+        let sleeps = std::mem::take(&mut lanes.sleeps);
+        drop(lanes);
+        if sleeps {
+            self.wake.notify_one();
+        }
+    }
+
     /// The log thread made everything up to the batch with this number durable. Only the newest
     /// number is kept.
     pub(crate) fn persisted(&self, number: u64, wakes: bool) {
         let mut lanes = self.lock();
         lanes.persisted = lanes.persisted.max(Some(number));
-        drop(lanes);
         if wakes {
-            self.wake.notify_one();
+            self.wake(lanes);
         }
     }
 
@@ -145,8 +156,7 @@ impl<R> Inbox<R> {
             return Err(Full::Overloaded);
         }
         lanes.controls.push_back(control);
-        drop(lanes);
-        self.wake.notify_one();
+        self.wake(lanes);
         Ok(())
     }
 
@@ -164,8 +174,7 @@ impl<R> Inbox<R> {
                 lanes.messages.push_back((from, message));
             }
         }
-        drop(lanes);
-        self.wake.notify_one();
+        self.wake(lanes);
         dropped
     }
 
@@ -180,8 +189,7 @@ impl<R> Inbox<R> {
         }
         lanes.proposal_bytes += proposal.data.len();
         lanes.proposals.push_back(proposal);
-        drop(lanes);
-        self.wake.notify_one();
+        self.wake(lanes);
         Ok(())
     }
 
@@ -194,8 +202,7 @@ impl<R> Inbox<R> {
             return Err(Full::Overloaded);
         }
         lanes.reads.push_back(read);
-        drop(lanes);
-        self.wake.notify_one();
+        self.wake(lanes);
         Ok(())
     }
 
@@ -209,8 +216,10 @@ impl<R> Inbox<R> {
             if !lanes.is_empty() || now >= deadline {
                 break;
             }
+            lanes.sleeps = true;
             let waited = self.wake.wait_timeout(lanes, deadline - now);
             lanes = waited.unwrap_or_else(PoisonError::into_inner).0;
+            lanes.sleeps = false;
         }
         lanes.take(max)
     }

@@ -9,7 +9,7 @@ pub mod fsync;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_state::{Change, State, codec};
@@ -21,6 +21,8 @@ use crate::replica::view::View;
 /// Longer: more of the log is replayed after a crash. Shorter: sled's cost of
 /// about 25 µs per key is paid more often for keys that change often.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
+/// Under load the interval grows with the time of a flush, so that more changes of a row merge.
+const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Rows of one batch while the store is rebuilt.
 const REBUILD_BATCH: usize = 4_096;
 /// Key of the hash over all rows, which is written with the singletons.
@@ -46,8 +48,9 @@ impl Writer {
         pending
             .rows
             .extend(changes.map(|change| (change.key, change.value)));
-        pending.newest = Some(state);
-        self.0.1.notify_one();
+        if pending.newest.replace(state).is_none() {
+            self.0.1.notify_one();
+        }
     }
 
     /// Replaces the stored state.
@@ -140,7 +143,7 @@ fn put_aside(dir: &Path) -> anyhow::Result<()> {
 
 fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
     loop {
-        let taken = wait(shared);
+        let (taken, begun) = (wait(shared), Instant::now());
         let result = taken
             .replace
             .as_deref()
@@ -157,7 +160,8 @@ fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
         if taken.stop {
             return;
         }
-        std::thread::sleep(FLUSH_INTERVAL);
+        drop((taken.newest, taken.replace));
+        std::thread::sleep((20 * begun.elapsed()).clamp(FLUSH_INTERVAL, FLUSH_INTERVAL_MAX));
     }
 }
 
