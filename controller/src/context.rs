@@ -16,6 +16,7 @@ use crate::auth::secret::Secret;
 use crate::config::Config;
 use crate::images::blob::Blobs;
 use crate::metrics;
+use crate::pace::Pace;
 use crate::placement::fleet::Hosts;
 use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
@@ -61,6 +62,8 @@ pub struct Context {
     pub watchers: Shares<String>,
     /// Limits the requests per second of each caller.
     pub rates: Rates,
+    /// Slows launches down while the hosts are behind.
+    pub pace: Pace,
     /// Log replays for bill verification.
     pub proofs: Proofs,
     /// Issues certificates with the cluster's CA.

@@ -15,6 +15,7 @@ pub mod context;
 mod fixture;
 pub mod images;
 pub mod metrics;
+pub mod pace;
 pub mod placement;
 pub mod reconcile;
 pub mod replica;

@@ -36,6 +36,7 @@ use crate::auth::{self, Rates};
 use crate::config::{Config, DIVERGED, FIRST_START, JOINED, REMOVED};
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
+use crate::pace::Pace;
 use crate::placement::fleet::Hosts;
 use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
@@ -270,6 +271,7 @@ async fn start(
         versions: Default::default(),
         watchers: Shares::new(WATCHERS_MAX, WATCHERS_MAX),
         rates: Rates::default(),
+        pace: Pace::default(),
         agents: Agents::default(),
         blobs: Blobs::open(&config)?,
         copying: Turns::default(),

@@ -150,7 +150,12 @@ impl InstanceService for Service {
         let (permit, change) = mutate::take(request)?;
         launch::catch_up(&self.0, permit.project, &change).await?;
         let launch = |state: &State| launch::command(&self.0, state, &permit, &change);
+        let turn = self.0.pace.admit(&self.0.views.now(), permit.project);
+        let turn = turn.await;
         let done = mutate(&self.0, &change, &permit, launch).await?;
+        if let Outcome::Instances(ids) = &done.outcome {
+            turn.launched(ids);
+        }
         launched(&done, &permit)
     }
 

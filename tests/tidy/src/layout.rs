@@ -51,7 +51,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["auth", "placement"],
     &["wire"],
     &["images"],
-    &["config", "metrics", "time", "turns"],
+    &["config", "metrics", "pace", "time", "turns"],
 ];
 
 pub fn check(file: &TextFile) -> Vec<Finding> {
