@@ -6,6 +6,7 @@ pub mod cluster;
 
 use std::sync::{Mutex, PoisonError};
 
+use nube_state::State;
 use nube_types::TimestampMs;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -57,9 +58,14 @@ impl Clock {
         look(&mut self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The timestamp for a new entry.
+    /// About the timestamp that a new entry gets.
     pub fn now(&self) -> TimestampMs {
         self.with(|cluster| cluster.now(mono_ms()))
+    }
+
+    /// See [`ClusterClock::stamp`].
+    pub fn stamp(&self, state: &State) -> Option<TimestampMs> {
+        self.with(|cluster| cluster.stamp(mono_ms(), state))
     }
 
     /// See [`ClusterClock::is_set`].

@@ -247,7 +247,8 @@ impl Proposer {
         term: Option<u64>,
         mut envelope: Envelope,
     ) -> Result<Committed, ProposeError> {
-        envelope.at = self.clock.now();
+        let at = self.clock.stamp(&self.views.now());
+        envelope.at = at.ok_or(ProposeError::NotLeader { leader: None })?;
         if let Command::RemoveMember(command) = &mut envelope.command {
             (command.voters, command.silent) = self.listen().await;
         }

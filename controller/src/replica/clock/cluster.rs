@@ -19,6 +19,7 @@
 
 use std::collections::BTreeMap;
 
+use nube_state::State;
 use nube_types::TimestampMs;
 
 /// Clocks within this distance agree. A larger value trusts a worse clock. A smaller one makes a
@@ -155,6 +156,17 @@ impl ClusterClock {
     /// it.
     pub fn is_set(&self) -> bool {
         self.is_set
+    }
+
+    /// The timestamp for the entry after this state. The first one after a restore decides how much
+    /// has passed since the backup, so it has none until a quorum of clocks agrees.
+    pub fn stamp(&self, mono_ms: u64, state: &State) -> Option<TimestampMs> {
+        let now = self.now(mono_ms);
+        if state.cluster.and_then(|it| it.restored_at) != Some(state.index) {
+            return Some(now);
+        }
+        let agreed = self.guide.filter(|it| mono_ms < it.until_ms)?;
+        Some(now.max(TimestampMs(mono_ms.saturating_add_signed(agreed.offset_ms))))
     }
 
     /// Records a sample, unless its round trip was too slow.

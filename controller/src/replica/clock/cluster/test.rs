@@ -300,3 +300,30 @@ fn a10_a_newcomer_that_no_leader_reached_asks_the_members_from_its_join() {
     assert_eq!(whom_to_ask(&[1, 2, 3], &[2, 3, 4]), [1, 2, 3]);
     assert_eq!(whom_to_ask(&[], &[2, 3]), [2, 3]);
 }
+
+/// With the backup's time, that entry would let the cluster issue invoice numbers a second time.
+#[test]
+fn the_first_entry_after_a_restore_waits_for_the_clocks_and_has_their_time() {
+    let mut state = crate::fixture::ClusterFixture::new().state;
+    let mut clock = ClusterClock::new(0, state.time);
+    assert_eq!(clock.stamp(0, &state), Some(state.time));
+    let cluster = state.cluster.as_mut().expect("initialized");
+    (cluster.restored_at, cluster.awaits_invoice_number) = (Some(state.index), true);
+    for (id, stamp) in [(1, None), (2, Some(TimestampMs(truth(0))))] {
+        clock.sample(id, Sample::new(TimestampMs(truth(0)), 0, 0));
+        clock.steer(0, &VOTERS, false);
+        assert_eq!(clock.stamp(0, &state), stamp);
+    }
+    assert_eq!(clock.stamp(FRESH_MS, &state), None);
+    let envelope = nube_state::Envelope {
+        source: None,
+        request: None,
+        at: clock.stamp(0, &state).expect("agreed"),
+        actor: String::new(),
+        command: nube_state::Command::Tick(nube_state::command::Tick { seen: Vec::new() }),
+    };
+    let index = state.index + 1;
+    nube_state::apply(&mut state, index, &envelope);
+    assert!(state.cluster.is_some_and(|it| it.awaits_invoice_number));
+    assert!(clock.stamp(FRESH_MS, &state).is_some());
+}
