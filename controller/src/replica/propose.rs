@@ -17,6 +17,7 @@ use tonic_types::ErrorDetails;
 
 use crate::metrics;
 use crate::replica::clock::Clock;
+use crate::replica::peer::forward::Forwarder;
 use crate::replica::peer::transport::Peers;
 use crate::replica::view::Views;
 use crate::wire::status;
@@ -36,6 +37,10 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 /// A response from the leader that takes longer may never arrive. Above the latency of a loaded
 /// disk, and below the election timeout.
 const LATE: Duration = Duration::from_millis(300);
+/// From this cluster version on, every leader serves the stream for forwarded commands.
+const STREAM_VERSION: u32 = 2;
+/// A larger command gets its own call, so that its refusal or its transfer affects no other.
+const STREAMED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -112,6 +117,7 @@ pub struct Proposer {
     views: Views,
     peers: Arc<Peers>,
     clock: Arc<Clock>,
+    forwarder: Arc<Forwarder>,
 }
 
 impl Proposer {
@@ -121,6 +127,7 @@ impl Proposer {
             views,
             peers,
             clock,
+            forwarder: Arc::default(),
         }
     }
 
@@ -183,9 +190,9 @@ impl Proposer {
         }
         let leader = status.leader;
         let to = leader.and_then(|id| Some((id, self.peers.channel(id)?)));
-        let (leader, channel) = to.ok_or(ProposeError::NotLeader { leader })?;
+        let to @ (leader, _) = to.ok_or(ProposeError::NotLeader { leader })?;
         let committed = tokio::select! {
-            committed = self.forward(channel, envelope) => committed?,
+            committed = self.forward(to, envelope) => committed?,
             () = self.deposed(leader) => return Err(ProposeError::UnknownOutcome),
         };
         // The caller must read its own write.
@@ -273,18 +280,26 @@ impl Proposer {
 
     async fn forward(
         &self,
-        channel: Channel,
+        to: (u64, Channel),
         envelope: &Envelope,
     ) -> Result<Committed, ProposeError> {
-        let mut request = tonic::Request::new(ProposeRequest {
+        let proposal = ProposeRequest {
             envelope: codec::encode_envelope(envelope).into(),
-        });
-        if let Some(parent) = trace::parent_of(&tracing::Span::current())
-            && let Ok(parent) = parent.parse()
-        {
-            request.metadata_mut().insert(trace::TRACEPARENT, parent);
-        }
-        let answer = PeerServiceClient::new(channel).propose(request).await;
+        };
+        let parent = trace::parent_of(&tracing::Span::current()).and_then(|it| it.parse().ok());
+        let is_streamed = parent.is_none()
+            && proposal.envelope.len() <= STREAMED_BYTES_MAX
+            && version::of(&self.views.now()) >= STREAM_VERSION;
+        let answer = if is_streamed {
+            self.forwarder.propose(to, proposal).await
+        } else {
+            let mut request = tonic::Request::new(proposal);
+            if let Some(parent) = parent {
+                request.metadata_mut().insert(trace::TRACEPARENT, parent);
+            }
+            let answer = PeerServiceClient::new(to.1).propose(request).await;
+            answer.map(tonic::Response::into_inner)
+        };
         let answer = answer.map_err(|status| {
             tracing::debug!("forwarding to the leader: {status}");
             // These two codes mean that nothing was appended. Any other error is inconclusive.
@@ -294,7 +309,6 @@ impl Proposer {
                 _ => ProposeError::UnknownOutcome,
             }
         })?;
-        let answer = answer.into_inner();
         let outcome = codec::decode_outcome(&answer.outcome).map_err(|error| {
             tracing::error!("the leader's answer cannot be read: {error}");
             ProposeError::UnknownOutcome

@@ -1,24 +1,27 @@
 //! The gRPC service for other controllers. The member id in the handshake must match the
 //! certificate.
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use nube_consensus::PeerHello;
 use nube_proto::peer::v1::peer_service_server::PeerService;
 use nube_proto::peer::v1::{
-    FetchFileRequest, FileChunk, GetVersionRequest, GetVersionResponse, InstallSnapshotResponse,
-    KeepFileRequest, KeepFileResponse, PeerMessages, PeerMessagesEnd, ProposeRequest,
-    ProposeResponse, ReadClockRequest, ReadClockResponse, SnapshotChunk,
+    FetchFileRequest, FileChunk, ForwardRequest, ForwardResponse, GetVersionRequest,
+    GetVersionResponse, InstallSnapshotResponse, KeepFileRequest, KeepFileResponse, PeerMessages,
+    PeerMessagesEnd, ProposeRequest, ProposeResponse, ReadClockRequest, ReadClockResponse,
+    SnapshotChunk,
 };
 use nube_state::{Blob, codec};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::auth::identity;
 use crate::context::SharedContext;
-use crate::replica::peer::directory;
+use crate::replica::peer::{directory, forward};
 use crate::replica::propose;
 use crate::replication;
+use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, field, status};
 
+#[derive(Clone)]
 pub struct Service(pub SharedContext);
 
 fn member_of<T>(request: &Request<T>) -> Result<u64, Status> {
@@ -46,6 +49,23 @@ impl Service {
         Ok(hello)
     }
 
+    async fn append(
+        &self,
+        member: u64,
+        proposal: ProposeRequest,
+    ) -> Result<ProposeResponse, Status> {
+        self.check_removed(member)?;
+        // Decode first: an unreadable entry in the log would stop every replica.
+        let envelope = codec::decode_envelope(&proposal.envelope)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let committed = self.0.proposer.append(envelope).await;
+        let committed = committed.map_err(|error| propose::forwarded(&error))?;
+        Ok(ProposeResponse {
+            index: committed.index,
+            outcome: codec::encode_outcome(&committed.outcome).into(),
+        })
+    }
+
     /// Rejects a removed member, whose old log must not vote again. An unknown member is accepted,
     /// because this replica may lag.
     fn check_removed(&self, member: u64) -> Result<(), Status> {
@@ -59,7 +79,8 @@ impl Service {
 
 #[tonic::async_trait]
 impl PeerService for Service {
-    type FetchFileStream = crate::wire::stream::BoxStream<FileChunk>;
+    type FetchFileStream = BoxStream<FileChunk>;
+    type ForwardStream = BoxStream<ForwardResponse>;
 
     async fn messages(&self, request: Request<Streaming<PeerMessages>>) -> Reply<PeerMessagesEnd> {
         let member = member_of(&request)?;
@@ -153,17 +174,29 @@ impl PeerService for Service {
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Reply<ProposeResponse> {
-        self.check_removed(member_of(&request)?)?;
-        // Decode first: an unreadable entry in the log would stop every replica.
-        let envelope = codec::decode_envelope(&request.get_ref().envelope)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        match self.0.proposer.append(envelope).await {
-            Ok(committed) => Ok(Response::new(ProposeResponse {
-                index: committed.index,
-                outcome: codec::encode_outcome(&committed.outcome).into(),
-            })),
-            Err(error) => Err(propose::forwarded(&error)),
-        }
+        let committed = self.append(member_of(&request)?, request.into_inner());
+        committed.await.map(Response::new)
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<ForwardRequest>>,
+    ) -> Reply<Self::ForwardStream> {
+        let (service, member) = (self.clone(), member_of(&request)?);
+        let answer = move |ForwardRequest { ticket, proposal }| {
+            let service = service.clone();
+            async move {
+                let committed = service.append(member, proposal.unwrap_or_default()).await;
+                Ok(ForwardResponse {
+                    ticket,
+                    code: committed.as_ref().err().map_or(0, |it| it.code().into()),
+                    committed: committed.ok(),
+                })
+            }
+        };
+        let answers = request.into_inner().map_ok(answer);
+        let answers = answers.try_buffer_unordered(forward::IN_FLIGHT_MAX);
+        Ok(Response::new(Box::pin(answers)))
     }
 }
 

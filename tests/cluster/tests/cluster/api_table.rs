@@ -61,7 +61,7 @@ NodeService: SetNodeOvercommit a
 OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperations v
 OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
-PeerService: ReadClock C
+PeerService: Forward C, ReadClock C
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
