@@ -147,15 +147,24 @@ pub fn run(args: &Args) -> Result<()> {
         machine: machine::describe()?,
         parts: Vec::new(),
     };
+    let mut failed = Vec::new();
     for name in names {
         eprintln!("measuring: {}", name.word());
-        report.parts.push(bench.part(name)?);
+        match bench.part(name) {
+            Ok(part) => report.parts.push(part),
+            Err(error) => {
+                eprintln!("{} failed: {error:#}", name.word());
+                failed.push(name.word());
+            }
+        }
+        // After each part, so that an interrupted run keeps its results.
+        if let Some(path) = &args.json {
+            let text = serde_json::to_string_pretty(&report).context("encode the results")?;
+            fs::write(path, text + "\n").with_context(|| format!("write `{}`", path.display()))?;
+        }
     }
     println!("{}", report.table());
-    if let Some(path) = &args.json {
-        let text = serde_json::to_string_pretty(&report).context("encode the results")?;
-        fs::write(path, text + "\n").with_context(|| format!("write `{}`", path.display()))?;
-    }
+    anyhow::ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
 
@@ -164,7 +173,9 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let release = |arguments: &[&str]| {
         let mut command = Command::new(&cargo);
-        command.args(["build", "--release"]).args(arguments);
+        command
+            .args(["build", "--release", "-p", "nube-features"])
+            .args(arguments);
         // Cargo sets these for xtask itself. If the nested build inherited them, it would recompile
         // most crates each time.
         let own = env::vars_os().map(|(name, _)| name);

@@ -16,6 +16,8 @@ use crate::measurement::{Aim, Measurement};
 use crate::write::Target;
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
+/// The controllers write their stores behind, which must not slow down etcd's next round.
+const STORES_SETTLE: Duration = Duration::from_millis(2_500);
 
 /// A cluster with one node, and the etcd cluster to compare it with.
 pub struct Pair {
@@ -119,6 +121,7 @@ impl Row {
         self.ours.push(sum.rate);
         self.p99_ms[0].push(sum.permille(990));
         self.errors += sum.errors;
+        tokio::time::sleep(STORES_SETTLE).await;
         Ok(())
     }
 
