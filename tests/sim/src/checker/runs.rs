@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nube_agent::host::process::Run;
 use nube_agent::session::hub::TICK_MS;
 use nube_state::operation::moves;
 use nube_state::{DesiredState, Instance, InstanceState, State, version};
@@ -24,10 +25,11 @@ pub struct Runs {
     time: TimestampMs,
 }
 
-#[derive(Clone, Copy)]
 struct Watched {
     /// When it was last seen with the desired state `running`.
     wanted_at: TimestampMs,
+    /// Its process, and the reboots that had been requested by then.
+    boot: (Option<Run>, u64),
     wrong_ticks: u32,
 }
 
@@ -82,13 +84,23 @@ impl World {
             let is_alive = guest.is_some_and(|it| it.executes());
             let executes = is_alive && !known.host.paused.contains(&id);
             let last = before.get(&id);
-            let wanted_at = match last {
-                Some(last) if !is_wanted => last.wanted_at,
+            let run = guest.and_then(|it| it.run.clone());
+            // A reboot into another type stops the old guest, with the same grace period.
+            let is_replaced = |Watched { boot, .. }: &Watched| {
+                instance.state == InstanceState::Pending
+                    && run.is_some()
+                    && boot.0 == run
+                    && boot.1 < instance.reboot_count
+            };
+            let (wanted_at, boot) = match last {
+                Some(last) if !is_wanted || is_replaced(last) => {
+                    (last.wanted_at, last.boot.clone())
+                }
                 // A shutdown that began under other rules stays free, even if a start follows.
                 None if !is_wanted || is_alive && instance.state != InstanceState::Running => {
                     continue;
                 }
-                _ => state.time,
+                _ => (state.time, (run, instance.reboot_count)),
             };
             let is_metered = instance.is_metered(state);
             let is_wrong = match executes {
@@ -112,6 +124,7 @@ impl World {
                 id,
                 Watched {
                     wanted_at,
+                    boot,
                     wrong_ticks,
                 },
             );
