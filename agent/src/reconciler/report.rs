@@ -203,7 +203,16 @@ fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
     };
     // A rebooting instance stays running and is billed throughout. The new run id marks the boot.
     if machine.rebooting && !matches!(machine.phase, Phase::Failed(_)) {
-        return (State::Running, Stage::Boot);
+        // A reboot into another type bills the old guest only while it is reported to execute.
+        let executes = pair == (State::Stopping, Stage::Running);
+        return (
+            State::Running,
+            if executes {
+                Stage::Running
+            } else {
+                Stage::Boot
+            },
+        );
     }
     pair
 }

@@ -28,7 +28,7 @@ pub struct Runs {
 struct Watched {
     /// When it was last seen with the desired state `running`.
     wanted_at: TimestampMs,
-    /// Its process, and the reboots that had been requested by then.
+    /// Its process and its generation at that time.
     boot: (Option<Run>, u64),
     wrong_ticks: u32,
 }
@@ -85,12 +85,12 @@ impl World {
             let executes = is_alive && !known.host.paused.contains(&id);
             let last = before.get(&id);
             let run = guest.and_then(|it| it.run.clone());
-            // A reboot into another type stops the old guest, with the same grace period.
+            // A start during a shutdown does not extend the old guest's grace period.
             let is_replaced = |Watched { boot, .. }: &Watched| {
-                instance.state == InstanceState::Pending
+                instance.state == InstanceState::Stopping
                     && run.is_some()
                     && boot.0 == run
-                    && boot.1 < instance.reboot_count
+                    && boot.1 < instance.generation
             };
             let (wanted_at, boot) = match last {
                 Some(last) if !is_wanted || is_replaced(last) => {
@@ -100,7 +100,7 @@ impl World {
                 None if !is_wanted || is_alive && instance.state != InstanceState::Running => {
                     continue;
                 }
-                _ => (state.time, (run, instance.reboot_count)),
+                _ => (state.time, (run, instance.generation)),
             };
             let is_metered = instance.is_metered(state);
             let is_wrong = match executes {
