@@ -11,6 +11,7 @@ use crate::VERSION_1;
 use crate::upgrades::wait_for_version_above;
 
 const DISPLAY_ADAPTER: &str = "1234:1111";
+const VIRTIO_BALLOON: &str = "1af4:1045";
 const VIRTIO_DISK: &str = "1af4:1042";
 
 /// `VENDOR:DEVICE` by PCI address.
@@ -95,7 +96,10 @@ fn a_vm_of_1214e685_keeps_its_pci_devices() -> Result<()> {
             .into_iter()
             .partition(|(address, _)| launched.contains_key(address));
         assert_eq!(kept, launched, "with the latest hardware");
-        assert_eq!(Vec::from_iter(added.values()), [DISPLAY_ADAPTER]);
+        assert_eq!(
+            Vec::from_iter(added.values()),
+            [DISPLAY_ADAPTER, VIRTIO_BALLOON]
+        );
         Ok(())
     };
     isolated(|| Cluster::new(old)?.check(test))

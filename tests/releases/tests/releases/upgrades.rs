@@ -150,6 +150,8 @@ fn upgrade_while_running(commit: &str, cluster_version: u64, gated: &str) -> Res
         for (name, _) in &before {
             cluster.ssh(name, "true")?;
         }
+        // Only a stopped VM can change its hardware.
+        cluster.ctl("stop vm-1 --force --wait")?;
         cluster.ctl(gated)?;
         cluster.verify_bill().map(drop)
     };
