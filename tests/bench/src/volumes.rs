@@ -82,7 +82,8 @@ fn compare(
     );
     recipe.prepare(&dir)?;
     let node = json!({ "driver": "raw", "node-name": "data", "file": file }).to_string();
-    let device = "virtio-blk-pci,drive=data,disable-legacy=on,iothread=io";
+    // Without an address, it would take the root disk's slot.
+    let device = "virtio-blk-pci,drive=data,disable-legacy=on,iothread=io,addr=0x1e";
     let bare = recipe.start(&dir, &dir, &["-blockdev", &node, "-device", device])?;
     bare.await_banner()?;
     bare.install(program, "blocks")?;
