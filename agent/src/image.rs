@@ -149,7 +149,7 @@ impl<S: BlobSource> Cache<S> {
         Ok(path)
     }
 
-    /// Reading the header again for each instance would be a large part of a launch's cost.
+    /// Reads a header once for all instances, because the files do not change.
     fn inspect(&self, wanted: &Wanted<'_>, path: &Path) -> Result<(), Error> {
         if let Some(format) = wanted.format
             && self.shared().inspected.get(wanted.sha256) != Some(&format)
