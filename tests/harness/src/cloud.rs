@@ -183,6 +183,18 @@ impl Cloud {
         Ok(file.display().to_string())
     }
 
+    /// Writes a file for `--config` that names only `controller-NUMBER`. With `discover`, the
+    /// client falls back to the others once it has had a response. Returns the file's path.
+    pub fn config_for(&self, number: u16, discover: bool) -> anyhow::Result<String> {
+        let text = fs::read_to_string(self.dir.join("client.toml"))?;
+        let rest = text.split_once(']').context("a list of endpoints")?.1;
+        let port = self.base_port + number - 1;
+        let file = self.dir.join(format!("client-{number}.toml"));
+        let only = format!("discover = {discover}\nendpoints = [\"127.0.0.1:{port}\"]");
+        fs::write(&file, format!("{only}{rest}"))?;
+        Ok(file.display().to_string())
+    }
+
     /// Runs `cloudctl up`, which starts the processes that are not running.
     pub fn start(&self) -> anyhow::Result<String> {
         self.start_with(&["--memory-mib-per-node", NODE_MEMORY_MIB])

@@ -63,21 +63,10 @@ fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
     Ok(small)
 }
 
-/// Writes a client configuration with a single controller endpoint.
-fn client_of(cloud: &Cloud, number: u16) -> anyhow::Result<String> {
-    let text = fs::read_to_string(cloud.dir().join("client.toml"))?;
-    let rest = text.split_once(']').context("a list of endpoints")?.1;
-    let port = cloud.base_port() + number - 1;
-    let config = cloud.dir().join(format!("client-{number}.toml"));
-    let only = format!("discover = false\nendpoints = [\"127.0.0.1:{port}\"]");
-    fs::write(&config, format!("{only}{rest}"))?;
-    Ok(config.display().to_string())
-}
-
 /// The third controller has none of the files.
 fn export_from_third(cloud: &Cloud, to: &str) -> anyhow::Result<()> {
     let file = cloud.scratch().join(to).display().to_string();
-    let third = client_of(cloud, 3)?;
+    let third = cloud.config_for(3, false)?;
     // The export verifies the data against the registered digest.
     cloud.ctl(&["image", "export", "micro", &file, "--config", &third])?;
     Ok(())
@@ -90,7 +79,7 @@ fn an_image_outlives_the_controller_that_took_it() -> anyhow::Result<()> {
     let image = micro_image()?;
     let image = image.to_str().context("a UTF-8 path")?;
     // The third controller would reject the upload for lack of space.
-    let first = client_of(&cloud, 1)?;
+    let first = cloud.config_for(1, false)?;
     cloud.ctl(&["image", "import", image, "--config", &first])?;
     let copies = [1, 2, 3].map(|number| files(&cloud, number));
     assert_eq!(copies, [FILES, FILES, 0]);

@@ -6,7 +6,7 @@ use nube_harness::{Cloud, Cloudctl, Size};
 const KEYS: usize = 24;
 /// The leader is killed before each of these writes.
 const KILLS: [usize; 2] = [6, 18];
-/// From this write on, the leader dies between the commit of a write and its response.
+/// The leader dies between the commit of this write and its response.
 const CRASH: usize = 9;
 
 fn public_key(cloud: &Cloud, number: usize) -> anyhow::Result<String> {
@@ -19,24 +19,32 @@ fn public_key(cloud: &Cloud, number: usize) -> anyhow::Result<String> {
     Ok(format!("{}.pub", path.display()))
 }
 
+/// Only the controller that the client calls passes the failpoint, so the client must start there.
+fn import_with_a_crash(cloud: &Cloud, name: &str, file: &str) -> anyhow::Result<()> {
+    cloud.process("controller-1")?.kill()?;
+    cloud.start_to_crash("request-committed@1")?;
+    let (armed, first) = (cloud.process("controller-1")?, cloud.config_for(1, true)?);
+    cloud.until("it leads", || {
+        cloud.ctl(&["cluster", "transfer-leader", "1"])?;
+        anyhow::ensure!(cloud.leader()? == 1, "another does");
+        Ok(())
+    })?;
+    cloud.ctl(&["whoami", "--config", &first])?;
+    assert!(armed.is_alive());
+    cloud.ctl(&["ssh-key", "import", name, file, "--config", &first])?;
+    cloud.until("it has crashed", || {
+        anyhow::ensure!(!armed.is_alive(), "the write has not reached it");
+        Ok(())
+    })
+}
+
 #[test]
 fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 3,
         nodes: 1,
     })?;
-    let mut armed = None;
     for number in 0..KEYS {
-        if number == CRASH {
-            cloud.process("controller-1")?.kill()?;
-            cloud.start_to_crash("request-committed@1")?;
-            cloud.until("it leads", || {
-                cloud.ctl(&["cluster", "transfer-leader", "1"])?;
-                anyhow::ensure!(cloud.leader()? == 1, "another does");
-                Ok(())
-            })?;
-            armed = Some(cloud.process("controller-1")?);
-        }
         if KILLS.contains(&number) {
             // Two of three remain. The killed one is restarted after the write.
             cloud
@@ -44,15 +52,14 @@ fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
                 .kill()?;
         }
         let (name, file) = (format!("key-{number}"), public_key(&cloud, number)?);
-        cloud.ctl(&["ssh-key", "import", &name, &file])?;
-        let has_crashed = armed.take_if(|it| !it.is_alive()).is_some();
-        if KILLS.contains(&number) || has_crashed {
+        if number == CRASH {
+            import_with_a_crash(&cloud, &name, &file)?;
+        } else {
+            cloud.ctl(&["ssh-key", "import", &name, &file])?;
+        }
+        if KILLS.contains(&number) || number == CRASH {
             cloud.start()?;
         }
-        assert!(
-            number + 1 != KILLS[1] || armed.is_none(),
-            "no write has reached it"
-        );
     }
     let list = cloud.json(&["ssh-key", "list"])?;
     let names: std::collections::BTreeSet<_> = list["ssh_keys"]
