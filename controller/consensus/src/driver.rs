@@ -216,7 +216,7 @@ impl<S: StateMachine> Driver<S> {
             let deadline = if self.core.has_more() {
                 Instant::now()
             } else {
-                next_tick
+                self.log.due().map_or(next_tick, |due| due.min(next_tick))
             };
             let taken = self.inbox.take(INPUTS_MAX, deadline);
             let now = Instant::now();
@@ -234,6 +234,9 @@ impl<S: StateMachine> Driver<S> {
             }
             let output = self.core.drain();
             self.perform(output);
+            if self.log.due().is_some_and(|due| due <= now) {
+                self.log.release();
+            }
         }
     }
 

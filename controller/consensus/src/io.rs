@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nube_failpoint::reach;
 
@@ -28,6 +28,9 @@ const QUEUE_MAX: usize = 4096;
 const JOINED_MAX: usize = 256;
 /// Time without work after which postponed bookkeeping is done.
 const IDLE: Duration = Duration::from_millis(200);
+/// How long a new commit index waits for a batch to be written with. Alone, it costs each member
+/// a thread switch and a write per entry. Readers of the live log see it that much later.
+const HOLD: Duration = Duration::from_millis(2);
 
 pub(crate) enum Task {
     Persist(Persist),
@@ -48,7 +51,9 @@ pub(crate) trait Outside: Send + 'static {
 }
 
 pub(crate) struct Log {
-    queue: SyncSender<Task>,
+    queue: SyncSender<Vec<Task>>,
+    /// Batches that nothing waits for, and when they must be queued.
+    held: (Vec<Task>, Option<Instant>),
     stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -75,16 +80,35 @@ impl Log {
             })?;
         Ok(Self {
             queue,
+            held: (Vec::new(), None),
             stopping,
             thread: Some(thread),
         })
     }
 
-    /// Queues a task. Waits while the queue is full.
-    pub(crate) fn push(&self, task: Task) {
+    /// Queues a task, or holds it until the next one or [`Self::due`]. Waits while the queue is
+    /// full.
+    pub(crate) fn push(&mut self, task: Task) {
+        let can_wait =
+            matches!(&task, Task::Persist(it) if !it.batch.must_sync && it.messages.is_empty());
+        self.held.0.push(task);
+        if can_wait {
+            self.held.1.get_or_insert_with(|| Instant::now() + HOLD);
+        } else {
+            self.release();
+        }
+    }
+
+    /// When to call [`Self::release`].
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.held.1
+    }
+
+    pub(crate) fn release(&mut self) {
+        let (tasks, _) = std::mem::take(&mut self.held);
         // While stopping, the log thread may have given up on a full disk. Nothing is acknowledged
         // any more, so the task may be dropped.
-        if self.queue.send(task).is_err() && !self.stopping.load(Ordering::Relaxed) {
+        if self.queue.send(tasks).is_err() && !self.stopping.load(Ordering::Relaxed) {
             crate::fatal::die("queue for the log", "the log thread is gone");
         }
     }
@@ -110,12 +134,12 @@ struct Writer<S, O> {
 struct GivenUp;
 
 impl<S: LogStorage, O: Outside> Writer<S, O> {
-    fn run(mut self, tasks: &Receiver<Task>) {
+    fn run(mut self, tasks: &Receiver<Vec<Task>>) {
         loop {
             let done = match tasks.recv_timeout(IDLE) {
                 Ok(first) => {
                     let more = tasks.try_iter().take(JOINED_MAX - 1);
-                    self.write(std::iter::once(first).chain(more))
+                    self.write(std::iter::once(first).chain(more).flatten())
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     self.must("settle the log", LogStorage::idle).map(|()| true)
@@ -225,33 +249,62 @@ mod test {
         }
     }
 
+    impl Outside for SyncSender<(u64, bool)> {
+        fn persisted(&self, number: u64, was_synced: bool) {
+            SyncSender::send(self, (number, was_synced)).expect("the test waits");
+        }
+        fn send(&self, _messages: Vec<Outgoing>) {}
+    }
+
+    fn storage_on(disk: &SimulatedDisk) -> DiskStorage {
+        let mut config = Config::new(1, [1; 16], "/member");
+        config.initial_voters = vec![1];
+        let opened = DiskStorage::open_on(Arc::new(disk.clone()), &config, Vec::new);
+        opened.expect("forms").0
+    }
+
+    fn batch(number: u64, must_sync: bool, messages: Vec<Outgoing>) -> Task {
+        let batch = PersistBatch {
+            number,
+            hard_state: Some(HardState::default()),
+            must_sync,
+            ..PersistBatch::default()
+        };
+        Task::Persist(Persist { batch, messages })
+    }
+
+    #[test]
+    fn a_batch_without_a_sync_is_written_with_the_next_one_or_when_released() {
+        let (outside, persisted) = sync_channel(4);
+        let storage = storage_on(&SimulatedDisk::new());
+        let mut log = Log::start(storage, outside, Arc::default()).expect("starts");
+        log.push(batch(1, false, Vec::new()));
+        log.push(batch(2, true, Vec::new()));
+        assert_eq!((persisted.recv(), log.due()), (Ok((2, true)), None));
+        log.push(batch(3, false, Vec::new()));
+        assert!(log.due().is_some());
+        log.release();
+        assert_eq!(persisted.recv(), Ok((3, false)));
+        log.push(batch(4, false, Vec::new()));
+        log.stop();
+        assert_eq!(Vec::from_iter(persisted), [(4, false)]);
+    }
+
     const CHILD: &str = "NUBE_TEST_FAILING_SYNC";
 
     #[test]
     fn b2_after_a_failed_sync_nothing_is_acknowledged_and_the_process_aborts() {
         if std::env::var_os(CHILD).is_some() {
             let disk = SimulatedDisk::new();
-            let mut config = Config::new(1, [1; 16], "/member");
-            config.initial_voters = vec![1];
-            let opened = DiskStorage::open_on(Arc::new(disk.clone()), &config, Vec::new);
-            let (storage, ..) = opened.expect("forms");
+            let storage = storage_on(&disk);
             disk.fail_next_sync();
-            let log = Log::start(storage, Loud, Arc::default()).expect("starts");
+            let mut log = Log::start(storage, Loud, Arc::default()).expect("starts");
             let to = Outgoing {
                 to: 2,
                 bytes: bytes::Bytes::new(),
                 snapshot: None,
             };
-            let batch = PersistBatch {
-                number: 1,
-                hard_state: Some(HardState::default()),
-                must_sync: true,
-                ..PersistBatch::default()
-            };
-            log.push(Task::Persist(Persist {
-                batch,
-                messages: vec![to],
-            }));
+            log.push(batch(1, true, vec![to]));
             std::thread::sleep(Duration::from_secs(10));
             return;
         }
