@@ -27,6 +27,15 @@ pub struct Args {
     /// Fewer and shorter rounds
     #[arg(long)]
     quick: bool,
+    /// Run these at full size despite --quick
+    #[arg(
+        long,
+        value_enum,
+        value_name = "PARTS",
+        value_delimiter = ',',
+        requires = "quick"
+    )]
+    full: Vec<Name>,
     /// Also write the results as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -136,7 +145,7 @@ pub fn run(args: &Args) -> Result<()> {
     let names: Vec<Name> = ALL.into_iter().filter(wanted).collect();
     build(&root, &names)?;
     let scratch = tempfile::tempdir().context("create a scratch directory")?;
-    let bench = Bench {
+    let mut bench = Bench {
         release: root.join("target/release"),
         answer: scratch.path().join("results.json"),
         quick: args.quick,
@@ -150,6 +159,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut failed = Vec::new();
     for name in names {
         eprintln!("measuring: {}", name.word());
+        bench.quick = args.quick && !args.full.contains(&name);
         match bench.part(name) {
             Ok(part) => report.parts.push(part),
             Err(error) => {
@@ -304,6 +314,9 @@ mod test {
                 .unwrap_or_else(|error| panic!("{error}"));
             assert!(cli.args.parts == [*name] && cli.args.quick);
         }
+        let cli = Cli::try_parse_from(["bench", "--quick", "--full", "fleet,ec2", "scale"]);
+        let args = cli.unwrap_or_else(|error| panic!("{error}")).args;
+        assert!(args.full == [Name::Fleet, Name::Ec2] && args.parts == [Name::Scale]);
         assert!(Cli::try_parse_from(["bench", "everything"]).is_err());
     }
 }

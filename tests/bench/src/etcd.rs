@@ -148,6 +148,14 @@ impl Etcd {
         (0..MEMBERS).map(port).collect()
     }
 
+    /// With `spread`, all members with the leader last. Otherwise only the leader.
+    pub async fn by_role(&self, spread: bool) -> anyhow::Result<Vec<String>> {
+        let mut others = self.addresses();
+        let leader = others.remove(self.ready().await?);
+        others.retain(|_| spread);
+        Ok([others, vec![leader]].concat())
+    }
+
     pub async fn connect(&self, address: &str) -> anyhow::Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?;
         let endpoint = endpoint.tcp_nodelay(true).tls_config(self.tls.clone())?;

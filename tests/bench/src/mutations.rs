@@ -15,7 +15,8 @@ use crate::load;
 use crate::measurement::{Aim, Measurement};
 use crate::write::Target;
 
-const CLIENTS: [usize; 3] = [1, 16, 256];
+/// The clients, and whether they are spread over the members. A single one then calls a follower.
+const ROWS: [(usize, bool); 4] = [(1, true), (1, false), (16, true), (256, true)];
 /// The controllers write their stores behind, which must not slow down etcd's next round.
 const STORES_SETTLE: Duration = Duration::from_millis(2_500);
 
@@ -62,12 +63,16 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         false => (5, Duration::from_secs(4)),
     };
     let mut measurements = Vec::new();
-    for clients in CLIENTS {
-        let mut row = Row::default();
+    for (clients, spread) in ROWS {
+        let mut row = Row {
+            spread,
+            ..Row::default()
+        };
         for round in 0..rounds {
             row.round(&pair, clients, length, round % 2 == 0).await?;
         }
-        let name = format!("mutations, {clients} clients");
+        let place = if spread { "" } else { " at the leader" };
+        let name = format!("mutations, {clients} clients{place}");
         measurements.push(row.measurement(&name, &peer)?);
     }
     measurements.extend(latency(&pair, rounds, length).await?);
@@ -79,6 +84,7 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
 /// The results of each round for one number of clients.
 #[derive(Default)]
 struct Row {
+    spread: bool,
     ours: Vec<f64>,
     theirs: Vec<f64>,
     p99_ms: [Vec<f64>; 2],
@@ -97,7 +103,7 @@ impl Row {
             if ours {
                 self.ours(pair, clients, length).await?;
             } else if let Some(etcd) = &pair.etcd {
-                let (target, addresses) = (Target::Etcd(etcd), etcd.addresses());
+                let (target, addresses) = (Target::Etcd(etcd), etcd.by_role(self.spread).await?);
                 let sum = load::run(&target, &addresses, clients, length).await?;
                 self.theirs.push(sum.rate);
                 self.p99_ms[1].push(sum.permille(990));
@@ -108,7 +114,7 @@ impl Row {
     }
 
     async fn ours(&mut self, pair: &Pair, clients: usize, length: Duration) -> anyhow::Result<()> {
-        let addresses = pair.endpoints.addresses(&pair.cloud, true)?;
+        let addresses = pair.endpoints.addresses(&pair.cloud, self.spread)?;
         let target = Target::Nube(&pair.endpoints, pair.node.clone());
         let before = commit_index(&pair.cloud)?;
         let sum = load::run(&target, &addresses, clients, length).await?;
@@ -153,9 +159,8 @@ async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result
         let sum = load::run(&target, &addresses, 1, length / 2).await?;
         ours.push(sum.permille(500));
         if let Some(etcd) = &pair.etcd {
-            let leader = etcd.ready().await?;
-            let addresses = &etcd.addresses()[leader..=leader];
-            let sum = load::run(&Target::Etcd(etcd), addresses, 1, length / 2).await?;
+            let addresses = etcd.by_role(false).await?;
+            let sum = load::run(&Target::Etcd(etcd), &addresses, 1, length / 2).await?;
             theirs.push(sum.permille(500));
         }
         sorted.extend(floor.run(length / 4)?);

@@ -1,8 +1,7 @@
 //! One durable, replicated write to Nube or etcd, over gRPC with mutual TLS.
 //!
 //! For Nube it drains or uncordons a node with a new request id: a log entry of about a hundred
-//! bytes, with a linearizable read before it and a stored response after it. For etcd it sets one
-//! key to a value of the same size.
+//! bytes, with a stored response. For etcd it sets one key to a value of the same size.
 
 use nube_proto::v1::ChangeNodeRequest;
 use nube_proto::v1::node_service_client::NodeServiceClient;
