@@ -187,6 +187,7 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
                     Some(Event::Storage(desired)) => {
                         self.driver.desire_volumes(&desired.volumes);
                         self.feed(Input::Incoming(desired.incoming()));
+                        self.feed(Input::Departing(desired.departing()));
                         self.storage.send_replace(desired);
                     }
                     Some(Event::Warm(specs)) => drop(self.warm.send_replace(specs)),

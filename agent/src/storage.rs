@@ -4,7 +4,7 @@
 pub mod convert;
 pub mod core;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,12 @@ impl Desired {
         incoming
             .filter_map(|it| Some((it.instance?, it.guest.clone())))
             .collect()
+    }
+
+    /// For the reconciler's `Input::Departing`.
+    pub fn departing(&self) -> BTreeSet<InstanceId> {
+        let sent = self.moves.iter().filter(|it| it.step == MoveStep::Send);
+        sent.filter_map(|it| it.instance).collect()
     }
 }
 

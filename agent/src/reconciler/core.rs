@@ -11,6 +11,7 @@
 //! record is written.
 
 mod arrival;
+mod departure;
 mod exchange;
 mod show;
 mod slot;
@@ -30,6 +31,7 @@ use crate::reconciler::plan::{Action, LeasePermit, Plan, plan};
 use crate::reconciler::report;
 use crate::reconciler::report::{Change, View};
 use crate::sandbox::watch::{GuestEnded, GuestExit};
+use departure::Departures;
 pub use exchange::{Input, Output};
 use slot::{Next, Slot, Writing};
 use slots::Slots;
@@ -48,6 +50,7 @@ pub struct Core {
     terms: Terms,
     paused: BTreeSet<InstanceId>,
     incoming: BTreeMap<InstanceId, arrival::Incoming>,
+    departures: Departures,
     next_token: u64,
     view: View,
     /// Time of the input being handled.
@@ -97,6 +100,7 @@ impl Core {
             terms: Terms::default(),
             paused: BTreeSet::new(),
             incoming: BTreeMap::new(),
+            departures: Departures::default(),
             next_token: 0,
             view,
             now_ms: 0,
@@ -138,6 +142,7 @@ impl Core {
             }
             Input::Incoming(incoming) => self.expect(incoming),
             Input::Arrived { found, was_live } => self.arrived(found, was_live),
+            Input::Departing(ids) => self.departures.list(ids),
             Input::Told(ids) => self.acknowledge_exits(ids),
             Input::Paused(paused) => {
                 let changed = &paused ^ &self.paused;
@@ -206,6 +211,7 @@ impl Core {
                 named.insert(id);
             }
         }
+        named.extend(self.departures.release());
         self.pin_images();
         self.prolong();
         self.settle_those(named);
@@ -318,6 +324,9 @@ impl Core {
         let mut planned = plan(slot.desired.as_ref(), &slot.machine, permit, now_ms);
         if !listed && planned.action != Some(Action::Fence) {
             // Without a list nothing is planned, but an expired lease still fences.
+            planned = Plan::default();
+        }
+        if planned.action == Some(Action::Do(Verb::Start)) && self.departures.holds(id) {
             planned = Plan::default();
         }
         let Some(action) = planned.action else {

@@ -29,6 +29,8 @@ pub enum Input {
     Incoming(BTreeMap<InstanceId, Option<Arc<GuestSpec>>>),
     /// One of them belongs to this host now. It comes before a list that has it.
     Arrived { found: Recovered, was_live: bool },
+    /// All instances that this host is sending to another. A `Desired` always follows.
+    Departing(BTreeSet<InstanceId>),
     /// The leader granted a lease.
     Lease(Held),
     /// The leader has committed that these instances were found dead.

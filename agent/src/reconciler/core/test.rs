@@ -344,3 +344,36 @@ fn an_end_after_the_deadline_is_the_fencers_work() {
         assert_eq!(seen.found_dead, early_ms == 0);
     }
 }
+
+#[test]
+fn a_guest_that_is_being_sent_boots_only_after_an_abort() {
+    const MOVER: InstanceId = InstanceId(1);
+    let (running, rebooted, evicted) = (2, 3, 1);
+    for (outcome, boots) in [(rebooted, 2), (evicted, 1)] {
+        let mut core = Core::recover(BTreeMap::new(), Vec::new(), Vec::new());
+        let mut world = World::default();
+        world.take(&mut core, &Move::List(vec![(MOVER.0, running)], 0));
+        world.come_to_rest(&mut core);
+        world.feed(&mut core, Input::Departing([MOVER].into()));
+        world.take(&mut core, &Move::List(vec![(MOVER.0, rebooted)], 0));
+        world.come_to_rest(&mut core);
+        assert!(world.runs.is_empty());
+        world.feed(&mut core, Input::Departing(BTreeSet::new()));
+        world.feed(&mut core, Input::Told(vec![MOVER]));
+        world.come_to_rest(&mut core);
+        assert!(world.runs.is_empty(), "the outcome is not known yet");
+        // An abort changes nothing of the instance.
+        let changed = (outcome == evicted).then(|| {
+            world.generation += 1;
+            world.desired(MOVER.0, outcome)
+        });
+        let list = Input::Desired {
+            desired_list: Vec::from_iter(changed),
+            unlisted: Some(Vec::new()),
+            fence_epoch: 0,
+        };
+        world.feed(&mut core, list);
+        world.come_to_rest(&mut core);
+        assert_eq!(world.next_pid, boots);
+    }
+}

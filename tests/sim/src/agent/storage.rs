@@ -51,6 +51,7 @@ impl World {
             storage.table.desire(&desired.volumes);
         }
         self.core(agent, reconciler::Input::Incoming(desired.incoming()));
+        self.core(agent, reconciler::Input::Departing(desired.departing()));
         self.storage_input(agent, Input::Desired(desired));
     }
 
