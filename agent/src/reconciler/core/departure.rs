@@ -1,5 +1,5 @@
 //! Instances that move away from this host. None of them may boot here, because the target may take
-//! over at any moment, and this host learns of that only later.
+//! over at any time, and this host learns of that only later.
 
 use std::collections::BTreeSet;
 
