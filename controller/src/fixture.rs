@@ -199,6 +199,7 @@ impl ClusterFixture {
                 reason: String::new(),
                 found_dead: false,
                 reboot_count: 0,
+                failed_generation: None,
             }],
             unknown: vec![],
         }));

@@ -172,6 +172,14 @@ pub fn observe(machine: &LocalInstance) -> ObservedInstance {
             _ => false,
         },
         reboot_count: machine.reboots.unwrap_or(0),
+        failed_generation: match &machine.phase {
+            Phase::Failed(it)
+                if state == InstanceState::Failed && it.version.epoch == machine.epoch =>
+            {
+                it.version.generation
+            }
+            _ => 0,
+        },
     }
 }
 

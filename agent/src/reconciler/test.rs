@@ -558,8 +558,10 @@ async fn a_start_that_fails_is_tried_a_few_times_and_leaves_no_process() {
     agent.reports(State::Failed, 2).await;
     assert_eq!(host.pid(), None);
     assert!(agent.sees().reason.contains("scripted"));
+    assert_eq!(agent.sees().failed_generation, 3);
     agent.desired(&desired(running(), 4)).await;
     agent.reports(State::Running, 4).await;
+    assert_eq!(agent.sees().failed_generation, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -189,6 +189,8 @@ fn observed(seen: &ObservedInstance, version: u32) -> Result<Observed, Status> {
         reason: cut(&seen.reason, REASON_BYTES_MAX),
         found_dead: seen.found_dead,
         reboot_count: seen.reboot_count,
+        failed_generation: Some(seen.failed_generation)
+            .filter(|it| *it > 0 && version >= nube_state::version::CONTINUITY),
     })
 }
 

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
-//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project |
+//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -81,6 +81,11 @@ pub fn needed(command: &Command) -> u32 {
         Command::RegisterImage(image) if image.layer.is_some() => 1,
         Command::CreateSnapshot(it) if it.image.layer.is_some() => 1,
         Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
+        Command::ReportInstances(it)
+            if it.observed.iter().any(|it| it.failed_generation.is_some()) =>
+        {
+            CONTINUITY
+        }
         Command::ReportInstances(report) => {
             let mut stages = report.observed.iter().map(|observed| observed.stage);
             if stages.any(|stage| stage == InstanceStage::Paused) {

@@ -144,6 +144,7 @@ impl Cluster {
                 reason: String::new(),
                 found_dead: false,
                 reboot_count: 0,
+                failed_generation: None,
             };
             let observed = self.state.instances_on(NodeId(node)).map(running).collect();
             let sequence = self.state.index;

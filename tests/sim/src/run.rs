@@ -308,7 +308,13 @@ impl World {
         };
         if let Some(instance) = state.instances.iter().find(unsettled) {
             let Instance { id, state, .. } = instance;
-            return Some(format!("{id} is still {}", state.word()));
+            let agent = self.agents.iter().find(|it| it.node == instance.node);
+            let process = agent.and_then(|it| it.process.as_ref());
+            let seen = process.and_then(|it| it.view.instances.get(id));
+            return Some(format!(
+                "{id} is still {}: {instance:?}; its host has {seen:?}",
+                state.word()
+            ));
         }
         let differs = (0..self.agents.len()).find_map(|agent| self.differs(state, agent));
         let differs = differs.or_else(|| self.unsettled_storage(state));

@@ -171,6 +171,9 @@ pub struct Observed {
     /// Reboots completed.
     #[n(7)]
     pub reboot_count: u64,
+    /// The generation that the host has given up on. From cluster version 2.
+    #[n(8)]
+    pub failed_generation: Option<u64>,
 }
 
 pub(crate) fn note_launch(_: &State, c: &LaunchInstances) -> Option<Note> {

@@ -194,7 +194,11 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
         }
         // A failed start applied no generation, so its report need not be current. But a failure of
         // the previous generation must not fail a new one that has no report yet.
-        InstanceState::Failed if current || !awaits_first_sign(instance) => {
+        InstanceState::Failed
+            if current
+                || observed.failed_generation == Some(instance.generation)
+                || !awaits_first_sign(instance) =>
+        {
             fail(state, instance, &observed.reason);
         }
         _ => {}

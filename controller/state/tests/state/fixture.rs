@@ -249,6 +249,7 @@ pub fn observed(instance: InstanceId, state: InstanceState, applied_generation: 
         reason: String::new(),
         found_dead: false,
         reboot_count: 0,
+        failed_generation: None,
     }
 }
 

@@ -92,6 +92,7 @@ fn observed() -> impl Strategy<Value = Observed> {
             reason: "ä".repeat(400),
             found_dead,
             reboot_count,
+            failed_generation: None,
         },
     )
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
+use nube_state::command::{Observed, PowerAction};
 use nube_state::instance_type::DiskLimits;
 use nube_state::{
     AccessRole, Command, InstanceStage, InstanceState, InstanceType, closing, codec, operator,
@@ -22,6 +23,13 @@ fn running(stage: InstanceStage) -> Command {
     let mut seen = observed(VM, InstanceState::Running, 1);
     seen.stage = stage;
     Command::ReportInstances(fixture::report(NODE, 1, 1_000, vec![seen]))
+}
+
+fn given_up(generation: u64) -> Observed {
+    Observed {
+        failed_generation: Some(generation),
+        ..observed(VM, InstanceState::Failed, 0)
+    }
 }
 
 #[test]
@@ -194,4 +202,21 @@ fn a_revocation_covers_every_earlier_renewal_within_the_same_second() {
         cluster.done(revoke_operators(None));
         assert!(!operator::is_valid(&cluster.state, issued));
     }
+}
+
+/// A host that was cut off never reported that it had begun.
+#[test]
+fn a_start_that_was_given_up_fails_without_an_earlier_report() {
+    let mut cluster = TestCluster::with_nodes(&[NODE]);
+    cluster.done(raise_version(2));
+    cluster.done(launch_one(VM, NODE));
+    cluster.report(NODE, vec![given_up(1)]);
+    cluster.done(fixture::action(VM, PowerAction::Start, false));
+    for (generation, state) in [(1, InstanceState::Pending), (2, InstanceState::Failed)] {
+        cluster.report(NODE, vec![given_up(generation)]);
+        assert_eq!(cluster.instance(VM).state, state);
+    }
+    assert_eq!(cluster.instance(VM).applied_generation, 0);
+    let report = Command::ReportInstances(fixture::report(NODE, 1, 9, vec![given_up(2)]));
+    assert_eq!(version::needed(&report), 2);
 }

@@ -189,6 +189,7 @@ impl History {
             reason: String::new(),
             found_dead: false,
             reboot_count: 0,
+            failed_generation: None,
         };
         for node in (1..=self.state.nodes.len() as u64).map(NodeId) {
             let changed = self.state.instances_on(node).filter(|it| it.state == from);

@@ -65,6 +65,7 @@ impl Year {
             reason: String::new(),
             found_dead: false,
             reboot_count: instance.reboot_count,
+            failed_generation: None,
         })
     }
 
