@@ -4,6 +4,7 @@
 pub mod cache;
 pub mod desired;
 pub mod facts;
+mod full_reports;
 pub mod metrics;
 pub mod networks;
 mod news;

@@ -296,14 +296,16 @@ impl AgentSession {
             // The acknowledgement lets the host boot a guest, which may have moved meanwhile.
             self.send_networks(controller_view, out);
             self.send_desired(controller_view.state, out);
-            let ack = |desired_revision| {
-                Output::Down(Down::ReportAck(ReportAck {
+            if let Some(desired_revision) = self.sent_revision(controller_view.state) {
+                out.push(Output::Down(Down::ReportAck(ReportAck {
                     agent_epoch,
                     sequence,
                     desired_revision,
-                }))
-            };
-            out.extend(self.sent_revision(controller_view.state).map(ack));
+                })));
+                // The agent may have repeated it while it waited.
+                self.waiting
+                    .take_if(|it| (it.agent_epoch, it.sequence) == (agent_epoch, sequence));
+            }
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::cache::Cache;
 use super::desired;
+use super::full_reports::{FullReports, Place};
 use super::session::Session;
 use crate::auth::identity;
 use crate::context::SharedContext;
@@ -24,11 +25,11 @@ use crate::sessions::SESSION_QUEUE;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, field};
 
-pub struct Service(SharedContext, Arc<Cache>);
+pub struct Service(SharedContext, Arc<Cache>, Arc<FullReports>);
 
 impl Service {
     pub fn new(context: SharedContext) -> Self {
-        Self(context, Arc::default())
+        Self(context, Arc::default(), Arc::default())
     }
 }
 
@@ -69,6 +70,7 @@ impl AgentService for Service {
         let session = Session {
             context: Arc::clone(&self.0),
             cache: Arc::clone(&self.1),
+            place: Arc::new(Place::new(Arc::clone(&self.2))),
             node,
             installation,
             down,

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_proto::agent::v1::controller_message::Message;
-use nube_proto::agent::v1::{AgentMessage, ControllerMessage};
+use nube_proto::agent::v1::{AgentMessage, ControllerMessage, agent_message};
 use nube_state::{Command, Envelope};
 use nube_types::NodeId;
 use tokio::sync::{Notify, mpsc};
 use tonic::{Status, Streaming};
 
 use super::cache::Cache;
+use super::full_reports::Place;
 use super::protocol::{AgentSession, ControllerView, Input, Output, Proposed};
 use super::service::check_current;
 use crate::context::SharedContext;
@@ -28,6 +29,7 @@ const CONFIRM_EVERY_MS: u64 = 50;
 pub struct Session {
     pub context: SharedContext,
     pub cache: Arc<Cache>,
+    pub(super) place: Arc<Place>,
     /// From the agent's certificate, as is `installation`.
     pub node: NodeId,
     pub installation: u64,
@@ -97,12 +99,14 @@ impl Session {
         let mut event = Event::LeaderView;
         loop {
             check_current(&context.views.now(), self.node, self.installation)?;
-            if let Event::Received(said) = &event
-                && let Some(nube_proto::agent::v1::agent_message::Message::Hello(hello)) =
-                    &said.message
+            if let Event::Received(received) = &event
+                && let Some(message) = &received.message
             {
-                let health = super::facts::health_of_host(hello);
-                context.agents.set_health(self.node, number, health);
+                self.place.note_received(message);
+                if let agent_message::Message::Hello(hello) = message {
+                    let health = super::facts::health_of_host(hello);
+                    context.agents.set_health(self.node, number, health);
+                }
             }
             let Some(outputs) = self.handle(&mut agent_session, event) else {
                 return Ok(());
@@ -154,6 +158,7 @@ impl Session {
                 if matches!(&message, Message::HeartbeatAck(ack) if ack.lease.is_some()) {
                     metrics::events().leases_granted.inc();
                 }
+                self.place.note_sent(&message);
                 self.send(message)?;
             }
             Output::Heard { is_known } => self
@@ -161,8 +166,12 @@ impl Session {
                 .agents
                 .record_contact(self.node, number, is_known),
             Output::Propose(command) => {
-                let proposal = propose(Arc::clone(&self.context), self.node, *command);
-                under_way.proposal = Some(Box::pin(proposal));
+                let (context, place) = (Arc::clone(&self.context), Arc::clone(&self.place));
+                let node = self.node;
+                under_way.proposal = Some(Box::pin(async move {
+                    let _turn = place.turn(&command).await;
+                    propose(context, node, *command).await
+                }));
             }
             Output::Confirm => {
                 let raft = self.context.raft.clone();

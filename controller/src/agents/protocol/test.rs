@@ -255,7 +255,8 @@ fn reports_are_acknowledged_after_their_commit_one_at_a_time() {
     assert_eq!(cloud.done(), ["report ack 1", "report 3"]);
     assert_eq!(cloud.handle(Input::Proposed(Proposed::Lost)), [""; 0]);
     assert_eq!(cloud.receive(report(3)), ["heard", "report 3"]);
-    assert_eq!(cloud.done(), ["report ack 3"]);
+    assert_eq!(cloud.receive(report(3)), ["heard"]);
+    assert_eq!(cloud.done(), ["report ack 3"], "and not its repetition");
 }
 
 #[test]
