@@ -113,11 +113,10 @@ impl Filter {
         })
     }
 
-    fn lets(&self, change: &Shown) -> bool {
-        let wanted =
-            self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == change.kind.word());
-        let own = change.project == Some(self.caller.project);
-        let may = match change.kind {
+    fn lets(&self, kind: Kind, project: Option<ProjectId>) -> bool {
+        let wanted = self.kinds.is_empty() || self.kinds.iter().any(|it| it == kind.word());
+        let own = project == Some(self.caller.project);
+        let may = match kind {
             Kind::Node => self.caller.sees_hosts(),
             Kind::Principal => self.all_projects,
             Kind::AccessKey => {
@@ -183,7 +182,7 @@ async fn watch(
             // The revisions are owned, so the history can advance while they are sent.
             let news = past.after(seen, whose).map_err(compacted)?;
             for revision in news {
-                let shown = revision.shown(&view).iter().filter(|change| filter.lets(change));
+                let shown = revision.shown(&view).iter().filter(|it| filter.lets(it.kind, it.project));
                 let changes: Vec<Bytes> = shown.map(|change| filter.bytes(change)).collect();
                 seen = revision.index;
                 if !changes.is_empty() {
@@ -239,12 +238,8 @@ fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
     let records = Watched::all(state).filter(|record| record.kind() != Kind::Event);
     let everything = records.chain(built_in_groups(state));
     let mine = everything
-        .filter(|record| {
-            let project = record.project();
-            filter.all_projects || project.is_none() || project == Some(filter.caller.project)
-        })
-        .map(|record| show(state, &record, false))
-        .filter(|change| filter.lets(change));
+        .filter(|record| filter.lets(record.kind(), record.project()))
+        .map(|record| show(state, &record, false));
     let changes: Vec<Bytes> = mine.map(|change| filter.bytes(&change)).collect();
     let part = |chunk| Encoded {
         initial: true,
