@@ -29,8 +29,17 @@ pub(super) struct Networks {
     /// records cannot go back.
     pub state: State,
     pub encoded: Encoded,
+    pub recent: Recent,
     /// A second of cluster time, and the records of the snapshots in it.
     paced: (u64, usize),
+}
+
+/// Spares a session a search of the change log for each of its host's networks.
+pub(super) struct Recent {
+    /// No earlier than the last change of each network.
+    changed_at: BTreeMap<NetworkId, u64>,
+    /// The same for those that are not listed.
+    begun: u64,
 }
 
 #[derive(Default)]
@@ -56,12 +65,25 @@ impl Cache {
         let kept = kept.get_or_insert_with(|| Networks {
             state: state.clone(),
             encoded: Encoded::default(),
+            recent: Recent::at(state.index),
             paced: (0, 0),
         });
         if kept.state.index < state.index {
-            // Digests then come from the tables, and reveal a change that the log has missed.
-            if kept.state.time.0 / DIGEST_EVERY_MS != state.time.0 / DIGEST_EVERY_MS {
+            let log = &state.derived.changes;
+            let is_new_period =
+                kept.state.time.0 / DIGEST_EVERY_MS != state.time.0 / DIGEST_EVERY_MS;
+            if is_new_period {
+                // Digests then come from the tables, and reveal a change that the log has missed.
                 kept.encoded = Encoded::default();
+            }
+            if is_new_period || !log.reaches(kept.state.index) {
+                kept.recent = Recent::at(state.index);
+            } else {
+                for scope in log.scopes(kept.state.index) {
+                    if let Scope::Network(id) = scope {
+                        kept.recent.changed_at.insert(id, state.index);
+                    }
+                }
             }
             kept.state = state.clone();
         }
@@ -93,6 +115,17 @@ impl Networks {
         };
         self.paced = (second, sent.saturating_add(records));
         sent < SNAPSHOT_RECORDS_PER_SECOND
+    }
+}
+
+impl Recent {
+    fn at(begun: u64) -> Self {
+        let changed_at = BTreeMap::new();
+        Self { changed_at, begun }
+    }
+
+    pub fn may_have_changed(&self, id: NetworkId, after: u64) -> bool {
+        *self.changed_at.get(&id).unwrap_or(&self.begun) > after
     }
 }
 

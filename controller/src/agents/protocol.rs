@@ -124,7 +124,14 @@ impl AgentSession {
         self.send_leadership(controller_view, out);
         match input {
             Input::LeaderView => {}
-            Input::Up(message) => self.listen(controller_view, *message, out)?,
+            Input::Up(message) => {
+                let is_heartbeat = matches!(message.message, Some(Up::Heartbeat(_)));
+                self.listen(controller_view, *message, out)?;
+                // One message of changes per heartbeat is enough, and its confirmation sends it.
+                if is_heartbeat && controller_view.leads() {
+                    return Ok(());
+                }
+            }
             Input::Proposed(Proposed::Applied(outcome)) => {
                 self.applied(controller_view, outcome, out)?;
             }

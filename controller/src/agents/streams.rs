@@ -157,19 +157,24 @@ impl NetworkStream {
         self.position.revision
     }
 
-    fn is_current(&self, state: &State) -> bool {
+    fn is_current(&self, state: &State, cache: &Cache) -> bool {
         let (log, checked) = (&state.derived.changes, self.position.checked);
-        let is_same = |id: &NetworkId| !log.may_have_changed(Scope::Network(*id), checked);
+        let has_changed = |shared: &mut Networks| {
+            self.networks.iter().any(|id| {
+                shared.recent.may_have_changed(*id, checked)
+                    && log.may_have_changed(Scope::Network(*id), checked)
+            })
+        };
         checked > 0
             && (log.newest() <= checked
                 || log.reaches(checked)
-                    && self.networks.iter().all(is_same)
+                    && !cache.networks(state, has_changed)
                     && self.networks == network::of_node(state, self.node))
     }
 
     pub fn next(&mut self, state: &State, cache: &Cache) -> Option<Down> {
         let with_digest = !self.is_complete && self.position.is_digest_due(state, self.node);
-        if self.is_current(state) && !with_digest {
+        if self.is_current(state, cache) && !with_digest {
             // The last message may be from a newer state than this one.
             self.position.checked = self.position.checked.max(state.index);
             return None;
@@ -208,7 +213,12 @@ impl NetworkStream {
         }
         let with_digest = position.is_digest_due(&shared.state, self.node);
         let digest = with_digest.then(|| digest(shared));
-        let Networks { state, encoded, .. } = shared;
+        let Networks {
+            state,
+            encoded,
+            recent,
+            ..
+        } = shared;
         let change = |id: &NetworkId, replaces, records| NetworkChange {
             network: id.0,
             replaces,
@@ -219,6 +229,9 @@ impl NetworkStream {
         for id in &wanted {
             if !self.networks.contains(id) {
                 networks.push(change(id, true, encoded.get(state, *id).all()));
+                continue;
+            }
+            if !recent.may_have_changed(*id, position.checked) {
                 continue;
             }
             let items = state

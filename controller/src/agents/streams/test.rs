@@ -65,6 +65,26 @@ fn a_launch_sends_one_port_and_one_instance_also_from_a_new_leader() {
 }
 
 #[test]
+fn a_host_gets_the_changes_that_other_sessions_brought_to_the_cache() {
+    let (mut cluster, cache) = (cluster(), Cache::default());
+    let island = cluster.network("island", true);
+    cluster.launch("lone", 1, island, &[]);
+    let [mut early, mut late] = [(); 2].map(|()| resumed(&cluster.state, 0, 0));
+    let next = |stream: &mut _, state: &_| networks(stream, state, &cache).map(|it| ids(&it));
+    next(&mut early, &cluster.state);
+    next(&mut late, &cluster.state);
+    let mut launched = Vec::new();
+    for (name, network) in [("a", NETWORK), ("b", island)] {
+        let id = cluster.launch(name, 1, network, &[]).0;
+        assert_eq!(next(&mut early, &cluster.state), Some(vec![id]));
+        launched.push(id);
+    }
+    let got = next(&mut late, &cluster.state).expect("news");
+    assert_eq!(BTreeSet::from_iter(got), BTreeSet::from_iter(launched));
+    assert_eq!(next(&mut late, &cluster.state), None);
+}
+
+#[test]
 fn a_restarted_leader_sends_a_snapshot_only_if_the_digests_differ() {
     let mut cluster = cluster();
     let state = &cluster.state;
