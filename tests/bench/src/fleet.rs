@@ -127,6 +127,9 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         "unreachable hosts while filling",
         unreachable.load(Ordering::Relaxed).into(),
     )?);
+    let silence = [hosts.longest_silence_ms() as f64];
+    let name = "longest time between a host's answered heartbeats";
+    rows.push(Measurement::alone(name, "ms", &silence)?);
 
     let mut afterwards = Calls::default();
     for round in 0..PROBES_AFTERWARDS {

@@ -16,7 +16,9 @@ use nube_agent::session::roster::Roster;
 use nube_agent::session::rules::LinkId;
 use nube_agent::session::{LinkEvent, link};
 use nube_harness::{Cloud, eventually};
-use nube_proto::agent::v1::{AgentMessage, Hello, ObservedInstance, agent_message};
+use nube_proto::agent::v1::{
+    AgentMessage, Hello, ObservedInstance, agent_message, controller_message,
+};
 use nube_proto::v1::{InstanceStage, InstanceState};
 use nube_types::NodeId;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType};
@@ -45,6 +47,7 @@ pub struct Hosts {
 struct Counts {
     mismatches: AtomicU64,
     broken_sessions: AtomicU64,
+    longest_silence_ms: AtomicU64,
 }
 
 /// Call before the cluster starts, because its processes inherit the limit.
@@ -98,6 +101,11 @@ impl Hosts {
     /// How often a host's view differed from the leader's digest.
     pub fn mismatches(&self) -> u64 {
         self.counts.mismatches.load(Ordering::Relaxed)
+    }
+
+    /// The longest time for which an open session had no answer to a heartbeat.
+    pub fn longest_silence_ms(&self) -> u64 {
+        self.counts.longest_silence_ms.load(Ordering::Relaxed)
     }
 
     pub fn broken_sessions(&self) -> u64 {
@@ -159,6 +167,7 @@ async fn host(endpoints: Endpoints, hello: Hello, counts: Arc<Counts>) {
         hub: Hub::recover(hello.agent_epoch, 0, roster, View::default()),
         view: View::default(),
         links: BTreeMap::new(),
+        answered: BTreeMap::new(),
         begun: Instant::now(),
         counts,
     };
@@ -177,6 +186,7 @@ struct Host {
     hub: Hub,
     view: View,
     links: BTreeMap<LinkId, mpsc::Sender<AgentMessage>>,
+    answered: BTreeMap<LinkId, Instant>,
     begun: Instant,
     counts: Arc<Counts>,
 }
@@ -189,13 +199,23 @@ impl Host {
                 HubInput::LinkUp(link)
             }
             LinkEvent::Down => {
+                self.answered.remove(&link);
                 let was_up = self.links.remove(&link).is_some();
                 self.counts
                     .broken_sessions
                     .fetch_add(was_up.into(), Ordering::Relaxed);
                 HubInput::LinkDown(link)
             }
-            LinkEvent::Received(message) => HubInput::Received(link, message),
+            LinkEvent::Received(message) => {
+                if matches!(message, controller_message::Message::HeartbeatAck(_))
+                    && let Some(last) = self.answered.insert(link, Instant::now())
+                {
+                    let ms = u64::try_from(last.elapsed().as_millis()).unwrap_or(u64::MAX);
+                    let longest = &self.counts.longest_silence_ms;
+                    longest.fetch_max(ms, Ordering::Relaxed);
+                }
+                HubInput::Received(link, message)
+            }
         }
     }
 

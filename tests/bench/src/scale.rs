@@ -24,6 +24,10 @@ const HOSTS: u32 = 32;
 const ROUNDS: u32 = 5;
 const IN_A_ROW: u32 = 20;
 const LONE: u32 = 5;
+/// The idle load that is subtracted varies by as much as a launch costs, so it needs many rounds.
+const LONE_ROUNDS: u32 = 30;
+/// They count towards the size at which they are measured.
+const MEASURED: u32 = ROUNDS * IN_A_ROW + LONE_ROUNDS * LONE;
 /// Long enough for a change to reach all hosts.
 const SPREAD: Duration = Duration::from_millis(250);
 /// Just below the cluster's limit, so that the timed launches are accepted.
@@ -105,9 +109,9 @@ async fn real(large: u32) -> anyhow::Result<Vec<Measurement>> {
     let leader = endpoints.addresses(&cloud, false)?;
     let tenant = Tenant::default_on(endpoints.connect(&leader[0]).await?);
     let small = u32::try_from(SMALL)?;
-    tenant.fill(small, "", "").await?;
+    tenant.fill(small - MEASURED, "", "").await?;
     let few = costs(&cloud, &tenant).await?;
-    let (begun, rest) = (Instant::now(), large - small - ROUNDS * (IN_A_ROW + LONE));
+    let (begun, rest) = (Instant::now(), large - small - MEASURED);
     tenant.fill(rest, "", "").await?;
     let rate = f64::from(rest) / begun.elapsed().as_secs_f64();
     let many = costs(&cloud, &tenant).await?;
@@ -134,7 +138,7 @@ async fn real(large: u32) -> anyhow::Result<Vec<Measurement>> {
 async fn costs(cloud: &Cloud, tenant: &Tenant) -> anyhow::Result<Costs> {
     let (mut costs, token) = (Costs::default(), tenant.settle().await?);
     let used_ms = || cpu::used_ms(cloud, &cloud.members());
-    for _ in 0..ROUNDS {
+    for _ in 0..LONE_ROUNDS {
         sleep(SPREAD).await;
         let (before, begun) = (used_ms()?, Instant::now());
         sleep(SPREAD * LONE).await;
@@ -148,6 +152,8 @@ async fn costs(cloud: &Cloud, tenant: &Tenant) -> anyhow::Result<Costs> {
         costs
             .lone_cpu_ms
             .push((used_ms()? - before - idle) / f64::from(LONE));
+    }
+    for _ in 0..ROUNDS {
         let before = used_ms()?;
         for _ in 0..IN_A_ROW {
             let begun = Instant::now();
