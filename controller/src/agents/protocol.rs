@@ -8,18 +8,18 @@
 //! At most one proposal and one confirmation are in flight. Of the messages that arrive meanwhile,
 //! only the newest of each kind is kept: agents resend what was not acknowledged.
 
+mod heartbeat;
 mod io;
 
 use nube_proto::agent::v1::agent_message::Message as Up;
 use nube_proto::agent::v1::controller_message::Message as Down;
 use nube_proto::agent::v1::{
-    AgentMessage, HealthReport, HeartbeatAck, KeyReport, Leadership, LeaseGrant, Report, ReportAck,
-    Resume, StorageReport, TrafficReport, WarmImages,
+    AgentMessage, HealthReport, KeyReport, Leadership, Report, ReportAck, Resume, StorageReport,
+    TrafficReport, WarmImages,
 };
 use nube_state::instance::keys;
 use nube_state::{Command, NodeFacts, Outcome, State, member, trust};
 use nube_types::NodeId;
-use nube_types::limits::LEASE_MS;
 use tonic::Status;
 
 pub use self::io::{Input, Output, Proposed};
@@ -27,7 +27,6 @@ use super::cache::Cache;
 use super::streams::{DesiredStream, NetworkStream};
 use super::{facts, news, storage};
 use crate::auth::secret::Secret;
-use crate::sessions::lease::{Grant, Leases};
 
 /// The controller's current state and Raft status.
 #[derive(Clone, Copy)]
@@ -220,62 +219,6 @@ impl AgentSession {
         if resume.networks_revision.is_some() {
             self.networks = Some(NetworkStream::new(state, self.node, Some(resume)));
         }
-    }
-
-    fn heartbeat(
-        &mut self,
-        controller_view: ControllerView<'_>,
-        sequence: u64,
-        out: &mut Vec<Output>,
-    ) {
-        if !controller_view.leads() {
-            out.push(self.ack(sequence, None));
-        } else if self.confirming.is_none() {
-            self.confirming = Some((sequence, controller_view.term));
-            out.push(Output::Confirm);
-        } else if let Some(older) = self.beat.replace(sequence) {
-            out.push(self.ack(older, None));
-        }
-    }
-
-    fn confirmed(
-        &mut self,
-        controller_view: ControllerView<'_>,
-        confirmed: bool,
-        leases: &mut Leases,
-        now_ms: u64,
-        out: &mut Vec<Output>,
-    ) {
-        let Some((sequence, term)) = self.confirming.take() else {
-            return;
-        };
-        // ReadIndex also succeeds on a follower, through another leader. It confirms this member's
-        // leadership only if the term is unchanged.
-        let led = confirmed && controller_view.leads() && controller_view.term == term;
-        let is_current = self.sent_revision(controller_view.state).is_some();
-        // A host that is committed as unreachable may be fenced, or have its instances replaced, by
-        // any later entry. It must register again first, so that the grant uses a view from after
-        // its return.
-        let node = controller_view.state.nodes.get(&self.node);
-        let node = node.filter(|node| led && is_current && node.reachable);
-        let grant = node.and_then(|node| leases.grant(self.node, term, node.fence_epoch, now_ms));
-        out.push(self.ack(sequence, grant));
-        if let Some(newer) = self.beat.take() {
-            self.heartbeat(controller_view, newer, out);
-        }
-    }
-
-    fn ack(&self, sequence: u64, grant: Option<Grant>) -> Output {
-        let duration_ms = u32::try_from(LEASE_MS).expect("seconds");
-        Output::Down(Down::HeartbeatAck(HeartbeatAck {
-            sequence,
-            lease: grant.map(|grant| LeaseGrant {
-                fence_epoch: grant.fence_epoch,
-                duration_ms,
-            }),
-            desired_revision: self.desired.as_ref().map(DesiredStream::revision),
-            networks_revision: self.networks.as_ref().map(NetworkStream::revision),
-        }))
     }
 
     /// Of the desired state, if what was sent is still current.

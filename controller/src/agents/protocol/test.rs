@@ -11,6 +11,7 @@ use nube_types::{InstanceId, LoadBalancerId, NetworkId, PlacementEpoch, ProjectI
 
 use super::*;
 use crate::fixture::{self, ClusterFixture};
+use crate::sessions::lease::Leases;
 
 const NODE: NodeId = NodeId(1);
 
