@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::context::SharedContext;
 
 /// So many hosts are woken for their networks at a time, and each delays the next turn by `PER_HOST`.
-/// Sooner, heartbeats wait behind the changes of a network that spans a thousand hosts.
 const TURN_HOSTS: usize = 50;
+/// A shorter time sends more and smaller messages, which compete with heartbeats.
 const PER_HOST: Duration = Duration::from_millis(2);
 
 /// The hosts that wait for changes of their networks. No I/O.
