@@ -33,7 +33,13 @@ async fn a_guest_has_a_conntrack_limit() {
         std::io::Result::Ok(())
     };
     let mut refused = 0;
-    // A busy host drops most of a round, so the next one is slower. Flows stay for half a minute.
+    // On a busy host, flows would otherwise expire faster than they are made.
+    let timeout = "/proc/sys/net/netfilter/nf_conntrack_udp_timeout";
+    inside
+        .run(move || std::fs::write(timeout, "3600"))
+        .await
+        .expect("set");
+    // A busy host drops most of a round, so the next one is slower.
     for pause_ms in 1..=20 {
         let sent = greedy.namespace.run(move || flood(pause_ms)).await;
         sent.expect("sent");
