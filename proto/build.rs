@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.enable_type_names();
     // An image is large, and most messages to hosts are small.
     config.boxed(".nube.agent.v1.FilesTarget.image");
+    config.boxed(".nube.agent.v1.InstanceSpec.media");
     config.boxed(".nube.agent.v1.StreamUp.message.backup");
     tonic_prost_build::configure()
         .bytes(".")

@@ -47,9 +47,18 @@ suite_moves() {
 suite_partitions() { own_tests; }
 suite_randomized() { own_tests; }
 suite_releases() { own_tests; }
+suite_screens() {
+    tests/browser-tools
+    tests/guest-tools
+    own_tests rescue
+}
 suite_storage() { own_tests; }
 suite_together() { own_tests; }
 suite_vms() { own_tests; }
+suite_windows() {
+    tests/guest-tools --all
+    own_tests
+}
 
 suite_simulator() { "$xtask" sim --minutes 30; }
 suite_mutants() { "$xtask" mutants --to 40; }

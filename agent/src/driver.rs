@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::{BootReport, Inventory};
-use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_proto::agent::v1::{BootReport, Inventory, ScreenshotTarget};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 
 use crate::error::DriverError;
@@ -29,7 +29,7 @@ use crate::runtime::exec::{Failed, Running};
 use crate::runtime::{Allocate, DiskCopy};
 use crate::sandbox::console::Console;
 use crate::sandbox::watch::GuestEnded;
-use crate::volume::VolumeSpec;
+use crate::volume::{Sources, VolumeSpec};
 
 const UNSUPPORTED: &str = "not supported by this driver";
 
@@ -213,6 +213,36 @@ pub trait Driver: Send + Sync + 'static {
     /// The packed UEFI variables of the VM that boots from a disk. Empty if there are none here.
     fn uefi_variables(&self, _disk: DiskId) -> Result<Vec<u8>, DriverError> {
         Ok(Vec::new())
+    }
+
+    /// Likewise the encrypted state of its TPM.
+    fn tpm_state(&self, _disk: DiskId) -> Result<Vec<u8>, DriverError> {
+        Ok(Vec::new())
+    }
+
+    /// Connects to a running VM's VNC server.
+    fn screen(
+        &self,
+        _instance: InstanceId,
+    ) -> impl Future<Output = Result<UnixStream, DriverError>> + Send {
+        std::future::ready(Err(DriverError::host("open screen", UNSUPPORTED)))
+    }
+
+    fn screenshot(
+        &self,
+        _instance: InstanceId,
+        _asked: ScreenshotTarget,
+    ) -> impl Future<Output = Result<Screenshot, DriverError>> + Send {
+        std::future::ready(Err(DriverError::host("take screenshot", UNSUPPORTED)))
+    }
+
+    /// Gives a running VM the discs of `spec`. A failure is also in its boot report.
+    fn change_discs(
+        &self,
+        _spec: &GuestSpec,
+        _sources: &dyn Sources,
+    ) -> impl Future<Output = Result<(), DriverError>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// How far a running VM has booted.

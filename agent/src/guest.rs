@@ -2,6 +2,7 @@
 
 pub mod config_drive;
 pub mod ignition;
+mod iso;
 pub mod keys;
 pub mod seed;
 
@@ -9,6 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use nube_types::hardware::Hardware;
+use nube_types::limits::CD_DRIVES;
 use nube_types::{InstanceId, NetworkId, PlacementEpoch, ProjectId, VolumeId};
 
 /// The validated specification of an instance. User-supplied text is only ever written into files
@@ -68,6 +70,73 @@ pub struct GuestSpec {
     /// Operations and MiB per second of a VM's own disk, where 0 is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_limits: Option<(u32, u32)>,
+    /// `None` if the VM has never had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub media: Option<Box<Media>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tpm: Option<Tpm>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub windows: Option<Windows>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Media {
+    pub discs: [Option<ImageSpec>; CD_DRIVES],
+    /// The index of the drive that the first boot of this run starts from.
+    pub boot_drive: Option<usize>,
+    pub rescue: Option<Rescue>,
+}
+
+/// While a VM is in rescue, the rest of its specification has the rescue system's kernel, devices
+/// and seed, and the VM's own disk.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Rescue {
+    pub image: ImageSpec,
+    /// The VM's own, for the inventory.
+    pub hardware: Hardware,
+    pub user_data: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Tpm {
+    /// Secret.
+    pub key: [u8; 32],
+    /// What a TPM starts with that has not run on this host. Empty for a new one.
+    pub state: Vec<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Windows {
+    /// Secret.
+    pub password: String,
+    pub disk_generation: u32,
+}
+
+impl GuestSpec {
+    pub fn disc(&self, drive: usize) -> Option<&ImageSpec> {
+        self.media.as_ref()?.discs.get(drive)?.as_ref()
+    }
+
+    pub fn boot_drive(&self) -> Option<usize> {
+        self.media.as_ref()?.boot_drive
+    }
+
+    pub fn rescue(&self) -> Option<&ImageSpec> {
+        Some(&self.media.as_ref()?.rescue.as_ref()?.image)
+    }
+
+    /// The images that a start needs besides its own.
+    pub fn media_images(&self) -> impl Iterator<Item = &ImageSpec> {
+        (0..CD_DRIVES)
+            .filter_map(|it| self.disc(it))
+            .chain(self.rescue())
+    }
+
+    /// It boots from a disc although only QEMU can load its own kernel, so this run cannot return
+    /// to its own system.
+    pub fn omits_kernel(&self) -> bool {
+        self.image.boot.is_some() && self.boot_drive().is_some()
+    }
 }
 
 /// Files of an image, by SHA-256 in lower-case hexadecimal.

@@ -25,7 +25,7 @@ const DEADLINE: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(12
 const BOOT_MAX: Duration = Duration::from_secs(600);
 const PAUSE_AFTER_BOOT: Duration = Duration::from_secs(60);
 
-/// The instances that should run and whose keys have changed since their launch.
+/// The instances that should run and whose keys or discs have changed since their launch.
 pub type Changed = Vec<Arc<GuestSpec>>;
 
 /// The update of one run to one version.
@@ -65,7 +65,8 @@ async fn run<D: Driver>(
             _ = ticks.tick() => true,
         };
         let mut earlier = std::mem::take(&mut updates);
-        for (spec, run_id) in running(&changed.borrow(), &view.borrow()) {
+        let all = running(&changed.borrow(), &view.borrow()).into_iter();
+        for (spec, run_id) in all.filter(|it| it.0.login.version > 0) {
             let update = earlier.remove(&spec.instance);
             let update = update.filter(|it| it.run_id == run_id && it.spec.login == spec.login);
             let update = update.unwrap_or_else(|| {
@@ -97,7 +98,7 @@ async fn run<D: Driver>(
     }
 }
 
-fn running(changed: &Changed, view: &View) -> Vec<(Arc<GuestSpec>, String)> {
+pub(crate) fn running(changed: &Changed, view: &View) -> Vec<(Arc<GuestSpec>, String)> {
     let run = |spec: &Arc<GuestSpec>| {
         let seen = view.instances.get(&spec.instance)?;
         let is_running =

@@ -13,6 +13,7 @@
 
 pub mod args;
 pub mod config;
+mod discs;
 pub mod driver;
 pub mod error;
 mod exporter;

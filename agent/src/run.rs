@@ -218,17 +218,12 @@ async fn serve<D: Driver + Storage>(
     let (agent_epoch, obeyed_term) = (journal.next_agent_epoch()?, journal.leader_term()?);
     let (driver, controllers) = (Arc::new(driver), Controllers::new());
     let images = image_cache(&config, facts, &controllers)?;
-    let (reconciler, view) = Reconciler::recover(
-        driver.clone(),
-        Arc::clone(&images),
-        journal.clone(),
-        deadline,
-        Clock::BootTime,
-    )
-    .await?;
+    let (clock, cache) = (Clock::BootTime, Arc::clone(&images));
+    let recovery = Reconciler::recover(driver.clone(), cache, journal.clone(), deadline, clock);
+    let (reconciler, view) = recovery.await?;
     let (to_reconciler, for_reconciler) = mpsc::channel(EVENTS_QUEUED);
     let (to_hub, for_hub) = mpsc::channel(EVENTS_QUEUED);
-    let (roster, wanted) = Roster::new(config.controllers.clone(), journal.controllers()?);
+    let (roster, addresses) = Roster::new(config.controllers.clone(), journal.controllers()?);
     let overlay = networks.as_ref().and_then(|networks| networks.overlay);
     let (desired, requested) = mpsc::unbounded_channel();
     let (tell, said) = mpsc::channel(EVENTS_QUEUED);
@@ -237,6 +232,8 @@ async fn serve<D: Driver + Storage>(
     let mut tasks = storage_tasks(&config, (&driver, &images), &reconciler, senders);
     let (changed_keys, key_task) = crate::keys::task(driver.clone(), view.clone(), tell.clone());
     tasks.spawn(key_task);
+    let wanted = (changed_keys.subscribe(), view.clone());
+    tasks.spawn(crate::discs::run(driver.clone(), images.clone(), wanted));
     let network_task = networks.map(|networks| networks.task(&config, requested, tell, handshake));
     let hub = HubTask::new(
         agent_epoch,
@@ -271,7 +268,7 @@ async fn serve<D: Driver + Storage>(
     tasks.spawn(reconciler.run(for_reconciler));
     tasks.spawn(hub.run(for_hub));
     tasks.spawn(renew::run(tls, controllers));
-    tasks.spawn(roster::run(shared, wanted));
+    tasks.spawn(roster::run(shared, addresses));
     until_asked(tasks).await
 }
 

@@ -164,7 +164,9 @@ impl HubTask {
                 fence_epoch,
             } => {
                 let changed = desired_list.iter().filter_map(|it| match &it.desire {
-                    Desire::Running(spec) if spec.login.version > 0 => Some(Arc::clone(spec)),
+                    Desire::Running(spec) if spec.login.version > 0 || spec.media.is_some() => {
+                        Some(Arc::clone(spec))
+                    }
                     _ => None,
                 });
                 let named = desired_list.iter().map(|it| it.instance);

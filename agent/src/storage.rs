@@ -64,6 +64,7 @@ impl Parts {
                 let facts = self.driver.facts(id);
                 result.awaits_start = facts.awaits_start;
                 result.uefi_variables = facts.uefi_variables;
+                result.tpm_state = facts.tpm_state;
             }
         }
     }
@@ -97,6 +98,22 @@ impl Parts {
     }
 }
 
+/// Guests decide how large their UEFI variables and TPMs are, and a message that is too long would
+/// end the host's session.
+fn split(mut report: StorageReport) -> Vec<StorageReport> {
+    let (mut parts, mut bytes) = (Vec::new(), 0);
+    for result in std::mem::take(&mut report.volumes) {
+        if bytes > nube_types::limits::CHUNK_BYTES {
+            parts.push(std::mem::take(&mut report));
+            bytes = 0;
+        }
+        bytes += prost::Message::encoded_len(&result);
+        report.volumes.push(result);
+    }
+    parts.push(report);
+    parts
+}
+
 type Running = BTreeMap<Key, (JoinHandle<()>, Arc<Progress>)>;
 
 pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock: Clock) {
@@ -128,13 +145,11 @@ pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock
                 Output::Abort(key) => running.get(&key).iter().for_each(|(task, _)| task.abort()),
                 Output::Report(mut report) => {
                     parts.add_facts(&mut report);
-                    if parts
-                        .leader
-                        .send(agent_message::Message::Storage(report))
-                        .await
-                        .is_err()
-                    {
-                        return;
+                    for part in split(report) {
+                        let message = agent_message::Message::Storage(part);
+                        if parts.leader.send(message).await.is_err() {
+                            return;
+                        }
                     }
                 }
             }
@@ -169,4 +184,31 @@ fn begin(
         drop(finish.send(Input::Finished { key, token, result }));
     });
     running.insert(key, (task, progress));
+}
+
+#[cfg(test)]
+mod test {
+    use nube_proto::agent::v1::VolumeResult;
+    use nube_types::limits::{MESSAGE_BYTES_MAX, TPM_STATE_BYTES_MAX};
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn full_tpms_are_reported_in_messages_that_fit() {
+        let full = VolumeResult {
+            tpm_state: vec![1; TPM_STATE_BYTES_MAX].into(),
+            ..VolumeResult::default()
+        };
+        let parts = split(StorageReport {
+            volumes: vec![full; 100],
+            ..StorageReport::default()
+        });
+        assert!(
+            parts
+                .iter()
+                .all(|it| it.encoded_len() < MESSAGE_BYTES_MAX / 4)
+        );
+        assert_eq!(parts.iter().flat_map(|it| &it.volumes).count(), 100);
+    }
 }

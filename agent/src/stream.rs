@@ -7,6 +7,7 @@ mod backup;
 mod disk;
 mod exec;
 mod metrics;
+mod screen;
 mod serial;
 
 use std::sync::Arc;
@@ -20,11 +21,13 @@ use nube_proto::agent::v1::{
     BackupTarget, DiskTarget, GrowTarget, MountReport, OpenStream, StreamDown, StreamOpened,
     StreamUp, TunnelTarget, open_stream, stream_up,
 };
-use nube_types::limits::{CHUNK_BYTES, EXECS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX};
-use nube_types::{InstanceId, PlacementEpoch, Share, Shares};
+use nube_types::limits::{
+    CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
+};
+use nube_types::{InstanceId, PlacementEpoch, Queue, Share, Shares};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -66,6 +69,9 @@ pub struct Streams<D> {
     places: Shares<String>,
     /// Commands cost more than other streams, so they have an additional limit.
     execs: Shares<InstanceId>,
+    viewers: Shares<InstanceId>,
+    /// Projects take turns, because a screenshot costs the agent up to 100 MiB and a core.
+    screenshots: Queue<String>,
     disks: disk::Copies,
     sampler: metrics::Sampler,
 }
@@ -78,6 +84,8 @@ impl<D: Driver> Streams<D> {
             sampler: metrics::Sampler::default(),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
+            viewers: Shares::new(usize::MAX, SCREEN_VIEWERS_MAX),
+            screenshots: Queue::new(1, 2),
         }
     }
 
@@ -133,6 +141,7 @@ impl<D: Driver> Streams<D> {
             Ok(Target::Log(log)) => send_log(&log, up, down).await,
             Ok(Target::Follow(log)) => serial::follow(log, up, down).await,
             Ok(Target::Console(console)) => serial::console(console, up, down).await,
+            Ok(Target::Screen(server)) => screen::relay(server, up, down).await,
             Ok(Target::Exec(id, _place)) => exec::exec(&*self.driver, id, up, down).await,
             Ok(Target::Backup(disks)) => {
                 self.disks
@@ -170,6 +179,11 @@ impl<D: Driver> Streams<D> {
             Some(open_stream::Kind::Console(_)) => {
                 let console = self.driver.console(id).await;
                 console.map(Target::Console).map_err(|e| e.to_string())
+            }
+            Some(open_stream::Kind::Screen(_)) => self.screen(id).await,
+            Some(open_stream::Kind::Screenshot(asked)) => {
+                let _turn = self.screenshots.take(open.project_id.clone()).await;
+                Target::message(self.driver.screenshot(id, *asked).await)
             }
             Some(open_stream::Kind::Exec(_)) => match self.execs.take(id) {
                 Some(place) => Ok(Target::Exec(id, place)),
@@ -213,6 +227,14 @@ impl<D: Driver> Streams<D> {
         }
     }
 
+    async fn screen(&self, id: InstanceId) -> Result<Target, String> {
+        let Some(place) = self.viewers.take(id) else {
+            return Ok(Target::Screen(None));
+        };
+        let server = self.driver.screen(id).await.map_err(|e| e.to_string())?;
+        Ok(Target::Screen(Some((server, place))))
+    }
+
     /// One attempt after the other until the guest accepts or time is up.
     async fn connect(&self, id: InstanceId, target: &TunnelTarget) -> Result<Target, String> {
         let port = u16::try_from(target.port).ok().filter(|port| *port != 0);
@@ -254,6 +276,7 @@ enum Target {
     Log(Bytes),
     Follow(BoxStream<'static, Bytes>),
     Console(Console),
+    Screen(Option<(UnixStream, Share<InstanceId>)>),
     Exec(InstanceId, Share<InstanceId>),
     Disk(InstanceId, DiskTarget),
     Backup(Vec<(DiskId, BackupTarget)>),

@@ -105,6 +105,9 @@ impl VolumeSpec {
 pub struct Facts {
     pub awaits_start: bool,
     pub uefi_variables: Bytes,
+    pub tpm_state: Bytes,
+    /// When those two were last read.
+    pub read_at: Option<std::time::Instant>,
 }
 
 #[derive(Debug)]

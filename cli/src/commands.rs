@@ -6,6 +6,7 @@ mod aws;
 mod backup;
 mod bill;
 mod budget;
+mod cd;
 mod clone;
 mod cluster;
 mod console;
@@ -34,16 +35,19 @@ mod move_instance;
 mod network;
 mod node;
 mod operation;
+mod password;
 mod path;
 mod port_forward;
 mod preview;
 mod price;
 mod principal;
 mod project;
+mod rescue;
 mod resize;
 mod route;
 mod scaling_group;
 mod scp;
+mod screen;
 mod security_group;
 mod shell;
 mod snapshot;
@@ -78,15 +82,15 @@ use crate::output::Output;
 pub const TOPICS: [(&str, &str); 11] = [
     (
         "Instance",
-        "launch list show start stop reboot resize rename update rebuild clone move delete label top identity type",
+        "launch list show start stop reboot resize rename update rebuild rescue unrescue clone move delete label top identity type",
     ),
     (
         "Guest access",
-        "ssh scp exec cp console logs port-forward ssh-key ssh-config inventory",
+        "ssh scp exec cp console screen screenshot password logs port-forward ssh-key ssh-config inventory",
     ),
     ("Scaling", "scaling-group scale"),
     ("Image", "image snapshot"),
-    ("Storage", "volume backup"),
+    ("Storage", "volume backup cd"),
     (
         "Network",
         "network subnet gateway route-table security-group address load-balancer explain-path",
@@ -128,6 +132,8 @@ pub enum Command {
     Rename(update::Rename),
     Update(update::Update),
     Rebuild(update::Rebuild),
+    #[command(flatten)]
+    Vm(Vm),
     Label(label::Label),
     Top(top::Top),
     /// Delete instances and their disks.
@@ -235,6 +241,17 @@ pub enum Disks {
     /// Follow and cancel moves and backups.
     #[command(subcommand, arg_required_else_help = true)]
     Operation(operation::OperationCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Vm {
+    Screen(screen::Screen),
+    Screenshot(screen::Screenshot),
+    Password(password::Password),
+    Rescue(rescue::Rescue),
+    Unrescue(rescue::Unrescue),
+    #[command(subcommand)]
+    Cd(cd::Cd),
 }
 
 // The commands about networks and their routes.
@@ -351,6 +368,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Login(args) => login::run(app, args).await?,
         Command::Resize(args) => resize::run(app, args).await?,
         Command::Console(args) => console::run(app, args).await?,
+        Command::Vm(command) => dispatch_vm(app, command).await?,
         Command::Logs(args) => logs::run(app, args).await?,
         Command::ScalingGroup(verb) => scaling_group::run(app, verb).await?,
         Command::Scale(args) => scaling_group::scale(app, args).await?,
@@ -384,6 +402,17 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::Tunnel(args) => tunnel::run(app, args).await?,
     }
     Ok(0)
+}
+
+async fn dispatch_vm(app: &App, command: Vm) -> Result<()> {
+    match command {
+        Vm::Screen(args) => screen::run(app, args).await,
+        Vm::Screenshot(args) => screen::screenshot(app, args).await,
+        Vm::Password(args) => password::run(app, args).await,
+        Vm::Rescue(args) => rescue::begin(app, args).await,
+        Vm::Unrescue(args) => rescue::end(app, args).await,
+        Vm::Cd(verb) => cd::run(app, verb).await,
+    }
 }
 
 async fn dispatch_local(app: &App, command: Local) -> Result<()> {

@@ -41,7 +41,22 @@ fn unpack_all() -> Result<()> {
         tar.args(["--strip-components=1", "--no-same-owner", "-xzf"]);
         succeeded(tar.arg(tarball).arg("-C").arg(place).output()?)?;
     }
-    Ok(())
+    let rows = modules(&out, Path::new("novnc"))?;
+    Ok(fs::write(out.join("novnc.rs"), format!("&[{rows}]"))?)
+}
+
+/// A row of the asset table for each script below this path.
+fn modules(out: &Path, name: &Path) -> Result<String> {
+    let (path, mut rows) = (out.join(name), Vec::new());
+    if path.is_dir() {
+        for entry in fs::read_dir(path)? {
+            rows.push(modules(out, &name.join(entry?.file_name()))?);
+        }
+    } else if name.extension().is_some_and(|it| it == "js") {
+        rows.push(format!("({name:?}, SCRIPT, &[package!({name:?})]),\n"));
+    }
+    rows.sort();
+    Ok(rows.concat())
 }
 
 /// Returns the path of a tarball that has the checksum.

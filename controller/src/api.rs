@@ -46,6 +46,7 @@ pub mod subnet;
 mod update;
 mod upload;
 mod user_data;
+mod vm;
 mod volume;
 pub mod watch;
 pub mod webhook;
@@ -72,6 +73,7 @@ pub fn routes(context: &SharedContext) -> Routes {
     services! {
         context,
         instance: instance_service_server::InstanceServiceServer,
+        vm: vm_service_server::VmServiceServer,
         instance_type: instance_type_service_server::InstanceTypeServiceServer,
         image: image_service_server::ImageServiceServer,
         snapshot: snapshot_service_server::SnapshotServiceServer,

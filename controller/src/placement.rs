@@ -102,7 +102,10 @@ pub fn needs(request: &Request) -> HostNeeds {
 
 /// Reconstructs an instance's scheduling request.
 pub fn asked(state: &State, instance: &Instance) -> Request {
-    let (kept, image) = (instance.reserved(), instance.pinned.unwrap_or_default());
+    let (kept, image) = (
+        instance.reserved(),
+        nube_state::instance::pinned::total(instance),
+    );
     let disk = Mib(kept.disk.0.saturating_add(image.0));
     of_instance(state, instance, (kept.vcpus, kept.memory, disk))
 }
@@ -116,7 +119,10 @@ pub fn with_image(state: &State, image: ImageId, disk: Mib) -> Mib {
 /// `size` is vCPUs, memory and disk.
 pub fn of_instance(state: &State, instance: &Instance, size: (u32, Mib, Mib)) -> Request {
     Request {
-        driver: driver(state.images.get(&instance.image), Some(instance.hardware())),
+        driver: driver(
+            state.images.get(&instance.image),
+            Some(instance.hardware_needed()),
+        ),
         ..request(state, instance.image, size, &instance.needs)
     }
 }

@@ -8,12 +8,13 @@ use std::{env, fs};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const IMAGES: [&str; 5] = [
+const IMAGES: [&str; 6] = [
     "debian-12",
     "debian-12-container",
     "micro",
     "micro-container",
     "micro-ec2",
+    "rescue",
 ];
 
 fn main() -> Result<()> {

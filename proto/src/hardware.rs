@@ -1,6 +1,8 @@
 //! Converts virtual hardware to and from its message.
 
-use nube_types::hardware::{Choice, Clock, Devices, DiskBus, Hardware, MachineType, NetworkCard};
+use nube_types::hardware::{
+    Choice, Clock, Devices, DiskBus, Firmware, Hardware, MachineType, NetworkCard, Os, Switch,
+};
 
 use crate::image::Violation;
 use crate::v1;
@@ -17,6 +19,7 @@ impl v1::Hardware {
             let value = (number != 0).then(|| known(number).ok_or_else(unknown));
             value.transpose()
         }
+        let switch = (Switch::from_number, Switch::WORDS);
         Ok(Choice {
             disk_bus: read(
                 "hardware.disk_bus",
@@ -38,6 +41,14 @@ impl v1::Hardware {
                 self.clock,
                 (Clock::from_number, Clock::WORDS),
             )?,
+            os: read("hardware.os", self.os, (Os::from_number, Os::WORDS))?,
+            firmware: read(
+                "hardware.firmware",
+                self.firmware,
+                (Firmware::from_number, Firmware::WORDS),
+            )?,
+            secure_boot: read("hardware.secure_boot", self.secure_boot, switch)?,
+            tpm: read("hardware.tpm", self.tpm, switch)?,
         })
     }
 
@@ -55,6 +66,10 @@ impl From<Choice> for v1::Hardware {
             network_card: choice.network_card.map_or(0, |it| it as i32),
             machine: choice.machine.map_or(0, |it| it as i32),
             clock: choice.clock.map_or(0, |it| it as i32),
+            os: choice.os.map_or(0, |it| it as i32),
+            firmware: choice.firmware.map_or(0, |it| it as i32),
+            secure_boot: choice.secure_boot.map_or(0, |it| it as i32),
+            tpm: choice.tpm.map_or(0, |it| it as i32),
         }
     }
 }
@@ -77,6 +92,10 @@ impl From<Hardware> for v1::Hardware {
             network_card: devices.network_card as i32,
             machine: devices.machine as i32,
             clock: devices.clock as i32,
+            os: devices.os as i32,
+            firmware: devices.firmware as i32,
+            secure_boot: devices.secure_boot as i32,
+            tpm: devices.tpm as i32,
         }
     }
 }

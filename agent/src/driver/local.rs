@@ -17,6 +17,7 @@ mod inventory;
 mod keys;
 mod measure;
 mod moves;
+mod peripherals;
 mod prepare;
 mod recover;
 mod remove;
@@ -34,10 +35,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::{BootReport, Inventory};
-use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand};
+use nube_proto::agent::v1::{BootReport, Inventory, ScreenshotTarget};
+use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -62,7 +63,7 @@ use crate::sandbox::record::{self, Directory, Record};
 use crate::sandbox::watch::{Context, GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
 use crate::transfer::Listener;
-use crate::volume::{VolumeSpec, Volumes};
+use crate::volume::{Sources, VolumeSpec, Volumes};
 
 /// Number of ended runs that may wait for the reconciler. If there are more, the tasks
 /// that watch the guests wait.
@@ -101,6 +102,8 @@ struct Slot {
     standing: Option<Record>,
     /// The VM has resumed from a boot snapshot, and no tunnel has reached it since.
     awaits_first_login: bool,
+    /// Why the last change of its discs failed.
+    cd_problem: String,
 }
 
 impl Slot {
@@ -394,6 +397,26 @@ impl Driver for LocalDriver {
 
     fn uefi_variables(&self, disk: DiskId) -> Result<Vec<u8>, DriverError> {
         self.variables_of(disk)
+    }
+
+    fn tpm_state(&self, disk: DiskId) -> Result<Vec<u8>, DriverError> {
+        self.tpm_state_of(disk)
+    }
+
+    async fn screen(&self, instance: InstanceId) -> Result<UnixStream, DriverError> {
+        self.open_screen(instance).await
+    }
+
+    async fn screenshot(
+        &self,
+        id: InstanceId,
+        asked: ScreenshotTarget,
+    ) -> Result<Screenshot, DriverError> {
+        self.capture_screen(id, asked).await
+    }
+
+    async fn change_discs(&self, spec: &GuestSpec, from: &dyn Sources) -> Result<(), DriverError> {
+        self.sync_discs(spec, from).await
     }
 
     async fn boot_report(&self, instance: InstanceId) -> Result<BootReport, DriverError> {

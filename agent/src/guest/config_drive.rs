@@ -1,5 +1,5 @@
-//! The files of an OpenStack config drive, as FreeBSD's nuageinit reads them. The guest gets its
-//! address and resolver by DHCP.
+//! The files of an OpenStack config drive, for FreeBSD's nuageinit or for cloudbase-init. The guest
+//! gets its address and resolver by DHCP.
 //!
 //! nuageinit reads no vendor data, and gives its default user a well-known password. So the host
 //! key and the ban on password logins go before the tenant's user-data.
@@ -19,7 +19,7 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
     let keys: Map<_, _> = keys
         .map(|(at, key)| (format!("key-{at}"), key.into()))
         .collect();
-    let meta_data =
+    let mut meta_data =
         json!({ "uuid": spec.instance, "hostname": spec.hostname, "public_keys": keys });
     let (mac, mtu) = (seed::mac_text(spec.port.mac), spec.port.mtu);
     let network = json!({
@@ -27,11 +27,26 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
         "networks": [{ "id": "network0", "type": "ipv4_dhcp", "link": "port0" }],
         "services": [],
     });
-    vec![
-        ("meta_data.json", meta_data.to_string().into_bytes()),
-        ("network_data.json", network.to_string().into_bytes()),
-        ("user_data", user_data(spec)),
-    ]
+    let mut files = vec![("network_data.json", network.to_string().into_bytes())];
+    match &spec.windows {
+        None => files.push(("user_data", user_data(spec))),
+        Some(windows) => {
+            let user = nube_proto::machine::windows_user(&spec.login.user);
+            meta_data["meta"] = json!({ "admin_username": user });
+            meta_data["admin_pass"] = json!(windows.password);
+            files.extend(
+                (!spec.user_data.is_empty()).then(|| ("user_data", spec.user_data.clone())),
+            );
+            // For Linux on this hardware.
+            let vendor = seed::cloud_vendor_data(spec, Some(&spec.ssh_host_private_key));
+            files.push((
+                "vendor_data.json",
+                json!({ "cloud-init": vendor }).to_string().into_bytes(),
+            ));
+        }
+    }
+    files.insert(0, ("meta_data.json", meta_data.to_string().into_bytes()));
+    files
 }
 
 fn user_data(spec: &GuestSpec) -> Vec<u8> {

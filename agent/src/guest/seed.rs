@@ -9,7 +9,7 @@ use std::io::{self, Cursor, Write};
 use nube_types::net::{GATEWAY_V6, RESOLVER};
 use serde_json::{Value, json};
 
-use crate::guest::{GuestSpec, PortSpec, config_drive, domain_of, keys};
+use crate::guest::{GuestSpec, PortSpec, config_drive, domain_of, iso, keys};
 
 /// Fresh random bytes per start: a clone must not share its parent's.
 const ENTROPY_BYTES: usize = 64;
@@ -116,11 +116,15 @@ pub fn has_volume(spec: &GuestSpec) -> bool {
     is_wanted && !spec.metadata_only && !spec.without_token
 }
 
-/// A FAT volume: cloud-init's NoCloud source, or a config drive.
+/// cloud-init's NoCloud source, or a config drive. It is FAT, but a CD for Windows, where
+/// cloudbase-init needs further programs to read FAT.
 pub fn volume(spec: &GuestSpec) -> io::Result<Vec<u8>> {
     if spec.config_drive {
-        let (label, directory) = (*b"config-2   ", ["openstack", "latest"]);
-        return fat(label, &directory, config_drive::files(spec));
+        let (directory, files) = (["openstack", "latest"], config_drive::files(spec));
+        return match spec.windows {
+            Some(_) => Ok(iso::write("config-2", &directory, &files)),
+            None => fat(*b"config-2   ", &directory, files),
+        };
     }
     let names = ["meta-data", "network-config", "vendor-data"];
     let texts = cloud_texts(spec).map(String::into_bytes);
@@ -293,6 +297,9 @@ pub(super) mod test {
             config_drive: false,
             hardware: nube_types::hardware::Hardware::default(),
             uefi_variables: Vec::new(),
+            media: None,
+            tpm: None,
+            windows: None,
         }
     }
 

@@ -338,6 +338,9 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
     }
 }
 

@@ -2,6 +2,8 @@
 //! [`Desire::Refused`], with a reason for the owner. If even its id is invalid, the caller logs it
 //! and ignores it.
 
+mod media;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -9,14 +11,14 @@ use nube_proto::agent::v1::{self, InstanceSpec, Port};
 use nube_proto::v1::{
     Blob, Datasource, DesiredState, DiskFormat as WireFormat, Firmware, HostFailurePolicy, Image,
 };
-use nube_types::hardware::{Hardware, VERSION_FIRST, VERSION_LATEST};
+use nube_types::hardware::{Hardware, Os, VERSION_FIRST, VERSION_LATEST};
 use nube_types::limits::{
     CMDLINE_BYTES_MAX, IMAGE_FILE_BYTES_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
 };
 use nube_types::{InstanceId, Name, PlacementEpoch};
 
 use crate::guest::keys::Login;
-use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec};
+use crate::guest::{DirectBoot, DiskFormat, GuestSpec, ImageSpec, PortSpec, Tpm, Windows};
 use crate::network::spec::mac;
 use crate::reconciler::instance::{Desire, DesiredInstance, Version};
 
@@ -91,13 +93,7 @@ pub fn warm(mut spec: InstanceSpec) -> Result<GuestSpec, String> {
     guest(InstanceId(0), PlacementEpoch(0), false, spec)
 }
 
-fn guest(
-    instance: InstanceId,
-    epoch: PlacementEpoch,
-    leased: bool,
-    spec: InstanceSpec,
-) -> Result<GuestSpec, String> {
-    let hostname = Name::new(&spec.hostname).map_err(|e| format!("hostname: {e}"))?;
+fn check_limits(spec: &InstanceSpec) -> Result<(), String> {
     if spec.vcpus == 0 || spec.vcpus > VCPUS_MAX {
         return Err(format!("{} vCPUs are not 1 to {VCPUS_MAX}", spec.vcpus));
     }
@@ -119,12 +115,37 @@ fn guest(
     if host_key.len() > HOST_KEY_BYTES_MAX || !host_key.bytes().all(key_text) {
         return Err("the host key is too long or not ASCII text".to_owned());
     }
+    Ok(())
+}
+
+fn guest(
+    instance: InstanceId,
+    epoch: PlacementEpoch,
+    leased: bool,
+    spec: InstanceSpec,
+) -> Result<GuestSpec, String> {
+    let hostname = Name::new(&spec.hostname).map_err(|e| format!("hostname: {e}"))?;
+    check_limits(&spec)?;
+    let hardware = hardware(spec.hardware.unwrap_or_default())?;
+    let windows = (hardware.devices.os == Os::Windows).then_some(Windows {
+        password: spec.password,
+        disk_generation: spec.disk_generation,
+    });
+    let key = hardware
+        .devices
+        .tpm
+        .is_on()
+        .then(|| spec.tpm_key[..].try_into());
+    let key = key.transpose().map_err(|_| "the TPM has no key")?;
     let image_wire = spec.image.ok_or("no image was named")?;
-    let metadata_only = image_wire.datasource() == Datasource::Ec2;
-    let without_token = image_wire.datasource() == Datasource::NocloudNet;
-    let config_drive = image_wire.datasource() == Datasource::ConfigDrive;
+    let datasource = windows
+        .as_ref()
+        .map_or(image_wire.datasource(), |_| Datasource::ConfigDrive);
+    let metadata_only = datasource == Datasource::Ec2;
+    let without_token = datasource == Datasource::NocloudNet;
+    let config_drive = datasource == Datasource::ConfigDrive;
     let login = login(&image_wire, spec.key_changes.unwrap_or_default())?;
-    Ok(GuestSpec {
+    let guest = GuestSpec {
         login,
         instance,
         epoch,
@@ -146,12 +167,19 @@ fn guest(
         cold: spec.cold,
         without_token,
         requires_kvm: spec.requires_kvm,
-        hardware: hardware(spec.hardware.unwrap_or_default())?,
+        hardware,
         uefi_variables: spec.uefi_variables.to_vec(),
         config_drive,
         project: spec.project_id.parse().ok(),
         disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second)).filter(|it| *it != (0, 0)),
-    })
+        media: None,
+        tpm: key.map(|key| Tpm {
+            key,
+            state: spec.tpm_state.to_vec(),
+        }),
+        windows,
+    };
+    media::add(guest, spec.media)
 }
 
 fn hardware(wanted: nube_proto::v1::Hardware) -> Result<Hardware, String> {

@@ -147,6 +147,9 @@ async fn perform<D: Driver, I: Images>(
                 .ensure(&spec.image)
                 .await
                 .map_err(|e| e.to_string())?;
+            for image in spec.media_images() {
+                images.ensure(image).await.map_err(|e| e.to_string())?;
+            }
             match verb {
                 Verb::Prepare => driver.prepare(spec, &files).await.map_err(text)?,
                 // Wait here, because a fetch holds no permit and a delete can abort it.

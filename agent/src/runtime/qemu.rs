@@ -2,6 +2,7 @@
 
 pub(crate) mod boot_loader;
 pub(crate) mod boot_snapshot;
+pub(crate) mod cd;
 mod clock;
 mod command_line;
 mod copier;
@@ -15,11 +16,14 @@ mod grow;
 pub mod guest_agent;
 mod migrate;
 pub(crate) mod overlay;
+pub(crate) mod screen;
 mod start;
+pub(crate) mod tpm;
 pub(crate) mod uefi;
 mod volume;
 
 use std::collections::HashMap;
+use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -42,6 +46,7 @@ use crate::host::cgroup::Limits;
 use crate::host::lock;
 use crate::sandbox::Host;
 use crate::sandbox::process::{Lock, Process, reconnect};
+use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, Live};
 use crate::volume::{Disk, User};
@@ -124,6 +129,20 @@ impl Qemu {
         guest_agent::is_there(&control, wait).await?;
         agent.ok_or(guest_agent::Error::Absent)
     }
+}
+
+/// Runs a command that opens a file. Each gets a new set, because a paused QEMU keeps removed ones.
+async fn with_fd_set(
+    control: &Qmp,
+    file: BorrowedFd<'_>,
+    command: &str,
+    arguments: impl FnOnce(u32) -> serde_json::Value,
+) -> Result<(), qmp::Error> {
+    let number = rand::random_range(1 << 16..1 << 31);
+    let set = serde_json::json!({ "fdset-id": number });
+    control.execute("add-fd", set.clone(), Some(file)).await?;
+    let done = control.execute(command, arguments(number), None).await;
+    done.and(volume::remove(control, "remove-fd", set).await)
 }
 
 #[tonic::async_trait]
@@ -210,6 +229,7 @@ impl Runtime for Qemu {
         lock: Lock,
     ) -> Result<Live, DriverError> {
         let live = self.resume_or_boot(record, context, lock).await?;
+        tpm::bind(&self.host, record, &live);
         volume::limit_own_disk(&record.spec, &live).await;
         self.attach_guest_agent(record.spec.instance, &live);
         if live.run.resumed && self.host.config.accelerator() == Accelerator::Kvm {
@@ -219,6 +239,9 @@ impl Runtime for Qemu {
     }
 
     async fn adopt(&self, process: Process, context: Context) -> Result<Option<Live>, DriverError> {
+        if tpm::is_swtpm(process.run.pid) {
+            return Ok(None);
+        }
         let connection = reconnect(&context).await;
         if let Some((control, _)) = &connection {
             // Cancel any disk copy that an earlier agent started.

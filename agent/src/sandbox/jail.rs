@@ -13,6 +13,8 @@
 //!  /volumes                       sockets of its Ceph volumes, on a host that has Ceph
 //! ```
 //!
+//! `swtpm` is confined in the same way, and has its state in `/volumes`.
+//!
 //! These files come from the distribution's packages, are read-only, and reveal only which versions
 //! are installed. They stay mounted after the start, because the C library loads some of its parts
 //! late, for example when a thread exits.
@@ -51,6 +53,8 @@ pub enum View {
     Program,
     /// Its own program, and the device `/dev/kvm`.
     ProgramAndKvm,
+    /// Its own program, and it may write to [`SOCKETS`].
+    ProgramAndState,
 }
 
 /// The namespaces and the root of one process, described before the process exists:
@@ -65,6 +69,8 @@ pub struct Jail {
     files: Vec<CString>,
     /// Paths on the host, and where they are mounted in the new root.
     shown: Vec<(CString, CString)>,
+    /// The one of those that is not read-only.
+    writable: Option<CString>,
 }
 
 impl Jail {
@@ -104,6 +110,9 @@ impl Jail {
                 .iter()
                 .map(|path| inside(path))
                 .collect::<io::Result<_>>()?,
+            writable: (view == View::ProgramAndState)
+                .then(|| inside(Path::new(SOCKETS)))
+                .transpose()?,
             files,
             shown: shown.iter().map(both).collect::<io::Result<_>>()?,
         })
@@ -164,6 +173,16 @@ impl Jail {
         }
         for (from, at) in &self.shown {
             mount(Some(from), at, None, libc::MS_BIND, None)?;
+            if self.writable.as_ref() == Some(at) {
+                mount(
+                    None,
+                    at,
+                    None,
+                    libc::MS_REMOUNT | libc::MS_BIND | INERT,
+                    None,
+                )?;
+                continue;
+            }
             // No `NODEV`, because some of the files are devices. The process cannot create others.
             make_read_only(at, libc::MS_NOSUID)?;
         }

@@ -14,7 +14,7 @@ use nube_os::durable;
 use nube_types::{InstanceId, PlacementEpoch};
 use serde::{Deserialize, Serialize};
 
-use crate::guest::{GuestSpec, ImageFiles};
+use crate::guest::{GuestSpec, ImageFiles, ImageSpec};
 
 /// 2: each placement has a disk of its own.
 const VERSION: u32 = 2;
@@ -61,6 +61,11 @@ impl Record {
             layer: files.layer.clone(),
             is_incoming: false,
         }
+    }
+
+    /// The file of one of its media. The cache has all files in one directory.
+    pub fn cached(&self, image: &ImageSpec) -> PathBuf {
+        self.disk.with_file_name(&image.disk_sha256)
     }
 }
 
@@ -124,6 +129,16 @@ impl Directory {
         self.path.join("uefi-variables.fd")
     }
 
+    /// The only directory. It belongs to the instance's uid, so nothing in it can be trusted.
+    pub fn tpm(&self) -> PathBuf {
+        self.path.join("tpm")
+    }
+
+    /// The changes to the disk of a rescue system.
+    pub fn rescue_overlay(&self) -> PathBuf {
+        self.path.join("rescue.qcow2")
+    }
+
     fn record(&self) -> PathBuf {
         self.path.join("record.json")
     }
@@ -185,7 +200,9 @@ impl Directory {
         let last = [self.record(), self.removing()];
         for entry in entries {
             let path = entry?.path();
-            if !last.contains(&path) {
+            if path == self.tpm() {
+                std::fs::remove_dir_all(&path)?;
+            } else if !last.contains(&path) {
                 std::fs::remove_file(&path)?;
             }
         }

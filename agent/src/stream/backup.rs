@@ -19,6 +19,7 @@ use super::disk::{Copies, send_message};
 use super::serial::{last, left};
 use super::{CHUNK_BYTES, send};
 use crate::driver::{DiskId, Driver};
+use crate::error::DriverError;
 use crate::host;
 use crate::reconciler::report::shorten;
 use crate::volume::packs;
@@ -72,13 +73,15 @@ impl Copies {
         }
         let ids: Vec<DiskId> = disks.iter().map(|(disk, _)| *disk).collect();
         let copying = async {
-            let variables = ids.iter().map(|disk| driver.uefi_variables(*disk));
-            let variables: Vec<_> = variables.collect::<Result<_, _>>()?;
+            let variables = ids
+                .iter()
+                .map(|disk| Ok((driver.uefi_variables(*disk)?, driver.tpm_state(*disk)?)));
+            let variables: Vec<_> = variables.collect::<Result<_, DriverError>>()?;
             Ok((variables, driver.copy_raw(&ids).await?))
         };
         let (variables, (files, disk_use)) = self.in_turn(project, copying).await?;
         let mut planned = Vec::new();
-        for ((file, reusable), variables) in files.into_iter().zip(reusable).zip(variables) {
+        for ((file, reusable), (variables, tpm)) in files.into_iter().zip(reusable).zip(variables) {
             let file: Arc<File> = Arc::new(file);
             let reader = Arc::clone(&file);
             let planning =
@@ -95,6 +98,7 @@ impl Copies {
                 size_bytes: plan.index.size_bytes,
                 disk_use: disk_use.into(),
                 uefi_variables: variables.into(),
+                tpm_state: tpm.into(),
             };
             send_message(up, stream_up::Message::Backup(Box::new(made))).await?;
             planned.push((file, index, new));

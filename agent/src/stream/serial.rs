@@ -110,7 +110,7 @@ async fn send_all(up: &mpsc::Sender<StreamUp>, mut bytes: Bytes) -> Result<(), S
     Ok(())
 }
 
-async fn close(up: &mpsc::Sender<StreamUp>, cause: Cause) -> Result<(), String> {
+pub(super) async fn close(up: &mpsc::Sender<StreamUp>, cause: Cause) -> Result<(), String> {
     let closed = StreamClosed {
         cause: cause.into(),
     };

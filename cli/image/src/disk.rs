@@ -9,6 +9,7 @@ use nube_disk::machine::Machine;
 use nube_disk::{Format, Refused, format, qcow2, tables};
 use nube_proto::v1;
 use nube_types::Mib;
+use nube_types::hardware::Os;
 use nube_types::limits::IMAGE_DISK_BYTES_MAX;
 
 use crate::error::{Context, Error, InFile, Kind, Result};
@@ -95,7 +96,9 @@ fn describe(
     let described = machine
         .firmware
         .filter(|wanted| system.firmwares.contains(wanted));
-    let firmware = options.firmware.or(described);
+    let os = hardware::family(machine, system, options.hardware);
+    let uefi = hardware::preferred(os, options.hardware).filter(|it| system.firmwares.contains(it));
+    let firmware = options.firmware.or(described).or(uefi);
     let firmware = firmware
         .or(system.firmwares.first().copied())
         .or(machine.firmware);
@@ -108,7 +111,7 @@ fn describe(
     let user = options.user.as_deref().or(system.user.as_deref());
     let user = user
         .or(machine.user)
-        .or_else(|| usual_user(machine, system, progress));
+        .or_else(|| usual_user(os, machine, system, progress));
     let user = user.ok_or_else(|| {
         missing(
             "cannot detect which user gets the SSH keys on this disk",
@@ -153,10 +156,15 @@ fn describe(
 }
 
 /// An installed system has accounts of its own, and usually nothing that would install a key.
-fn usual_user(machine: &Machine, system: &System, progress: &dyn Progress) -> Option<&'static str> {
+fn usual_user(
+    os: Os,
+    machine: &Machine,
+    system: &System,
+    progress: &dyn Progress,
+) -> Option<&'static str> {
     let is_installed = machine.disk_controller.is_some() || system.drivers.initramfs.is_some();
-    let user = match hardware::family(machine, system) {
-        hardware::Family::Windows => "Administrator",
+    let user = match os {
+        Os::Windows => "Administrator",
         _ if is_installed && system.user_data != v1::UserDataSupport::CloudInit => "root",
         _ => return None,
     };

@@ -1,8 +1,11 @@
 //! Chooses an image's devices, in this order: the user's options, virtio if the disk shows its
 //! drivers, what the source's descriptor names, what else the disk has drivers for, and the nearest.
 
+use nube_disk::boot;
 use nube_disk::machine::Machine;
-use nube_types::hardware::{Choice, Clock, Devices, DiskBus, MachineType, NetworkCard};
+use nube_types::hardware::{
+    Choice, Clock, Devices, DiskBus, Firmware, MachineType, NetworkCard, Os, Switch,
+};
 
 use crate::error::{Error, Result};
 use crate::progress::Progress;
@@ -21,13 +24,6 @@ const CARDS: [(NetworkCard, &str); 3] = [
     (NetworkCard::E1000, "e1000"),
 ];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Family {
-    Windows,
-    Solaris,
-    Other,
-}
-
 /// In lower case, without spaces and punctuation.
 fn plain(name: &str) -> String {
     name.chars()
@@ -40,22 +36,31 @@ fn has_any(name: &str, parts: &[&str]) -> bool {
     parts.iter().any(|it| name.contains(it))
 }
 
-/// By the name in a descriptor or on an installer disc, or by the file systems.
-pub fn family(machine: &Machine, system: &System) -> Family {
+/// As chosen, or by the name in a descriptor or on an installer disc, or by the file systems.
+pub fn family(machine: &Machine, system: &System, choice: Choice) -> Os {
     let name = plain(machine.system.as_deref().unwrap_or_default());
-    if has_any(
-        &name,
-        &["solaris", "illumos", "openindiana", "omnios", "smartos"],
-    ) {
-        Family::Solaris
+    if let Some(os) = choice.os {
+        os
+    } else if ["sol1", "oihipster"].iter().any(|it| name.starts_with(it))
+        || has_any(
+            &name,
+            &["solaris", "illumos", "openindiana", "omnios", "smartos"],
+        )
+    {
+        Os::Solaris
     } else if name.starts_with("win")
         || has_any(&name, &["windows", "longhorn", "x64fre"])
         || system.is_windows
     {
-        Family::Windows
+        Os::Windows
     } else {
-        Family::Other
+        Os::Other
     }
+}
+
+/// The firmware to take where there is a choice.
+pub fn preferred(os: Os, choice: Choice) -> Option<boot::Firmware> {
+    (os == Os::Windows || choice.secure_boot == Some(Switch::On)).then_some(boot::Firmware::Uefi)
 }
 
 /// `Err` has the nearest for a controller that Nube lacks.
@@ -125,31 +130,26 @@ fn detect(
     is_uefi: bool,
     choice: Choice,
 ) -> (Devices, Vec<String>) {
-    let (family, drivers) = (family(machine, system), &system.drivers);
-    let (usual_bus, usual_card) = match family {
-        Family::Windows => (Some(DiskBus::Sata), Some(NetworkCard::E1000e)),
-        Family::Solaris => (Some(DiskBus::Sata), Some(NetworkCard::E1000)),
-        Family::Other => (None, None),
-    };
-    let had_bus = machine
+    let (family, drivers) = (family(machine, system, choice), &system.drivers);
+    let usual = (family != Os::Other).then(|| family.devices());
+    let (usual_bus, usual_card) = usual.map(|it| (it.disk_bus, it.network_card)).unzip();
+    let source_bus = machine
         .disk_controller
         .as_deref()
-        .map(|name| (name, bus(name)));
-    let had_card = machine
+        .map(|it| bus(it).unwrap_or_else(|nearest| nearest));
+    let source_card = machine
         .network_card
         .as_deref()
-        .map(|name| (name, card(name)));
-    let source_bus = had_bus.map(|(_, it)| it.unwrap_or_else(|nearest| nearest));
-    let source_card = had_card.map(|(_, it)| it.unwrap_or_else(|nearest| nearest));
+        .map(|it| card(it).unwrap_or_else(|nearest| nearest));
     // Windows boots only from a controller that it has booted from, or from SATA.
-    let source_bus = source_bus.filter(|it| family != Family::Windows || *it != DiskBus::Virtio);
+    let source_bus = source_bus.filter(|it| family != Os::Windows || *it != DiskBus::Virtio);
     let disk_bus = choose_bus(source_bus.or(usual_bus), drivers, is_uefi);
     let disk_bus = choice.disk_bus.unwrap_or(disk_bus);
     let network_card = choose_card(source_card.or(usual_card), drivers);
     let is_i440fx = disk_bus == DiskBus::Ide
-        || family == Family::Solaris
+        || family == Os::Solaris
         || machine.is_i440fx && disk_bus != DiskBus::Virtio;
-    let is_local = machine.has_local_clock.unwrap_or(family == Family::Windows);
+    let is_local = machine.has_local_clock.unwrap_or(family == Os::Windows);
     let devices = Devices {
         disk_bus,
         network_card,
@@ -159,7 +159,36 @@ fn detect(
             MachineType::Q35
         },
         clock: if is_local { Clock::Local } else { Clock::Utc },
+        ..family.devices()
     };
+    // The image itself names its firmware.
+    let firmware = Some(if is_uefi {
+        Firmware::Uefi
+    } else {
+        Firmware::Bios
+    });
+    let devices = Devices {
+        firmware: Firmware::Image,
+        ..devices.with(Choice { firmware, ..choice })
+    };
+    (devices, notes(machine, drivers, devices, (is_uefi, choice)))
+}
+
+fn notes(
+    machine: &Machine,
+    drivers: &Drivers,
+    devices: Devices,
+    (is_uefi, choice): (bool, Choice),
+) -> Vec<String> {
+    let (disk_bus, network_card) = (devices.disk_bus, devices.network_card);
+    let had_bus = machine
+        .disk_controller
+        .as_deref()
+        .map(|name| (name, bus(name)));
+    let had_card = machine
+        .network_card
+        .as_deref()
+        .map(|name| (name, card(name)));
     let mut notes = Vec::new();
     let lacks = |name: &str| format!("Nube has no `{:.40}`", name.escape_debug().to_string());
     let is_sure = disk_bus == DiskBus::Virtio && drivers.has_at_boot("virtio_blk");
@@ -181,7 +210,7 @@ fn detect(
             lacks(name)
         ));
     }
-    (devices.with(choice), notes)
+    notes
 }
 
 /// Chooses the devices and prints them.
@@ -265,17 +294,17 @@ mod test {
             (
                 ["lsisas1068", "", "windows9-64"],
                 &[],
-                "lsi-sas disks, e1000e network, q35, local clock",
+                "lsi-sas disks, e1000e network, q35, local clock, TPM, for windows",
             ),
             (
                 ["", "", "CCCOMA_X64FRE_EN-US_DV9"],
                 &[],
-                "sata disks, e1000e network, q35, local clock",
+                "sata disks, e1000e network, q35, local clock, TPM, for windows",
             ),
             (
                 ["", "", "solaris11-64"],
                 &[],
-                "sata disks, e1000 network, i440fx, utc clock",
+                "sata disks, e1000 network, i440fx, utc clock, for solaris",
             ),
             (
                 ["", "", "darwin19-64"],

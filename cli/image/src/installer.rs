@@ -16,13 +16,17 @@ use crate::{disk, hardware, system};
 pub fn describe(work: &Workspace<'_>, iso: Part, options: &Options) -> Result<Converted> {
     let label = iso.inspect(format::cd_label)?;
     system::check_architecture(&iso, nube_disk::architecture::in_text(&label))?;
-    let next = "an installer disc: launch it, then `cloudctl console NAME`";
+    let next =
+        "an installer disc: launch it, then `cloudctl screen NAME` or `cloudctl console NAME`";
     work.progress.print(next);
-    let firmware = options.firmware.unwrap_or(Firmware::Bios);
+
     let machine = Machine {
         system: Some(label),
         ..Machine::default()
     };
+    let os = hardware::family(&machine, &system::System::default(), options.hardware);
+    let usual = hardware::preferred(os, options.hardware);
+    let firmware = options.firmware.or(usual).unwrap_or(Firmware::Bios);
     let (source, is_uefi) = (
         (&machine, &system::System::default()),
         firmware == Firmware::Uefi,

@@ -6,7 +6,7 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::instance::with_boot_state;
 use nube_proto::v1::Hardware;
-use nube_types::hardware::{Choice, Clock, DiskBus, MachineType, NetworkCard};
+use nube_types::hardware::{self, Choice, Clock, DiskBus, MachineType, NetworkCard, Os, Switch};
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct Devices {
@@ -24,6 +24,25 @@ pub struct Devices {
     /// Whether a VM's clock starts at UTC or, as Windows expects, at its host's local time.
     #[arg(long, value_name = "CLOCK", value_parser = Words(Clock::WORDS, Clock::default()))]
     pub clock: Option<Clock>,
+    /// Choose the devices that this system needs; the other options override them. windows: sata,
+    /// e1000e, UEFI, Secure Boot, a TPM, a local clock and a password. solaris: sata, e1000 and i440fx.
+    #[arg(long, value_name = "SYSTEM", value_parser = Words(Os::WORDS, Os::default()))]
+    pub os: Option<Os>,
+    /// Firmware that boots the disk [default: the image's, which an import detects].
+    #[arg(long, value_name = "FIRMWARE", ignore_case = true)]
+    pub firmware: Option<Firmware>,
+    /// Start only boot loaders that Microsoft has signed. It implies UEFI.
+    #[arg(long, value_name = "SWITCH", value_parser = Words(Switch::WORDS, Switch::default()))]
+    pub secure_boot: Option<Switch>,
+    /// Give a VM a TPM 2.0. One that is turned off keeps its contents.
+    #[arg(long, value_name = "SWITCH", value_parser = Words(Switch::WORDS, Switch::default()))]
+    pub tpm: Option<Switch>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Firmware {
+    Bios,
+    Uefi,
 }
 
 /// Parses a value of the second field's type with its own rules, and lists its words in the help.
@@ -56,6 +75,13 @@ impl Devices {
             network_card: self.network_card,
             machine: self.machine,
             clock: self.clock,
+            os: self.os,
+            firmware: self.firmware.map(|it| match it {
+                Firmware::Bios => hardware::Firmware::Bios,
+                Firmware::Uefi => hardware::Firmware::Uefi,
+            }),
+            secure_boot: self.secure_boot,
+            tpm: self.tpm,
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, wait};
+use nube_present::hardware::runs_windows;
 use nube_present::text::{money, plural};
 use nube_proto::v1::{
     DiskFormat, GetSubnetRequest, HostFailurePolicy, Instance, InstanceKind, InstanceStage,
@@ -62,7 +63,7 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
 
 pub fn no_key(new: &Instance) -> Option<String> {
     let name = &new.name;
-    (new.ssh_key_ids.is_empty() && new.kind() != InstanceKind::Application).then(|| {
+    (new.ssh_key_ids.is_empty() && new.kind() != InstanceKind::Application && !runs_windows(new)).then(|| {
         format!(
             "`{name}` has no SSH key of the project; `cloudctl ssh-key attach KEY {name}` adds one"
         )
@@ -253,7 +254,9 @@ async fn follow(
     }
     let running = InstanceState::Running;
     let now = wait::until(client, instance, running, |now| stages.see(now)).await?;
-    if goal == Wait::Ssh && now.kind() != InstanceKind::Application {
+    if goal == Wait::Ssh && runs_windows(&now) {
+        track.done("not waiting for ssh, which Windows lacks by default");
+    } else if goal == Wait::Ssh && now.kind() != InstanceKind::Application {
         track.doing("waiting for ssh");
         tokio::select! {
             answer = tunnel::wait_for_ssh(client, &now, &track) => answer?,
@@ -323,6 +326,10 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
     let currency = &first.currency;
     let log_in = match first.kind() {
         InstanceKind::Application => format!("output: cloudctl logs {} -f\n", first.name),
+        _ if runs_windows(first) => format!(
+            "log in: cloudctl screen {0}, cloudctl password {0}\n",
+            first.name
+        ),
         _ => format!("log in: cloudctl ssh {}\n", first.name),
     };
     let ports = match ports {

@@ -23,7 +23,7 @@ use crate::{complete, confirm};
 ///
 /// The hardware of a VM changes only while it is stopped.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["disk_bus", "network_card", "machine", "clock"]))]
+#[command(group = ArgGroup::new("change").required(true).multiple(true).args(["disk_bus", "network_card", "machine", "clock", "os", "firmware", "secure_boot", "tpm"]))]
 #[command(after_help = "Examples:
   cloudctl update db --protect
   cloudctl update test --expires 8h
@@ -53,7 +53,7 @@ pub struct Update {
     #[command(flatten)]
     pub devices: hardware::Devices,
     /// Raise a VM's hardware version to this number, or to `latest`. Its devices keep their PCI
-    /// addresses. Version 2 adds a display adapter.
+    /// addresses. Version 2 adds a screen and CD drives.
     #[arg(long, value_name = "VERSION", value_parser = parse_version, group = "change")]
     pub hardware_version: Option<u32>,
     /// Exit with 5 and change nothing if the instance has changed since this revision.

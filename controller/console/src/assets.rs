@@ -20,7 +20,11 @@ macro_rules! package {
 }
 
 /// Name, type, and the parts of the content.
-const FILES: &[(&str, &str, &[&str])] = &[
+type File = (&'static str, &'static str, &'static [&'static str]);
+
+const NOVNC: &[File] = include!(concat!(env!("OUT_DIR"), "/novnc.rs"));
+const COUNT: usize = FILES.len() + NOVNC.len();
+const FILES: &[File] = &[
     (
         "console.css",
         STYLE,
@@ -50,6 +54,8 @@ const FILES: &[(&str, &str, &[&str])] = &[
         SCRIPT,
         &[include_str!("../assets/terminal.js")],
     ),
+    ("link.js", SCRIPT, &[include_str!("../assets/link.js")]),
+    ("screen.js", SCRIPT, &[include_str!("../assets/screen.js")]),
     (
         "xterm.js",
         SCRIPT,
@@ -69,13 +75,12 @@ const FILES: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] =
-    [const { OnceLock::new() }; FILES.len()];
+static COMPRESSED: [OnceLock<Option<Vec<u8>>>; COUNT] = [const { OnceLock::new() }; COUNT];
 
 /// It changes with any content, so browsers may cache an asset's URL for ever.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
-    for part in FILES.iter().flat_map(|it| it.2) {
+    for part in FILES.iter().chain(NOVNC).flat_map(|it| it.2) {
         hasher.update(part.as_bytes());
     }
     hasher.finalize().to_hex().chars().take(12).collect()
@@ -85,6 +90,15 @@ pub fn url(name: &str) -> String {
     format!("/assets/{name}?v={}", *VERSION)
 }
 
+/// For a script that imports others: a relative URL keeps the directory, but not the query.
+pub fn module(name: &str) -> String {
+    format!("/modules/{}/{name}", *VERSION)
+}
+
+pub async fn serve_module(Path((_, name)): Path<(String, String)>, headers: HeaderMap) -> Response {
+    serve(Path(name), headers).await
+}
+
 fn compress(text: &str) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(text.as_bytes()).ok()?;
@@ -92,7 +106,11 @@ fn compress(text: &str) -> Option<Vec<u8>> {
 }
 
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    let found = FILES.iter().zip(&COMPRESSED).find(|it| it.0.0 == name);
+    let found = FILES
+        .iter()
+        .chain(NOVNC)
+        .zip(&COMPRESSED)
+        .find(|it| it.0.0 == name);
     let Some(((_, content_type, parts), compressed)) = found else {
         return crate::route::not_found().await;
     };

@@ -13,19 +13,23 @@ use crate::Access;
 use crate::view::plain;
 
 macro_rules! policy {
-    ($styles:literal) => {
+    ($styles:literal, $images:literal) => {
         concat!(
             "default-src 'none'; script-src 'self'; style-src 'self'",
             $styles,
-            "; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; ",
+            "; img-src 'self'",
+            $images,
+            "; connect-src 'self'; form-action 'self'; base-uri 'none'; ",
             "frame-ancestors 'none'"
         )
     };
 }
 
-const POLICY: &str = policy!("");
+const POLICY: &str = policy!("", "");
+/// noVNC decodes JPEG and sets the cursor through data URLs.
+pub const SCREEN_POLICY: &str = policy!("", " data:");
 /// xterm.js creates style elements.
-pub const TERMINAL_POLICY: &str = policy!(" 'unsafe-inline'");
+pub const TERMINAL_POLICY: &str = policy!(" 'unsafe-inline'", "");
 
 const HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", POLICY),

@@ -44,7 +44,8 @@ pub fn router(access: Access) -> Router {
     let mut router = Router::new()
         .route("/login", get(login::show).post(login::submit))
         .route("/logout", post(login::leave))
-        .route("/assets/{name}", get(assets::serve));
+        .route("/assets/{name}", get(assets::serve))
+        .route("/modules/{version}/{*name}", get(assets::serve_module));
     let routes = [pages::routes(), events::routes(), terminal::routes()];
     for route in routes.into_iter().flatten() {
         router = route.add_to(router);

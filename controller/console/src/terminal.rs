@@ -1,4 +1,4 @@
-//! Bridges the WebSocket of `assets/terminal.js` to a guest's serial console, or to a shell in a
+//! Bridges the WebSocket of `assets/link.js` to a VM's serial console or screen, or to a shell in a
 //! container. Binary messages are keys and output. Text messages are:
 //!
 //! ```text
@@ -210,8 +210,12 @@ async fn open(visit: &Visit, inputs: ReceiverStream<Input>) -> Result<Guest> {
             guest::console(&visit.client, &instance).await?,
             inputs,
         )),
+        "screen" => Ok(console(
+            guest::screen(&visit.client, &instance).await?,
+            inputs,
+        )),
         "shell" => shell(guest::exec(&visit.client, &instance).await?, inputs).await,
-        _ => Err(Error::usage("the mode is `console` or `shell`")),
+        _ => Err(Error::usage("the mode is `console`, `screen` or `shell`")),
     }
 }
 

@@ -15,6 +15,7 @@ mod rule;
 mod snapshot;
 mod subnet;
 mod tag;
+mod vm;
 mod volume;
 mod vpc;
 
@@ -69,6 +70,8 @@ actions! {
     RebootInstances instance::reboot;
     TerminateInstances instance::terminate;
     GetConsoleOutput instance::console_output;
+    GetConsoleScreenshot vm::screenshot "Needs the role `member`. `WakeUp` has no effect.";
+    GetPasswordData vm::password "Needs the role `member`. The password is available at once.";
     DescribeInstanceAttribute attribute::describe "`userData` needs the role `member`.";
     ModifyInstanceAttribute attribute::modify "Type, user-data, groups and termination \
         protection. A type with a larger disk grows the root disk.";

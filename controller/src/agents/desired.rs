@@ -4,7 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use nube_proto::agent::v1::{Desired, DesiredInstance, InstanceSpec, KeyChanges, Port, WarmImages};
+use nube_proto::agent::v1::{
+    Desired, DesiredInstance, InstanceSpec, KeyChanges, Media, Port, WarmImages,
+};
 use nube_proto::machine;
 use nube_state::instance::{keys, resize};
 use nube_state::operation::moves;
@@ -12,7 +14,7 @@ use nube_state::{
     Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, hardware, instance_type,
     subnet, version, volume,
 };
-use nube_types::hardware::{Hardware, VERSION_LATEST};
+use nube_types::hardware::{Hardware, Os, VERSION_LATEST};
 use nube_types::limits::GUEST_MTU;
 use nube_types::{InstanceId, NodeId, net};
 
@@ -124,7 +126,8 @@ impl<'a> Listed<'a> {
             Self::Placed(it) => {
                 let keys = it.key_changes.as_ref().map(|keys| keys.version);
                 let order = (it.generation, it.desired, it.reboot_count, it.disk.0, keys);
-                format!("{} {} {} {order:?}", it.id, it.epoch.0, it.name)
+                let media = it.media.as_ref().map(|_| (it.discs(), it.boot_drive()));
+                format!("{} {} {} {order:?} {media:?}", it.id, it.epoch.0, it.name)
             }
             Self::Evicted(it) => format!("{} {} {}", it.instance, it.epoch.0, it.generation),
         };
@@ -267,11 +270,41 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         ssh_host_private_key: String::new(),
         cold: instance.needs.cold == Some(true),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
-        hardware: instance.hardware.map(Into::into),
-        uefi_variables: hardware::boot_of(state, instance).uefi_variables.into(),
+
         disk_iops: limits.iops,
         disk_mib_per_second: limits.mib_per_s,
+        ..devices(state, secret, instance)
     })
+}
+
+/// The part of a specification that is about virtual hardware.
+fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec {
+    let boot = hardware::boot_of(state, instance);
+    let mut spec = InstanceSpec {
+        hardware: instance.hardware.map(Into::into),
+        uefi_variables: boot.uefi_variables.into(),
+        disk_generation: instance.disk_generation.unwrap_or_default(),
+        ..InstanceSpec::default()
+    };
+    if boot.devices.tpm.is_on() {
+        spec.tpm_key = secret.tpm_key(instance.project).to_vec().into();
+        spec.tpm_state = boot.tpm_state.into();
+    }
+    if boot.devices.os == Os::Windows {
+        spec.password = secret.password(instance.id);
+    }
+    if instance.media.is_some() {
+        let image = |id: Option<_>| state.images.get(&id?).map(convert::image);
+        let discs = (0..).zip(instance.discs());
+        spec.media = Some(Box::new(Media {
+            discs: discs
+                .filter_map(|(at, id)| Some((at, image(id)?.disk?)))
+                .collect(),
+            boot_drive: instance.boot_drive().map(Into::into),
+            rescue: image(instance.rescue()),
+        }));
+    }
+    spec
 }
 
 /// Whether the node needs the blob for an instance, a snapshot of one, a volume or a backup.
@@ -280,12 +313,16 @@ pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
         let whose = state.instances.get(&snapshot.instance);
         whose.is_some_and(|instance| instance.node == node && instance.holds_place())
     });
-    let images = state.instances_on(node).map(|instance| instance.image);
+
     let incoming =
         moves::on_node(state, node).filter_map(|(it, ..)| state.instances.get(&it.instance()?));
+    let images = state
+        .instances_on(node)
+        .chain(incoming)
+        .flat_map(Instance::images);
     let images = images
-        .chain(snapshots.map(Snapshot::image))
-        .chain(incoming.map(|it| it.image));
+        .map(|(id, _)| id)
+        .chain(snapshots.map(Snapshot::image));
     let images = images.filter_map(|image| state.images.get(&image));
     let is_meant = |blob: &Blob| blob.sha256 == *sha256;
     images.flat_map(Image::blobs).any(is_meant)

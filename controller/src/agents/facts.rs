@@ -255,9 +255,17 @@ pub fn keys(node: NodeId, report: &KeyReport) -> Result<ReportKeys, Status> {
 
 /// The UEFI variables that a host has sent. Empty if the cluster cannot store them yet.
 pub fn uefi_variables<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
+    storable(state, sent, nube_types::limits::UEFI_VARIABLES_BYTES_MAX)
+}
+
+/// Likewise the state of a TPM.
+pub fn tpm_state<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
+    storable(state, sent, nube_types::limits::TPM_STATE_BYTES_MAX)
+}
+
+fn storable<'a>(state: &nube_state::State, sent: &'a [u8], bytes_max: usize) -> &'a [u8] {
     use nube_state::version;
-    let fits = sent.len() <= nube_types::limits::UEFI_VARIABLES_BYTES_MAX;
-    match fits && version::of(state) >= version::HARDWARE {
+    match sent.len() <= bytes_max && version::of(state) >= version::HARDWARE {
         true => sent,
         false => &[],
     }

@@ -15,7 +15,7 @@ use nube_types::limits::{INSTANCES_MAX, REASON_BYTES_MAX};
 use nube_types::{InstanceId, NodeId, VolumeId};
 use tonic::Status;
 
-use super::facts::{cut, uefi_variables};
+use super::facts::{cut, tpm_state, uefi_variables};
 use crate::auth::secret::Secret;
 use crate::wire::convert::{self, blob, storage};
 
@@ -171,6 +171,7 @@ pub fn news(
             generation: it.generation,
             problem: cut(&it.problem, REASON_BYTES_MAX),
             awaits_start: it.awaits_start,
+            tpm_state: Some(tpm_state(state, &it.tpm_state).to_vec()).filter(|it| !it.is_empty()),
             uefi_variables: Some(uefi_variables(state, &it.uefi_variables).to_vec())
                 .filter(|it| !it.is_empty()),
         };

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use nube_proto::agent::v1::{BootReport, BootTarget, open_stream};
-use nube_state::Instance;
+use nube_proto::v1;
+use nube_state::{Instance, State};
+use nube_types::limits::REASON_BYTES_MAX;
 
 use super::stream;
 use crate::agents::facts;
@@ -13,11 +15,30 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// One line of a screen.
 const DETAIL_BYTES_MAX: usize = 160;
 
-/// `None` if the host does not answer, or its agent is too old.
-pub async fn report(context: &Context, instance: &Instance) -> Option<BootReport> {
+/// Changes nothing if the host does not answer, or its agent is too old.
+pub async fn fill(
+    context: &Context,
+    state: &State,
+    instance: &Instance,
+    message: &mut v1::Instance,
+) {
     let place = (instance.node, instance.project, instance.id);
     let kind = open_stream::Kind::Boot(BootTarget {});
-    let mut report: BootReport = stream::ask(context, place, kind, DEADLINE).await.ok()?;
-    report.detail = facts::cut(&report.detail, DETAIL_BYTES_MAX);
-    Some(report)
+    let Ok(report) = stream::ask::<BootReport>(context, place, kind, DEADLINE).await else {
+        return;
+    };
+    let is_inserted =
+        |(id, seen): (Option<_>, &String)| match id.and_then(|id| state.images.get(&id)) {
+            Some(it) => !seen.is_empty() && hex::encode(it.spec.disk.sha256).starts_with(seen),
+            None => seen.is_empty(),
+        };
+    message.boot_state = report.state;
+    message.boot_detail = facts::cut(&report.detail, DETAIL_BYTES_MAX);
+    message.cd_drives_ready = instance
+        .discs()
+        .into_iter()
+        .zip(&report.discs)
+        .all(is_inserted);
+    message.cd_problem = facts::cut(&report.cd_problem, REASON_BYTES_MAX);
+    message.tpm_failed = report.tpm_failed;
 }

@@ -138,6 +138,8 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         // Kept with the copy of the disk, or with the type.
         image: _,
         pinned: _,
+        media: _,
+        disk_generation: _,
         disk: _,
         user: _,
         authorized_keys: _,

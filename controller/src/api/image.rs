@@ -136,6 +136,7 @@ fn meaning(
             .devices()
             .map_err(invalid)?,
         uefi_variables: image.uefi_variables.to_vec(),
+        tpm_state: Vec::new(),
     };
     Ok(RegisterImage {
         project,

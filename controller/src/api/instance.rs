@@ -180,11 +180,8 @@ impl InstanceService for Service {
             found.user_data_detail = detail;
         }
         let is_running_vm = found.hardware.is_some() && found.state() == v1::InstanceState::Running;
-        if request.get_ref().with_boot_state
-            && is_running_vm
-            && let Some(report) = super::boot::report(&self.0, instance).await
-        {
-            (found.boot_state, found.boot_detail) = (report.state, report.detail);
+        if request.get_ref().with_boot_state && is_running_vm {
+            super::boot::fill(&self.0, &state, instance, &mut found).await;
         }
         Ok(Response::new(found))
     }

@@ -10,7 +10,7 @@ use nube_proto::agent::v1::stream_closed::Cause;
 use nube_proto::agent::v1::{ConsoleTarget, SerialLogTarget};
 use nube_proto::v1;
 use nube_state::{Instance, InstanceState};
-use nube_types::limits::SERIAL_RING_BYTES;
+use nube_types::limits::{SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES};
 use nube_types::{InstanceId, ProjectId};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -72,16 +72,31 @@ pub async fn console(
     project: ProjectId,
     mut client: Streaming<v1::ConsoleRequest>,
 ) -> Result<BoxStream<v1::ConsoleResponse>, Status> {
-    use v1::console_request::Message;
+    let instance = wanted(context, project, &mut client).await?;
+    must_have_power(&instance, "console")?;
+    let attached = open(context, &instance, Kind::Console(ConsoleTarget {}), 0).await?;
+    Ok(relay(context, &instance, client, attached))
+}
+
+/// The instance that a client's first message names.
+pub(super) async fn wanted(
+    context: &Context,
+    project: ProjectId,
+    client: &mut Streaming<v1::ConsoleRequest>,
+) -> Result<Instance, Status> {
+    match client.message().await?.and_then(|request| request.message) {
+        Some(v1::console_request::Message::Open(it)) => find(context, project, &it.instance).await,
+        _ => Err(status::invalid("open", "required in the first message")),
+    }
+}
+
+pub(super) fn relay(
+    context: &Context,
+    instance: &Instance,
+    client: Streaming<v1::ConsoleRequest>,
+    Attached { up, down }: Attached,
+) -> BoxStream<v1::ConsoleResponse> {
     use v1::console_response;
-    let first = client.message().await?.and_then(|request| request.message);
-    let Some(Message::Open(wanted)) = first else {
-        return Err(status::invalid("open", "required in the first message"));
-    };
-    let instance = find(context, project, &wanted.instance).await?;
-    must_have_power(&instance)?;
-    let kind = Kind::Console(ConsoleTarget {});
-    let Attached { up, down } = open(context, &instance, kind, 0).await?;
     let (refuse, refused) = oneshot::channel();
     let client_half = AbortOnDropHandle::new(tokio::spawn(send_keys(client, down, refuse)));
     let refused = async {
@@ -96,21 +111,21 @@ pub async fn console(
     let opened = console_response::Message::Opened(v1::ConsoleOpened {});
     let opened = futures::stream::once(async { Ok(opened) });
     let data = bytes.map_ok(console_response::Message::Data);
-    Ok(Box::pin(opened.chain(data).map_ok(move |message| {
+    Box::pin(opened.chain(data).map_ok(move |message| {
         let _ends_with_the_answer = &client_half;
         v1::ConsoleResponse {
             message: Some(message),
         }
-    })))
+    }))
 }
 
 /// Checked here, because the host would only report a missing process.
-fn must_have_power(instance: &Instance) -> Result<(), Status> {
+pub(super) fn must_have_power(instance: &Instance, device: &str) -> Result<(), Status> {
     match instance.state {
         InstanceState::Starting | InstanceState::Running | InstanceState::Stopping => Ok(()),
         _ => {
             let text = format!(
-                "instance `{}` does not run: it has no console",
+                "instance `{}` does not run: it has no {device}",
                 instance.name
             );
             Err(status::precondition("NOT_RUNNING", text))
@@ -184,6 +199,10 @@ fn end(cause: Cause) -> Status {
             status::precondition("NOT_RUNNING", "the instance was powered off".to_owned())
         }
         Cause::Removed => status::precondition("NOT_RUNNING", "the instance is gone".to_owned()),
+        Cause::Full => {
+            let text = format!("the screen has {SCREEN_VIEWERS_MAX} viewers already; close one");
+            status::precondition("TOO_MANY_VIEWERS", text)
+        }
         Cause::Idle => Status::deadline_exceeded("the stream was idle for too long"),
         Cause::Unspecified => {
             Status::unavailable("the instance's host ended the stream; try again")

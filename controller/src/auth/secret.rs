@@ -92,6 +92,26 @@ impl Secret {
         PrivateKey::from(Ed25519Keypair::from_seed(&seed))
     }
 
+    /// Encrypts the state of TPMs. It is the project's, because a backup is restored as a new instance.
+    pub fn tpm_key(&self, project: ProjectId) -> [u8; 32] {
+        self.derive("tpm", &project.0.to_be_bytes())
+    }
+
+    /// A Windows VM's first password, with 90 bits. Each group has the kinds of characters that Windows
+    /// demands, and none that look alike or that common keyboard layouts swap.
+    pub fn password(&self, instance: InstanceId) -> String {
+        const LOWER: &[u8] = b"bcdefghjknprstux";
+        const GROUP: [&[u8]; 4] = [b"BCDEFGHJKNPRSTUX", LOWER, LOWER, b"23456789"];
+        let bytes = self.derive("password", &instance.0.to_be_bytes());
+        let pick = |(byte, set): (u8, &&[u8])| char::from(set[usize::from(byte) % set.len()]);
+        bytes
+            .into_iter()
+            .zip(GROUP.iter().cycle())
+            .take(24)
+            .map(pick)
+            .collect()
+    }
+
     /// A generated SSH key pair. Deriving it lets a retry return the same pair without storing it.
     /// The random key id is mixed in, because request ids appear in the audit log.
     pub fn generated_ssh_key(&self, _: &Permit, id: SshKeyId, request: RequestId) -> PrivateKey {

@@ -225,7 +225,8 @@ impl Job<'_> {
         };
         let state = self.context.views.now();
         let variables = facts::uefi_variables(&state, &made.uefi_variables);
-        let boot = job::boot(&state, operation.subject, variables);
+        let tpm_state = facts::tpm_state(&state, &made.tpm_state);
+        let boot = job::boot(&state, operation.subject, variables, tpm_state);
         drop(state);
         let files = Files {
             index: blob(made.index.as_ref().ok_or_else(lost)?)?,

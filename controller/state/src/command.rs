@@ -36,6 +36,7 @@ pub use crate::instance::command::{
     ReportInstances,
 };
 pub use crate::instance::keys::{KeyResult, ReportKeys, RevokeSshKey};
+pub use crate::instance::media::ChangeMedia;
 pub use crate::instance::rebuild::RebuildInstance;
 use crate::instance::resize::ResizeInstance;
 pub use crate::instance::update::UpdateInstance;
@@ -442,4 +443,5 @@ commands! {
         => invoice::numbering::set_next, After invoice::numbering::note_next;
     /// Audits that a caller gets the AWS secret of a key other than its own.
     135 RevealAwsSecret { 0 id: AccessKeyId } => access_key::reveal, After access_key::note_reveal;
+    136 ChangeMedia(c: ChangeMedia) => instance::media::change, After instance::media::note;
 }

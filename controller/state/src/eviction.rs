@@ -172,6 +172,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
     instance.generation += 1;
     owe(state, &instance);
     moves::forget_arrival(state, instance.id, command.from);
+    instance.count_new_disk();
     instance.epoch = PlacementEpoch(instance.epoch.0 + 1);
     instance.node = command.to;
     if instance.desired == DesiredState::Running {
@@ -240,13 +241,16 @@ fn check_new_host(
     if !volume::of_instance(state, instance.id).all(|it| it.backend.is_on(to)) {
         return Err(stale("it lacks the backend of a volume".to_owned()));
     }
-    if let Some(why) = crate::hardware::lack(to, instance.hardware()) {
+    if let Some(why) = crate::hardware::lack(to, instance.hardware_needed()) {
         return Err(stale(why.to_owned()));
     }
     let used = state.node_use(command.to);
     let kept = instance.reserved();
-    let image = instance::pinned::missing(state, command.to, instance.image, instance.pinned);
-    let disk = Mib(kept.disk.0.saturating_add(image.0));
+    let missing = |(image, size)| instance::pinned::missing(state, command.to, image, size).0;
+    let disk = Mib(instance
+        .images()
+        .map(missing)
+        .fold(kept.disk.0, u64::saturating_add));
     match to.misfit(&used, kept.vcpus, kept.memory, disk) {
         Some(why) => Err(stale(why)),
         None => Ok(()),

@@ -5,8 +5,8 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::hardware::{
-    Choice, DRIVER, Devices, EMULATED_DRIVER, Hardware, VERSION_DEVICES, VERSION_FIRST,
-    VERSION_LATEST,
+    self, Choice, DRIVER, Devices, EMULATED_DRIVER, Hardware, Os, Switch, VERSION_DEVICES,
+    VERSION_FIRST, VERSION_LATEST,
 };
 use nube_types::{InstanceId, NodeId};
 
@@ -26,9 +26,23 @@ pub struct Boot {
     /// Opaque here. Empty if there are none.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub uefi_variables: Vec<u8>,
+    /// Encrypted for the project. Images have none, so that each of their VMs gets a new TPM.
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub tpm_state: Vec<u8>,
 }
 
 impl Boot {
+    /// With what a host has reported. What is empty stays as it is.
+    pub fn updated(mut self, uefi_variables: &[u8], tpm_state: &[u8]) -> Self {
+        if !uefi_variables.is_empty() {
+            self.uefi_variables = uefi_variables.to_vec();
+        }
+        if !tpm_state.is_empty() {
+            self.tpm_state = tpm_state.to_vec();
+        }
+        self
+    }
+
     /// `None` for the defaults, which need no cluster version.
     pub fn unless_default(self) -> Option<Self> {
         (self != Self::default()).then_some(self)
@@ -43,6 +57,24 @@ pub struct Change {
     pub version: Option<u32>,
     #[n(1)]
     pub devices: Choice,
+}
+
+impl Instance {
+    /// What its host must be able to run. A rescue system has a screen.
+    pub fn hardware_needed(&self) -> Hardware {
+        let mut hardware = self.hardware();
+        if self.rescue().is_some() {
+            hardware.version = hardware.version.max(VERSION_DEVICES);
+        }
+        hardware
+    }
+
+    /// Changes the VM generation ID, by which Windows notices that its disk was rolled back.
+    pub(crate) fn count_new_disk(&mut self) {
+        if self.hardware().devices.os == Os::Windows {
+            self.disk_generation = Some(self.disk_generation.unwrap_or(0).wrapping_add(1));
+        }
+    }
 }
 
 /// The oldest hardware that has these devices.
@@ -88,6 +120,10 @@ pub(crate) fn at_launch(state: &State, node: NodeId, devices: Devices) -> Hardwa
 pub fn check_image(image: &Image, devices: Devices) -> Result<(), Refusal> {
     let checked = match image.is_for_containers() && !devices.is_default() {
         true => Err("a container has none; leave it out".to_owned()),
+        false if image.spec.kernel.is_some() && devices.is_uefi(false) => Err(format!(
+            "`{}` starts its kernel without UEFI; choose another image or --firmware bios",
+            image.name()
+        )),
         false => {
             devices.check(image.spec.firmware == Firmware::Uefi && image.spec.kernel.is_none())
         }
@@ -144,9 +180,23 @@ pub(crate) fn change(
     if image.is_for_containers() {
         return Err(Refusal::invalid("hardware", "a container has none"));
     }
+    let mut choice = change.devices;
+    // An installed system boots only with the firmware that it has.
+    if choice.os.is_some_and(|it| it != before.devices.os) && choice.secure_boot != Some(Switch::On)
+    {
+        let is_uefi = before
+            .devices
+            .is_uefi(image.spec.firmware == Firmware::Uefi);
+        let needs_bios = !is_uefi && choice.os == Some(Os::Windows);
+        choice.firmware.get_or_insert(if needs_bios {
+            hardware::Firmware::Bios
+        } else {
+            before.devices.firmware
+        });
+    }
     let after = Hardware {
         version: change.version.unwrap_or(before.version).min(VERSION_LATEST),
-        devices: before.devices.with(change.devices),
+        devices: before.devices.with(choice),
     };
     if after.version < before.version {
         let (asked, has) = (after.version, before.version);
@@ -185,9 +235,7 @@ pub fn boot_of(state: &State, instance: &Instance) -> Boot {
     let known = root.or_else(|| state.images.get(&instance.image)?.spec.boot.as_ref());
     Boot {
         devices: instance.hardware().devices,
-        uefi_variables: known
-            .map(|it| it.uefi_variables.clone())
-            .unwrap_or_default(),
+        ..known.cloned().unwrap_or_default()
     }
 }
 

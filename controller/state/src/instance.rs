@@ -17,12 +17,15 @@ pub(crate) mod command;
 pub mod keys;
 pub mod launch;
 pub mod lifecycle;
+pub mod media;
 pub mod observe;
 pub mod pinned;
 pub mod power;
 pub mod rebuild;
 pub mod resize;
 pub mod update;
+
+use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 use nube_types::hardware::Hardware;
@@ -264,6 +267,12 @@ pub struct Instance {
     /// The size of its image on its host. `None` if its disk predates cluster version 2.
     #[n(41)]
     pub pinned: Option<Mib>,
+    /// Once it is set, it stays, so that the host also learns of an ejected disc.
+    #[n(42)]
+    pub media: Option<Box<media::Media>>,
+    /// How often a Windows VM has got a new disk. `None` for 0.
+    #[n(43)]
+    pub disk_generation: Option<u32>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -271,7 +280,12 @@ owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: re
 fn references(it: &Instance) -> Vec<Reference> {
     let mut all = Vec::new();
     if it.state != InstanceState::Deleted {
-        all.push(OnDelete::Blocks.of(Kind::Image, it.image.0));
+        let images = BTreeSet::from_iter(it.images().map(|(id, _)| id.0));
+        all.extend(
+            images
+                .into_iter()
+                .map(|id| OnDelete::Blocks.of(Kind::Image, id)),
+        );
     }
     // A deleted instance keeps its port until its host has removed it.
     if it.holds_place() {
@@ -372,24 +386,22 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
             state.derived.forget_instance(before);
         }
     }
-    // A new disk size, name or key does not change the generation, but the host needs it.
-    let action = |b: &Instance| {
-        let keys = b.key_changes.as_ref().map(|keys| keys.version);
-        (b.generation, b.epoch, b.node, b.holds_place(), b.disk, keys)
-    };
-    let is_renamed = before.as_ref().is_some_and(|b| b.name != instance.name);
-    if is_renamed || before.as_ref().map(action) != Some(action(&instance)) {
-        for it in before.iter().chain([&instance]) {
-            notify_node(state, it.node, Some(it.id));
-        }
-    }
+    notify_hosts(state, before.as_ref(), &instance);
     resize::meter_disk(state, &instance);
     note_networks(state, before.as_ref(), &instance);
     crate::event::note_state(state, before.as_ref(), &instance);
     let reserved = |b: &Instance| {
         let is_deleted = b.state == InstanceState::Deleted;
         let image = b.pinned.zip(Some(b.image));
-        (b.holds_place(), is_deleted, b.node, b.reserved(), image)
+        (
+            b.holds_place(),
+            is_deleted,
+            b.node,
+            b.reserved(),
+            image,
+            b.discs(),
+            b.rescue(),
+        )
     };
     let changes_room = before.as_ref().map(reserved) != Some(reserved(&instance));
     if changes_room {
@@ -415,6 +427,21 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     state.instances.put(instance);
     if let Some((before, after)) = moving {
         moves::follow(state, &before, &after);
+    }
+}
+
+fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instance) {
+    // A new disk size, disc, name or key does not change the generation, but the host needs it.
+    let action = |b: &Instance| {
+        let keys = b.key_changes.as_ref().map(|keys| keys.version);
+        let rest = (b.disk, keys, b.discs(), b.boot_drive(), b.media.is_some());
+        (b.generation, b.epoch, b.node, b.holds_place(), rest)
+    };
+    let is_renamed = before.is_some_and(|b| b.name != instance.name);
+    if is_renamed || before.map(action) != Some(action(instance)) {
+        for it in before.into_iter().chain([instance]) {
+            notify_node(state, it.node, Some(it.id));
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::project::{self, QuotaRow};
 use crate::state::State;
 use crate::table::tally;
 use crate::volume::{self, Source, Volume, mark};
-use crate::{Backup, backup, snapshot, usage, version};
+use crate::{Backup, Instance, backup, snapshot, usage, version};
 
 type Digest = [u8; 32];
 
@@ -60,6 +60,12 @@ impl Index {
         let all = image.blobs().map(|it| (it.sha256, Holder::Image(image.id)));
         for entry in paid.chain(all) {
             mark(&mut self.holders, Some(entry), is_present);
+        }
+    }
+
+    pub(crate) fn index_instance(&mut self, instance: &Instance, is_present: bool) {
+        for (image, _) in instance.images() {
+            self.count_use(instance.project, image, is_present);
         }
     }
 

@@ -129,6 +129,7 @@ impl Derived {
     pub(crate) fn indexes_alike(a: &Instance, b: &Instance) -> bool {
         let place = |it: &Instance| (it.node, it.network, it.address, it.image, it.pinned);
         ![a.state, b.state].contains(&InstanceState::Deleted)
+            && a.media == b.media
             && (place(a), NodeUse::of_instance(a)) == (place(b), NodeUse::of_instance(b))
             && (a.project, &a.name, &a.security_groups) == (b.project, &b.name, &b.security_groups)
     }
@@ -137,7 +138,7 @@ impl Derived {
         if instance.state == InstanceState::Deleted {
             self.totals.count_deleted(instance, true);
         } else {
-            self.files.count_use(instance.project, instance.image, true);
+            self.files.index_instance(instance, true);
             self.names
                 .insert((instance.project, instance.name.clone()), instance.id);
         }
@@ -154,9 +155,7 @@ impl Derived {
     pub(crate) fn forget_instance(&mut self, instance: &Instance) {
         match instance.state {
             InstanceState::Deleted => self.totals.count_deleted(instance, false),
-            _ => self
-                .files
-                .count_use(instance.project, instance.image, false),
+            _ => self.files.index_instance(instance, false),
         }
         let name = (instance.project, instance.name.clone());
         if self.names.get(&name) == Some(&instance.id) {

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
-//! | 2 | hardware versions, devices and UEFI variables; config drives; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start |
+//! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -129,7 +129,8 @@ fn has_hardware(command: &Command) -> bool {
         Command::AnnounceBackup(_, files) => files.boot.is_some(),
         Command::ReportStorage(it) => {
             let mut volumes = it.volumes.iter();
-            volumes.any(|it| it.awaits_start || it.uefi_variables.is_some())
+            volumes
+                .any(|it| it.awaits_start || it.uefi_variables.is_some() || it.tpm_state.is_some())
         }
         _ => false,
     }

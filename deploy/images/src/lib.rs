@@ -1,6 +1,6 @@
 //! Builds guest images from Debian's packages, for `cloudctl image build` and `cargo
-//! xtask image`. `debian-12` is a whole system, see [`debian`]; `micro`, `micro-ec2` and
-//! `micro-container` are small ones.
+//! xtask image`. `debian-12` is a whole system, see [`debian`]; `micro`, `micro-ec2`,
+//! `micro-container` and `rescue` are small ones.
 //!
 //! Order of work for the small ones, one module each:
 //! ```text
@@ -63,6 +63,8 @@ pub enum Name {
     /// Debian 12 with systemd, cloud-init, OpenSSH and apt, for VMs and containers
     #[value(name = "debian-12")]
     Debian12,
+    /// For `cloudctl rescue`: micro with tools for file systems, LVM and LUKS
+    Rescue,
 }
 
 struct Build<'a> {
@@ -89,6 +91,7 @@ pub fn build(
         Name::MicroEc2 => &recipe::MICRO_EC2,
         Name::MicroContainer => &recipe::MICRO_CONTAINER,
         Name::Debian12 => &recipe::DEBIAN_12,
+        Name::Rescue => &recipe::RESCUE,
     };
     let images = std::path::absolute(images).context("resolve the image directory")?;
     let out = std::path::absolute(out.unwrap_or(&images.join(recipe.name)))?;
@@ -96,7 +99,11 @@ pub fn build(
         request,
         recipe,
         scratch: out.with_file_name(format!(".image-{}", recipe.name)),
-        cache: images.join("cache"),
+        // Further packages would change the stamps of the other images.
+        cache: match recipe.packages {
+            "" => images.join("cache"),
+            _ => images.join("cache").join(recipe.name),
+        },
         out,
         progress,
     };
@@ -141,7 +148,7 @@ impl Build<'_> {
             .iter()
             .map(|of| self.source(of))
             .collect();
-        let cached = packages::cached(&self.cache)?.filter(|_| !self.request.refresh);
+        let cached = packages::cached(&self.cache, self.recipe)?.filter(|_| !self.request.refresh);
         if let Some(packages) = &cached
             && self.is_current(&stamp::of(self.recipe, &sources, packages)?)
         {
@@ -161,14 +168,14 @@ impl Build<'_> {
         packages::verify(&self.cache, packages)?;
         packages::unpack(&self.cache, packages, &unpacked)?;
         if self.recipe.is_for_containers {
-            root::build(sources, &unpacked, None, &root)?;
+            root::build(self.recipe, sources, &unpacked, None, &root)?;
             archive::build(&root, archive::Owners::Root, &result)?;
             return manifest::write(self.recipe, &result, &stamp[..8], packages, &stamp);
         }
         let kernel = kernel::find(&unpacked)?;
         fs::copy(&kernel.image, result.join(KERNEL_FILE)).context("copy the kernel")?;
         initrd::build(&self.source("micro"), &unpacked, &kernel, scratch, &result)?;
-        root::build(sources, &unpacked, Some(&kernel), &root)?;
+        root::build(self.recipe, sources, &unpacked, Some(&kernel), &root)?;
         disk::build(&root, scratch, &result)?;
         let version = format!("{}+{}", packages::kernel(packages)?.version, &stamp[..8]);
         manifest::write(self.recipe, &result, &version, packages, &stamp)

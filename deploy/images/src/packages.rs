@@ -5,7 +5,7 @@
 //! in the index of the cache, and checked again before each use. Versions change only
 //! with `--refresh` or with a new cache, so builds on one machine are repeatable.
 
-use super::recipe::{KERNEL_PACKAGE_PREFIX, PACKAGES};
+use super::recipe::{KERNEL_PACKAGE_PREFIX, Recipe};
 use super::{Build, stamp, tools, tree};
 use anyhow::{Context, Result, bail};
 use nube_os::process;
@@ -24,7 +24,7 @@ pub struct Package {
 }
 
 /// The packages of the last download, if all of them are still there.
-pub fn cached(cache: &Path) -> Result<Option<Vec<Package>>> {
+pub fn cached(cache: &Path, recipe: &Recipe) -> Result<Option<Vec<Package>>> {
     let path = cache.join(INDEX_FILE);
     let Ok(text) = fs::read(&path) else {
         return Ok(None);
@@ -32,7 +32,7 @@ pub fn cached(cache: &Path) -> Result<Option<Vec<Package>>> {
     let packages: Vec<Package> =
         serde_json::from_slice(&text).with_context(|| format!("parse `{}`", path.display()))?;
     let has = |name: &str| packages.iter().any(|package| package.name == name);
-    let complete = PACKAGES.iter().all(|name| has(name))
+    let complete = recipe.all_packages().iter().all(|name| has(name))
         && packages
             .iter()
             .all(|package| cache.join(&package.file).is_file());
@@ -43,7 +43,7 @@ pub fn cached(cache: &Path) -> Result<Option<Vec<Package>>> {
 pub fn fetch(build: &Build<'_>) -> Result<Vec<Package>> {
     (build.progress)(&format!(
         "downloading {} Debian packages",
-        PACKAGES.len() + 1
+        build.recipe.all_packages().len() + 1
     ));
     let cache = &build.cache;
     let arriving = cache.join("arriving");
@@ -56,7 +56,7 @@ pub fn fetch(build: &Build<'_>) -> Result<Vec<Package>> {
     command.arg("--skip=check/chrootless");
     command.arg(tools::hook("extract", &build.source("micro/download")));
     command.env("NUBE_DOWNLOADS", &arriving);
-    command.env("NUBE_PACKAGES", PACKAGES.join(" "));
+    command.env("NUBE_PACKAGES", build.recipe.all_packages().join(" "));
     tools::bootstrap(command, &build.scratch.join("apt"), build.request)?;
 
     let mut packages = Vec::new();

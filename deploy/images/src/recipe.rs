@@ -21,9 +21,20 @@ pub struct Recipe {
     pub is_for_containers: bool,
     /// The guest can pause before it reads its identity, which boot snapshots require.
     pub waits: bool,
+    /// Further ones beside [`PACKAGES`], [`PROGRAMS`] and [`SPARE_MODULES`], separated by spaces.
+    pub packages: &'static str,
+    pub programs: &'static str,
+    pub modules: &'static str,
 }
 
 impl Recipe {
+    pub fn all_packages(&self) -> Vec<&'static str> {
+        PACKAGES
+            .into_iter()
+            .chain(self.packages.split_whitespace())
+            .collect()
+    }
+
     /// The kernel's command line in `image.json`.
     pub fn command_line(&self) -> String {
         if self.is_for_containers {
@@ -45,6 +56,9 @@ pub const MICRO: Recipe = Recipe {
     disk_mib: DISK_MIB,
     waits: true,
     is_for_containers: false,
+    packages: "",
+    programs: "",
+    modules: "",
 };
 
 /// Uses DHCP and the EC2 metadata service instead of the seed.
@@ -53,6 +67,22 @@ pub const MICRO_EC2: Recipe = Recipe {
     sources: &["micro", "micro-ec2"],
     datasource: "ec2",
     waits: false,
+    ..MICRO
+};
+
+/// `micro` with tools for other systems' disks.
+pub const RESCUE: Recipe = Recipe {
+    name: "rescue",
+    sources: &["micro", "rescue"],
+    waits: false,
+    packages: "btrfs-progs cryptsetup-bin e2fsprogs lvm2 ntfs-3g util-linux xfsprogs libaio1 \
+        libargon2-1 libblkid1 libbsd0 libcap2 libcom-err2 libcryptsetup12 libdevmapper1.02.1 \
+        libdevmapper-event1.02.1 libedit2 libext2fs2 libgcc-s1 libgcrypt20 libgpg-error0 libjson-c5 \
+        liblz4-1 liblzma5 liblzo2-2 libmd0 libntfs-3g89 libpopt0 libselinux1 libssl3 libsystemd0 \
+        libtinfo6 liburcu8 libuuid1 libzstd1",
+    programs: "bin/btrfs bin/ntfs-3g sbin/blkid sbin/cryptsetup sbin/e2fsck sbin/lvm sbin/resize2fs \
+        sbin/xfs_repair bin/ntfsfix",
+    modules: "btrfs crc32c-intel dm-crypt dm-mod ecb fuse xfs xts",
     ..MICRO
 };
 
@@ -76,6 +106,9 @@ pub const DEBIAN_12: Recipe = Recipe {
     disk_mib: 2048,
     waits: true,
     is_for_containers: false,
+    packages: "",
+    programs: "",
+    modules: "",
 };
 
 /// Derived from the VM image by removing kernel, device and network setup, which the host provides.
@@ -158,8 +191,10 @@ pub const BOOT_MODULES: [&str; 6] = [
 ];
 
 /// Drivers on the root disk only: for the guest agent, which starts after SSH, for the NoCloud
-/// fallback, and for those who want a VM to give back its free memory.
-pub const SPARE_MODULES: [&str; 7] = [
+/// fallback, for CDs, and for those who want a VM to give back its free memory.
+pub const SPARE_MODULES: [&str; 9] = [
+    "virtio_scsi",
+    "sr_mod",
     "virtio_balloon",
     "virtio_console",
     "virtio-rng",

@@ -3,7 +3,7 @@
 use super::kernel::Kernel;
 use super::recipe::{
     BOOT_MODULES, BUSYBOX, EMPTY_DIRECTORIES, LINKS, MACHINE_PROGRAMS, PRIVATE_FILES, PROGRAMS,
-    SPARE_MODULES,
+    Recipe, SPARE_MODULES,
 };
 use super::{libraries, tools, tree};
 use anyhow::{Context, Result, bail};
@@ -13,6 +13,7 @@ use std::process::Command;
 
 /// Lays out the whole root tree at `root`. Containers have no kernel of their own.
 pub fn build(
+    recipe: &Recipe,
     sources: &[PathBuf],
     unpacked: &Path,
     kernel: Option<&Kernel>,
@@ -35,10 +36,19 @@ pub fn build(
         tree::copy(&unpacked.join(from), &root.join(to), 0o755)?;
         programs.push(unpacked.join(from));
     }
+    for from in recipe.programs.split_whitespace() {
+        let name = from.rsplit('/').next().unwrap_or(from);
+        tree::copy(
+            &unpacked.join(from),
+            &root.join("usr/bin").join(name),
+            0o755,
+        )?;
+        programs.push(unpacked.join(from));
+    }
     link_applets(&unpacked.join(BUSYBOX), root)?;
     libraries::copy_needed(&programs, unpacked, root)?;
     if let Some(kernel) = kernel {
-        copy_modules(kernel, root)?;
+        copy_modules(recipe, kernel, root)?;
     }
     compile_helper(&guest.join("helper"), &root.join("usr/bin/nube-guest"))?;
     for source in sources {
@@ -66,9 +76,13 @@ fn link_applets(busybox: &Path, root: &Path) -> Result<()> {
 
 /// The initrd's modules are here too: modprobe looks for what a module depends on
 /// before it notices that it is loaded.
-fn copy_modules(kernel: &Kernel, root: &Path) -> Result<()> {
+fn copy_modules(recipe: &Recipe, kernel: &Kernel, root: &Path) -> Result<()> {
     let target = root.join("usr/lib/modules").join(&kernel.release);
-    let names: Vec<&str> = BOOT_MODULES.into_iter().chain(SPARE_MODULES).collect();
+    let names: Vec<&str> = BOOT_MODULES
+        .into_iter()
+        .chain(SPARE_MODULES)
+        .chain(recipe.modules.split_whitespace())
+        .collect();
     for module in kernel.load_order(&names)? {
         tree::copy(&kernel.modules.join(&module), &target.join(&module), 0o644)?;
     }

@@ -1,12 +1,14 @@
-//! Opens the streams to a guest: its serial console, and a command in it. Nothing reaches the
-//! guest until a stream is open, so retrying at another controller is safe.
+//! Opens the streams to a guest: its serial console, its screen, and a command in it. Nothing
+//! reaches the guest until a stream is open, so retrying at another controller is safe.
 
 use std::time::Duration;
 
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::vm_service_client::VmServiceClient;
 use nube_proto::v1::{
     ConsoleOpen, ConsoleRequest, ConsoleResponse, ExecOpen, ExecRequest, ExecResponse,
-    console_request, console_response, exec_request, exec_response,
+    GetScreenshotRequest, Screenshot, console_request, console_response, exec_request,
+    exec_response,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,8 +37,18 @@ pub struct Exec {
 }
 
 pub async fn console(client: &Client, instance: &str) -> Result<Console> {
-    let attempt = |link| console_once(link, instance.to_owned());
+    let attempt = |link| console_once(link, instance.to_owned(), false);
     client.slow(WAY_MAX).retry("console", attempt).await
+}
+
+/// Its data is RFB.
+pub async fn screen(client: &Client, instance: &str) -> Result<Console> {
+    let attempt = |link| console_once(link, instance.to_owned(), true);
+    client.slow(WAY_MAX).retry("screen", attempt).await
+}
+
+pub async fn screenshot(client: &Client, request: GetScreenshotRequest) -> Result<Screenshot> {
+    client.slow(WAY_MAX).call("screenshot", request).await
 }
 
 pub async fn exec(client: &Client, instance: &str) -> Result<Exec> {
@@ -44,14 +56,21 @@ pub async fn exec(client: &Client, instance: &str) -> Result<Exec> {
     client.slow(WAY_MAX).retry("exec", attempt).await
 }
 
-async fn console_once(link: Link, instance: String) -> Result<Response<Console>, Status> {
+async fn console_once(
+    link: Link,
+    instance: String,
+    is_screen: bool,
+) -> Result<Response<Console>, Status> {
     let (to_guest, queue) = mpsc::channel(QUEUE);
     let closed = || Status::unavailable("the console was closed before it opened");
     let message = Some(console_request::Message::Open(ConsoleOpen { instance }));
     let first = ConsoleRequest { message };
     to_guest.send(first).await.map_err(|_| closed())?;
-    let mut client = InstanceServiceClient::new(link);
-    let response = client.open_console(ReceiverStream::new(queue)).await?;
+    let queue = ReceiverStream::new(queue);
+    let response = match is_screen {
+        true => VmServiceClient::new(link).open_screen(queue).await?,
+        false => InstanceServiceClient::new(link).open_console(queue).await?,
+    };
     let mut from_guest = response.into_inner();
     match from_guest.message().await?.and_then(|it| it.message) {
         Some(console_response::Message::Opened(_)) => Ok(Response::new(Console {

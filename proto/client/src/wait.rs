@@ -97,6 +97,13 @@ pub async fn while_running(client: &Client, instance: &Instance) -> Error {
     }
 }
 
+/// Waits for a request to delete it. Fails when the access key is revoked.
+pub async fn until_deleted(client: &Client, id: &str) -> Result<()> {
+    let mut watch = Watch::new(client, id);
+    while watch.next().await?.desired_state() != DesiredState::Deleted {}
+    Ok(())
+}
+
 /// Applies a timeout to a wait. The instance is not affected.
 pub async fn limited<T>(
     timeout: Duration,

@@ -11,6 +11,13 @@ const STORE: &[u8; 16] = b"\x78\x2c\xf3\xaa\x7b\x94\x9a\x43\xa1\x80\x2e\x14\x4e\
 const STORE_HEADER_BYTES: usize = 28;
 /// `EFI_GLOBAL_VARIABLE`, the vendor of boot entries.
 const GLOBAL: &[u8; 16] = b"\x61\xdf\xe4\x8b\xca\x93\xd2\x11\xaa\x0d\x00\xe0\x98\x03\x2b\x8c";
+/// `EFI_CERT_X509_GUID`.
+const X509: &[u8; 16] = b"\xa1\x59\xc0\xa5\xe4\x94\xa7\x4a\x87\xb5\xab\x15\x5c\x2b\xf0\x72";
+/// The owner of Microsoft's signatures.
+const MICROSOFT: &[u8; 16] = b"\xbd\x9a\xfa\x77\x59\x03\x32\x4d\xbd\x60\x28\xf4\xe7\x8f\x78\x4b";
+const KEYS: [&str; 4] = ["PK", "KEK", "db", "dbx"];
+/// EDK II's own switch. Without it, keys are enforced.
+const SWITCH: &str = "SecureBootEnable";
 const START: [u8; 2] = [0xaa, 0x55];
 const STATE_AT: usize = 2;
 const ADDED: u8 = 0x3f;
@@ -81,6 +88,46 @@ pub fn write(mut flash: Vec<u8>, variables: &[u8]) -> Option<Vec<u8>> {
     area.fill(ERASED);
     area.get_mut(..all.len())?.copy_from_slice(&all);
     Some(flash)
+}
+
+/// The records of `own`, and the Secure Boot keys of `template` that it lacks. Those also get the
+/// DER `certificates` that name them. Keys that a guest has updated stay as they are.
+pub fn enroll(own: &[u8], template: &[u8], certificates: &[(&str, Vec<u8>)]) -> Vec<u8> {
+    let mut all = own.to_vec();
+    for (record, key) in records(template) {
+        let is_named = |name: &str| key[HEADER_BYTES - VENDOR_AT..] == utf16(name);
+        if !KEYS.into_iter().chain([SWITCH]).any(is_named) || records(own).any(|it| it.1 == key) {
+            continue;
+        }
+        let mut longer = record.to_vec();
+        for (name, der) in certificates {
+            if is_named(name) && !record.windows(der.len()).any(|it| it == der) {
+                // An `EFI_SIGNATURE_LIST`: its size, that of its extra header, and that of an entry.
+                let entry = (MICROSOFT.len() + der.len()) as u32;
+                let sizes = [28 + entry, 0, entry].map(u32::to_le_bytes).concat();
+                longer.extend([&X509[..], &sizes, MICROSOFT, der].concat());
+            }
+        }
+        let data_bytes = (longer.len() - VENDOR_AT - key.len()) as u32;
+        longer[40..VENDOR_AT].copy_from_slice(&data_bytes.to_le_bytes());
+        push(&mut all, &longer);
+    }
+    all
+}
+
+/// Turns Secure Boot on or off, and keeps its keys.
+pub fn switch(own: &[u8], is_on: bool) -> Vec<u8> {
+    let mut all = Vec::new();
+    for (record, _) in records(own) {
+        let mut record = record.to_vec();
+        if let [name @ .., value] = &mut record[HEADER_BYTES..]
+            && *name == utf16(SWITCH)
+        {
+            *value = is_on.into();
+        }
+        push(&mut all, &record);
+    }
+    all
 }
 
 fn utf16(text: &str) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! A VM's hardware, and the progress of its boot, in words.
 
-use nube_proto::v1::{BootState, Hardware, Instance};
+use nube_proto::v1::{BootState, GuestOs, Hardware, Instance};
 
 /// Empty for a container, and from a controller that is older than the field.
 pub fn line(hardware: Option<Hardware>) -> String {
@@ -15,6 +15,22 @@ pub fn line(hardware: Option<Hardware>) -> String {
     }
 }
 
+pub fn runs_windows(instance: &Instance) -> bool {
+    instance.hardware.unwrap_or_default().os() == GuestOs::Windows
+        && instance.rescue_image_id.is_empty()
+}
+
+/// What is unusual about a VM's devices, with the next step.
+pub fn notes(instance: &Instance) -> impl Iterator<Item = String> {
+    let (name, problem) = (&instance.name, &instance.cd_problem);
+    let is_rescued = !instance.rescue_image_id.is_empty();
+    [
+        is_rescued.then(|| format!("it is in rescue, with its own disk at /dev/vdb; `cloudctl unrescue {name}` ends that")),
+        instance.tpm_failed.then(|| format!("its TPM has failed, but keeps its contents; `cloudctl reboot {name}` restarts it")),
+        (!problem.is_empty()).then(|| format!("its host cannot change a CD: {problem}")),
+    ].into_iter().flatten()
+}
+
 /// Why a VM has not come up: the lines that say what is known, and the next step.
 pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
     let name = &instance.name;
@@ -24,6 +40,7 @@ pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
         |option| format!("`cloudctl stop {name} --force`, `cloudctl update {name} {option}`");
     let (cause, next) = match instance.boot_state() {
         BootState::Unspecified | BootState::Up => return None,
+        BootState::NoCloudInit | BootState::NoSsh if runs_windows(instance) => return None,
         BootState::NoBootableDisk => (
             "its firmware found no bootable disk".to_owned(),
             "check the image's boot loader, or import it again with the other --firmware"
@@ -36,7 +53,7 @@ pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
                     "it may need a display: {}",
                     change("--hardware-version latest")
                 ),
-                _ => format!("`cloudctl console {name}` shows a menu that uses the serial port"),
+                _ => format!("see `cloudctl screen {name}` and `cloudctl console {name}`"),
             },
         ),
         BootState::NoDhcp => (

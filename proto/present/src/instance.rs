@@ -139,6 +139,7 @@ fn heading(timeline: &Timeline) -> Vec<String> {
         let how = "it did not boot: it resumed from its image's boot snapshot";
         lines.push(how.to_owned());
     }
+    lines.extend(crate::hardware::notes(instance));
     if let Some((known, next)) = crate::hardware::obstacle(instance) {
         lines.extend(known);
         lines.push(format!("next: {next}"));

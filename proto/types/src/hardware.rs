@@ -3,7 +3,7 @@
 //! | version | devices |
 //! |---|---|
 //! | 1 | virtio on q35, as in releases up to 0.2.0 |
-//! | 2 | a display adapter, and a choice of [`Devices`] |
+//! | 2 | a screen with a tablet, CD drives, and a choice of [`Devices`] |
 //!
 //! A version only adds devices, at unused PCI addresses: guests name interfaces by their address.
 
@@ -115,6 +115,31 @@ choice! {
     }
 }
 
+choice! {
+    /// The system in a VM. Windows also gets a VM generation ID, the Hyper-V enlightenments, and a
+    /// config drive with a password.
+    Os {
+        Other = "other",
+        Windows(2) = "windows",
+        Solaris(3) = "solaris",
+    }
+}
+
+choice! {
+    Firmware {
+        Image = "image",
+        Bios(2) = "bios",
+        Uefi(3) = "uefi",
+    }
+}
+
+choice! {
+    Switch {
+        Off = "off",
+        On(2) = "on",
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct Devices {
     #[n(0)]
@@ -125,6 +150,14 @@ pub struct Devices {
     pub machine: MachineType,
     #[n(3)]
     pub clock: Clock,
+    #[n(4)]
+    pub os: Os,
+    #[n(5)]
+    pub firmware: Firmware,
+    #[n(6)]
+    pub secure_boot: Switch,
+    #[n(7)]
+    pub tpm: Switch,
 }
 
 /// Changes to [`Devices`]. `None` keeps a value.
@@ -138,6 +171,15 @@ pub struct Choice {
     pub machine: Option<MachineType>,
     #[n(3)]
     pub clock: Option<Clock>,
+    /// Another system than the current one brings its [`Os::devices`].
+    #[n(4)]
+    pub os: Option<Os>,
+    #[n(5)]
+    pub firmware: Option<Firmware>,
+    #[n(6)]
+    pub secure_boot: Option<Switch>,
+    #[n(7)]
+    pub tpm: Option<Switch>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
@@ -177,6 +219,40 @@ impl DiskBus {
     }
 }
 
+impl Switch {
+    pub fn is_on(self) -> bool {
+        self == Self::On
+    }
+}
+
+impl Os {
+    /// What its installer has drivers for, or demands.
+    pub fn devices(self) -> Devices {
+        let plain = Devices {
+            os: self,
+            ..Devices::default()
+        };
+        match self {
+            Self::Other => plain,
+            Self::Windows => Devices {
+                disk_bus: DiskBus::Sata,
+                network_card: NetworkCard::E1000e,
+                clock: Clock::Local,
+                firmware: Firmware::Uefi,
+                secure_boot: Switch::On,
+                tpm: Switch::On,
+                ..plain
+            },
+            Self::Solaris => Devices {
+                disk_bus: DiskBus::Sata,
+                network_card: NetworkCard::E1000,
+                machine: MachineType::I440fx,
+                ..plain
+            },
+        }
+    }
+}
+
 impl Devices {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
@@ -184,24 +260,44 @@ impl Devices {
 
     /// Whether QEMU imitates physical devices that an operator may forbid.
     pub fn are_emulated(self) -> bool {
-        let clock = Clock::default();
-        !Self { clock, ..self }.is_default()
+        (self.disk_bus, self.network_card, self.machine, self.os) != Default::default()
     }
 
-    /// IDE brings its machine, unless one is chosen too.
+    pub fn is_uefi(self, is_image_uefi: bool) -> bool {
+        match self.firmware {
+            Firmware::Image => is_image_uefi,
+            chosen => chosen == Firmware::Uefi,
+        }
+    }
+
+    /// Unless they are chosen too, IDE brings its machine, Secure Boot brings UEFI, and a BIOS or
+    /// i440FX ends Secure Boot.
     pub fn with(self, choice: Choice) -> Self {
-        let implied = (choice.disk_bus == Some(DiskBus::Ide)).then_some(MachineType::I440fx);
+        let base = choice
+            .os
+            .filter(|it| *it != self.os)
+            .map_or(self, Os::devices);
+        let machine = (choice.disk_bus == Some(DiskBus::Ide)).then_some(MachineType::I440fx);
+        let machine = choice.machine.or(machine).unwrap_or(base.machine);
+        let firmware = (choice.secure_boot == Some(Switch::On)).then_some(Firmware::Uefi);
+        let firmware = choice.firmware.or(firmware).unwrap_or(base.firmware);
+        let is_legacy = firmware == Firmware::Bios || machine == MachineType::I440fx;
+        let secure_boot = choice.secure_boot.or(is_legacy.then_some(Switch::Off));
         Self {
-            disk_bus: choice.disk_bus.unwrap_or(self.disk_bus),
-            network_card: choice.network_card.unwrap_or(self.network_card),
-            machine: choice.machine.or(implied).unwrap_or(self.machine),
-            clock: choice.clock.unwrap_or(self.clock),
+            disk_bus: choice.disk_bus.unwrap_or(base.disk_bus),
+            network_card: choice.network_card.unwrap_or(base.network_card),
+            machine,
+            clock: choice.clock.unwrap_or(base.clock),
+            os: base.os,
+            firmware,
+            secure_boot: secure_boot.unwrap_or(base.secure_boot),
+            tpm: choice.tpm.unwrap_or(base.tpm),
         }
     }
 
     /// The rule that these devices break, and what to do.
-    pub fn check(self, is_uefi: bool) -> Result<(), String> {
-        let bus = self.disk_bus;
+    pub fn check(self, is_image_uefi: bool) -> Result<(), String> {
+        let (bus, is_uefi) = (self.disk_bus, self.is_uefi(is_image_uefi));
         if bus == DiskBus::Ide && self.machine != MachineType::I440fx {
             let machine = self.machine;
             Err(format!(
@@ -211,6 +307,8 @@ impl Devices {
             Err(format!(
                 "the UEFI firmware cannot boot from {bus}; choose the disk bus sata or virtio"
             ))
+        } else if self.secure_boot.is_on() && (!is_uefi || self.machine != MachineType::Q35) {
+            Err("Secure Boot needs UEFI and q35; choose them, or turn it off".to_owned())
         } else {
             Ok(())
         }
@@ -221,7 +319,19 @@ impl fmt::Display for Devices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (bus, card) = (self.disk_bus, self.network_card);
         let (machine, clock) = (self.machine, self.clock);
-        write!(f, "{bus} disks, {card} network, {machine}, {clock} clock")
+        write!(f, "{bus} disks, {card} network, {machine}, {clock} clock")?;
+        if self.firmware != Firmware::Image {
+            write!(f, ", {}", self.firmware)?;
+        }
+        for (switch, name) in [(self.secure_boot, "Secure Boot"), (self.tpm, "TPM")] {
+            if switch.is_on() {
+                write!(f, ", {name}")?;
+            }
+        }
+        match self.os {
+            Os::Other => Ok(()),
+            os => write!(f, ", for {os}"),
+        }
     }
 }
 
@@ -283,6 +393,37 @@ mod test {
         assert_eq!(devices.check(true), Ok(()));
         choice.machine = Some(MachineType::Q35);
         assert!(devices.with(choice).check(false).is_err());
+    }
+
+    #[test]
+    fn a_profile_applies_once_and_yields_to_other_choices() {
+        let os = Choice {
+            os: Some(Os::Windows),
+            ..Choice::default()
+        };
+        let windows = Devices::default().with(os);
+        assert_eq!(
+            windows.to_string(),
+            "sata disks, e1000e network, q35, local clock, uefi, Secure Boot, TPM, for windows"
+        );
+        assert_eq!(windows.check(false), Ok(()));
+        let bios = Choice {
+            firmware: Some(Firmware::Bios),
+            ..os
+        };
+        let old = Devices::default().with(bios);
+        assert!(!old.secure_boot.is_on() && !old.is_uefi(true) && old.tpm.is_on());
+        assert_eq!(old.with(os), old);
+        let secure_boot = Some(Switch::On);
+        assert_eq!(old.with(Choice { secure_boot, ..os }), windows);
+        assert!(
+            old.with(Choice {
+                secure_boot,
+                ..bios
+            })
+            .check(true)
+            .is_err()
+        );
     }
 
     #[test]

@@ -269,6 +269,14 @@ pub const MOVES_PER_HOST_MAX: usize = 2;
 /// A VM's UEFI variables after compression. Images, backups and boot volumes keep them in the
 /// replicated state. Boot entries take about 1 KiB, and Secure Boot's lists up to 40.
 pub const UEFI_VARIABLES_BYTES_MAX: usize = 64 * 1024;
+/// The encrypted state of a TPM, which is kept like UEFI variables. It is about 10 KiB, and less
+/// than this with all of the TPM's memory in use.
+pub const TPM_STATE_BYTES_MAX: usize = 256 * 1024;
+pub const CD_DRIVES: usize = 2;
+/// The disk of a rescue system, whose changes take space on the host that nobody pays for.
+pub const RESCUE_DISK_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Viewers of one screen. QEMU encodes the picture for each of them.
+pub const SCREEN_VIEWERS_MAX: usize = 4;
 /// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
 /// would fragment packets between hosts.
 pub const GUEST_MTU: u32 = 1370;

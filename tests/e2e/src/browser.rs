@@ -223,6 +223,24 @@ impl Browser {
         })
     }
 
+    /// Clicks at a point of an element, given in percent of its width and height.
+    pub fn click_at(&self, selector: &str, x: u8, y: u8) -> Result<()> {
+        let mut event = self.script(&format!(
+            "const element = document.querySelector({});
+             element.scrollIntoView({{block: 'center', behavior: 'instant'}});
+             const box = element.getBoundingClientRect();
+             return {{x: box.x + box.width * {x} / 100, y: box.y + box.height * {y} / 100,
+                      button: 'left', clickCount: 1}}",
+            json!(selector)
+        ))?;
+        for (kind, buttons) in [("mousePressed", 1), ("mouseReleased", 0)] {
+            event["type"] = json!(kind);
+            event["buttons"] = json!(buttons);
+            self.devtools("Input.dispatchMouseEvent", &event)?;
+        }
+        Ok(())
+    }
+
     /// Replaces the text of a field by typing.
     pub fn fill(&self, name: &str, typed: &str) -> Result<()> {
         let selector = format!("[name={name}]");

@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use nube_harness::storage::text;
-use nube_harness::{Cloud, Finished, Size, eventually};
+use nube_harness::storage::{host_of, other_host, text};
+use nube_harness::{Cloud, Finished, PATIENCE, Size, eventually};
 use serde_json::Value;
 
 /// A boot takes about 20 s under emulation on an idle host.
@@ -19,6 +19,8 @@ pub const BOOT_LIMIT: Duration = Duration::from_secs(300);
 /// The modules for each kind of hardware.
 pub const VIRTIO: &str = "virtio_pci virtio_blk virtio_net";
 pub const SATA: &str = "ahci sd_mod e1000e";
+pub const WITH_TABLETS: &str = "virtio_pci virtio_blk virtio_net virtio_input \
+    ahci sd_mod e1000e xhci_pci usbhid hid_generic";
 pub const EVERY_DRIVER: &str = "virtio_pci virtio_blk virtio_net \
     ahci ata_piix vmw_pvscsi mptsas sd_mod e1000 e1000e vmxnet3";
 
@@ -45,6 +47,29 @@ pub fn import(cloud: &Cloud, source: &Path, name: &str) -> anyhow::Result<String
     done.ok()?;
     let line = said.lines().find(|line| line.contains("hardware:"));
     Ok(line.with_context(|| said.clone())?.to_owned())
+}
+
+/// Imports an ISO as the image `name`.
+pub fn import_disc(cloud: &Cloud, iso: &Path, name: &str) -> anyhow::Result<()> {
+    let mut import = cloud.command(&["image", "import", "--name", name])?;
+    nube_harness::run(import.arg(iso))?.ok().map(drop)
+}
+
+/// Waits until a VM has printed `wanted` on its serial port.
+pub fn prints(cloud: &Cloud, name: &str, wanted: &str) -> anyhow::Result<()> {
+    eventually(&format!("{name} prints `{wanted}`"), BOOT_LIMIT, || {
+        let log = cloud.ctl(&["logs", name])?;
+        ensure!(log.contains(wanted), "{log}");
+        Ok(())
+    })
+}
+
+/// Moves a VM to the other one of two hosts.
+pub fn move_away(cloud: &Cloud, name: &str, options: &[&str]) -> anyhow::Result<()> {
+    let target = other_host(&host_of(cloud, name)?);
+    cloud.ctl(&[&["move", name, "--to", &target], options].concat())?;
+    ensure!(host_of(cloud, name)? == target, "{name} has not moved");
+    Ok(())
 }
 
 /// Launches a VM without waiting for its boot. Spaces separate the `arguments`.
@@ -158,6 +183,15 @@ impl<'a> Guest<'a> {
                 String::from_utf8_lossy(&output.stderr)
             ),
         }
+    }
+
+    /// Repeats a script until it prints `wanted`.
+    pub fn wait_for(&self, script: &str, wanted: &str) -> anyhow::Result<()> {
+        eventually(&format!("`{script}` prints `{wanted}`"), PATIENCE, || {
+            let printed = self.run(script)?;
+            ensure!(printed == wanted, "it prints `{printed}`");
+            Ok(())
+        })
     }
 
     /// The drivers of the disk's controller and of the network card, as `ahci e1000e`.

@@ -12,6 +12,7 @@ pub mod mirror;
 pub mod openssh;
 pub mod outsider;
 pub mod registry;
+pub mod screen;
 pub mod user_data;
 pub mod web;
 
@@ -90,6 +91,26 @@ impl Probe {
         cloud.ssh(guest, &[&line])?;
         Ok(())
     }
+}
+
+/// Runs a `cloudctl` line whose arguments have no spaces.
+pub fn ctl(cloud: &Cloud, line: &str) -> anyhow::Result<String> {
+    cloud.ctl(&Vec::from_iter(line.split(' ')))
+}
+
+/// Checks that such a line fails with `reason` in its message.
+pub fn refuses(cloud: &Cloud, line: &str, reason: &str) -> anyhow::Result<()> {
+    foreign::refused(&cloud.try_ctl(&Vec::from_iter(line.split(' ')))?, reason)
+}
+
+/// A program of one of the installations that `tests/guest-tools` makes.
+pub fn guest_tool(installation: &str, program: &str) -> anyhow::Result<Command> {
+    let test = std::env::current_exe()?;
+    let target = test.ancestors().nth(3).context("no target directory")?;
+    let dir = target.join("guest-tools").join(installation);
+    let is_installed = dir.join("installed.txt").exists();
+    anyhow::ensure!(is_installed, "run `tests/guest-tools --all`");
+    Ok(Command::new(dir.join("bin").join(program)))
 }
 
 /// A private cluster with `micro-container` and an SSH key, for tests whose subject is not the guest.

@@ -14,7 +14,7 @@ use crate::run::run;
 pub enum Loader {
     /// GRUB with a graphical terminal, which needs a display adapter.
     Bios,
-    /// GRUB that waits in its menu forever.
+    /// GRUB that waits in a blue menu. Its second entry adds the kernel option `entry=second`.
     Menu,
     /// `EFI/debian/grubx64.efi`, without a fallback loader.
     Uefi,
@@ -31,6 +31,23 @@ pub fn small_disk(loader: Loader, modules: &str) -> anyhow::Result<PathBuf> {
     let arguments: Vec<&str> = [layout].into_iter().chain(modules.split(' ')).collect();
     let sources = ["small", "disk", "parts", "initramfs"];
     Ok(cached(&sources, Some(&parts()?), &arguments)?.join("disk.raw"))
+}
+
+/// A directory with `disk.raw` and `disc.iso`, which both boot under Secure Boot. The disk has
+/// drivers for SATA and e1000e, and the disc behaves like [`greeter_disc`].
+pub fn signed_media() -> anyhow::Result<PathBuf> {
+    let sources = ["signed", "small", "disk", "parts", "initramfs"];
+    cached(&sources, Some(&parts()?), &[])
+}
+
+/// An ISO that prints `booted-from-disc` on the serial port, and reboots when Esc is pressed.
+pub fn greeter_disc() -> anyhow::Result<PathBuf> {
+    Ok(cached(&["disc"], None, &["greeter"])?.join("disc.iso"))
+}
+
+/// An ISO with Debian's graphical installer.
+pub fn installer_disc() -> anyhow::Result<PathBuf> {
+    Ok(cached(&["disc"], None, &["installer"])?.join("disc.iso"))
 }
 
 /// The document root of a mirror with one Debian 12 cloud image.

@@ -110,10 +110,19 @@ pub fn guest_of(instance_id: &str) -> anyhow::Result<Process> {
 
 /// Finds the shim process of a container.
 pub fn shim_of(instance_id: &str) -> anyhow::Result<Process> {
+    in_cgroup_of(instance_id, "nube-container")
+}
+
+/// Finds the `swtpm` process of a VM.
+pub fn tpm_of(instance_id: &str) -> anyhow::Result<Process> {
+    in_cgroup_of(instance_id, "swtpm")
+}
+
+fn in_cgroup_of(instance_id: &str, program: &str) -> anyhow::Result<Process> {
     let hex = instance_id.trim_start_matches("i-");
     for entry in fs::read_dir("/proc")?.flatten() {
         let read = |file| fs::read_to_string(entry.path().join(file)).unwrap_or_default();
-        if read("comm").trim() == "nube-container" && read("cgroup").contains(hex) {
+        if read("comm").trim() == program && read("cgroup").contains(hex) {
             let found = Process::find(entry.file_name().to_string_lossy().parse()?);
             // An exited process stays in its cgroup until it is reaped.
             if let Some(found) = found.ok().filter(Process::is_alive) {
@@ -121,7 +130,7 @@ pub fn shim_of(instance_id: &str) -> anyhow::Result<Process> {
             }
         }
     }
-    anyhow::bail!("{instance_id} has no container shim")
+    anyhow::bail!("{instance_id} has no {program} process")
 }
 
 /// Lists the QEMU processes on this host, each with its instance id.

@@ -71,6 +71,7 @@ pub const SOMETIMES: &[&str] = &[
     "delete protection refused a call",
     "an instance expired",
     "an instance was rebuilt",
+    "a disc or a rescue system was changed",
     "an SSH key was revoked",
     "a host reported on SSH keys",
     "a project was onboarded",

@@ -230,7 +230,7 @@ fn has_room_elsewhere(state: &State, instance: &Instance) -> bool {
     let size = instance.reserved();
     state.hosts().any(|host| {
         let used = state.node_use(host.facts.id);
-        let disk = nube_types::Mib(size.disk.0 + instance.pinned.unwrap_or_default().0);
+        let disk = nube_types::Mib(size.disk.0 + nube_state::instance::pinned::total(instance).0);
         let misfit = host.misfit(&used, size.vcpus, size.memory, disk);
         misfit.is_none()
     })

@@ -91,6 +91,9 @@ fn live_move(release: Release, hardware: Hardware) -> Result<()> {
     test.require("two nodes with KVM", host, |host| {
         moves::diagnosed(host, moves::start_two_nodes)
     })?;
+    test.require("the hardware of Windows", host, |host| {
+        moves::diagnosed(host, moves::windows_hardware_moves_live)
+    })?;
     let workload = test.require("start the workload", host, |host| {
         moves::diagnosed(host, moves::start_workload)
     })?;

@@ -25,6 +25,7 @@ const AGENT_LAYERS: &[&[&str]] = &[
         "stream",
         "image",
         "keys",
+        "discs",
         "storage",
         "warm",
     ],

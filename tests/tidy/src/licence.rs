@@ -17,6 +17,7 @@ pub const ALLOWED: &[&str] = &[
     "bzip2-1.0.6",
     "CC0-1.0",
     "CDLA-Permissive-2.0",
+    "IJG",
     "ISC",
     "MIT",
     "MIT-0",

@@ -13,7 +13,7 @@ use super::LocalDriver;
 use crate::error::{DriverError, fault};
 use crate::host::{process, tcp_probe::probe};
 use crate::network::guests::Asked;
-use crate::runtime::qemu::boot_loader;
+use crate::runtime::qemu::{boot_loader, cd, tpm};
 
 const STEP: &str = "inspect boot";
 const SSH_PORT: u16 = 22;
@@ -67,6 +67,7 @@ impl Signs {
         BootReport {
             state: state.into(),
             detail: self.screen.unwrap_or_default(),
+            ..BootReport::default()
         }
     }
 }
@@ -84,6 +85,9 @@ impl LocalDriver {
         let unanswered = |error| DriverError::host(STEP, error);
         let control = live.control().await.map_err(unanswered)?;
         let started_ms = process::started_ms(&live.run);
+        let cd_problem = slot.cd_problem.clone();
+        let tpm_failed =
+            tpm::has_failed(&self.host, &self.record(instance)?).map_err(fault(STEP))?;
         drop(slot);
         let connect = |socket, target| async move {
             Ok(match timeout(PROBE_MAX, probe(socket, target)).await {
@@ -103,7 +107,12 @@ impl LocalDriver {
                 .tail(SERIAL_RING_BYTES)
                 .map_err(fault(STEP))?,
         };
-        Ok(signs.report())
+        Ok(BootReport {
+            discs: cd::digests(&control).await.map_err(unanswered)?,
+            cd_problem,
+            tpm_failed,
+            ..signs.report()
+        })
     }
 }
 

@@ -12,7 +12,10 @@ use crate::sandbox::record;
 
 const STEP: &str = "list disks";
 
-fn held(spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
+fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
+    if let Some(own) = spec.media.and_then(|it| it.rescue) {
+        (spec.hardware, spec.user_data) = (own.hardware, own.user_data);
+    }
     let private = is_in_full.then_some((spec.authorized_keys, spec.user_data));
     let (authorized_keys, user_data) = private.unwrap_or_default();
     HeldInstance {

@@ -46,6 +46,10 @@ impl LocalDriver {
         if record.spec.epoch != spec.epoch || directory.is_removing() {
             return Err(DriverError::Absent(spec.instance));
         }
+        // The two systems have different users.
+        if record.spec.rescue() != spec.rescue() {
+            return Err(DriverError::host("update keys", "it must reboot first"));
+        }
         if record.spec.login != spec.login {
             record.spec.login.clone_from(&spec.login);
             record

@@ -21,7 +21,7 @@ use crate::error::{DriverError, fault};
 use crate::guest::GuestSpec;
 use crate::host::{self, sparse};
 use crate::runtime::container::disk;
-use crate::runtime::qemu::Offer;
+use crate::runtime::qemu::{Offer, tpm};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
 use crate::transfer::{self, Progress, Source, Stream, Target};
@@ -37,6 +37,8 @@ struct Files {
     /// For each of [`LocalDriver::paths`]: whether the source has the file.
     present: Vec<bool>,
     used_bytes: u64,
+    #[serde(default)]
+    tpm_state: Vec<u8>,
 }
 
 fn guest(it: &MoveSpec) -> Result<&GuestSpec, DriverError> {
@@ -136,7 +138,9 @@ impl LocalDriver {
             .iter()
             .flatten()
             .map(|file| Ok(file.metadata()?.blocks() * 512));
+        let tpm_state = it.instance.map(|id| tpm::read(&self.host.directory(id)));
         let offer = Files {
+            tpm_state: tpm_state.transpose()?.unwrap_or_default(),
             present: files.iter().map(Option::is_some).collect(),
             used_bytes: sizes.sum::<io::Result<u64>>()?,
         };
@@ -189,6 +193,9 @@ impl LocalDriver {
         if it.instance.is_some() {
             self.prepare_arrival(guest(it)?, sources).await?;
         }
+        if let Some(id) = it.instance.filter(|_| !offer.tpm_state.is_empty()) {
+            tpm::write(&self.host.directory(id), &offer.tpm_state).map_err(fault(STEP))?;
+        }
         let paths = self.paths(it);
         if paths.len() != offer.present.len() {
             return Err(DriverError::host(
@@ -239,6 +246,12 @@ impl LocalDriver {
         let mut spec = guest(it)?.clone();
         spec.disk_mib = spec.disk_mib.min(offer.disk_mib);
         self.prepare_arrival(&spec, sources).await?;
+        for image in spec.media_images() {
+            sources
+                .image(image)
+                .await
+                .map_err(|error| DriverError::host(STEP, error))?;
+        }
         let disks = self.disks(it);
         for disk in &disks {
             self.prepare_volume(disk).await.map_err(fault(STEP))?;

@@ -12,6 +12,7 @@ use crate::host::{
     process::{self, Run},
 };
 use crate::runtime::container::grow;
+use crate::runtime::qemu::tpm;
 use crate::sandbox::process::Process;
 use crate::sandbox::record::Record;
 
@@ -92,9 +93,13 @@ impl LocalDriver {
             };
             let runtime = self.runtime(&record.spec);
             if let Some(live) = runtime.adopt(process, self.context(instance)).await? {
+                tpm::bind(&self.host, record, &live);
                 return Ok(Some(slot.live.insert(live).run.clone()));
             }
         }
+        tpm::stop(&self.host, record)
+            .await
+            .map_err(fault("adopt"))?;
         Ok(None)
     }
 }

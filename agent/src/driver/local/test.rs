@@ -148,6 +148,9 @@ fn spec(number: u8, image: ImageSpec) -> GuestSpec {
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
     }
 }
 

@@ -55,6 +55,9 @@ pub(super) fn guest(number: u8) -> GuestSpec {
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
     }
 }
 

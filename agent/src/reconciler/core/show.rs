@@ -86,7 +86,10 @@ impl Core {
 
     /// Keeps images in the cache, also those of stopped guests, whose disks depend on them.
     pub(super) fn pin_images(&mut self) {
-        let expected = self.expected().flat_map(|spec| image::digests(&spec.image));
+        let expected = self
+            .expected()
+            .flat_map(|spec| spec.media_images().chain([&spec.image]))
+            .flat_map(image::digests);
         let mut pinned: BTreeSet<String> = expected.cloned().collect();
         pinned.extend(self.slots.index().files.keys().cloned());
         self.outputs.push(Output::PinImages(pinned));

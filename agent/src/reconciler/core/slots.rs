@@ -91,10 +91,10 @@ impl Index {
         }
         let Some(slot) = slot else { return };
         let desired = slot.desired.as_ref().and_then(|it| match &it.desire {
-            Desire::Running(spec) => Some(&spec.image),
+            Desire::Running(spec) => Some(spec.media_images().chain([&spec.image])),
             _ => None,
         });
-        let images = slot.image.iter().chain(desired);
+        let images = slot.image.iter().chain(desired.into_iter().flatten());
         let files: Vec<String> = images.flat_map(image::digests).cloned().collect();
         for file in &files {
             *self.files.entry(file.clone()).or_default() += 1;

@@ -62,6 +62,9 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
     }
 }
 

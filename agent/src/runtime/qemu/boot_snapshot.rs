@@ -208,6 +208,9 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         root_volume: None,
         hardware: spec.hardware,
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
         config_drive: false,
         instance,
         epoch: PlacementEpoch(0),
@@ -252,6 +255,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         || spec.without_token
         || spec.root_volume.is_some()
         || spec.config_drive
+        || spec.media.is_some()
         || !spec.hardware.devices.is_default()
     {
         return None;
@@ -279,6 +283,9 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         guest_agent: 0,
         seed: Vec::new(),
         ignition: None,
+        discs: Vec::new(),
+        rescue: None,
+        tpm: None,
         unplugged: Vec::new(),
         local_time: None,
         cpu: StartMode::Boot.cpu(config),

@@ -8,6 +8,7 @@
 //! which is a single argument.
 
 mod devices;
+mod peripherals;
 
 use std::ffi::OsString;
 use std::os::fd::RawFd;
@@ -32,6 +33,9 @@ const MACHINE_TYPE_I440FX: &str = "pc-i440fx-7.2";
 const MACHINE_OPTIONS: &str = "usb=off,vmport=off,dump-guest-core=off";
 /// x86-64-v2, which RHEL 9 and its relatives need. AVX would make emulation slower.
 const EMULATED_CPU: &str = "qemu64,+cx16,+lahf-lm,+popcnt,+ssse3,+sse4.1,+sse4.2";
+/// The enlightenments that do not depend on the host's processor or clock rate, so the VM can move.
+const HYPER_V: &str = ",hv-relaxed=on,hv-vapic=on,hv-spinlocks=0x1fff,hv-vpindex=on,hv-runtime=on,\
+    hv-time=on,hv-synic=on,hv-stimer=on,hv-tlbflush=on,hv-ipi=on";
 /// QEMU's seccomp filter. It forbids system calls that QEMU never needs.
 const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 /// Smallest buffer for translated code of an emulated guest. QEMU's own default of up
@@ -81,6 +85,12 @@ pub struct Descriptors {
     pub cpu: Option<String>,
     /// The VM's memory is, or once was, mapped from a boot snapshot.
     pub has_snapshot_memory: bool,
+    /// The disc of each CD drive.
+    pub discs: Vec<Option<RawFd>>,
+    /// The disk of a rescue system.
+    pub rescue: Option<Chain>,
+    /// The control channel of `swtpm`.
+    pub tpm: Option<RawFd>,
 }
 
 /// A file that the guest writes to.
@@ -138,7 +148,11 @@ pub fn arguments(
     seed_node(&mut line, spec, descriptors.cidata);
     tap(&mut line, descriptors);
     control(&mut line, descriptors);
+    if let Some(chain) = descriptors.rescue {
+        rescue_disk(&mut line, chain);
+    }
     devices::add(&mut line, spec, descriptors);
+    peripherals::add(&mut line, spec, descriptors);
     if let Some(number) = descriptors.ignition {
         let file = inherited(number);
         line.pair("-fw_cfg", format!("name=opt/com.coreos/config,file={file}"));
@@ -170,7 +184,8 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, cpu: Opt
     match accelerator {
         Accelerator::Kvm => {
             line.pair("-accel", "kvm");
-            line.pair("-cpu", cpu);
+            let more = if spec.windows.is_some() { HYPER_V } else { "" };
+            line.pair("-cpu", format!("{cpu}{more}"));
             // Missed timer ticks are dropped, not replayed: guests keep time by kvmclock.
             line.pair("-global", "kvm-pit.lost_tick_policy=discard");
         }
@@ -308,6 +323,20 @@ fn root_disk(line: &mut Line, chain: Chain) {
     }));
 }
 
+fn rescue_disk(line: &mut Line, chain: Chain) {
+    line.fdset(10, chain.base);
+    line.fdset(11, chain.overlay.number);
+    let file = json!({ "driver": "file", "filename": "/dev/fdset/10", "read-only": true });
+    let mut base = json!({ "driver": "raw", "file": file, "read-only": true });
+    if chain.base_format == DiskFormat::Qcow2 {
+        (base["driver"], base["backing"]) = (json!("qcow2"), Value::Null);
+    }
+    let file = volume::file_node(11, chain.overlay.is_direct);
+    line.blockdev(
+        &json!({ "driver": "qcow2", "node-name": "rescue", "file": file, "backing": base }),
+    );
+}
+
 fn seed_node(line: &mut Line, spec: &GuestSpec, file: Option<RawFd>) {
     let Some(number) = file else {
         return;
@@ -352,6 +381,9 @@ fn control(line: &mut Line, descriptors: &Descriptors) {
 
 fn boot(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) -> Result<(), Error> {
     line.pair("-boot", "strict=on");
+    if spec.omits_kernel() {
+        line.one("-no-reboot");
+    }
     let (Some(boot), Some((kernel, initrd))) = (&spec.image.boot, descriptors.boot) else {
         return Ok(());
     };
@@ -388,6 +420,10 @@ impl Line {
 
     fn fdset(&mut self, set: u32, number: RawFd) {
         self.pair("-add-fd", format!("set={set},fd={number}"));
+    }
+
+    fn device(&mut self, device: &Value) {
+        self.pair("-device", device.to_string());
     }
 
     fn blockdev(&mut self, node: &Value) {

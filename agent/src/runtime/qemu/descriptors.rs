@@ -6,11 +6,15 @@ use std::os::fd::RawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use nube_types::hardware::VERSION_DEVICES;
+use nube_types::limits::{CD_DRIVES, RESCUE_DISK_BYTES_MAX};
+
 use super::boot_snapshot::StartMode;
 use super::command_line::{self, Chain, DiskFile};
 use super::{overlay, uefi, volume};
 use crate::error::{DriverError, fault};
 use crate::guest::{DiskFormat, GuestSpec, ignition, seed};
+use crate::host::unless_absent;
 use crate::sandbox::inherited::{self, Inherited};
 use crate::sandbox::record::Record;
 use crate::volume::Disk;
@@ -74,11 +78,41 @@ impl Inherited {
         disks.iter().map(open).collect()
     }
 
+    pub(super) fn discs(&mut self, record: &Record) -> io::Result<Vec<Option<RawFd>>> {
+        let files = (0..CD_DRIVES).map(|drive| {
+            record
+                .spec
+                .disc(drive)
+                .map(|it| File::open(record.cached(it)))
+        });
+        files
+            .map(|file| Ok(file.transpose()?.map(|it| self.add(it))))
+            .collect()
+    }
+
+    /// Each start of a rescue system gets a new disk.
+    pub(super) fn rescue(
+        &mut self,
+        record: &Record,
+        overlay: &Path,
+    ) -> Result<Option<Chain>, DriverError> {
+        const STEP: &str = "create rescue disk";
+        unless_absent(std::fs::remove_file(overlay)).map_err(fault(STEP))?;
+        let Some(image) = record.spec.rescue() else {
+            return Ok(None);
+        };
+        let (base, format) = (record.cached(image), image.disk_format);
+        overlay::ensure(overlay, RESCUE_DISK_BYTES_MAX >> 20, &base, format)
+            .map_err(|error| DriverError::host(STEP, error))?;
+        let overlay = volume::open_file(overlay, None).map_err(fault(STEP))?;
+        self.chain((&base, format, None), overlay).map(Some)
+    }
+
     pub(super) fn boot(&mut self, record: &Record) -> Result<Option<(RawFd, RawFd)>, DriverError> {
         let Some((kernel, initrd)) = &record.boot else {
             return Ok(None);
         };
-        if record.spec.image.boot.is_none() {
+        if record.spec.image.boot.is_none() || record.spec.omits_kernel() {
             return Ok(None);
         }
         let kernel = open_readable_by_all(kernel).map_err(fault("open kernel"))?;
@@ -106,8 +140,15 @@ impl Inherited {
         variables: &Path,
         spec: &GuestSpec,
     ) -> Result<(RawFd, RawFd), DriverError> {
-        let program = File::open(uefi::PROGRAM).map_err(|_| uefi::absent())?;
-        let variables = uefi::variables(variables, &spec.uefi_variables)?;
+        let is_secure = spec.hardware.devices.secure_boot.is_on();
+        let program = if is_secure {
+            uefi::SECURE_PROGRAM
+        } else {
+            uefi::PROGRAM
+        };
+        let program = File::open(program).map_err(|_| uefi::absent())?;
+        let secure_boot = (spec.hardware.version >= VERSION_DEVICES).then_some(is_secure);
+        let variables = uefi::variables(variables, &spec.uefi_variables, secure_boot)?;
         Ok((self.add(program), self.add(variables)))
     }
 

@@ -29,7 +29,7 @@ use tokio::net::UnixStream;
 
 use super::boot_snapshot::StartMode;
 use super::cpu::{Cpu, Prober};
-use super::{Qemu, volume};
+use super::{Qemu, tpm, uefi, volume};
 use crate::error::DriverError;
 use crate::guest::{GuestSpec, PortSpec};
 use crate::host::accelerator::Accelerator;
@@ -114,6 +114,13 @@ pub struct Offer {
     /// The volumes that await its next start.
     #[serde(default)]
     unplugged: Vec<VolumeId>,
+    /// QEMU sends these two only if the VM has their devices now, which one in rescue does not.
+    #[serde(default)]
+    uefi_variables: Vec<u8>,
+    #[serde(default)]
+    tpm_state: Vec<u8>,
+    #[serde(default)]
+    is_in_rescue: bool,
 }
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
@@ -133,11 +140,12 @@ fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
         .then(|| ("root".to_owned(), "top"));
     let local = disks.iter().filter(|it| !it.spec.is_ceph);
     let local = local.map(|it| (volume::node_name(it.spec.id, &it.user), "full"));
-    own.into_iter().chain(local).collect()
+    let rescue = record.spec.rescue().map(|_| ("rescue".to_owned(), "top"));
+    own.into_iter().chain(local).chain(rescue).collect()
 }
 
 /// Gives QEMU one end of a socket pair under this name, and returns the other.
-async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, qmp::Error> {
+pub(super) async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, qmp::Error> {
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     control
         .execute("getfd", json!({ "fdname": name }), Some(theirs.as_fd()))
@@ -185,6 +193,8 @@ impl Qemu {
         };
         let why = if machine.version != spec.hardware.version {
             "an older agent has started it with another hardware version"
+        } else if offer.is_in_rescue != spec.rescue().is_some() {
+            "its rescue began or ended after the backup from which the cluster was restored"
         } else if machine.has_kvm != (accelerator == Accelerator::Kvm) {
             "it would change between KVM and emulation"
         } else if is_older_qemu(&fingerprint::hypervisor_version(qemu).await, &offer.qemu) {
@@ -208,6 +218,13 @@ impl Qemu {
         context: Context,
         lock: Lock,
     ) -> Result<Live, DriverError> {
+        let directory = self.host.directory(record.spec.instance);
+        if !offer.uefi_variables.is_empty() {
+            uefi::variables(&directory.uefi_variables(), &offer.uefi_variables, None)?;
+        }
+        if !offer.tpm_state.is_empty() {
+            tpm::write(&directory, &offer.tpm_state).map_err(fault)?;
+        }
         let (was_resumed, unplugged) = (offer.machine.was_resumed, &offer.unplugged[..]);
         let spawned = self.spawn(
             record,
@@ -221,6 +238,7 @@ impl Qemu {
             lock,
         );
         let live = spawned.await?.watch(context);
+        tpm::bind(&self.host, record, &live);
         self.attach_guest_agent(record.spec.instance, &live);
         Ok(live)
     }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use nube_types::InstanceId;
 use nube_types::hardware::{Clock, NetworkCard};
 
-use super::Qemu;
 use super::boot_snapshot::{BootSnapshot, StartMode};
 use super::command_line::{self, Descriptors};
 use super::migrate::Machine;
+use super::{Qemu, cd, tpm};
 use crate::error::{DriverError, fault};
 use crate::guest::{GuestSpec, seed};
 use crate::host::accelerator::Accelerator;
@@ -91,6 +91,11 @@ impl Qemu {
         let spawned = self
             .spawn(record, &disks, StartMode::Boot, &context, lock)
             .await?;
+        if let Some(drive) = record.spec.boot_drive()
+            && let Err(error) = cd::end_boot(&spawned.connection.0, drive).await
+        {
+            tracing::warn!(%instance, %error, "this run keeps booting from its CD");
+        }
         let live = spawned.watch(context);
         if disks.is_empty() {
             // On a small host, a build at full weight would double this guest's boot time.
@@ -158,12 +163,17 @@ impl Qemu {
         let tap = tap.map_err(fault("open tap"))?;
         let directory = host.directory(spec.instance);
         let place = (&directory, spec.instance.hex());
+        let mut tpm = None;
+        if let Some(wanted) = &spec.tpm {
+            let started = tpm::start(host, record, wanted, Arc::clone(&lock)).await;
+            tpm = Some(started.map_err(fault("start TPM"))?);
+        }
         let mut launch = machine(
             &host.config,
             &host.cgroups,
             (record, disks),
             place,
-            tap,
+            (tap, tpm),
             mode,
         )?;
         launch.0.sockets = self.sockets(spec.instance)?;
@@ -197,52 +207,23 @@ pub(super) fn machine(
     cgroups: &Cgroups,
     (record, disks): (&Record, &[Disk]),
     (directory, cgroup): (&Directory, String),
-    tap: Vec<OwnedFd>,
+    (tap, tpm): (Vec<OwnedFd>, Option<OwnedFd>),
     mode: StartMode<'_>,
 ) -> Result<(Launch, Buffer), DriverError> {
     let spec = &record.spec;
     let accelerator = config.accelerator();
     check_host(spec, config, accelerator)?;
     let mut inherited = Inherited::default();
-    let [tap, vhost] = [tap, vhost(spec, accelerator)]
-        .map(|files| files.into_iter().map(|it| inherited.add(it)).collect());
-    let own_disk = match spec.root_volume {
-        Some(_) => None,
-        None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch), Some(spec))?),
-    };
-    let volumes = inherited.volumes(disks, Some(spec))?;
-    let boot = inherited.boot(record)?;
-    let cidata = seed::has_volume(spec).then(|| inherited.volume(spec));
-    let cidata = cidata.transpose().map_err(fault("make seed volume"))?;
-    let has_uefi = spec.image.uefi && boot.is_none();
-    let uefi = has_uefi.then(|| inherited.uefi(&directory.uefi_variables(), spec));
-    let ignition = inherited.ignition(spec).map_err(fault("make seed"))?;
-    let seed = inherited.seed(spec, mode).map_err(fault("make seed"))?;
     let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
-    let serial_log = inherited.add(serial_log);
-    let mut listen = |name| {
-        let socket = socket::listen(directory.path(), name).map_err(fault("listen for QEMU"));
-        socket.map(|it| inherited.add(it))
-    };
-    let descriptors = Descriptors {
-        tap,
-        vhost,
-        own_disk,
-        volumes,
-        boot,
-        cidata,
-        uefi: uefi.transpose()?,
-        serial: listen(socket::SERIAL)?,
-        serial_log,
-        qmp: listen(socket::QMP)?,
-        guest_agent: listen(socket::GUEST_AGENT)?,
-        seed,
-        ignition,
-        unplugged: mode.unplugged().to_vec(),
-        local_time: local_time(spec),
-        cpu: mode.cpu(config),
-        has_snapshot_memory: mode.has_snapshot_memory(),
-    };
+    let opened = (tap, tpm, serial_log);
+    let descriptors = descriptors(
+        config,
+        (record, disks, directory),
+        opened,
+        mode,
+        &mut inherited,
+    )?;
+
     let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
         .map_err(|error| DriverError::host("make command line", error))?;
     let memory = mode.memory().map_err(fault("open memory"))?;
@@ -263,10 +244,61 @@ pub(super) fn machine(
     Ok((launch, buffer))
 }
 
+fn descriptors(
+    config: &Settings,
+    (record, disks, directory): (&Record, &[Disk], &Directory),
+    (tap, tpm, serial_log): (Vec<OwnedFd>, Option<OwnedFd>, OwnedFd),
+    mode: StartMode<'_>,
+    inherited: &mut Inherited,
+) -> Result<Descriptors, DriverError> {
+    let (spec, accelerator) = (&record.spec, config.accelerator());
+    let [tap, vhost] = [tap, vhost(spec, accelerator)]
+        .map(|files| files.into_iter().map(|it| inherited.add(it)).collect());
+    let own_disk = match spec.root_volume {
+        Some(_) => None,
+        None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch), Some(spec))?),
+    };
+    let volumes = inherited.volumes(disks, Some(spec))?;
+    let boot = inherited.boot(record)?;
+    let cidata = seed::has_volume(spec).then(|| inherited.volume(spec));
+    let cidata = cidata.transpose().map_err(fault("make seed volume"))?;
+    let has_uefi = spec.hardware.devices.is_uefi(spec.image.uefi) && spec.image.boot.is_none();
+    let uefi = has_uefi.then(|| inherited.uefi(&directory.uefi_variables(), spec));
+    let ignition = inherited.ignition(spec).map_err(fault("make seed"))?;
+    let seed = inherited.seed(spec, mode).map_err(fault("make seed"))?;
+    let serial_log = inherited.add(serial_log);
+    let mut listen = |name| {
+        let socket = socket::listen(directory.path(), name).map_err(fault("listen for QEMU"));
+        socket.map(|it| inherited.add(it))
+    };
+    Ok(Descriptors {
+        tap,
+        vhost,
+        own_disk,
+        volumes,
+        boot,
+        cidata,
+        uefi: uefi.transpose()?,
+        serial: listen(socket::SERIAL)?,
+        serial_log,
+        qmp: listen(socket::QMP)?,
+        guest_agent: listen(socket::GUEST_AGENT)?,
+        seed,
+        ignition,
+        unplugged: mode.unplugged().to_vec(),
+        local_time: local_time(spec),
+        cpu: mode.cpu(config),
+        has_snapshot_memory: mode.has_snapshot_memory(),
+        discs: inherited.discs(record).map_err(fault("open CD"))?,
+        rescue: inherited.rescue(record, &directory.rescue_overlay())?,
+        tpm: tpm.map(|it| inherited.add(it)),
+    })
+}
+
 /// Each vCPU has a descriptor, and on each virtio disk a queue with two more. A network queue has
 /// its tap, vhost, and four events in each direction.
 fn open_files(spec: &GuestSpec) -> u64 {
-    let disks = 2 + u64::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX);
+    let disks = 3 + u64::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX);
     u64::from(spec.vcpus) * (1 + 2 * disks) + 10 * u64::from(command_line::network_queues(spec))
 }
 

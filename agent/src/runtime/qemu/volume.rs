@@ -96,7 +96,7 @@ async fn plugged(control: &Qmp, id: VolumeId, user: &User) -> Result<Option<Valu
     block_of(control, &device).await
 }
 
-async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Error> {
+pub async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Error> {
     let is_meant = |it: &&Value| {
         it["qdev"]
             .as_str()

@@ -185,9 +185,7 @@ pub struct ImportOptions {
     /// Login user that gets the SSH keys [default: cloud-init's].
     #[arg(long, value_name = "USER")]
     pub user: Option<String>,
-    /// Firmware that boots the disk [default: detected from the partitions].
-    #[arg(long, value_name = "FIRMWARE")]
-    pub firmware: Option<Firmware>,
+
     /// Datasource from which guests read their host name and keys [default: nocloud].
     #[arg(long, value_name = "SOURCE")]
     pub datasource: Option<Datasource>,
@@ -221,12 +219,6 @@ pub struct RegistryOptions {
     /// Connect to the registry without TLS. Needed only for a registry on another host.
     #[arg(long)]
     pub plain_http: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Firmware {
-    Bios,
-    Uefi,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use nube_client::error::Result;
-use nube_proto::v1::{DiskFormat, Image, UserDataSupport};
+use nube_proto::v1::{DiskFormat, GuestOs, Image, UserDataSupport};
 use nube_types::text;
 use serde_yaml_ng::Value;
 
@@ -51,7 +51,9 @@ fn is_for_cloud_init(text: &str) -> bool {
 /// Returns a warning if the guest will not run the user-data as intended.
 pub fn warning(user_data: &[u8], image: &Image) -> Option<String> {
     let name = &image.name;
-    if user_data.is_empty() || image.disk_format() == DiskFormat::Application {
+    // cloudbase-init has formats of its own, such as `#ps1`.
+    let is_windows = image.hardware.unwrap_or_default().os() == GuestOs::Windows;
+    if user_data.is_empty() || is_windows || image.disk_format() == DiskFormat::Application {
         return None;
     }
     let is_script = user_data.starts_with(b"#!");

@@ -4,7 +4,9 @@ mod activity;
 mod change;
 mod copy;
 mod details;
+mod media;
 mod power;
+mod screen;
 
 use nube_client::error::Result;
 use nube_client::instance::PowerAction::{Delete, Reboot, Start, Stop};
@@ -34,7 +36,7 @@ const STATES: [InstanceState; 8] = [
 
 pub fn routes() -> Vec<Route> {
     use power::{form, submit};
-    vec![
+    let own = vec![
         Route::page("/instances", list),
         Route::page("/instances/{id}", details::show),
         Route::page("/instances/{id}/usage", activity::usage),
@@ -74,7 +76,11 @@ pub fn routes() -> Vec<Route> {
             copy::cancel_form,
             copy::cancel,
         ),
-    ]
+    ];
+    [own, media::routes(), screen::routes()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 pub fn is_container(instance: &Instance) -> bool {
@@ -139,7 +145,7 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
     };
     let is_running = instance.state() == InstanceState::Running;
     let delete = offer("Delete", "/delete").disabled_if(instance.delete_protection, PROTECTED);
-    Page::new(&instance.name)
+    let page = Page::new(&instance.name)
         .parent("Instances", "/instances")
         .status(Value::of(state(instance)))
         .button(power)
@@ -150,7 +156,11 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
         .tab("Timeline", path(instance, "/timeline"))
         .tab("Log", path(instance, "/log"))
         .tab("Terminal", path(instance, "/terminal"))
-        .watch(&["instance"])
+        .watch(&["instance"]);
+    match is_container(instance) {
+        true => page,
+        false => page.tab("Screen", path(instance, "/screen")),
+    }
 }
 
 async fn list(visit: Visit) -> Result<Page> {

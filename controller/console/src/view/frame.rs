@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use super::{Button, Control, Page, Part};
-use crate::guard::TERMINAL_POLICY;
+use crate::guard::{SCREEN_POLICY, TERMINAL_POLICY};
 use crate::values::{segment, with_query};
 use crate::visit::{Role, Visit, base_of};
 
@@ -129,6 +129,10 @@ impl Frame<'_> {
             .any(is_wanted)
     }
 
+    fn has_screen(&self) -> bool {
+        self.has(|it| matches!(it, Part::Screen(_)))
+    }
+
     fn has_terminal(&self) -> bool {
         self.has(|it| matches!(it, Part::Terminal(_)))
     }
@@ -141,8 +145,9 @@ impl Frame<'_> {
 pub fn respond(visit: &Visit, status: StatusCode, page: &Page) -> Response {
     let frame = Frame { visit, page };
     let mut response = super::html(status, &frame);
-    if frame.has_terminal() {
-        let policy = HeaderValue::from_static(TERMINAL_POLICY);
+    let policy = frame.has_terminal().then_some(TERMINAL_POLICY);
+    if let Some(policy) = policy.or(frame.has_screen().then_some(SCREEN_POLICY)) {
+        let policy = HeaderValue::from_static(policy);
         response
             .headers_mut()
             .insert(header::CONTENT_SECURITY_POLICY, policy);

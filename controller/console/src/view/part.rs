@@ -41,6 +41,9 @@ pub enum Part {
     Form(Box<Filled>),
     /// With the path of its WebSocket.
     Terminal(String),
+    Screen(String),
+    /// A link to the screen. With the instance's path.
+    Thumbnail(String),
 }
 
 impl Part {

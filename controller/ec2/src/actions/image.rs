@@ -53,7 +53,8 @@ fn show(image: &v1::Image, owner: &String) -> Xml {
         architecture: &image.architecture,
         imageType: "machine",
         virtualizationType: "hvm",
-        platformDetails: "Linux/UNIX",
+        platform: is_windows(image).then_some("windows"),
+        platformDetails: if is_windows(image) { "Windows" } else { "Linux/UNIX" },
         bootMode: if image.firmware() == v1::Firmware::Uefi { "uefi" } else { "legacy-bios" },
         rootDeviceType: "ebs",
         rootDeviceName: volume::ROOT_DEVICE,
@@ -149,4 +150,8 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let labels = tags::attributes(&[(tags::DESCRIPTION, text.or(Some("")))]);
     tag::set(call, (IMAGE.native, &image), labels, Vec::new()).await?;
     Ok(done())
+}
+
+fn is_windows(image: &v1::Image) -> bool {
+    image.hardware.unwrap_or_default().os() == v1::GuestOs::Windows
 }

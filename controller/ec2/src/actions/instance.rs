@@ -183,6 +183,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         .labels
         .get(RESERVATION)
         .map_or(digits(&instance.id), String::as_str);
+    let is_windows = instance.hardware.unwrap_or_default().os() == v1::GuestOs::Windows;
     let own = xml! {
         instanceId: &instance.id,
         _reservation: format!("r-{reservation}"),
@@ -198,6 +199,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         placement: xml! { availabilityZone: &instance.zone, groupName: "", tenancy: "default" },
         monitoring: xml! { state: "disabled" },
         architecture: "x86_64",
+        platform: is_windows.then_some("windows"),
         virtualizationType: "hvm",
         rootDeviceType: "ebs",
         rootDeviceName: volume::ROOT_DEVICE,

@@ -10,6 +10,7 @@ use futures::{FutureExt, StreamExt};
 use nube_proto::agent::v1::{DiskCopied, DiskTarget, open_stream};
 use nube_proto::{machine, v1};
 use nube_state::command::RegisterImage;
+use nube_state::image::Firmware;
 use nube_state::volume::{Backend, attach};
 use nube_state::{Blob, Command, DiskFormat, Image, Instance, State, hardware, image, version};
 use nube_types::ImageId;
@@ -76,7 +77,7 @@ pub(in crate::api) async fn of_disk<T: Sync>(
             .hosts()
             .all(|node| Backend::Local.is_on(node) || node.facts.drivers.is_empty());
     let project = instance.project;
-    let mut boot = hardware::boot_of(state, &instance);
+    let boot = hardware::boot_of(state, &instance);
     // Counts against the caller's limit on concurrent uploads.
     let share = context.blobs.uploads.take(caller.actor.clone());
     let _share = share.ok_or_else(|| status::too_many("uploads"))?;
@@ -98,8 +99,10 @@ pub(in crate::api) async fn of_disk<T: Sync>(
         .next()
         .await
         .ok_or_else(lost)??;
-    if let variables @ [_, ..] = facts::uefi_variables(state, &copied.uefi_variables) {
-        boot.uefi_variables = variables.to_vec();
+    let mut boot = boot.updated(facts::uefi_variables(state, &copied.uefi_variables), &[]);
+    let is_uefi = boot.devices.is_uefi(source.spec.firmware == Firmware::Uefi);
+    if !is_uefi {
+        boot.uefi_variables.clear();
     }
     let (disk, disk_format, layer) = match (is_layer, source.is_for_containers()) {
         (true, _) => (
@@ -121,6 +124,11 @@ pub(in crate::api) async fn of_disk<T: Sync>(
         clones_of: None,
         disk_use: facts::disk_use(copied.disk_use()),
         boot: boot.unless_default(),
+        firmware: if is_uefi {
+            Firmware::Uefi
+        } else {
+            Firmware::Bios
+        },
         cmdline: machine::cmdline_of_copies(&source.spec.cmdline),
         ..source.spec
     })

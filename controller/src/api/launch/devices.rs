@@ -42,6 +42,6 @@ pub fn lack(fleet: &Fleet, driver: Driver) -> Option<Status> {
     };
     Some(status::no_capacity(format!(
         "no host offers the emulated devices or the clock of this VM: {why}; if its system has \
-         virtio drivers, choose `--disk-bus virtio --network-card virtio --machine q35`"
+         virtio drivers, choose `--os other --disk-bus virtio --network-card virtio --machine q35`"
     )))
 }

@@ -5,6 +5,7 @@ use nube_state as state;
 use nube_state::instance::keys::{self, KeyState};
 use nube_state::operation::moves;
 use nube_state::{DesiredState, HostFailurePolicy, InstanceStage, InstanceState, Reason, State};
+use nube_types::hardware::Os;
 
 use super::{fingerprint, image, mac_text, network, price_of, reason};
 
@@ -24,7 +25,6 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let (node, project) = (state.nodes.get(&instance.node), instance.project);
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
-    let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2);
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
@@ -70,7 +70,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         node_reachable: node.is_some_and(|node| node.reachable),
         zone: node.map(|node| node.facts.zone.clone()).unwrap_or_default(),
         on_host_failure: host_failure(instance.on_host_failure).into(),
-        machine_uuid: machine::uuid(&instance.id.to_string(), metadata_only),
+        machine_uuid: machine_uuid(instance, image),
         kind: kind(state, instance).into(),
         has_user_data: !instance.user_data_sealed.is_empty()
             && image.is_none_or(|image| image.spec.disk_format != state::DiskFormat::Application),
@@ -88,7 +88,33 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         ..v1::Instance::default()
     };
     network::fill_network(state, instance, &mut message);
+    fill_media(state, instance, &mut message);
     message
+}
+
+fn machine_uuid(instance: &state::Instance, image: Option<&state::Image>) -> String {
+    let metadata_only = image.is_some_and(|image| image.spec.datasource == state::Datasource::Ec2)
+        && instance.hardware().devices.os != Os::Windows;
+    machine::uuid(&instance.id.to_string(), metadata_only)
+}
+
+fn fill_media(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
+    let find = |id: Option<_>| state.images.get(&id?);
+    let name = |it| image::image_name(state, it, instance.project);
+    for (drive, id) in (1..).zip(instance.discs()) {
+        message.cd_drives.extend(find(id).map(|it| v1::CdDrive {
+            drive,
+            image_id: it.id.to_string(),
+            image_name: name(it),
+        }));
+    }
+    if let Some(rescue) = find(instance.rescue()) {
+        message.rescue_image_id = rescue.id.to_string();
+        message.rescue_image_name = name(rescue);
+        message.user.clone_from(&rescue.spec.user);
+    } else if instance.hardware().devices.os == Os::Windows {
+        message.user = machine::windows_user(&instance.user).to_owned();
+    }
 }
 
 /// The instance's kind, which its image determines.

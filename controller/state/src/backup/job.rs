@@ -133,9 +133,9 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
     }
 }
 
-/// The value of [`Files::boot`]. `variables` are those that the host has sent, if any.
-pub fn boot(state: &State, origin: Origin, variables: &[u8]) -> Option<Boot> {
-    let (image, mut boot) = match origin {
+/// The value of [`Files::boot`]. The other arguments are what the host has sent, if anything.
+pub fn boot(state: &State, origin: Origin, variables: &[u8], tpm_state: &[u8]) -> Option<Boot> {
+    let (image, boot) = match origin {
         Origin::Instance(id) => {
             let instance = state.instances.get(&id)?;
             let image = state.images.get(&instance.image)?;
@@ -147,9 +147,7 @@ pub fn boot(state: &State, origin: Origin, variables: &[u8]) -> Option<Boot> {
             (image, hardware::boot_of_volume(volume, image))
         }
     };
-    if !variables.is_empty() {
-        boot.uefi_variables = variables.to_vec();
-    }
+    let boot = boot.updated(variables, tpm_state);
     (boot != image.spec.boot.clone().unwrap_or_default()).then_some(boot)
 }
 

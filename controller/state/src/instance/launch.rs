@@ -325,5 +325,7 @@ fn record(
         scaling_group: None,
         hardware: None,
         pinned: pinned::size(state, command.image),
+        media: None,
+        disk_generation: None,
     }
 }

@@ -26,16 +26,20 @@ pub(crate) fn missing(state: &State, node: NodeId, image: ImageId, size: Option<
     size.filter(is_missing).unwrap_or_default()
 }
 
+/// What all images of an instance reserve on a host that has none of them.
+pub fn total(instance: &Instance) -> Mib {
+    let sizes = instance.images().filter_map(|(_, size)| size);
+    Mib(sizes.map(|it| it.0).fold(0, u64::saturating_add))
+}
+
 impl Derived {
     pub(crate) fn pin(&mut self, instance: &Instance, is_added: bool) {
-        if let Some(size) = instance.pinned
-            && tally(
-                &mut self.pinned,
-                (instance.node, instance.image, size),
-                is_added,
-            )
-        {
-            self.count_disk(instance.node, size, is_added);
+        for (image, size) in instance.images() {
+            if let Some(size) = size
+                && tally(&mut self.pinned, (instance.node, image, size), is_added)
+            {
+                self.count_disk(instance.node, size, is_added);
+            }
         }
     }
 }

@@ -113,6 +113,10 @@ pub(crate) fn replace_disk(
         true => overrun::begin(state, &before, EndReason::Stopped),
         false => usage::close(state, instance.id, state.time, EndReason::Stopped),
     }
+    if let Some(media) = &mut instance.media {
+        media.rescue = None;
+    }
+    instance.count_new_disk();
     instance.epoch = PlacementEpoch(epoch);
     instance.generation += 1;
     // The host has applied nothing of this placement yet.

@@ -40,6 +40,8 @@ pub struct VolumeResult {
     /// Those of the VM that boots from it, if the host knows them.
     #[cbor(n(4), with = "minicbor::bytes")]
     pub uefi_variables: Option<Vec<u8>>,
+    #[cbor(n(5), with = "minicbor::bytes")]
+    pub tpm_state: Option<Vec<u8>>,
 }
 
 impl VolumeResult {
@@ -58,14 +60,15 @@ impl VolumeResult {
         })
     }
 
-    /// What the volume boots with from now on, if its variables have changed.
+    /// What the volume boots with from now on, if its variables or its TPM have changed.
     fn new_boot(&self, state: &State, volume: &Volume) -> Option<Boot> {
-        let reported = self.uefi_variables.as_ref()?;
+        let (variables, tpm) = (self.uefi_variables.as_deref(), self.tpm_state.as_deref());
+        variables.or(tpm)?;
         let known = hardware::boot_of_volume(volume, state.images.get(&volume.image?)?);
-        (known.uefi_variables != *reported).then(|| Boot {
-            uefi_variables: reported.clone(),
-            ..known
-        })
+        let boot = known
+            .clone()
+            .updated(variables.unwrap_or_default(), tpm.unwrap_or_default());
+        (boot != known).then_some(boot)
     }
 }
 

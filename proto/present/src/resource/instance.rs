@@ -116,6 +116,10 @@ pub fn details(it: &Instance, volumes: &[Volume]) -> Fields {
         .with("node|Host", node(it))
         .with("/zone", &it.zone)
         .with_if(!it.move_operation_id.is_empty(), "-moving", moving);
+    fields = fields.with("rescue|Rescue system", &it.rescue_image_name);
+    for cd in &it.cd_drives {
+        fields = fields.with("-cd", format!("{} in drive {}", cd.image_name, cd.drive));
+    }
     for id in &it.volume_ids {
         let line = volumes.iter().find(|it| it.id == *id).map(|it| {
             let state = enum_word(it.state().as_str_name(), "VOLUME_STATE");

@@ -79,6 +79,8 @@ SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SshKeyService: RevokeSshKey m
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v, SetSubnetPublicAddresses m
+VmService: BootFromCd m, EjectCd m, GetPassword m, GetScreenshot m, InsertCd m, OpenScreen m
+VmService: RescueInstance m, UnrescueInstance m
 VolumeService: AttachVolume m, CreateVolume m, DeleteVolume m, DetachVolume m, GetVolume v
 VolumeService: ListVolumes v, UpdateVolume m
 WatchService: Watch v

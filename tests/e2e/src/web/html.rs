@@ -44,7 +44,7 @@ pub fn commands(html: &str) -> impl Iterator<Item = String> {
     })
 }
 
-fn unescape(text: &str) -> String {
+pub fn unescape(text: &str) -> String {
     let entities = [
         ("&#60;", "<"),
         ("&#62;", ">"),

@@ -42,7 +42,7 @@ fn a_broken_machine_process_finds_nothing_of_its_host() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn is_apart_from(machine: Process, agent: Process) -> anyhow::Result<()> {
+pub fn is_apart_from(machine: Process, agent: Process) -> anyhow::Result<()> {
     let space = |process: Process, kind| fs::read_link(format!("/proc/{}/ns/{kind}", process.pid));
     for kind in ["cgroup", "ipc", "mnt", "net", "pid", "uts"] {
         assert_ne!(space(machine, kind)?, space(agent, kind)?, "{kind}");

@@ -49,9 +49,13 @@ const ACTIONS: [(u32, Action); 24] = [
     (3, hosts::restore_cluster),
 ];
 const STEPS_BETWEEN_FULL_CHECKS: usize = 15;
+const STEPS_BETWEEN_REPAIRS: usize = 25;
 
 fn steps(world: &mut World, count: usize) -> Result<()> {
     for step in 1..=count {
+        if world.vms_max > 0 && step % STEPS_BETWEEN_REPAIRS == 1 {
+            guests::repair(world).with_context(|| format!("before step {step}"))?;
+        }
         loop {
             let (_, action) = *ACTIONS.choose_weighted(&mut world.random, |it| it.0)?;
             if action(world)
@@ -116,7 +120,9 @@ fn new_histories_match_the_model() -> Result<()> {
     let time = Duration::from_secs(60 * setting("NUBE_MINUTES")?.unwrap_or(25));
     let (begun, mut served) = (Instant::now(), BTreeSet::new());
     while begun.elapsed() < time {
-        served.extend(play(rand::random::<u32>().into(), served.is_empty())?);
+        // Some methods are only for VMs, so the first seed has them.
+        let seed = u64::from(rand::random::<u32>()) * if served.is_empty() { 4 } else { 1 };
+        served.extend(play(seed, served.is_empty())?);
     }
     let list = include_str!("randomized/methods.txt").lines();
     let claimed = list.filter_map(|line| line.strip_prefix("played:"));

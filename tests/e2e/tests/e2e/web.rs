@@ -3,11 +3,13 @@
 mod bad_input;
 mod crawl;
 mod scenario;
+mod screen;
 
 use std::process::Command;
 
 use anyhow::Result;
 use nube_e2e::browser::Browser;
+use nube_e2e::ctl;
 use nube_e2e::web::Login;
 use nube_harness::{Cloud, Size, run};
 
@@ -15,11 +17,6 @@ const THREE_CONTROLLERS: Size = Size {
     controllers: 3,
     nodes: 1,
 };
-
-/// Runs a `cloudctl` line whose arguments have no spaces.
-fn ctl(cloud: &Cloud, line: &str) -> Result<String> {
-    cloud.ctl(&line.split(' ').collect::<Vec<_>>())
-}
 
 fn new_public_key(cloud: &Cloud, name: &str) -> Result<String> {
     let file = cloud.scratch().join(name);

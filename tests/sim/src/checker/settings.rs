@@ -17,6 +17,7 @@ pub fn mark(state: &State, command: &Command, outcome: &Outcome, marks: &mut Mar
         (_, Outcome::Refused(_)) => return,
         (Command::SetLabels(_), _) => "labels were changed",
         (Command::RebuildInstance(_), _) => "an instance was rebuilt",
+        (Command::ChangeMedia(_), _) => "a disc or a rescue system was changed",
         (Command::RevokeSshKey(_), _) => "an SSH key was revoked",
         (Command::ReportKeys(_), _) => "a host reported on SSH keys",
         (Command::OnboardProject(_), _) => "a project was onboarded",

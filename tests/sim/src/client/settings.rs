@@ -5,13 +5,16 @@ use nube_state::command::{
     CreatePrincipal, CreateProject, LaunchOptions, OnboardProject, RebuildInstance, RevokeSshKey,
     SetLabels, UpdateInstance,
 };
+use nube_state::instance::media::{Change, ChangeMedia};
 use nube_state::session::Session;
 use nube_state::{
     Command, DesiredState, Instance, InstanceState, Kind, PrincipalKind, SshKey, State, network,
 };
-use nube_state::{hardware, version};
+use nube_state::{DiskFormat, hardware, version};
 use nube_types::hardware::{Choice, Devices, DiskBus};
-use nube_types::{AccessKeyId, Labels, Mib, NetworkId, PrincipalId, ProjectId, TimestampMs};
+use nube_types::{
+    AccessKeyId, ImageId, Labels, Mib, NetworkId, PrincipalId, ProjectId, TimestampMs,
+};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
@@ -52,6 +55,7 @@ pub fn draw(
             public_key: key?.public_key.clone(),
             fingerprint: key?.fingerprint.clone(),
         }),
+        28..=35 => media(random, state, instance?)?,
         23 => onboard(random, fresh),
         27 => Command::RevealAwsSecret(state.access_keys.iter().choose(random)?.id),
         24..=26 => {
@@ -76,6 +80,39 @@ pub fn launch_options(random: &mut StdRng, state: &State) -> Option<LaunchOption
         _ => return None,
     }
     Some(options)
+}
+
+/// Registers a disc and a rescue system first.
+fn media(random: &mut StdRng, state: &State, instance: &Instance) -> Option<Command> {
+    let (project, is_disc) = (instance.project, random.random_bool(0.6));
+    let wanted = if is_disc { "disc" } else { "rescue" };
+    let Some(image) = nube_state::image::find(state, project, wanted) else {
+        let mut image = state.images.get(&instance.image)?.spec.clone();
+        (image.id, image.project, image.name) = (ImageId(random.random()), project, name(wanted));
+        (image.clones_of, image.layer, image.virtual_size_bytes) = (None, None, 1 << 20);
+        image.kernel = (!is_disc).then(|| image.disk.clone());
+        image.initrd.clone_from(&image.kernel);
+        image.disk_format = if is_disc {
+            DiskFormat::Cd
+        } else {
+            DiskFormat::Raw
+        };
+        return Some(Command::RegisterImage(image));
+    };
+    let drive = random.random_range(0..=2);
+    let change = match is_disc {
+        _ if instance.rescue().is_some() => Change::Unrescue,
+        false => Change::Rescue(image.id),
+        true if instance.discs() == [None; 2] => Change::Insert(drive, image.id),
+        true if random.random() => Change::Boot(drive),
+        true => Change::Eject(drive),
+    };
+    Some(Command::ChangeMedia(ChangeMedia {
+        project,
+        instance: instance.id,
+        change,
+        force: random.random(),
+    }))
 }
 
 fn devices(random: &mut StdRng) -> Choice {

@@ -91,6 +91,30 @@ pub fn vm_moves_live(host: &Host) -> Result<()> {
     Workload::goes_on(host)
 }
 
+/// The Hyper-V enlightenments exist only under KVM.
+pub fn windows_hardware_moves_live(host: &Host) -> Result<()> {
+    let launch = "launch micro --name hyperv --cold --os windows --firmware bios --disk-bus virtio \
+                  --network-card virtio";
+    host.ctl(&Vec::from_iter(launch.split(' ')))?;
+    let script = "cat /sys/class/tpm/tpm0/pcr-sha256/0 /proc/sys/kernel/random/boot_id";
+    let look = || {
+        host.until("the guest answers", || {
+            host.ctl(&["ssh", "-l", "root", "hyperv", "--", script])
+        })
+    };
+    let before = look()?;
+    let cpu = host.run("pgrep -af 'qemu.*[v]mgenid'")?;
+    ensure!(
+        cpu.contains("-accel kvm") && cpu.contains("hv-stimer=on"),
+        "{cpu}"
+    );
+    host.ctl(&["move", "hyperv"])?;
+    let after = look()?;
+    ensure!(after == before, "{before}\nhas become\n{after}");
+    host.ctl(&["screenshot", "hyperv", "/tmp/hyperv.png"])?;
+    host.ctl(&["delete", "hyperv", "--wait"]).map(drop)
+}
+
 /// The only cgroup of `writer`. Its QEMU must have a virtual CPU of KVM.
 fn kvm_cgroup(host: &Host) -> Result<String> {
     let cgroup = cluster::cgroup(host, "writer")?;

@@ -243,7 +243,7 @@ impl SnapshotBuilder {
             &self.cgroups,
             (record, &[]),
             (directory, CGROUP.to_owned()),
-            tap,
+            (tap, None),
             mode,
         )?;
         // The wait for its `exec` is long at the lowest priority.

@@ -10,8 +10,10 @@
 //! | 8, 9 | the entropy source, and the guest agent's port |
 //! | 17 | the display adapter, from version 2 |
 //! | 18 | the balloon, which only reports free pages, from version 2 |
+//! | 19, 20 | the tablet and the controller of the CD drives, from version 2; see `peripherals` |
 //!
-//! New devices take slots from 19 on, with a new version.
+//! In rescue, the rescue system's disk has slot 1, and the root disk 16. New devices take slots from
+//! 21 on, with a new version.
 
 use nube_types::hardware::{Devices, DiskBus, MachineType, NetworkCard, VERSION_DEVICES};
 use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
@@ -23,7 +25,7 @@ use crate::guest::{DiskFormat, GuestSpec};
 use crate::volume::Disk;
 
 const SEED_SLOT: u8 = 2;
-const I440FX_DISK_SLOT: u8 = 16;
+const OTHER_DISK_SLOT: u8 = 16;
 const DISPLAY_SLOT: u8 = 17;
 const BALLOON_SLOT: u8 = 18;
 /// Each queue costs the guest two interrupts and their buffers, and the host a thread.
@@ -42,7 +44,7 @@ enum Port {
 fn disk_slot(devices: Devices) -> u8 {
     match devices.machine {
         MachineType::Q35 => 1,
-        MachineType::I440fx => I440FX_DISK_SLOT,
+        MachineType::I440fx => OTHER_DISK_SLOT,
     }
 }
 
@@ -68,11 +70,11 @@ fn has_io_thread(spec: &GuestSpec) -> bool {
     spec.hardware.version >= VERSION_DEVICES && spec.hardware.devices.disk_bus == DiskBus::Virtio
 }
 
-fn pci(driver: &str, slot: u8) -> Value {
+pub(super) fn pci(driver: &str, slot: u8) -> Value {
     json!({ "driver": driver, "addr": format!("{slot:x}") })
 }
 
-fn with(mut device: Value, more: Value) -> Value {
+pub(super) fn with(mut device: Value, more: Value) -> Value {
     if let (Some(device), Value::Object(more)) = (device.as_object_mut(), more) {
         device.extend(more);
     }
@@ -91,7 +93,7 @@ fn virtio(spec: &GuestSpec, device: Value) -> Value {
 /// in memory that only this VM has.
 pub fn is_seed_writable(spec: &GuestSpec) -> bool {
     let bus = spec.hardware.devices.disk_bus;
-    spec.config_drive || matches!(bus, DiskBus::Sata | DiskBus::Ide)
+    spec.windows.is_none() && (spec.config_drive || matches!(bus, DiskBus::Sata | DiskBus::Ide))
 }
 
 fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
@@ -108,6 +110,7 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
         ),
         (DiskBus::Virtio, _) => {
             let slot = match port {
+                Port::Root if spec.rescue().is_some() => OTHER_DISK_SLOT,
                 Port::Root => disk_slot(devices),
                 Port::Volume(number) => volume_slot(spec, number),
                 Port::Seed => SEED_SLOT,
@@ -165,7 +168,16 @@ fn disks(spec: &GuestSpec, descriptors: &Descriptors) -> Vec<Value> {
         }));
     }
     let seed = json!({ "id": "disk1", "drive": "seed", "serial": "seed" });
-    all.extend(descriptors.cidata.map(|_| disk(spec, Port::Seed, seed)));
+    if spec.windows.is_none() {
+        all.extend(descriptors.cidata.map(|_| disk(spec, Port::Seed, seed)));
+    }
+    if descriptors.rescue.is_some() {
+        let names = json!({ "drive": "rescue", "serial": "rescue" });
+        all.push(virtio(
+            spec,
+            with(pci("virtio-blk-pci", disk_slot(devices)), names),
+        ));
+    }
     all
 }
 
@@ -233,7 +245,5 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
             with(pci("virtio-balloon-pci", BALLOON_SLOT), reporting),
         ));
     }
-    for device in all {
-        line.pair("-device", device.to_string());
-    }
+    all.iter().for_each(|it| line.device(it));
 }

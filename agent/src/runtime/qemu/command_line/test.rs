@@ -60,6 +60,9 @@ fn spec() -> GuestSpec {
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
         uefi_variables: Vec::new(),
+        media: None,
+        tpm: None,
+        windows: None,
     }
 }
 
@@ -80,6 +83,9 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
         boot: spec.image.boot.as_ref().map(|_| (13, 14)),
         cidata: spec.image.boot.is_none().then_some(15),
         uefi: spec.image.uefi.then_some((21, 22)),
+        discs: Vec::new(),
+        rescue: None,
+        tpm: spec.tpm.as_ref().map(|_| 40),
         serial: 16,
         serial_log: 20,
         qmp: 17,
@@ -193,6 +199,23 @@ fn the_devices_of_hardware_version_2() {
         devices.extend(pairs.map(|pair| pair[1].clone()));
     }
     check("devices_version_2", &devices);
+}
+
+#[test]
+fn the_windows_profile() {
+    let mut spec = spec();
+    (spec.image.boot, spec.image.uefi, spec.config_drive) = (None, true, true);
+    (spec.hardware.version, spec.hardware.devices) =
+        (2, nube_types::hardware::Os::Windows.devices());
+    spec.tpm = Some(crate::guest::Tpm {
+        key: [7; 32],
+        state: Vec::new(),
+    });
+    spec.windows = Some(crate::guest::Windows {
+        password: "secret".to_owned(),
+        disk_generation: 1,
+    });
+    check("windows_kvm", &line(&spec, Accelerator::Kvm));
 }
 
 #[test]

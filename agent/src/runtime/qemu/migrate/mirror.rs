@@ -152,7 +152,8 @@ pub async fn cancel(control: &Qmp) -> Result<bool, qmp::Error> {
 
 /// Removes the targets, sockets and bitmaps, once the jobs are gone.
 pub async fn remove(control: &Qmp) -> Result<(), qmp::Error> {
-    for name in (0..=nube_types::limits::VOLUMES_PER_INSTANCE_MAX.into()).map(name) {
+    // The volumes, the root disk and that of a rescue system.
+    for name in (0..usize::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX) + 2).map(name) {
         volume::remove(control, "blockdev-del", json!({ "node-name": name })).await?;
         volume::remove(control, "closefd", json!({ "fdname": name })).await?;
     }

@@ -19,6 +19,7 @@ use crate::host::{conntrack, fingerprint};
 use crate::runtime::Runtime;
 use crate::runtime::qemu::cpu::Cpu;
 use crate::runtime::qemu::{Qemu, volume};
+use crate::runtime::qemu::{tpm, uefi};
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
@@ -151,6 +152,16 @@ impl Qemu {
         let machine = Machine::read(&directory, &live.run).map_err(fault)?;
         let older = "an older agent has started it; reboot it first, or move it with --cold";
         let mut machine = machine.ok_or_else(|| fault(older))?;
+        if tpm::has_failed(&self.host, record).map_err(fault)? {
+            return Err(fault(
+                "its TPM has failed; reboot it first, or move it with --cold",
+            ));
+        }
+        if record.spec.omits_kernel() {
+            return Err(fault(
+                "it has booted from a CD; reboot it first, or move it with --cold",
+            ));
+        }
         if machine.moving.replace(id) == Some(id) {
             return Err(fault("the old host's agent was restarted"));
         }
@@ -178,6 +189,9 @@ impl Qemu {
             cpu: Some(Cpu::of(&control).await.map_err(fault)?),
             machine,
             unplugged,
+            is_in_rescue: record.spec.rescue().is_some(),
+            uefi_variables: uefi::pack(&directory.uefi_variables()).map_err(fault)?,
+            tpm_state: tpm::read(&directory).map_err(fault)?,
             disk_mib: record.spec.disk_mib,
             used_bytes: sizes.sum::<io::Result<u64>>().map_err(fault)?,
             qemu: version(&control).await.map_err(fault)?,

@@ -6,6 +6,7 @@ use nube_client::error::{Error, Result};
 use nube_image::{Firmware, Format, Login, Options};
 use nube_proto::{image, v1};
 
+use crate::commands::hardware;
 use crate::commands::image::args::{self as args, ImportOptions};
 use crate::files;
 
@@ -26,7 +27,7 @@ impl ImportOptions {
     pub(super) fn refuse_for_manifests(&self) -> Result<()> {
         let given = [
             ("--user", self.user.is_some()),
-            ("--firmware", self.firmware.is_some()),
+            ("--firmware", self.devices.firmware.is_some()),
             ("--datasource", self.datasource.is_some()),
             ("--format", self.format.is_some()),
             ("an option for devices", self.devices.message().is_some()),
@@ -50,9 +51,9 @@ impl ImportOptions {
         Ok(Options {
             name: self.name.clone(),
             user: self.user.clone(),
-            firmware: self.firmware.map(|firmware| match firmware {
-                args::Firmware::Bios => Firmware::Bios,
-                args::Firmware::Uefi => Firmware::Uefi,
+            firmware: self.devices.firmware.map(|firmware| match firmware {
+                hardware::Firmware::Bios => Firmware::Bios,
+                hardware::Firmware::Uefi => Firmware::Uefi,
             }),
             datasource: self.datasource.map(|datasource| match datasource {
                 args::Datasource::Nocloud => v1::Datasource::Nocloud,

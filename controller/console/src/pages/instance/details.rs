@@ -8,7 +8,7 @@ use nube_proto::v1::{
     ListVolumesRequest,
 };
 
-use super::{PROTECTED, action, command, frame};
+use super::{PROTECTED, action, command, frame, is_container, media, screen};
 use crate::pages::{label, ssh_key};
 use crate::values::segment;
 use crate::view::{Button, Card, Meter, Page, Part, Table, Tone, Value};
@@ -26,6 +26,12 @@ pub async fn show(visit: Visit) -> Result<Page> {
         let is_failed = instance.state() == InstanceState::Failed;
         let tone = if is_failed { Tone::Bad } else { Tone::Warning };
         page = page.card(Card::untitled().with(Part::note(tone, &instance.reason)));
+    }
+    for note in nube_present::hardware::notes(&instance) {
+        page = page.card(Card::untitled().with(Part::note(
+            Tone::Warning,
+            nube_present::text::capitalized(&note),
+        )));
     }
     // Neither the progress of a move nor that of user-data has a revision.
     if !instance.move_operation_id.is_empty() {
@@ -46,10 +52,16 @@ pub async fn show(visit: Visit) -> Result<Page> {
         .half()
         .button(action(&visit, &instance, "Edit", "/edit"))
         .button(label::button(&visit, "instance", &instance.id));
-    Ok(page
+    page = page
         .card(own.with(details))
         .card(network)
-        .card(login(&visit, &instance, access).await?)
+        .card(login(&visit, &instance, access).await?);
+    if !is_container(&instance) {
+        page = page
+            .card(screen::card(&visit, &instance))
+            .card(media::card(&visit, &instance));
+    }
+    Ok(page
         .card(volumes(&visit, &instance).await?)
         .card(manage(&visit, &instance))
         .watch(&["volume", "ssh_key"]))
@@ -125,6 +137,14 @@ fn manage(visit: &Visit, instance: &Instance) -> Card {
         offer("Resize", "/resize"),
         offer("Move", "/move").disabled_if(is_moving, "It is being moved"),
     ];
+    let rescue = match instance.rescue_image_id.as_str() {
+        "" => offer("Rescue", "/rescue"),
+        _ => offer("End the rescue", "/unrescue"),
+    };
+    let disk = (!is_container(instance))
+        .then_some(rescue)
+        .into_iter()
+        .chain(disk);
     Card::new("Manage").with(Part::facts([
         ("Size and host", Value::buttons(place)),
         ("Disk", Value::buttons(disk)),

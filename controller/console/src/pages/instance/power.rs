@@ -9,12 +9,16 @@ use crate::pages::launch;
 use crate::view::{Control, Field, Form, Part, Tone, Value};
 use crate::visit::Visit;
 
+pub fn force_field() -> Field {
+    Field::new(Control::Checkbox, "force", "Cut the power at once")
+        .help("The guest does not shut down, and loses what it has not written to its disk.")
+        .flag("--force")
+}
+
 pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
     let instance = super::get(&visit).await?;
     let form = |label| super::form(&instance, label, super::command(action.verb(), &instance));
-    let force = Field::new(Control::Checkbox, "force", "Cut the power at once")
-        .help("The guest does not shut down, and loses what it has not written to its disk.")
-        .flag("--force");
+    let force = force_field();
     Ok(match action {
         PowerAction::Start => {
             let price = launch::hourly(instance.price_nanos_per_hour, &instance.currency);

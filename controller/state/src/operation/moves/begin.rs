@@ -198,7 +198,9 @@ pub fn load<'a>(state: &'a State, operation: &Operation) -> Load<'a> {
     let (vcpus, memory, disk) =
         own.map_or((0, Mib(0), Mib(0)), |it| (it.vcpus, it.memory, it.disk));
     let local: u64 = volumes.iter().map(|it| it.local_size().0).sum();
-    let image = instance.and_then(|it| it.pinned).unwrap_or_default();
+    let image = instance
+        .map(crate::instance::pinned::total)
+        .unwrap_or_default();
     Load {
         instance,
         volumes,
@@ -254,7 +256,7 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 
 /// Whether a host has the drivers for this load.
 pub fn can_hold(node: &Node, load: &Load<'_>) -> bool {
-    let lacks = |it: &Instance| crate::hardware::lack(node, it.hardware()).is_some();
+    let lacks = |it: &Instance| crate::hardware::lack(node, it.hardware_needed()).is_some();
     let mounts_a_root =
         |it: &&Volume| it.content == Some(crate::volume::Content::ContainerRoot) && !it.is_root();
     let is_too_old = load.instance.is_some()

@@ -1,5 +1,7 @@
 //! Hardware versions and devices, and what a boot volume and its backups keep of them.
 
+mod media;
+
 use nube_state::command::{LaunchWithVolumes, PowerAction};
 use nube_state::hardware::{self, Boot, Change};
 use nube_state::{Command, InstanceState, Refusal, backup, version};
@@ -58,6 +60,7 @@ fn report(generation: u64, awaits_start: bool, variables: Option<&[u8]>) -> Comm
     if let Command::ReportStorage(report) = &mut command {
         report.volumes[0].awaits_start = awaits_start;
         report.volumes[0].uefi_variables = variables.map(<[u8]>::to_vec);
+        report.volumes[0].tpm_state = variables.map(|_| b"sealed".to_vec());
     }
     command
 }
@@ -176,7 +179,7 @@ fn a_new_disk_brings_its_image_s_devices() {
     let mut image = fixture::image(ImageId(77), "exported");
     image.boot = Some(Boot {
         devices: devices(DiskBus::Pvscsi),
-        uefi_variables: Vec::new(),
+        ..Boot::default()
     });
     cluster.all([
         Command::RegisterImage(image),
@@ -220,6 +223,7 @@ fn a_boot_volume_and_its_restored_backup_keep_devices_and_variables() {
     let expected = Boot {
         devices: devices(DiskBus::Sata),
         uefi_variables: b"entries".to_vec(),
+        tpm_state: b"sealed".to_vec(),
     };
     assert_eq!(
         hardware::boot_of(&cluster.state, cluster.instance(VM)),
@@ -228,7 +232,7 @@ fn a_boot_volume_and_its_restored_backup_keep_devices_and_variables() {
 
     let mut steps = storage::store_backup(1, &[]);
     if let Command::AnnounceBackup(_, files) = &mut steps[0] {
-        files.boot = backup::job::boot(&cluster.state, ORIGIN, &[]);
+        files.boot = backup::job::boot(&cluster.state, ORIGIN, &[], &[]);
     }
     assert_eq!(version::needed(&steps[0]), version::HARDWARE);
     cluster.done(storage::start_backup(1));

@@ -233,6 +233,23 @@ const CALLS: &[(&str, &str)] = &[
         "InstanceService/ResizeInstance",
         r#"{"instance": "once", "disk_mib": 1025}"#,
     ),
+    (
+        "VmService/InsertCd",
+        r#"{"instance": "once", "image": "disc"}"#,
+    ),
+    (
+        "VmService/BootFromCd",
+        r#"{"instance": "once", "force": true}"#,
+    ),
+    ("VmService/EjectCd", r#"{"instance": "once"}"#),
+    (
+        "VmService/RescueInstance",
+        r#"{"instance": "once", "force": true}"#,
+    ),
+    (
+        "VmService/UnrescueInstance",
+        r#"{"instance": "once", "force": true}"#,
+    ),
     ("InstanceService/StopInstance", r#"{"instance": "once"}"#),
     ("InstanceService/StartInstance", r#"{"instance": "once"}"#),
     (
@@ -553,6 +570,9 @@ fn placeholders(
     cloud: &Cloud,
     receiver: &TcpListener,
 ) -> anyhow::Result<[(&'static str, String); 4]> {
+    let disc = format!("{}/disc.iso", cloud.dir().display());
+    nube_harness::shell(&format!("xorriso -outdev {disc} -mkdir /empty --"))?;
+    cloud.ctl(&["image", "import", &disc, "--name", "disc"])?;
     let mut image = cloud.json(&["image", "show", "micro"])?;
     image["name"] = "copy".into();
     let book = cloud.json(&["price", "show"])?;

@@ -26,6 +26,9 @@ LabelService/SetLabels {"kind": "instance", "resource": "$web", "labels": {"a": 
 InstanceService/UpdateInstance {"instance": "$web", "name": "theirs"}
 InstanceService/UpdateInstance {"instance": "shop", "add_ssh_keys": ["$key"]}
 InstanceService/RebuildInstance {"instance": "$web"}
+VmService/GetScreenshot {"instance": "$web"}
+VmService/GetPassword {"instance": "$web"}
+VmService/EjectCd {"instance": "$web"}
 MetricsService/GetInstanceMetrics {"instance": "$web"}
 SshKeyService/RevokeSshKey {"ssh_key": "$key"}
 SshKeyService/RevokeSshKey {"ssh_key": "$fingerprint"}

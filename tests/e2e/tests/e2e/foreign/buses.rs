@@ -3,7 +3,6 @@
 use anyhow::Context;
 use nube_e2e::foreign::{self, EVERY_DRIVER, Guest, hardware, refused};
 use nube_harness::foreign::{Loader, small_disk};
-use nube_harness::storage::{host_of, other_host};
 use nube_harness::{Cloud, Cloudctl};
 
 struct Bus {
@@ -48,14 +47,6 @@ fn first_line(cloud: &Cloud, guest: &Guest<'_>, volume: &str) -> anyhow::Result<
     ))
 }
 
-/// Moves `vm` to the other host.
-fn move_away(cloud: &Cloud, options: &[&str]) -> anyhow::Result<()> {
-    let target = other_host(&host_of(cloud, "vm")?);
-    cloud.ctl(&[&["move", "vm", "--to", &target], options].concat())?;
-    assert_eq!(host_of(cloud, "vm")?, target);
-    Ok(())
-}
-
 impl Bus {
     /// Waits for the boot of a copy of `vm`, and checks its hardware and its disk.
     fn copy<'a>(&self, cloud: &'a Cloud, name: &'a str) -> anyhow::Result<Guest<'a>> {
@@ -84,7 +75,7 @@ impl Bus {
         cloud.ctl(&["backup", "create", "vm", "--name", "of-root"])?;
         cloud.ctl(&["backup", "create", "--volume", "data", "--name", "empty"])?;
         cloud.ctl(&["clone", "vm", "clone", "--wait", "running"])?;
-        move_away(cloud, &[])?;
+        foreign::move_away(cloud, "vm", &[])?;
         guest.still_runs()?;
         if !self.hot_plugs {
             assert!(awaits_start(cloud, "data")?);
@@ -100,7 +91,7 @@ impl Bus {
         let disk = device(cloud, &guest, "data")?;
         write(&guest, &disk, "first")?;
         cloud.ctl(&["backup", "create", "--volume", "data", "--name", "of-data"])?;
-        move_away(cloud, &[])?;
+        foreign::move_away(cloud, "vm", &[])?;
         guest.still_runs()?;
         assert_eq!(first_line(cloud, &guest, "data")?, "first");
         write(&guest, &disk, "second")?;
@@ -110,7 +101,7 @@ impl Bus {
         cloud.ctl(&["backup", "restore", "of-data", "old-data"])?;
         let volumes = "--boot-volume old-root --volume old-data";
         foreign::launch(cloud, "restored", volumes)?;
-        move_away(cloud, &["--cold"])?;
+        foreign::move_away(cloud, "vm", &["--cold"])?;
         let restored = self.copy(cloud, "restored")?;
         assert_eq!(first_line(cloud, &restored, "old-data")?, "first");
         foreign::delete(cloud, "restored")?;

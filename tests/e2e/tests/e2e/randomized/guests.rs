@@ -145,6 +145,44 @@ pub fn rebuild(world: &mut World) -> Result<Played> {
     world.changed(&guest.id)
 }
 
+/// Boots a VM from a disc that has no system, and then changes its data from the rescue system.
+pub fn repair(world: &mut World) -> Result<Played> {
+    let is_vm = |it: &Guest| it.disk.is_vm;
+    if world.guest(is_vm).is_none() {
+        let mut guest = Guest::default();
+        guest.disk.is_vm = true;
+        launch_from(world, shared_image(true), guest)?;
+    }
+    let guest = or_skip!(world.guest(is_vm));
+    let (disc, data, name) = (world.fresh("disc-"), world.fresh("data-"), &guest.name);
+    let file = world.file(&format!("{disc}.iso"));
+    nube_harness::shell(&format!("xorriso -outdev {file} -mkdir /{disc} --"))?;
+    world.ok(&format!("image import {file} --name {disc}"))?;
+    world.ok(&format!("cd insert {name} {disc}"))?;
+    world.refused(&format!("image delete {disc}"), name)?;
+    world.ok(&format!("cd boot {name}"))?;
+    world.ok(&format!(
+        "rescue {name} --force --image {}",
+        shared_image(true)
+    ))?;
+    let key = world.file(guest.keys.first().context("a key")?);
+    let found = world.ok(&format!(
+        "ssh -i {key} {name} -- 'mount /dev/vdb /mnt && touch /mnt/root/data && cat /mnt/root/data \
+         && echo {data} >/mnt/root/data && umount /mnt'"
+    ))?;
+    ensure!(found.trim() == guest.disk.data, "{name} has `{found}`");
+    for line in [
+        format!("cd eject {name}"),
+        format!("image delete {disc}"),
+        format!("unrescue {name}"),
+    ] {
+        world.ok(&line)?;
+    }
+    let repaired = world.model.guest(&guest.id);
+    (repaired.disk.data, repaired.is_running) = (data, true);
+    world.changed(&guest.id)
+}
+
 pub fn rename(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
     if let Some(other) = world.guest(|it| it.id != guest.id) {

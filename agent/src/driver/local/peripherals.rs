@@ -1,0 +1,95 @@
+//! The screen and the CD drives of a running VM.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use nube_proto::agent::v1::ScreenshotTarget;
+use nube_proto::v1::Screenshot;
+use nube_types::InstanceId;
+use nube_types::limits::CD_DRIVES;
+use tokio::net::UnixStream;
+
+use super::LocalDriver;
+use crate::error::{DriverError, fault};
+use crate::guest::GuestSpec;
+use crate::runtime::qemu::{cd, screen};
+use crate::sandbox::qmp::Qmp;
+use crate::volume::Sources;
+
+const SCREEN: &str = "open screen";
+const CD: &str = "change CD";
+
+impl LocalDriver {
+    async fn control(
+        &self,
+        instance: InstanceId,
+        step: &'static str,
+    ) -> Result<Arc<Qmp>, DriverError> {
+        self.record(instance)?;
+        // Under the lock: after a restart, this would take the next run's only control socket.
+        let slot = self.slot(instance).await;
+        let live = slot
+            .running()
+            .ok_or_else(|| DriverError::host(step, "it does not run"))?;
+        live.control()
+            .await
+            .map_err(|error| DriverError::host(step, error))
+    }
+
+    pub(super) async fn open_screen(&self, id: InstanceId) -> Result<UnixStream, DriverError> {
+        let socket = screen::connect(&*self.control(id, SCREEN).await?).await;
+        socket.map_err(|error| DriverError::host(SCREEN, error))
+    }
+
+    pub(super) async fn capture_screen(
+        &self,
+        id: InstanceId,
+        asked: ScreenshotTarget,
+    ) -> Result<Screenshot, DriverError> {
+        let picture = screen::capture(&*self.control(id, SCREEN).await?, asked).await;
+        picture.map_err(|error| DriverError::host(SCREEN, error))
+    }
+
+    pub(super) async fn sync_discs(
+        &self,
+        spec: &GuestSpec,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        self.note_cd_problem(spec.instance, String::new()).await?;
+        // Side by side, so that a long download does not hold up the other drive.
+        let drives = (0..CD_DRIVES).map(|drive| self.sync_disc(spec, drive, sources));
+        let result: Result<(), _> = futures::future::join_all(drives)
+            .await
+            .into_iter()
+            .collect();
+        if let Err(error) = &result {
+            self.note_cd_problem(spec.instance, error.to_string())
+                .await?;
+        }
+        result
+    }
+
+    async fn note_cd_problem(&self, id: InstanceId, problem: String) -> Result<(), DriverError> {
+        self.record(id)?;
+        self.slot(id).await.cd_problem = problem;
+        Ok(())
+    }
+
+    async fn sync_disc(
+        &self,
+        spec: &GuestSpec,
+        drive: usize,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
+        let mut disc = None;
+        if let Some(image) = spec.disc(drive) {
+            let files = sources
+                .image(image)
+                .await
+                .map_err(|error| DriverError::host(CD, error))?;
+            disc = Some((image, File::open(files.disk).map_err(fault(CD))?));
+        }
+        let changed = cd::change(&*self.control(spec.instance, CD).await?, drive, disc).await;
+        changed.map_err(|error| DriverError::host(CD, error))
+    }
+}

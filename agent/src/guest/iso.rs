@@ -1,0 +1,189 @@
+//! Writes a CD (ECMA-119) with a few files in one directory. Like the config drives of OpenStack,
+//! it has a second directory tree with Joliet's names, which Windows and Linux prefer.
+
+const SECTOR: usize = 2048;
+const DESCRIPTORS_AT: usize = 16;
+/// After the descriptors of the two trees and their terminator.
+const TREES_AT: usize = DESCRIPTORS_AT + 3;
+/// Drives read ahead, and some readers refuse a shorter disc.
+const SECTORS_MIN: usize = 300;
+/// 2000-01-01.
+const RECORDED: [u8; 7] = [100, 1, 1, 0, 0, 0, 0];
+
+/// The names must be short enough for each directory to fit in a sector.
+pub fn write(label: &str, path: &[&str], files: &[(&str, Vec<u8>)]) -> Vec<u8> {
+    // A tree has two path tables, the root, and the directories of the path.
+    let tree_sectors = 3 + path.len();
+    let mut disc = vec![0; (TREES_AT + 2 * tree_sectors) * SECTOR];
+    let mut extents = Vec::new();
+    for (name, bytes) in files {
+        extents.push((*name, disc.len() / SECTOR, bytes.len()));
+        disc.extend(bytes);
+        disc.resize(disc.len().next_multiple_of(SECTOR), 0);
+    }
+    extents.sort_unstable();
+    disc.resize(disc.len().max(SECTORS_MIN * SECTOR), 0);
+    for number in 0..2 {
+        let tree = Tree {
+            is_joliet: number == 1,
+            at: TREES_AT + number * tree_sectors,
+            path,
+        };
+        let descriptor = tree.descriptor(label, disc.len() / SECTOR);
+        put(&mut disc, (DESCRIPTORS_AT + number) * SECTOR, &descriptor);
+        let tables = [false, true].map(|is_big| tree.path_table(is_big));
+        let directories = (0..=path.len()).map(|depth| tree.directory(depth, &extents));
+        for (sector, bytes) in (tree.at..).zip(tables.into_iter().chain(directories)) {
+            put(&mut disc, sector * SECTOR, &bytes);
+        }
+    }
+    put(&mut disc, (DESCRIPTORS_AT + 2) * SECTOR, b"\xffCD001\x01");
+    disc
+}
+
+struct Tree<'a> {
+    is_joliet: bool,
+    at: usize,
+    path: &'a [&'a str],
+}
+
+impl Tree<'_> {
+    fn text(&self, text: &str) -> Vec<u8> {
+        match self.is_joliet {
+            true => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            false => text.into(),
+        }
+    }
+
+    fn sector(&self, depth: usize) -> usize {
+        self.at + 2 + depth
+    }
+
+    fn descriptor(&self, label: &str, sectors: usize) -> Vec<u8> {
+        let mut all = vec![0; SECTOR];
+        put(&mut all, 0, b"\x01CD001\x01");
+        if self.is_joliet {
+            all[0] = 2;
+            put(&mut all, 88, b"%/E");
+        }
+        for (at, width, text) in [(8, 32, ""), (40, 32, label), (190, 623, "")] {
+            put(&mut all, at, &self.text(&format!("{text:width$}"))[..width]);
+        }
+        put(&mut all, 80, &both(sectors, 4));
+        put(
+            &mut all,
+            120,
+            &[1, 1, SECTOR].map(|it| both(it, 2)).concat(),
+        );
+        put(&mut all, 132, &both(self.path_table(false).len(), 4));
+        put(&mut all, 140, &number(self.at, 4, false));
+        put(&mut all, 148, &number(self.at + 1, 4, true));
+        put(&mut all, 156, &record(&[0], self.sector(0), None));
+        // Four dates that are not specified, and the version of the structure.
+        put(&mut all, 813, &b"0000000000000000\0".repeat(4));
+        all[881] = 1;
+        all
+    }
+
+    fn path_table(&self, is_big: bool) -> Vec<u8> {
+        let names = [vec![0]]
+            .into_iter()
+            .chain(self.path.iter().map(|it| self.text(it)));
+        let mut table = Vec::new();
+        for (depth, name) in names.enumerate() {
+            table.extend([name.len() as u8, 0]);
+            table.extend(number(self.sector(depth), 4, is_big));
+            table.extend(number(depth.max(1), 2, is_big));
+            table.extend(name);
+            table.resize(table.len().next_multiple_of(2), 0);
+        }
+        table
+    }
+
+    fn directory(&self, depth: usize, files: &[(&str, usize, usize)]) -> Vec<u8> {
+        let mut all = record(&[0], self.sector(depth), None);
+        all.extend(record(&[1], self.sector(depth.saturating_sub(1)), None));
+        let file = |(name, at, bytes): &(&str, _, _)| record(&self.text(name), *at, Some(*bytes));
+        match self.path.get(depth) {
+            Some(name) => all.extend(record(&self.text(name), self.sector(depth + 1), None)),
+            None => all.extend(files.iter().flat_map(file)),
+        }
+        all
+    }
+}
+
+/// Of a file, or of a directory if it has no size.
+fn record(name: &[u8], sector: usize, bytes: Option<usize>) -> Vec<u8> {
+    let length = (33 + name.len()).next_multiple_of(2);
+    let flags = if bytes.is_some() { 0 } else { 2 };
+    let mut all = [
+        &[length as u8, 0][..],
+        &both(sector, 4),
+        &both(bytes.unwrap_or(SECTOR), 4),
+        &RECORDED,
+        &[flags, 0, 0],
+        &both(1, 2),
+        &[name.len() as u8],
+        name,
+    ]
+    .concat();
+    all.resize(length, 0);
+    all
+}
+
+fn number(value: usize, width: usize, is_big: bool) -> Vec<u8> {
+    let mut bytes = value.to_le_bytes()[..width].to_vec();
+    if is_big {
+        bytes.reverse();
+    }
+    bytes
+}
+
+/// In both byte orders.
+fn both(value: usize, width: usize) -> Vec<u8> {
+    [false, true]
+        .map(|is_big| number(value, width, is_big))
+        .concat()
+}
+
+fn put(all: &mut [u8], at: usize, bytes: &[u8]) {
+    all[at..at + bytes.len()].copy_from_slice(bytes);
+}
+
+#[cfg(test)]
+mod test {
+    use std::process::Command;
+
+    #[test]
+    fn xorriso_reads_both_trees() {
+        let files = [
+            ("user_data", vec![7; 5000]),
+            ("empty", Vec::new()),
+            ("meta_data.json", b"{}".to_vec()),
+        ];
+        let directory = tempfile::tempdir().expect("directory");
+        let disc = super::write("config-2", &["openstack", "latest"], &files);
+        std::fs::write(directory.path().join("disc"), disc).expect("written");
+        for tree in ["any", "ecma119"] {
+            let arguments = format!(
+                "-read_fs {tree} -osirrox on -indev disc -extract /openstack/latest {tree}"
+            );
+            let output = Command::new("xorriso")
+                .current_dir(&directory)
+                .args(arguments.split(' '))
+                .output();
+            let output = output.expect("needs the package xorriso");
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                output.status.success() && said.contains("'config-2'"),
+                "{said}"
+            );
+            for (name, bytes) in &files {
+                assert_eq!(
+                    &std::fs::read(directory.path().join(tree).join(name)).expect(name),
+                    bytes
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Changes the discs of a running VM. A disc's block node is named after its digest, so QEMU itself
+//! tells what a drive holds, also after a restart of the agent.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+
+use nube_types::limits::CD_DRIVES;
+use serde_json::{Value, json};
+
+use super::volume::{block_of, remove};
+use crate::guest::ImageSpec;
+use crate::sandbox::qmp::{Error, Qmp};
+
+/// `cd0` is the drive of a VM whose own image is a disc.
+pub fn device(drive: usize) -> String {
+    format!("cdrom{drive}")
+}
+
+/// QEMU allows 31 characters.
+pub fn node_name(drive: usize, disc: &ImageSpec) -> String {
+    format!("cd{drive}-{:.24}", disc.disk_sha256)
+}
+
+/// For the disc that a VM starts with.
+pub fn fd_set(drive: usize) -> u32 {
+    8 + drive as u32
+}
+
+pub fn node(drive: usize, disc: &ImageSpec, fd_set: u32) -> Value {
+    json!({
+        "driver": "raw", "node-name": node_name(drive, disc), "read-only": true,
+        "file": { "driver": "file", "filename": format!("/dev/fdset/{fd_set}"), "read-only": true },
+    })
+}
+
+async fn inserted(control: &Qmp, drive: usize) -> Result<Option<String>, Error> {
+    let block = block_of(control, &device(drive)).await?.unwrap_or_default();
+    Ok(block["inserted"]["node-name"].as_str().map(str::to_owned))
+}
+
+/// For each drive, the start of its disc's digest, or nothing.
+pub async fn digests(control: &Qmp) -> Result<Vec<String>, Error> {
+    let mut all = Vec::new();
+    for drive in 0..CD_DRIVES {
+        let name = inserted(control, drive).await?.unwrap_or_default();
+        all.push(name.split_once('-').unwrap_or_default().1.to_owned());
+    }
+    Ok(all)
+}
+
+pub async fn change(
+    control: &Qmp,
+    drive: usize,
+    disc: Option<(&ImageSpec, File)>,
+) -> Result<(), Error> {
+    let (id, old) = (device(drive), inserted(control, drive).await?);
+    let new = disc.as_ref().map(|it| node_name(drive, it.0));
+    if old == new {
+        return Ok(());
+    }
+    let run = async |command: &'static str, arguments| {
+        control.execute(command, arguments, None).await.map(drop)
+    };
+    run("blockdev-open-tray", json!({ "id": id, "force": true })).await?;
+    run("blockdev-remove-medium", json!({ "id": id })).await?;
+    // An interrupted change may have left the new node.
+    for name in old.iter().chain(&new) {
+        remove(control, "blockdev-del", json!({ "node-name": name })).await?;
+    }
+    remove(control, "remove-fd", json!({ "fdset-id": fd_set(drive) })).await?;
+    if let Some((disc, file)) = disc {
+        super::with_fd_set(control, file.as_fd(), "blockdev-add", |set| {
+            node(drive, disc, set)
+        })
+        .await?;
+        run(
+            "blockdev-insert-medium",
+            json!({ "id": id, "node-name": new }),
+        )
+        .await?;
+    }
+    run("blockdev-close-tray", json!({ "id": id })).await
+}
+
+/// The firmware gets the new order at the next reset.
+pub async fn end_boot(control: &Qmp, drive: usize) -> Result<(), Error> {
+    let path = format!("/machine/peripheral/{}", device(drive));
+    let order = json!({ "path": path, "property": "bootindex", "value": -1 });
+    control.execute("qom-set", order, None).await.map(drop)
+}

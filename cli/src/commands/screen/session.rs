@@ -1,0 +1,200 @@
+//! Connects one viewer to each of a VM's runs and hosts in turn.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::Decompress;
+use futures::StreamExt;
+use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::{Client, guest};
+use nube_proto::v1::{ConsoleRequest, console_request, console_response};
+use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::mpsc;
+use tokio_util::io::StreamReader;
+use tonic::{Code, Status};
+
+use super::rfb::{self, Size};
+
+/// An installer disc waits only a few seconds for a key.
+const RETRY: Duration = Duration::from_millis(250);
+
+struct Session {
+    viewer: OwnedWriteHalf,
+    input: mpsc::Receiver<Vec<u8>>,
+    settings: Settings,
+    /// As the viewer knows it. `None` before its `ServerInit`.
+    size: Option<Size>,
+}
+
+/// The viewer's messages that each new stream needs too.
+struct Settings {
+    pixel_format: Vec<u8>,
+    encodings: Vec<u8>,
+}
+
+impl Settings {
+    /// Returns the message for the VM.
+    fn note(&mut self, mut message: Vec<u8>) -> Vec<u8> {
+        match message[0] {
+            rfb::SET_PIXEL_FORMAT => self.pixel_format.clone_from(&message),
+            rfb::SET_ENCODINGS => {
+                message = rfb::encodings(&message);
+                self.encodings.clone_from(&message);
+            }
+            _ => {}
+        }
+        message
+    }
+}
+
+pub async fn serve(client: &Client, instance: &str, viewer: TcpStream) -> Result<()> {
+    let ((reader, viewer), (messages, input)) = (viewer.into_split(), mpsc::channel(guest::QUEUE));
+    let reading = async move {
+        let mut reader = BufReader::new(reader);
+        loop {
+            match rfb::from_viewer(&mut reader).await {
+                Ok(message) => drop(messages.send(message).await),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error),
+                Err(_closed) => return Ok(()),
+            }
+        }
+    };
+    let settings = Settings {
+        pixel_format: Vec::new(),
+        encodings: rfb::encodings(&[]),
+    };
+    let mut session = Session {
+        viewer,
+        input,
+        settings,
+        size: None,
+    };
+    // The viewer's last keys are still sent.
+    tokio::try_join!(
+        async { reading.await.context("screen") },
+        session.run(client, instance)
+    )
+    .map(drop)
+}
+
+fn may_return(error: &Error) -> bool {
+    error.reason() == "NOT_RUNNING" || error.exit() == Exit::Unavailable
+}
+
+async fn open(client: &Client, instance: &str) -> Result<guest::Console> {
+    loop {
+        match guest::screen(client, instance).await {
+            Err(error) if may_return(&error) => tokio::time::sleep(RETRY).await,
+            opened => return opened,
+        }
+    }
+}
+
+/// If this fails, the other direction has the reason.
+async fn send(to: &mpsc::Sender<ConsoleRequest>, bytes: &[u8]) {
+    let message = Some(console_request::Message::Data(bytes.to_vec().into()));
+    drop(to.send(ConsoleRequest { message }).await);
+}
+
+impl Session {
+    async fn run(&mut self, client: &Client, instance: &str) -> Result<()> {
+        loop {
+            // Keys that are typed meanwhile must not reach whatever is on the screen later.
+            let discarding = async {
+                while let Some(message) = self.input.recv().await {
+                    self.settings.note(message);
+                }
+            };
+            let stream = tokio::select! {
+                stream = open(client, instance) => stream?,
+                () = discarding => return Ok(()),
+            };
+            let Err(end) = self.relay(stream).await else {
+                return Ok(());
+            };
+            let status = end.downcast::<Status>().map_err(Error::failed)?;
+            let error = Error::from_status("screen", &status);
+            let is_idle = status.code() == Code::DeadlineExceeded;
+            if is_idle || !(may_return(&error) || nube_client::is_lost(&status)) {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Succeeds when the viewer has left.
+    async fn relay(&mut self, stream: guest::Console) -> io::Result<()> {
+        let end = futures::stream::iter([Err(Status::unavailable("the stream has ended"))]);
+        let mut vm =
+            StreamReader::new(stream.from_guest.chain(end).map(
+                |it| match it.map(|it| it.message) {
+                    Ok(Some(console_response::Message::Data(data))) => Ok(data),
+                    Ok(_) => Ok(Bytes::new()),
+                    Err(status) => Err(io::Error::other(status)),
+                },
+            ));
+        self.begin(&mut vm, &stream.to_guest).await?;
+        let mut has_left = false;
+        let input = async {
+            while let Some(message) = self.input.recv().await {
+                send(&stream.to_guest, &self.settings.note(message)).await;
+            }
+            has_left = true;
+            // The host ends the stream when it has passed on everything.
+            drop(stream.to_guest);
+            std::future::pending().await
+        };
+        let output = async {
+            let mut zlib = Decompress::new(true);
+            loop {
+                let (message, size) = rfb::from_vm(&mut vm, &mut zlib).await?;
+                self.size = size.or(self.size);
+                // If the viewer has left, its input ends too.
+                drop(self.viewer.write_all(&message).await);
+            }
+        };
+        let end = tokio::select! { end = output => end, never = input => never };
+        if has_left { Ok(()) } else { end }
+    }
+
+    async fn begin(
+        &mut self,
+        vm: &mut (impl AsyncRead + Unpin),
+        to_vm: &mpsc::Sender<ConsoleRequest>,
+    ) -> io::Result<()> {
+        // The security type None, and a shared screen.
+        send(to_vm, &[&rfb::VERSION[..], &[1, 1]].concat()).await;
+        if rfb::array::<18>(vm).await?[12..] != [1, 1, 0, 0, 0, 0] {
+            return Err(rfb::invalid("handshake"));
+        }
+        let size: Size = rfb::array(vm).await?;
+        let mut server_init = size.to_vec();
+        rfb::list(vm, &mut server_init, [16, 4, 1]).await?;
+        let Settings {
+            pixel_format,
+            encodings,
+        } = &self.settings;
+        send(to_vm, &[&pixel_format[..], encodings].concat()).await;
+        match self.size.replace(size) {
+            None => return self.viewer.write_all(&server_init).await,
+            Some(known) if known == size => {}
+            Some(_) if rfb::has(encodings, rfb::DESKTOP_SIZE) => {
+                self.viewer.write_all(&rfb::resize(size)).await?
+            }
+            Some(_) => {
+                return Err(io::Error::other(
+                    "the viewer cannot change its size; connect again",
+                ));
+            }
+        }
+        send(
+            to_vm,
+            &[&[rfb::UPDATE_REQUEST, 0, 0, 0, 0, 0][..], &size].concat(),
+        )
+        .await;
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! A VM's screen, its thumbnail, and the password of Windows.
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use nube_client::error::{Exit, Result};
+use nube_client::guest;
+use nube_present::hardware::runs_windows;
+use nube_proto::v1::{GetPasswordRequest, GetScreenshotRequest, Instance, InstanceState};
+use nube_types::hardware::VERSION_DEVICES;
+
+use super::{action, command, frame, get, path};
+use crate::route::Route;
+use crate::view::{Card, Page, Part};
+use crate::visit::{Role, Visit};
+
+/// Twice its width on the page, for dense displays.
+const THUMBNAIL_WIDTH_MAX: u32 = 640;
+/// A page has not finished loading before its pictures have.
+const THUMBNAIL_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+const BLANK: &str = r#"<svg xmlns="http://www.w3.org/2000/svg"/>"#;
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page("/instances/{id}/screen", screen),
+        Route::raw("/instances/{id}/screenshot.png", |visit, _| {
+            thumbnail(visit)
+        }),
+        Route::page("/instances/{id}/password", password),
+    ]
+}
+
+fn obstacle(visit: &Visit, instance: &Instance) -> Option<Part> {
+    let is_old = instance.hardware.unwrap_or_default().version < VERSION_DEVICES;
+    let text = if !visit.has(Role::Member) {
+        "The screen needs the member role in this project."
+    } else if is_old && instance.rescue_image_id.is_empty() {
+        "Only VMs with hardware version 2 have one. Stop an older VM, and update its version."
+    } else {
+        return None;
+    };
+    Some(Part::empty("No screen", text, None))
+}
+
+pub fn card(visit: &Visit, instance: &Instance) -> Card {
+    let part = obstacle(visit, instance).unwrap_or_else(|| match instance.state() {
+        InstanceState::Running => Part::Thumbnail(path(instance, "")),
+        _ => Part::text("The instance is not running."),
+    });
+    let card = Card::new("Screen").half().with(part);
+    match runs_windows(instance) {
+        true => card.button(action(visit, instance, "Show the password", "/password")),
+        false => card,
+    }
+}
+
+/// Also for a stopped VM, so that its boot can be seen from the start.
+async fn screen(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let screen = Part::Screen(path(&instance, "/terminal/socket?mode=screen"));
+    let card = Card::untitled().with(obstacle(&visit, &instance).unwrap_or(screen));
+    Ok(frame(&visit, &instance)
+        .card(card)
+        .command(command("screen", &instance))
+        .fixed())
+}
+
+/// Blank while the VM reboots, or its host does not answer.
+async fn thumbnail(visit: Visit) -> Result<Response> {
+    let request = GetScreenshotRequest {
+        instance: visit.parameter("id"),
+        width_max: THUMBNAIL_WIDTH_MAX,
+        jpeg: false,
+    };
+    match tokio::time::timeout(THUMBNAIL_WAIT, guest::screenshot(&visit.client, request)).await {
+        Ok(Ok(picture)) => Ok(([(CONTENT_TYPE, "image/png")], picture.data).into_response()),
+        Ok(Err(it)) if it.exit() != Exit::Unavailable && it.reason() != "NOT_RUNNING" => Err(it),
+        _ => Ok(([(CONTENT_TYPE, "image/svg+xml")], BLANK).into_response()),
+    }
+}
+
+async fn password(visit: Visit) -> Result<Page> {
+    let instance = get(&visit).await?;
+    let request = GetPasswordRequest {
+        instance: instance.id.clone(),
+    };
+    let found = visit.client.call("show password", request).await?;
+    let text = format!(
+        "cloudbase-init gives `{}` this password at the first boot.",
+        found.user
+    );
+    let card = Card::new("Password")
+        .with(Part::text(text))
+        .with(Part::code("Password", found.password));
+    Ok(frame(&visit, &instance)
+        .card(card)
+        .command(command("password", &instance)))
+}
