@@ -96,7 +96,7 @@ pub async fn run(app: &App, command: Cd) -> Result<()> {
                 force: boot.force,
             };
             let now = client.call("boot from CD", request).await?;
-            return boot.follow(app, &client, now).await;
+            return app.output.row(&boot.follow(&client, now).await?);
         }
     };
     let now = wait::limited(timeout, now.name.clone(), settle(&client, now)).await?;

@@ -59,8 +59,8 @@ pub struct Boot {
 }
 
 impl Boot {
-    /// Waits until the VM runs, if it is to, and prints it.
-    pub async fn follow(&self, app: &App, client: &Client, mut now: Instance) -> Result<()> {
+    /// Waits until the VM runs, if it is to.
+    pub async fn follow(&self, client: &Client, mut now: Instance) -> Result<Instance> {
         if now.desired_state() == DesiredState::Running && now.state() != InstanceState::Failed {
             let progress = Progress::new();
             let track = progress.track(&now.name);
@@ -73,7 +73,7 @@ impl Boot {
             )
             .await?;
         }
-        app.output.row(&now)
+        Ok(now)
     }
 }
 
@@ -82,7 +82,7 @@ pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
     let client = app.client()?;
     let request = RescueInstanceRequest {
         request_id: client.request_id(),
-        instance: boot.instance,
+        instance: boot.instance.clone(),
         image: image.unwrap_or_default(),
         force: boot.force,
     };
@@ -91,6 +91,7 @@ pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
     if now.rescue_image_name == "micro" {
         warn("`micro` mounts only ext4 and FAT; `cloudctl image build rescue` adds more, and fsck");
     }
+    let now = boot.follow(&client, now).await?;
     hardware::notes(&now).for_each(|note| eprintln!("{}", escape(&note)));
     let answer = LaunchInstancesResponse {
         revision: now.revision,
@@ -111,5 +112,5 @@ pub async fn end(app: &App, Unrescue { boot }: Unrescue) -> Result<()> {
     let now = client
         .call("unrescue", rpc::UnrescueInstance(request))
         .await?;
-    boot.follow(app, &client, now).await
+    app.output.row(&boot.follow(&client, now).await?)
 }

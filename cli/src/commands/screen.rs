@@ -20,9 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::login::Password;
 use super::{App, instance};
+use crate::complete;
 use crate::output::progress::warn;
 use crate::output::{print, print_bytes};
-use crate::{complete, files};
 
 /// Further ones wait in the listener's backlog.
 const CONNECTIONS_MAX: usize = 16;
@@ -67,7 +67,7 @@ pub async fn screenshot(app: &App, Screenshot { instance, file }: Screenshot) ->
     if file.as_os_str() == "-" {
         return print_bytes(&picture.data);
     }
-    files::save(&file, &picture.data)?;
+    std::fs::write(&file, &picture.data).context(format!("write `{}`", file.display()))?;
     let (file, width, height) = (file.to_string_lossy(), picture.width, picture.height);
     let saved = json!({ "file": file, "width": width, "height": height });
     app.output.value(&saved, |_| {

@@ -71,6 +71,12 @@ fn a_small_vm_has_a_screen_a_cd_drive_a_tpm_and_a_rescue_system() -> Result<()> 
     screen.wait_for(BLUE)?;
     assert!(Picture::of(cloud, "vm")?.is_mostly(BLUE));
 
+    let file = cloud.scratch().join("vm.png");
+    assert_eq!(
+        cloud.json(&["screenshot", "vm", &file.to_string_lossy()])?["width"],
+        720
+    );
+
     data_disc(cloud, "drivers")?;
     ctl(cloud, "cd insert vm drivers")?;
     has_discs(cloud, "drivers")?;

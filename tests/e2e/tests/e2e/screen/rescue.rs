@@ -26,7 +26,16 @@ fn a_broken_fstab_is_repaired() -> Result<()> {
     assert_eq!(cloud.json(&["show", "vm"])?["rescue_image_name"], "rescue");
     let addresses = cloud.ssh("vm", &["ip address"])?;
     assert!(addresses.contains(&format!(" {address}/")), "{addresses}");
-    let tools = "xfs_repair -V && btrfs version && lvm help && cryptsetup -V && ntfs-3g --version";
+    let tools = "xfs_repair -V && btrfs version && cryptsetup -V && ntfs-3g --version";
+    ctl(cloud, "volume create spare --size 32MiB")?;
+    ctl(cloud, "volume attach spare vm")?;
+    let spare = device(cloud, "vm", "spare")?;
+    cloud.ssh(
+        "vm",
+        &[&format!(
+            "lvm vgcreate g {spare} && lvm lvcreate -L8 -n v g && test -b /dev/g/v"
+        )],
+    )?;
     cloud.ssh("vm", &[tools])?;
     // e2fsck exits with 1 if it has corrected something.
     let repair = "set -e; e2fsck -fy /dev/vdb1 || test $? = 1; resize2fs -P /dev/vdb1
