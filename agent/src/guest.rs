@@ -99,7 +99,7 @@ pub struct Rescue {
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Tpm {
-    /// Secret.
+    /// The AES-256 key of the state file, shared by the project's VMs. Never logged.
     pub key: [u8; 32],
     /// What a TPM starts with that has not run on this host. Empty for a new one.
     pub state: Vec<u8>,
@@ -107,8 +107,9 @@ pub struct Tpm {
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Windows {
-    /// Secret.
+    /// The first password, which the config drive carries. Never logged.
     pub password: String,
+    /// How often the disk was replaced; part of the VM generation ID.
     pub disk_generation: u32,
 }
 

@@ -124,7 +124,6 @@ impl Screen {
         Ok(())
     }
 
-    /// Types a line.
     pub fn enter(&mut self, line: &str) -> Result<()> {
         self.vncdo(&["type", line, "key", "enter"])
     }
