@@ -27,6 +27,11 @@ suite_clients() {
     tests/billing/tools --focus
     own_tests
 }
+suite_customers() {
+    tests/browser-tools
+    tests/browser-tools --provider
+    own_tests
+}
 suite_debian() { own_tests debian-12; }
 suite_debian_clones() { own_tests debian-12; }
 suite_debian_keys() { own_tests debian-12; }

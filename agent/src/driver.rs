@@ -236,6 +236,11 @@ pub trait Driver: Send + Sync + 'static {
         std::future::ready(Err(DriverError::host("take screenshot", UNSUPPORTED)))
     }
 
+    /// Makes room for the file of an import.
+    fn conversion(&self) -> std::io::Result<crate::sandbox::convert::Conversion> {
+        Err(std::io::Error::other(UNSUPPORTED))
+    }
+
     /// Gives a running VM the discs of `spec`. A failure is also in its boot report.
     fn change_discs(
         &self,

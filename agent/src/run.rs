@@ -475,12 +475,13 @@ fn hello(
 }
 
 fn capabilities() -> Vec<String> {
-    use nube_proto::host::{CAPABILITIES, GROWS_MOUNTED};
+    use nube_proto::host::{CAPABILITIES, CONVERTS, GROWS_MOUNTED};
     use rustix::thread::{CapabilitySet, capabilities};
     let may_grow =
         capabilities(None).is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_RESOURCE));
     let all = CAPABILITIES
         .into_iter()
-        .chain(may_grow.then_some(GROWS_MOUNTED));
+        .chain(may_grow.then_some(GROWS_MOUNTED))
+        .chain(crate::sandbox::convert::is_possible().then_some(CONVERTS));
     all.map(str::to_owned).collect()
 }

@@ -3,6 +3,7 @@
 
 pub mod child;
 pub mod console;
+pub mod convert;
 pub mod fencer;
 pub mod inherited;
 pub mod jail;

@@ -6,6 +6,7 @@
 mod backup;
 mod disk;
 mod exec;
+mod import;
 mod metrics;
 mod screen;
 mod serial;
@@ -18,8 +19,8 @@ use futures::TryFutureExt;
 use futures::stream::BoxStream;
 use nube_proto::agent::v1::agent_service_client::AgentServiceClient;
 use nube_proto::agent::v1::{
-    BackupTarget, DiskTarget, GrowTarget, MountReport, OpenStream, StreamDown, StreamOpened,
-    StreamUp, TunnelTarget, open_stream, stream_up,
+    BackupTarget, ConvertTarget, DiskTarget, GrowTarget, MountReport, OpenStream, StreamDown,
+    StreamOpened, StreamUp, TunnelTarget, open_stream, stream_up,
 };
 use nube_types::limits::{
     CHUNK_BYTES, EXECS_MAX, SCREEN_VIEWERS_MAX, SERIAL_RING_BYTES, TUNNELS_MAX,
@@ -73,6 +74,7 @@ pub struct Streams<D> {
     /// Projects take turns, because a screenshot costs the agent up to 100 MiB and a core.
     screenshots: Queue<String>,
     disks: disk::Copies,
+    imports: import::Imports,
     sampler: metrics::Sampler,
 }
 
@@ -82,6 +84,7 @@ impl<D: Driver> Streams<D> {
             driver,
             disks: disk::Copies::new(copies),
             sampler: metrics::Sampler::default(),
+            imports: import::Imports::default(),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
             viewers: Shares::new(usize::MAX, SCREEN_VIEWERS_MAX),
@@ -152,6 +155,11 @@ impl<D: Driver> Streams<D> {
                 let disk = (id, asked, project);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
+            Ok(Target::Convert(it)) => {
+                self.imports
+                    .serve(&*self.driver, (project, it), up, down)
+                    .await
+            }
             Ok(Target::Files(image)) => disk::answer(self.disks.fetch(*image), up, down).await,
             Ok(Target::Grow(id, grow)) => {
                 let epoch = PlacementEpoch(grow.placement_epoch);
@@ -208,6 +216,7 @@ impl<D: Driver> Streams<D> {
                     files.base_format,
                 )?)))
             }
+            Some(open_stream::Kind::Convert(it)) => Ok(Target::Convert(it.clone())),
             Some(open_stream::Kind::Grow(grow)) => Ok(Target::Grow(id, *grow)),
             Some(open_stream::Kind::Metrics(asked)) => {
                 Target::message(Ok(self.sampler.report(&*self.driver, asked).await))
@@ -281,6 +290,7 @@ enum Target {
     Disk(InstanceId, DiskTarget),
     Backup(Vec<(DiskId, BackupTarget)>),
     Files(Box<ImageSpec>),
+    Convert(ConvertTarget),
     Grow(InstanceId, GrowTarget),
 }
 

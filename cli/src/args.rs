@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::{Args, Parser, ValueEnum};
 use nube_present::budget;
 pub use nube_present::budget::parse_percent;
-pub use nube_present::expiry::parse_span;
 use nube_types::{Labels, Mib, Nanos, label};
 
 use crate::commands::Command;

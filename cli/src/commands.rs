@@ -12,6 +12,7 @@ mod cluster;
 mod console;
 mod context;
 mod cp;
+mod customer;
 mod doctor;
 mod event;
 mod exec;
@@ -30,6 +31,7 @@ mod launch;
 pub(crate) mod load_balancer;
 mod login;
 mod logs;
+mod mail;
 mod member;
 mod move_instance;
 mod network;
@@ -50,6 +52,7 @@ mod scp;
 mod screen;
 mod security_group;
 mod shell;
+mod site;
 mod snapshot;
 mod ssh;
 pub mod ssh_key;
@@ -61,6 +64,7 @@ mod top;
 mod tunnel;
 mod up;
 mod update;
+mod user;
 mod volume;
 mod watch;
 mod web;
@@ -95,14 +99,20 @@ pub const TOPICS: [(&str, &str); 11] = [
         "Network",
         "network subnet gateway route-table security-group address load-balancer explain-path",
     ),
-    ("Billing", "bill invoice budget credit price webhook"),
-    ("Project", "project principal access-key whoami"),
+    (
+        "Billing",
+        "bill invoice budget credit price webhook customer",
+    ),
+    ("Project", "project invite user principal access-key whoami"),
     (
         "Diagnostic",
         "status doctor why explain events watch operation",
     ),
-    ("Cluster", "init join up down node cluster install-packages"),
-    ("Client", "web aws login context completion man"),
+    (
+        "Cluster",
+        "init join up down node cluster site mail install-packages",
+    ),
+    ("Client", "web aws login logout context completion man"),
 ];
 
 #[derive(Debug, Subcommand)]
@@ -151,7 +161,8 @@ pub enum Command {
     PortForward(port_forward::PortForward),
     SshConfig(ssh::config::SshConfig),
     Inventory(ssh::inventory::Inventory),
-    Login(login::Login),
+    #[command(flatten)]
+    People(People),
     Why(event::args::Why),
     Explain(event::args::Explain),
     Events(event::args::Events),
@@ -252,6 +263,27 @@ pub enum Vm {
     Unrescue(rescue::Unrescue),
     #[command(subcommand)]
     Cd(cd::Cd),
+}
+
+// The commands about people, and the site that they use.
+#[derive(Debug, Subcommand)]
+pub enum People {
+    Login(login::Login),
+    /// End the login of `cloudctl login URL`.
+    Logout,
+    Invite(user::Invite),
+    /// List and remove members, and help them log in.
+    #[command(subcommand, arg_required_else_help = true)]
+    User(user::User),
+    /// List, suspend and resume customers.
+    #[command(subcommand, arg_required_else_help = true)]
+    Customer(customer::Customer),
+    /// Set the service's name, certificate, mail server and single sign-on.
+    #[command(subcommand, arg_required_else_help = true)]
+    Site(site::Site),
+    /// List, retry and test the mail to customers.
+    #[command(subcommand, arg_required_else_help = true)]
+    Mail(mail::Mail),
 }
 
 // The commands about networks and their routes.
@@ -365,7 +397,7 @@ async fn dispatch(app: &App, command: Command) -> Result<u8> {
         Command::PortForward(args) => port_forward::run(app, args).await?,
         Command::SshConfig(args) => ssh::config::run(app, args).await?,
         Command::Inventory(args) => ssh::inventory::run(app, args).await?,
-        Command::Login(args) => login::run(app, args).await?,
+        Command::People(command) => dispatch_people(app, command).await?,
         Command::Resize(args) => resize::run(app, args).await?,
         Command::Console(args) => console::run(app, args).await?,
         Command::Vm(command) => dispatch_vm(app, command).await?,
@@ -440,5 +472,18 @@ async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {
         Disks::Backup(verb) => backup::run(app, verb).await,
         Disks::Move(args) => move_instance::run(app, args).await,
         Disks::Operation(verb) => operation::run(app, verb).await,
+    }
+}
+
+async fn dispatch_people(app: &App, command: People) -> Result<()> {
+    app.output.refuse_csv()?;
+    match command {
+        People::Login(args) => login::run(app, args).await,
+        People::Logout => login::log_out(app, &app.client()?).await,
+        People::Invite(args) => user::invite(app, app.client()?, args).await,
+        People::User(verb) => user::run(app, &app.client()?, verb).await,
+        People::Customer(verb) => customer::run(app, &app.client()?, verb).await,
+        People::Site(verb) => site::run(app, &app.client()?, verb).await,
+        People::Mail(verb) => mail::run(app, &app.client()?, verb).await,
     }
 }

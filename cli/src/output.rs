@@ -13,7 +13,7 @@ use prost::{Message, Name};
 use crate::args::Format;
 use table::Style;
 
-const CSV_ONLY: &str = "-o csv is for `bill`, `bill usage` and `bill report`";
+const CSV_ONLY: &str = "-o csv is for `bill`, `bill usage`, `bill report` and `invoice list`";
 
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
@@ -113,24 +113,7 @@ impl Output {
 }
 
 pub fn print_csv(rows: Vec<Vec<String>>) -> Result<()> {
-    let mut writer = csv::Writer::from_writer(Vec::new());
-    for row in rows {
-        let row = row.into_iter().map(not_a_formula);
-        writer.write_record(row).context("csv")?;
-    }
-    print_bytes(&writer.into_inner().context("csv")?)
-}
-
-/// Prefixes text that a spreadsheet would run as a formula. Numbers stay numbers.
-fn not_a_formula(field: String) -> String {
-    let digits = field.strip_prefix('-').unwrap_or("x");
-    let is_number = digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit() || byte == b'.');
-    match field.trim_start().starts_with(['=', '+', '-', '@']) && !is_number {
-        true => format!("'{field}"),
-        false => field,
-    }
+    print_bytes(&nube_present::spreadsheet::csv(rows).context("csv")?)
 }
 
 /// Respects `NO_COLOR` (no-color.org) and terminals without colours.

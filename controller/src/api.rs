@@ -22,6 +22,7 @@ pub mod join;
 mod label;
 pub mod launch;
 pub mod load_balancer;
+mod login;
 mod metrics;
 pub mod mutate;
 pub mod network;
@@ -29,6 +30,7 @@ pub mod node;
 mod operation;
 mod operator;
 pub mod path;
+mod person;
 pub mod preview;
 pub mod price;
 pub mod principal;
@@ -39,10 +41,12 @@ mod route;
 mod scaling_group;
 pub mod security_group;
 pub mod serial;
+mod site;
 pub mod snapshot;
 pub mod ssh_key;
 pub mod stream;
 pub mod subnet;
+mod task;
 mod update;
 mod upload;
 mod user_data;
@@ -93,6 +97,10 @@ pub fn routes(context: &SharedContext) -> Routes {
         scaling_group: scaling_group_service_server::ScalingGroupServiceServer,
         principal: principal_service_server::PrincipalServiceServer,
         access_key: access_key_service_server::AccessKeyServiceServer,
+        login: login_service_server::LoginServiceServer,
+        person: person_service_server::PersonServiceServer,
+        site: site_service_server::SiteServiceServer,
+        task: task_service_server::TaskServiceServer,
         event: event_service_server::EventServiceServer,
         node: node_service_server::NodeServiceServer,
         billing: billing_service_server::BillingServiceServer,

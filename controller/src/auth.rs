@@ -3,7 +3,9 @@
 //! decides. A method without a rule is rejected.
 
 pub mod identity;
+pub mod password;
 mod permit;
+pub mod person;
 pub mod pki;
 mod rate;
 pub mod renew;
@@ -11,6 +13,8 @@ mod rules;
 pub mod secret;
 pub mod session;
 pub mod tls;
+pub mod token;
+pub mod totp;
 
 use nube_state::session::Session;
 use nube_state::{AccessRole, Kind, PrincipalKind, Project, State, access_key, project};
@@ -36,10 +40,12 @@ pub struct Caller {
     pub actor: String,
     /// The caller's IP address.
     pub source: Option<String>,
-    /// `None` for a certificate.
+    /// `None` for a certificate or a person's login.
     pub access_key: Option<AccessKeyId>,
     /// Set if a session token stands for `access_key`.
     pub session: Option<Session>,
+    /// The id of the login, if `principal` is a person who uses one.
+    pub login: Option<u64>,
     /// The number of the operator certificate, if one was used.
     pub certificate: Option<u64>,
     pub principal: Option<PrincipalId>,
@@ -72,6 +78,9 @@ impl Caller {
             return false;
         }
         let Some(id) = self.access_key else {
+            if let Some(id) = self.principal {
+                return person::still_holds(state, id, self);
+            }
             // The connection ends when the certificate expires.
             let is_valid = |number| nube_state::operator::is_valid(state, number);
             return self.certificate.is_none_or(is_valid);
@@ -87,6 +96,11 @@ impl Caller {
             _ => self.project_role,
         };
         permissions.is_some() && permissions >= needed
+    }
+
+    /// Whether it uses a token that a logout ends.
+    pub fn can_log_out(&self) -> bool {
+        self.session.is_some() || self.login.is_some()
     }
 
     /// The call's project, or `None` for all of them.
@@ -113,6 +127,8 @@ pub enum Credentials {
     Token(AccessKeyId, [u8; 32]),
     /// The same, from a session token that this cluster has sealed.
     Session(AccessKeyId, [u8; 32], Session),
+    /// A person's login, from a token that this cluster has signed.
+    Login(PrincipalId, u64),
     /// An `authorization` header that is not a valid token.
     Malformed,
 }
@@ -134,6 +150,15 @@ impl Credentials {
 pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
+
+/// In constant time.
+pub fn is_same(one: &str, other: &str) -> bool {
+    blake3::hash(one.as_bytes()) == blake3::hash(other.as_bytes())
+}
+
+/// The IP address of a caller that needs no credentials, attached to its request.
+#[derive(Debug, Clone, Default)]
+pub struct Source(pub Option<String>);
 
 /// The method's path, attached to each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,6 +194,7 @@ impl Denied {
 /// The error text for a key that is not valid.
 pub const BAD_KEY: &str = "this access key is unknown, expired or deleted";
 pub const SESSION_ENDED: &str = "this session has ended; log in again";
+const LOGIN_ENDED: &str = "this login has ended; log in again";
 /// The error text for a revoked operator certificate.
 pub const REVOKED: &str = "this operator certificate was revoked; `cloud-controller \
                            certify-operator` on a controller's host issues a new one";
@@ -190,6 +216,7 @@ pub fn check(
         source,
         access_key: None,
         session: None,
+        login: None,
         certificate: None,
         principal: None,
         cell_role: None,
@@ -215,6 +242,10 @@ pub fn check(
             caller.actor = identity.actor();
             caller.cell_role = Some(AccessRole::Admin);
             None
+        }
+        Credentials::Login(id, login) => {
+            person::identify(state, (*id, *login), (rule, wanted), &mut caller)?;
+            return rule.allows(&caller).map(|()| caller);
         }
         Credentials::Token(id, secret_hash) => {
             key_holder(state, *id, secret_hash, &mut caller).map_err(Denied::Unauthenticated)?

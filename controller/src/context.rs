@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use nube_consensus::Handle;
-use nube_state::Outcome;
+use nube_state::{Command, Outcome, State, site};
 use nube_types::Shares;
 use tonic::Status;
 
 use crate::auth::Rates;
+use crate::auth::password::Attempts;
 use crate::auth::pki::Issuer;
 use crate::auth::secret::Secret;
+use crate::auth::token::Token;
 use crate::config::Config;
 use crate::images::blob::Blobs;
 use crate::metrics;
@@ -62,6 +64,8 @@ pub struct Context {
     pub watchers: Shares<String>,
     /// Limits the requests per second of each caller.
     pub rates: Rates,
+    /// Limits attempts to log in.
+    pub attempts: Attempts,
     /// Slows launches down while the hosts are behind.
     pub pace: Pace,
     /// Log replays for bill verification.
@@ -78,6 +82,39 @@ pub type SharedContext = Arc<dyn Deref<Target = Context> + Send + Sync>;
 impl Context {
     pub fn share(self) -> SharedContext {
         Arc::new(Box::new(self))
+    }
+
+    /// The console's address. It never comes from a request, whose sender could redirect a link.
+    pub fn site_url(&self, state: &State) -> Option<String> {
+        Some(site::of(state).url.clone())
+            .filter(|it| !it.is_empty())
+            .or_else(|| self.config.console_url())
+    }
+
+    /// The page that accepts an invitation or a reset.
+    pub fn link(&self, state: &State, token: Token) -> String {
+        let token = token.sign(&self.secret, &self.config.cluster_id);
+        format!(
+            "{}/login/link?token={token}",
+            self.site_url(state).unwrap_or_default()
+        )
+    }
+
+    /// Shows the cause to the operator, in the log and at a limited rate as an event.
+    pub async fn report_refused_login(&self, source: Option<String>, cause: String) {
+        tracing::warn!(source, "a login was refused: {}", cause.escape_debug());
+        let (by, command) = (
+            ("anonymous".to_owned(), source),
+            Command::RefuseLogin(cause),
+        );
+        if self.attempts.may_report()
+            && let Err(error) = self.proposer.submit(by, None, command).await
+        {
+            tracing::debug!(
+                "the refusal is only in this log: {}",
+                error.status().message()
+            );
+        }
     }
 
     /// A new cluster answers calls just before its leader has recorded the controllers'

@@ -3,11 +3,15 @@
 
 pub mod backups;
 pub mod billing;
+pub mod certificate;
 pub mod clock;
 pub mod cluster;
+pub mod delivery;
+pub mod mail;
 pub mod member;
 pub mod moves;
 pub mod node;
+pub mod people;
 pub mod replace;
 pub mod scaling;
 pub mod webhook;

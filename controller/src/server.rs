@@ -10,6 +10,7 @@ pub mod observe;
 mod peer;
 mod renew;
 mod revocation;
+mod site;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +39,7 @@ use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
 use crate::pace::Pace;
 use crate::placement::fleet::Hosts;
+use crate::reconcile::{certificate::Orders, delivery, mail, people::Checks, webhook::Webhooks};
 use crate::replica::clock::Clock;
 use crate::replica::peer::transport::Peers;
 use crate::replica::propose::Proposer;
@@ -87,12 +89,22 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::backups::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
-    loops.spawn(reconcile::webhook::run(Arc::clone(&context)));
+    loops.spawn(delivery::run::<Webhooks>(Arc::clone(&context)));
+    loops.spawn(delivery::run::<mail::Outbox>(Arc::clone(&context)));
+    loops.spawn(delivery::run::<Checks>(Arc::clone(&context)));
+    loops.spawn(delivery::run::<Orders>(Arc::clone(&context)));
+    loops.spawn(mail::remind_and_warn(Arc::clone(&context)));
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
     let (limits, for_console) = console::limits(!context.config.console_listen.is_empty());
-    if let Some(limits) = for_console {
-        console::start(&context, &tls.console_acceptor(), limits).await?;
-    }
+    loops.spawn(site::follow(Arc::clone(&context), tls.clone(), for_console));
+    let (addresses, acceptor) = (&context.config.console_listen, tls.console_acceptor());
+    let _console = console::start(
+        &context,
+        addresses,
+        &acceptor,
+        for_console.unwrap_or(limits),
+    )
+    .await?;
     let server = serve(Arc::clone(&context), &tls, listeners, limits)?;
     collector::start(&context);
     tracing::info!(id = context.config.id, listen = ?context.config.listen, "controller is serving");
@@ -255,13 +267,9 @@ async fn start(
         std::fs::remove_file(&first_start).context("removing the first-start mark")?;
     }
     peers.attach(raft.clone(), views.clone());
+    let proposer = Proposer::new(raft.clone(), views.clone(), peers.clone(), clock.clone());
     let context = Context {
-        proposer: Proposer::new(
-            raft.clone(),
-            views.clone(),
-            Arc::clone(&peers),
-            Arc::clone(&clock),
-        ),
+        proposer,
         clock,
         peers,
         raft,
@@ -271,6 +279,7 @@ async fn start(
         versions: Default::default(),
         watchers: Shares::new(WATCHERS_MAX, WATCHERS_MAX),
         rates: Rates::default(),
+        attempts: Default::default(),
         pace: Pace::default(),
         agents: Agents::default(),
         blobs: Blobs::open(&config)?,

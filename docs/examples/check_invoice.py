@@ -118,10 +118,14 @@ def differences(export: Json) -> Iterator[str]:
         lines.append(line("SPENDING_LIMIT", int(limit["exact_nanos"])))
         if int(limit["exact_nanos"]) >= 0:
             yield "the spending limit line is not negative"
+    for row in invoice["lines"]:
+        # The operator states these, so the usage cannot prove them.
+        if row["kind"] == KIND + "CHARGE":
+            lines.append(line("CHARGE", int(row["exact_nanos"])))
     net = exact = 0
     for row in lines:
         exact += row["exact_nanos"]
-        if row["kind"] == KIND + "USAGE":
+        if row["kind"] in (KIND + "USAGE", KIND + "CHARGE"):
             row["amount_nanos"] = half_up(row["exact_nanos"], minor)
         else:
             row["amount_nanos"] = min(0, max(0, half_up(exact, minor)) - net)

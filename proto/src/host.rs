@@ -14,6 +14,21 @@ pub const CEPH_VOLUMES: &str = "volume-ceph";
 pub const LATEST_HARDWARE: &str = nube_types::hardware::DRIVER;
 /// Capability of an agent with `CAP_SYS_RESOURCE`: it grows a container's mounted file system.
 pub const GROWS_MOUNTED: &str = "grows-mounted";
+/// Capability of an agent that has `cloudctl` and `qemu-img`: it converts imported files.
+pub const CONVERTS: &str = "converts";
+
+/// How an agent runs a conversion: `cloudctl WORD DIRECTORY`, with these files in the directory.
+pub mod conversion {
+    pub const WORD: &str = "internal-import";
+    /// A `ConvertTarget`.
+    pub const REQUEST: &str = "request";
+    pub const SOURCE: &str = "source";
+    /// An `Image`, written last.
+    pub const IMAGE: &str = "image";
+    pub const DISK: &str = "disk";
+    pub const ERROR: &str = "error";
+}
+
 /// The capabilities that every agent of this version has.
 pub const CAPABILITIES: [&str; 2] = [REQUIRES_KVM, LATEST_HARDWARE];
 

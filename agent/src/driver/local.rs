@@ -59,6 +59,7 @@ use crate::runtime::qemu::{self, Qemu};
 use crate::runtime::{Allocate, DiskCopy, Locked, Runtime};
 use crate::sandbox::console::Console;
 use crate::sandbox::console::port::Port;
+use crate::sandbox::convert::Conversion;
 use crate::sandbox::record::{self, Directory, Record};
 use crate::sandbox::watch::{Context, GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
@@ -413,6 +414,10 @@ impl Driver for LocalDriver {
         asked: ScreenshotTarget,
     ) -> Result<Screenshot, DriverError> {
         self.capture_screen(id, asked).await
+    }
+
+    fn conversion(&self) -> std::io::Result<Conversion> {
+        Conversion::new(Arc::clone(&self.host))
     }
 
     async fn change_discs(&self, spec: &GuestSpec, from: &dyn Sources) -> Result<(), DriverError> {

@@ -41,6 +41,8 @@ const DEVICES: [&str; 2] = ["/dev/null", "/dev/urandom"];
 const PLACE: &CStr = c"/sys";
 /// Where QEMU finds the sockets of its volumes.
 pub const SOCKETS: &str = "/volumes";
+/// The programs that an import runs. Only the first is required.
+pub const CONVERTERS: [&str; 2] = ["/usr/bin/qemu-img", "/usr/bin/sqfs2tar"];
 /// For file systems from which nothing is started.
 const INERT: c_ulong = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
 
@@ -55,6 +57,8 @@ pub enum View {
     ProgramAndKvm,
     /// Its own program, and it may write to [`SOCKETS`].
     ProgramAndState,
+    /// The same, and the [`CONVERTERS`].
+    Converters,
 }
 
 /// The namespaces and the root of one process, described before the process exists:
@@ -90,6 +94,9 @@ impl Jail {
         if view == View::ProgramAndKvm {
             shown.insert(PathBuf::from("/dev/kvm"));
         }
+        if view == View::Converters {
+            shown.extend(CONVERTERS.map(PathBuf::from));
+        }
         shown.retain(|path| path.exists());
 
         let mut directories = BTreeSet::from([PathBuf::from("/proc")]);
@@ -110,7 +117,7 @@ impl Jail {
                 .iter()
                 .map(|path| inside(path))
                 .collect::<io::Result<_>>()?,
-            writable: (view == View::ProgramAndState)
+            writable: matches!(view, View::ProgramAndState | View::Converters)
                 .then(|| inside(Path::new(SOCKETS)))
                 .transpose()?,
             files,

@@ -180,7 +180,7 @@ pub(super) async fn send_message(
     sent.map_err(|_| "the controller left".to_owned())
 }
 
-async fn send_file(mut file: File, up: &mpsc::Sender<StreamUp>) -> Result<(), String> {
+pub(super) async fn send_file(mut file: File, up: &mpsc::Sender<StreamUp>) -> Result<(), String> {
     loop {
         let read = move || -> io::Result<(File, Bytes)> {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);

@@ -15,6 +15,8 @@ use crate::progress::Progress;
 use crate::source::natural_order;
 
 const BUILT_IN: &str = include_str!("../../../deploy/config/catalog.toml");
+/// Extends the built-in catalog, if it exists.
+pub const OPERATORS_FILE: &str = "/etc/nube/catalog.toml";
 /// Of a directory's index or a list of checksums.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
 /// The digits of the vendor's checksum that are an image's version.

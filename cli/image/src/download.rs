@@ -2,7 +2,7 @@
 //! against the data that it sends.
 
 mod public;
-mod trust;
+pub mod trust;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};

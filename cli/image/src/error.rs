@@ -59,6 +59,14 @@ impl Error {
         }
     }
 
+    pub fn in_one_line(&self) -> String {
+        let parts = [&self.message]
+            .into_iter()
+            .chain(&self.details)
+            .chain(&self.hint);
+        Vec::from_iter(parts.map(String::as_str)).join("; ")
+    }
+
     pub(crate) fn failed(message: impl Display) -> Self {
         Self::new(Kind::Failed, message)
     }

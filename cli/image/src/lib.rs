@@ -7,8 +7,10 @@
 //!  registry)                            installer ISO, unchanged
 //! ```
 //!
-//! All of it runs on the client: conversion takes minutes of CPU time and parses untrusted
-//! files. Hosts receive one plain format per kind, and inspect it again. Every step streams
+//! It runs on the client or in a host's sandbox, never on a controller: conversion takes minutes of
+//! CPU time and parses untrusted files.
+//!
+//! Hosts receive one plain format per kind, and inspect it again. Every step streams
 //! through a scratch directory, so memory does not grow with the input.
 
 mod appliance;
@@ -17,6 +19,7 @@ mod cache;
 pub mod catalog;
 mod compression;
 mod container;
+pub mod conversion;
 mod convert;
 mod digest;
 mod disk;
@@ -40,9 +43,11 @@ mod workspace;
 
 pub use cache::Scratch;
 pub use digest::of_file as digest;
+pub use download::trust::config as trusted_roots;
 pub use error::{Error, Kind};
 pub use import::{DataDisk, Prepared, prepare};
 pub use nube_disk::Format;
 pub use nube_disk::boot::Firmware;
 pub use options::{Login, Options};
-pub use progress::{Meter, Progress};
+pub use progress::{Meter, Progress, Silent};
+pub use source::name_of_file;

@@ -39,10 +39,8 @@ impl<R: Read> Read for Counted<'_, R> {
     }
 }
 
-#[cfg(test)]
-pub(crate) struct Silent;
+pub struct Silent;
 
-#[cfg(test)]
 impl Progress for Silent {
     fn print(&self, _: &str) {}
 
@@ -51,7 +49,6 @@ impl Progress for Silent {
     }
 }
 
-#[cfg(test)]
 impl Meter for Silent {
     fn set(&self, _: u64) {}
 }

@@ -71,11 +71,7 @@ impl Source {
             Self::Stdin => {
                 Err(Error::usage("standard input has no file name").hint("add --name NAME"))
             }
-            Self::Url(url) => {
-                let path = url.split(['?', '#']).next().unwrap_or(url);
-                let file = path.trim_end_matches('/').rsplit('/').next();
-                name_of(stem(file.unwrap_or(path)))
-            }
+            Self::Url(url) => name_of_file(url),
             Self::Registry(reference) => name_of(reference.name()),
             Self::Local(path, _) => {
                 // `.` is named after the folder.
@@ -85,6 +81,13 @@ impl Source {
             }
         }
     }
+}
+
+/// The image name that a URL or a file's name gives.
+pub fn name_of_file(url: &str) -> Result<String> {
+    let path = url.split(['?', '#']).next().unwrap_or(url);
+    let file = path.trim_end_matches('/').rsplit('/').next();
+    name_of(stem(file.unwrap_or(path)))
 }
 
 /// Without the last extension, or for a compressed file without all that name a format.

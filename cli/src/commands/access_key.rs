@@ -9,6 +9,7 @@ use nube_present::view::View;
 use nube_proto::v1::{
     AccessKey, AccessRole, ConfirmAccessKeyRequest, CreateAccessKeyRequest,
     CreateAccessKeyResponse, DeleteAccessKeyRequest, ListAccessKeysRequest, ListAccessKeysResponse,
+    RotateAccessKeyRequest,
 };
 
 use super::{App, principal};
@@ -22,6 +23,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     match verb {
         Verb::Create(args) => create(app, &client, args).await,
+        Verb::Rotate { access_key, save } => {
+            let place = save.map(Reserved::take).transpose()?;
+            let request = RotateAccessKeyRequest {
+                request_id: client.request_id(),
+                access_key,
+            };
+            show(app, client.call("rotate access key", request).await?, place)
+        }
         Verb::List => {
             let request = ListAccessKeysRequest::default();
             let all = client.all("list access keys", request).await?;
@@ -57,12 +66,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()> {
     // Reserve the file first, because the secret cannot be requested twice.
     let place = args.save.map(Reserved::take).transpose()?;
-    let role = match args.role {
-        KeyRole::Viewer => AccessRole::Viewer,
-        KeyRole::Member => AccessRole::Member,
-        KeyRole::Operator => AccessRole::Operator,
-        KeyRole::Admin => AccessRole::Admin,
-    };
+    let role = AccessRole::from(args.role);
     let request = CreateAccessKeyRequest {
         request_id: client.request_id(),
         principal: args.principal.unwrap_or_default(),
@@ -70,7 +74,21 @@ async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()>
         role: role as i32,
         ttl_seconds: args.ttl.as_secs(),
     };
-    let made: CreateAccessKeyResponse = client.call("create access key", request).await?;
+    show(app, client.call("create access key", request).await?, place)
+}
+
+impl From<KeyRole> for AccessRole {
+    fn from(role: KeyRole) -> Self {
+        match role {
+            KeyRole::Viewer => Self::Viewer,
+            KeyRole::Member => Self::Member,
+            KeyRole::Operator => Self::Operator,
+            KeyRole::Admin => Self::Admin,
+        }
+    }
+}
+
+fn show(app: &App, made: CreateAccessKeyResponse, place: Option<Reserved>) -> Result<()> {
     let key = made.access_key.clone().unwrap_or_default();
     if made.token.is_empty() {
         let text = "the answer with the secret was lost, and it is not stored";

@@ -17,7 +17,7 @@ use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_client::wait::Waiter;
 use nube_os::process::quietly;
-use nube_proto::v1::{JoinRole, Node, NodeCeiling, NodeState};
+use nube_proto::v1::{AccessRole, InviteRequest, JoinRole, Node, NodeCeiling, NodeState};
 use nube_types::Name;
 
 use self::args::Init;
@@ -79,7 +79,8 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     let cluster = wait(Service::Controller, has_members).await?;
     super::price::set_currency(&client, args.currency.as_deref()).await?;
     track.done("the controller runs");
-    if !Service::Agent.is_configured() {
+    let is_new = !Service::Agent.is_configured();
+    if is_new {
         let controllers = cluster.members.iter().map(|member| member.address.clone());
         join_agent(app, &client, &name, args.zone, controllers.collect()).await?;
     }
@@ -98,7 +99,27 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
         ));
     }
     warnings.iter().for_each(system::warn);
-    next_steps(app, &cluster.id, &node)
+    let link = if is_new {
+        owners_link(&client).await?
+    } else {
+        String::new()
+    };
+    next_steps(app, &cluster.id, &node, &link)
+}
+
+/// Empty if the controller serves no console.
+async fn owners_link(client: &Client) -> Result<String> {
+    let request = InviteRequest {
+        request_id: client.request_id(),
+        email: String::new(),
+        role: AccessRole::Admin.into(),
+        cluster: true,
+        print: true,
+    };
+    match client.call("invite", request).await {
+        Err(error) if error.reason() == "NO_ENDPOINT" => Ok(String::new()),
+        made => made.map(|it| it.url),
+    }
 }
 
 fn node_name(args: &Init) -> Result<String> {
@@ -272,16 +293,20 @@ async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) ->
     }
 }
 
-fn next_steps(app: &App, cluster_id: &str, node: &Node) -> Result<()> {
+fn next_steps(app: &App, cluster_id: &str, node: &Node, link: &str) -> Result<()> {
     let answer = serde_json::json!({
         "cluster_id": cluster_id,
         "node_id": node.id,
         "name": node.name,
         "accelerator": node.accelerator,
         "config": home("client.toml"),
+        "invitation_url": link,
     });
     let console = match system::Addresses::read().console_listen.first() {
-        Some(address) => format!("https://{address} with an access key, or `cloudctl web`"),
+        Some(_) if !link.is_empty() => {
+            format!("{link}\nKeep this link private. It makes one cluster admin, within a day.")
+        }
+        Some(address) => format!("https://{address}, or `cloudctl web`"),
         None => "`cloudctl web`".to_owned(),
     };
     let steps = super::up::first_steps(app);

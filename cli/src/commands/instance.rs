@@ -25,13 +25,33 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     let request = ListInstancesRequest {
         labels: args.labels.into_iter().flatten().collect(),
         include_deleted: args.all,
+        all_projects: args.all_projects,
         search: args.search.unwrap_or_default(),
         state: args.state.unwrap_or_default().into(),
         ..Default::default()
     };
     let mut all = client.all("list", request).await?;
     sort(&mut all.instances, args.sort);
-    app.output.list(&all, &all.instances)
+    if !args.all_projects {
+        return app.output.list(&all, &all.instances);
+    }
+    let projects = client
+        .all(
+            "list projects",
+            nube_proto::v1::ListProjectsRequest::default(),
+        )
+        .await?
+        .projects;
+    let names = std::collections::BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
+    let mut list = nube_present::view::List::of(&all.instances, crate::output::now_ms());
+    for (row, it) in list.rows.iter_mut().zip(&all.instances) {
+        *row = std::mem::take(row).with(
+            "PROJECT",
+            names.get(&it.project_id).unwrap_or(&&it.project_id),
+        );
+    }
+    app.output
+        .message(&all, |style| crate::output::table::render(style, list))
 }
 
 /// The API returns instances ordered by id, which is random.

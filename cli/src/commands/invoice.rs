@@ -11,7 +11,8 @@ use nube_present::text::{escape, time};
 use nube_present::{invoice as document, json};
 use nube_proto::v1::{
     CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest, GetInvoiceRequest, Invoice,
-    InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetInvoicePaidRequest,
+    InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetChargeRequest,
+    SetInvoicePaidRequest,
 };
 
 use self::args::{Credit, Download, Format, Invoice as Verb};
@@ -21,7 +22,9 @@ use crate::args::Confirm;
 use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
+    if !matches!(verb, Verb::List { .. }) {
+        app.output.refuse_csv()?;
+    }
     let client = app.client()?;
     let request_id = client.request_id();
     match verb {
@@ -29,10 +32,19 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             month,
             drafts,
             all_projects,
+            unpaid,
+            overdue,
         } => {
-            let all = list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
-            app.output.list(&all, &all.invoices)
+            let mut all = list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
+            all.invoices.retain(|it| {
+                (!unpaid || document::status(it).1 == Some(false)) && (!overdue || it.overdue)
+            });
+            print_list(app, &all)
         }
+        Verb::Charge {
+            amount,
+            description,
+        } => charge(app, &client, amount, description).await,
         Verb::Show { invoice } => {
             let invoice = get(&client, invoice).await?;
             app.output.message(&invoice, |_| show(&invoice))
@@ -178,4 +190,25 @@ fn show(invoice: &Invoice) -> String {
         text += &format!("\n{}\n", escape(&status));
     }
     text
+}
+
+fn print_list(app: &App, all: &ListInvoicesResponse) -> Result<()> {
+    let table = |style| crate::output::table::list(style, &all.invoices);
+    app.output
+        .spreadsheet(all, || document::spreadsheet(&all.invoices), table)
+}
+
+async fn charge(app: &App, client: &Client, amount_nanos: i64, description: String) -> Result<()> {
+    client
+        .call(
+            "charge",
+            SetChargeRequest {
+                request_id: client.request_id(),
+                description,
+                amount_nanos,
+            },
+        )
+        .await?;
+    let draft = get(client, "draft".to_owned()).await?;
+    app.output.message(&draft, |_| show(&draft))
 }

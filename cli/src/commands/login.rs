@@ -1,4 +1,6 @@
-//! `login`: turns a credentials file into the current context.
+//! `login`: turns a credentials file, or a login in the browser, into the current context.
+
+mod browser;
 
 use std::path::PathBuf;
 
@@ -14,14 +16,16 @@ use crate::config::{Contexts, LOCAL, check_context_name};
 use crate::files;
 use crate::output::progress::warn;
 
-/// Use a credentials file from `cloudctl project onboard`.
+/// Log in through the browser, or with a file from `cloudctl project onboard`.
 ///
 /// Checks the credentials with the cluster, and saves them as the current context. The file is not
-/// needed afterwards.
+/// needed afterwards. A login through the browser lasts 30 days.
 #[derive(Debug, Args)]
-#[command(after_help = "Example: cloudctl login acme.toml")]
+#[command(after_help = "Examples:
+  cloudctl login https://cloud.example.com
+  cloudctl login acme.toml")]
 pub struct Login {
-    /// The credentials file; `-` is standard input.
+    /// The console's https URL, or the credentials file; `-` is standard input.
     pub file: PathBuf,
     /// Name of the context. Default: the project's name.
     #[arg(long, value_name = "NAME")]
@@ -29,6 +33,14 @@ pub struct Login {
     /// Replace a context of this name that is for another cluster or project.
     #[arg(long)]
     pub replace: bool,
+
+    /// For a URL: trust this certificate authority instead of the system's.
+    #[arg(long, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+
+    /// For a URL: do not open a browser.
+    #[arg(long)]
+    pub no_open: bool,
 }
 
 fn context_name(project: &str) -> String {
@@ -52,7 +64,16 @@ fn context_name(project: &str) -> String {
 
 pub async fn run(app: &App, args: Login) -> Result<()> {
     app.output.refuse_csv()?;
-    let file = CredentialsFile::read(&args.file)?;
+    let file = match args
+        .file
+        .to_str()
+        .and_then(|it| it.strip_prefix("https://"))
+    {
+        Some(address) => tokio::task::block_in_place(|| {
+            browser::credentials(address, args.ca.as_deref(), !args.no_open)
+        })?,
+        None => CredentialsFile::read(&args.file)?,
+    };
     let name = args.name.unwrap_or_else(|| context_name(&file.project));
     check_context_name(&name).map_err(|rule| Error::usage(format!("--name `{name}`: {rule}")))?;
     let path = Contexts::path(&|name| std::env::var_os(name))?;
@@ -89,4 +110,16 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
     app.output.message(&me, |_| {
         format!("logged in to project {project} as {actor}; the current context is {name}\n")
     })
+}
+
+pub async fn log_out(app: &App, client: &nube_client::Client) -> Result<()> {
+    let done = client
+        .call(
+            "log out",
+            nube_proto::v1::EndSessionRequest {
+                request_id: client.request_id(),
+            },
+        )
+        .await?;
+    app.output.message(&done, |_| "logged out".to_owned())
 }

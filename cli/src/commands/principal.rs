@@ -115,6 +115,7 @@ mod test {
             roles: roles.iter().map(binding).collect(),
             created_at_ms: 1_790_000_000_000,
             revision: 42,
+            ..Default::default()
         }
     }
 

@@ -77,12 +77,12 @@ pub async fn run(app: &App, args: Web) -> Result<()> {
 }
 
 /// Without a display, `xdg-open` would start a text browser, which uses up the link.
-fn has_display() -> bool {
+pub fn has_display() -> bool {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")
 }
 
-async fn open_browser(url: String) {
+pub async fn open_browser(url: String) {
     let mut command = Command::new("xdg-open");
     // In its own process group, the browser outlives Ctrl-C.
     command.arg(url).process_group(0).stdin(Stdio::null());

@@ -32,6 +32,7 @@ pub async fn require_0_3(client: &Client, to: &str) -> Result<()> {
 fn details(me: &WhoAmIResponse, context: &str) -> String {
     let mut fields = Fields::default();
     fields.add("you are", &me.actor);
+    fields.add("e-mail", me.person.as_ref().map_or("", |it| &it.email));
     fields.add("context", context);
     fields.add("access key", &me.access_key_id);
     let project = match (me.project_name.as_str(), me.project_id.as_str()) {

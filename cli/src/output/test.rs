@@ -74,9 +74,15 @@ fn colors_are_refused_by_no_color_and_dumb_terminals() {
 #[test]
 fn formulas_stay_text_and_numbers_stay_numbers() {
     for formula in ["=1+1", "+1", "-1+A1", "@SUM(A1)", "\t=cmd"] {
-        assert_eq!(super::not_a_formula(formula.into()), format!("'{formula}"));
+        assert_eq!(
+            nube_present::spreadsheet::not_a_formula(formula.into()),
+            format!("'{formula}")
+        );
     }
     for plain in ["", "web", "-0.50", "12", "a=b"] {
-        assert_eq!(super::not_a_formula(plain.into()), plain);
+        assert_eq!(
+            nube_present::spreadsheet::not_a_formula(plain.into()),
+            plain
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! The invoice as a document, and its rounding and totals (docs/reference/invoice-rules.md).
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -137,6 +138,10 @@ pub struct Document {
     /// The previous document, if the numbers in between were issued before a restore.
     #[n(15)]
     pub follows: Option<InvoiceNumber>,
+    /// The description of each instance type in its lines. `None` before cluster version 2, whose
+    /// documents keep their wording.
+    #[n(16)]
+    pub types: Option<BTreeMap<String, String>>,
 }
 
 impl Document {
@@ -160,6 +165,13 @@ impl Document {
         items
             .filter(|item| item.charge != Charge::GrantedCredit)
             .collect()
+    }
+
+    /// The items that follow from the ledger.
+    pub fn usage(&self) -> Vec<Item> {
+        let mut items = self.items();
+        items.retain(|item| !matches!(item.charge, Charge::OneOff(_)));
+        items
     }
 
     pub fn credit_used(&self) -> Credit {

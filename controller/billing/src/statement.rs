@@ -39,6 +39,9 @@ pub enum Charge {
     /// The amount of a partial credit note.
     #[n(5)]
     Correction,
+    /// With its description. It is on the invoice, and not part of a month's usage.
+    #[n(6)]
+    OneOff(#[n(0)] String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

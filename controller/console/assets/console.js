@@ -100,7 +100,7 @@ function morph(old, fresh) {
     if (fresh.data.startsWith(old.data)) old.appendData(fresh.data.slice(old.length));
     else old.data = fresh.data;
   } else if (old instanceof Element && fresh instanceof Element) {
-    if (old.matches(".file")) return;
+    if (old.matches(".file, .file-input")) return;
     morphAttributes(old, fresh);
     if (!old.matches("textarea")) morphChildren(old, fresh);
   }
@@ -237,7 +237,8 @@ function setExpired(isExpired) {
   disconnect();
   // Only a return to this tab tries again, because another tab may have logged in.
   stream.retryAt = Number.POSITIVE_INFINITY;
-  if (form) return;
+  // Rotating the login's own key ends the login, on the page with the new key.
+  if (form || location.pathname.endsWith("/rotate")) return;
   document.dispatchEvent(new Event("nube-expired"));
   const heading = document.createElement("h1");
   heading.textContent = document.title = "Logged out";
@@ -355,11 +356,48 @@ function clearBusy() {
   document.querySelector("button[aria-busy]")?.removeAttribute("aria-busy");
 }
 
+/**
+ * Sends a form's file, with its fields in the query. Only XMLHttpRequest reports the progress.
+ * @param {HTMLFormElement} from
+ * @param {File} file
+ */
+function upload(from, file) {
+  const query = new URLSearchParams({ source: file.name, size: String(file.size) });
+  for (const [name, value] of new FormData(from)) query.append(name, String(value));
+  const status = from.querySelector(".file-input [role=status]");
+  const sending = new XMLHttpRequest();
+  sending.open("PUT", `${from.getAttribute("action")}/file?${query}`);
+  sending.upload.onprogress = ({ loaded }) => {
+    status?.replaceChildren(`${Math.floor((loaded * 100) / file.size)}% sent`);
+  };
+  sending.onloadend = () => {
+    if (sending.status === 200) return location.assign(sending.responseText);
+    const page = new DOMParser().parseFromString(sending.responseText, "text/html");
+    const problem = page.getElementById("problem")?.textContent;
+    status?.replaceChildren(problem ?? "The upload was interrupted. Reload this page.");
+    clearBusy();
+  };
+  sending.send(file);
+}
+
+/** @param {HTMLInputElement} input */
+async function loadPicture(input) {
+  const start = await input.files?.[0]?.slice(0, FILE_KIB_MAX * 1024).arrayBuffer();
+  const bytes = [...new Uint8Array(start ?? new ArrayBuffer(0))];
+  const digits = bytes.map((it) => it.toString(16).padStart(2, "0"));
+  input.nextElementSibling?.setAttribute("value", digits.join(""));
+}
+
 /** @param {SubmitEvent} event */
 function onSubmit(event) {
   // The answer to a second submission would lack a secret that is shown only once.
   if (event.submitter?.hasAttribute("aria-busy")) return event.preventDefault();
   event.submitter?.setAttribute("aria-busy", "true");
+  const chosen = form?.querySelector("[data-upload]");
+  if (form && event.target === form && chosen instanceof HTMLInputElement && chosen.files?.[0]) {
+    event.preventDefault();
+    return upload(form, chosen.files[0]);
+  }
   // No event tells that the user has stopped the navigation.
   setTimeout(clearBusy, REQUEST_MS_MAX);
 }
@@ -417,6 +455,7 @@ document.addEventListener("click", ({ target }) => {
   if (target instanceof Element && target.matches(".copy")) copy(target);
 });
 document.addEventListener("change", ({ target }) => {
+  if (target instanceof HTMLInputElement && target.matches("[data-picture]")) loadPicture(target);
   const field = fileFieldAt(target);
   if (!field || !(target instanceof HTMLInputElement) || !target.files?.[0]) return;
   load(field, target.files[0]);
@@ -439,5 +478,7 @@ addEventListener("offline", () => stream.source && fail());
 addEventListener("pageshow", clearBusy);
 for (const log of document.querySelectorAll(".log")) log.scrollTop = log.scrollHeight;
 if (form?.contains(byId("problem"))) byId("problem")?.focus();
+// Going back to a rejected form then loads the form, instead of asking to send it again.
+if (byId("problem")?.closest("main")?.querySelector("form")) history.replaceState(null, "");
 if (content) setInterval(tick, 250);
 tick();

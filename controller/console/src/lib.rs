@@ -44,6 +44,7 @@ pub fn router(access: Access) -> Router {
     let mut router = Router::new()
         .route("/login", get(login::show).post(login::submit))
         .route("/logout", post(login::leave))
+        .merge(login::person::routes())
         .route("/assets/{name}", get(assets::serve))
         .route("/modules/{version}/{*name}", get(assets::serve_module));
     let routes = [pages::routes(), events::routes(), terminal::routes()];

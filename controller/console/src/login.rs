@@ -1,6 +1,8 @@
 //! Login and logout. A form whose login has expired travels through the login page in hidden
 //! fields, and is then shown again.
 
+pub mod person;
+
 use std::sync::Arc;
 
 use askama::Template;
@@ -9,11 +11,13 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use nube_client::error::{Error, Result};
-use nube_proto::v1::{CreateSessionRequest, CreateSessionResponse, EndSessionRequest};
+use nube_proto::v1::{
+    CreateSessionRequest, EndSessionRequest, GetSiteProfileRequest, Link, LogInRequest, SiteProfile,
+};
 
 use crate::Access;
 use crate::access::{is_same, random};
-use crate::values::Values;
+use crate::values::{Values, with_query};
 use crate::view::{self, Problem};
 use crate::visit::form_token;
 
@@ -41,9 +45,12 @@ impl Asked {
         let is_local = url.starts_with('/')
             && !url.starts_with("//")
             && url.bytes().all(|it| it.is_ascii_graphic() && it != b'\\');
-        let kept = values
-            .pairs()
-            .filter(|it| !matches!(it.0, "_key" | "_next"));
+        let kept = values.pairs().filter(|it| {
+            !matches!(
+                it.0,
+                "_key" | "_next" | "_email" | "_code" | "client_secret"
+            ) && !it.0.ends_with("password")
+        });
         Self {
             url: if is_local { url } else { "/" }.to_owned(),
             kept: kept
@@ -53,23 +60,85 @@ impl Asked {
     }
 }
 
+enum Step {
+    Password,
+    Reset,
+    ResetSent,
+    Link(Link),
+}
+
 #[derive(Template)]
 #[template(path = "login.html")]
 struct Login<'a> {
+    site: SiteProfile,
+    step: Step,
     asked: &'a Asked,
+    values: &'a Values,
     problem: Option<Problem>,
 }
 
-pub fn ask(access: &Access, asked: &Asked) -> Response {
+impl Login<'_> {
+    fn provider_link(&self) -> String {
+        with_query("/login/provider", [("next", self.asked.url.as_str())])
+    }
+}
+
+async fn profile(access: &Access, request: &Parts, with_logo: bool) -> Result<SiteProfile> {
+    access
+        .client(request, "")?
+        .call("show site", GetSiteProfileRequest { with_logo })
+        .await
+}
+
+async fn page(
+    (access, request): (&Access, &Parts),
+    step: Step,
+    (asked, values): (&Asked, &Values),
+    error: Option<Error>,
+) -> Response {
+    // Without its name and logo, the page still works.
+    let site = profile(access, request, false)
+        .await
+        .unwrap_or_else(|_| view::default_site());
+    let mut problem = error.as_ref().map(Problem::of);
+    if let Some(problem) = problem
+        .as_mut()
+        .filter(|_| error.as_ref().is_some_and(Error::is_unauthenticated))
+    {
+        let has_key = !values.get("_key").is_empty();
+        problem.next_step = if has_key {
+            "Paste another key, or ask an admin of your project for one."
+        } else {
+            ""
+        }
+        .into();
+    }
+    view::html(
+        error.as_ref().map_or(StatusCode::OK, view::status_of),
+        &Login {
+            site,
+            step,
+            asked,
+            values,
+            problem,
+        },
+    )
+}
+
+pub async fn ask(access: &Access, request: &Parts, asked: &Asked) -> Response {
     let status = StatusCode::UNAUTHORIZED;
     match access {
-        Access::Sessions => view::html(
+        Access::Sessions => (
             status,
-            &Login {
-                asked,
-                problem: None,
-            },
-        ),
+            page(
+                (access, request),
+                Step::Password,
+                (asked, &Values::default()),
+                None,
+            )
+            .await,
+        )
+            .into_response(),
         Access::Loopback(_) => {
             let text = "The link of `cloudctl web` works once, and only while its credentials are valid. Run `cloudctl web` again for a new one.";
             view::plain(status, "Not logged in", text)
@@ -80,13 +149,13 @@ pub fn ask(access: &Access, asked: &Asked) -> Response {
 pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response {
     let asked = Asked::with("/", &Values::default());
     let Access::Loopback(own) = &*access else {
-        return view::html(
-            StatusCode::OK,
-            &Login {
-                asked: &asked,
-                problem: None,
-            },
-        );
+        return page(
+            (&access, &request),
+            Step::Password,
+            (&asked, &Values::default()),
+            None,
+        )
+        .await;
     };
     let query = Values::parse(request.uri.query().unwrap_or_default().as_bytes());
     match own.redeem(query.get("token")) {
@@ -95,7 +164,7 @@ pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response
             (cookie, Redirect::to("/")).into_response()
         }
         None if access.session(&request).is_some() => Redirect::to("/").into_response(),
-        None => ask(&access, &asked),
+        None => ask(&access, &request, &asked).await,
     }
 }
 
@@ -107,11 +176,11 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
     };
     let asked = Asked::with(values.get("_next"), &values);
     if matches!(*access, Access::Loopback(_)) {
-        return ask(&access, &asked);
+        return ask(&access, &parts, &asked).await;
     }
-    match open(&access, &parts, values.get("_key")).await {
-        Ok(session) => {
-            let cookie = access.set_cookie("session", &session.token, session.ttl_seconds);
+    match open(&access, &parts, &values).await {
+        Ok((token, seconds)) => {
+            let cookie = access.set_cookie("session", &token, seconds);
             // 307 repeats the POST. Its token is the old session's, so the form is only shown.
             let next = match asked.kept.is_empty() {
                 true => Redirect::to(&asked.url),
@@ -120,30 +189,35 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
             (cookie, next).into_response()
         }
         Err(error) => {
-            let mut problem = Problem::of(&error);
-            if error.is_unauthenticated() {
-                problem.next_step =
-                    "Paste another key, or ask an admin of your project for one.".into();
-            }
-            let problem = Some(problem);
-            view::html(
-                view::status_of(&error),
-                &Login {
-                    asked: &asked,
-                    problem,
-                },
+            page(
+                (&access, &parts),
+                Step::Password,
+                (&asked, &values),
+                Some(error),
             )
+            .await
         }
     }
 }
 
-async fn open(access: &Access, request: &Parts, pasted: &str) -> Result<CreateSessionResponse> {
-    let key = key_in(pasted).ok_or_else(|| {
+/// Returns the cookie's value and its lifetime in seconds.
+async fn open(access: &Access, request: &Parts, values: &Values) -> Result<(String, u64)> {
+    if values.get("_key").is_empty() {
+        let asked = LogInRequest {
+            email: values.get("_email").into(),
+            password: values.raw("_password").into(),
+            code: values.get("_code").into(),
+        };
+        let login = access.client(request, "")?.call("log in", asked).await?;
+        return Ok((login.token, login.ttl_seconds));
+    }
+    let key = key_in(values.get("_key")).ok_or_else(|| {
         Error::usage("That text contains no access key, which starts with `nube1.ak-`.")
             .hint("Paste the key, or choose your credentials file.")
     })?;
     let client = access.client(request, key)?;
-    client.call("log in", CreateSessionRequest {}).await
+    let session = client.call("log in", CreateSessionRequest {}).await?;
+    Ok((session.token, session.ttl_seconds))
 }
 
 /// Finds the key in a credentials file, a shell line, or by itself.

@@ -1,28 +1,37 @@
 //! The pages and actions, with one module per resource.
 
 mod access_key;
+mod account;
 mod address;
 mod audit;
 mod bill;
 mod budget;
 mod choice;
 mod controller;
+mod customer;
 mod firewall;
 mod gateway;
 mod group;
 mod health;
 mod host;
 mod image;
+mod import;
 mod instance;
+mod instance_type;
 mod invoice;
 mod label;
 mod launch;
 mod load_balancer;
+mod member;
 mod network;
+mod operation;
 mod overview;
+mod party;
 mod price;
 mod project;
 mod route_table;
+mod sales;
+mod site;
 mod snapshot;
 mod ssh_key;
 mod volume;
@@ -32,7 +41,16 @@ use crate::route::Route;
 pub fn routes() -> Vec<Route> {
     let modules = [
         access_key::routes,
+        account::routes,
         address::routes,
+        customer::routes,
+        import::routes,
+        instance_type::routes,
+        member::routes,
+        operation::routes,
+        party::routes,
+        sales::routes,
+        site::routes,
         audit::routes,
         bill::routes,
         budget::routes,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{FromRequestParts, RawPathParams, Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
@@ -22,7 +23,7 @@ use crate::{Access, access, login};
 
 pub type Call<T> = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<T>> + Send + Sync>;
 type Varied<V, F> = fn(Visit, V) -> F;
-type Handler = Arc<dyn Fn(Visit, Parts) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
+type Handler = Arc<dyn Fn(Visit, Request) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 pub struct Route {
     path: &'static str,
@@ -53,11 +54,26 @@ impl Route {
     where
         F: Future<Output = Result<Response>> + Send + 'static,
     {
-        let handler: Handler = Arc::new(move |visit, parts| handler(visit, parts).boxed());
+        let handler: Handler =
+            Arc::new(move |visit, request| handler(visit, request.into_parts().0).boxed());
         let methods = MethodFilter::GET;
         Self {
             path,
             methods,
+            handler,
+        }
+    }
+
+    /// Takes a file by PUT, with the other fields in the query.
+    pub fn upload<F>(path: &'static str, receive: fn(Visit, Body) -> F) -> Self
+    where
+        F: Future<Output = Result<Response>> + Send + 'static,
+    {
+        let handler: Handler =
+            Arc::new(move |visit, request| receive(visit, request.into_body()).boxed());
+        Self {
+            path,
+            methods: MethodFilter::PUT,
             handler,
         }
     }
@@ -144,9 +160,9 @@ fn attachment(file: Download) -> Response {
 }
 
 async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Response {
-    let (mut parts, body) = request.into_parts();
+    let (mut parts, mut body) = request.into_parts();
     let values = match parts.method {
-        Method::POST => match Values::read(body).await {
+        Method::POST => match Values::read(std::mem::take(&mut body)).await {
             Ok(values) => values,
             Err(refusal) => return *refusal,
         },
@@ -155,13 +171,15 @@ async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Respo
     let asked = login::Asked::of(&parts, &values);
     let visit = match identify(&access, &mut parts, values).await {
         Ok(Some(visit)) => visit,
-        Ok(None) => return login::ask(&access, &asked),
-        Err(error) if error.is_unauthenticated() => return login::ask(&access, &asked),
+        Ok(None) => return login::ask(&access, &parts, &asked).await,
+        Err(error) if error.is_unauthenticated() => {
+            return login::ask(&access, &parts, &asked).await;
+        }
         Err(error) => return view::failure(None, &error, &asked),
     };
-    match handler(visit.clone(), parts).await {
+    match handler(visit.clone(), Request::from_parts(parts.clone(), body)).await {
         Ok(response) => response,
-        Err(error) if error.is_unauthenticated() => login::ask(&access, &asked),
+        Err(error) if error.is_unauthenticated() => login::ask(&access, &parts, &asked).await,
         Err(error) => view::failure(Some(&visit), &error, &asked),
     }
 }

@@ -33,7 +33,7 @@ pub struct Problem {
 impl Problem {
     pub fn of(error: &Error) -> Self {
         Self {
-            lines: error.lines().map(str::to_owned).collect(),
+            lines: error.lines().map(for_browser).collect(),
             next_step: error.next_step().unwrap_or_default().to_owned(),
             field: error.field().to_owned(),
         }
@@ -53,6 +53,28 @@ struct Plain<'a> {
     title: &'a str,
     problem: Problem,
     asked: &'a Asked,
+}
+
+/// The URL of the site's logo, or else of Nube's.
+pub fn logo(site: &nube_proto::v1::SiteProfile) -> String {
+    match site.logo_etag.as_str() {
+        "" => crate::assets::url("icon.svg").to_string(),
+        etag => format!("/logo?v={etag}"),
+    }
+}
+
+/// The site of a controller that names none.
+pub fn default_site() -> nube_proto::v1::SiteProfile {
+    nube_proto::v1::SiteProfile {
+        name: "Nube".to_owned(),
+        ..Default::default()
+    }
+}
+
+/// Replaces the commands in the API's messages for which customers have a page.
+pub fn for_browser(text: &str) -> String {
+    text.replace("see `cloudctl budget show`", "see Bill, then Budget")
+        .replace("with `cloudctl budget set`", "under Bill, then Budget")
 }
 
 pub fn html(status: StatusCode, template: &impl Template) -> Response {

@@ -132,6 +132,18 @@ impl Context {
         self.client.call(what, request).await
     }
 
+    /// The page of a whole list that the URL asks for, and the next page's token.
+    pub fn cut<'a, T>(&self, all: &'a [T]) -> Result<(&'a [T], String)> {
+        let start: usize = self.number("page")?.unwrap_or(0);
+        let end = start.saturating_add(PAGE_SIZE as usize).min(all.len());
+        let next = if end < all.len() {
+            end.to_string()
+        } else {
+            String::new()
+        };
+        Ok((all.get(start..end).unwrap_or_default(), next))
+    }
+
     /// This page with its filters, at another page token. `None` for an empty token.
     pub fn next_page(&self, token: &str) -> Option<String> {
         let filters = self.values.pairs().filter(|it| it.0 != "page");

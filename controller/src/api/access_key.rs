@@ -4,7 +4,7 @@ use nube_proto::v1;
 use nube_proto::v1::access_key_service_server::AccessKeyService;
 use nube_state::command::CreateAccessKey;
 use nube_state::session::Session;
-use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, State, version};
+use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, PrincipalKind, State, version};
 use nube_types::limits::{ACCESS_KEY_TTL_SECONDS_MAX, ACCESS_KEY_TTL_SECONDS_MIN};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
@@ -161,6 +161,59 @@ impl AccessKeyService for Service {
         Ok(Response::new(v1::DeleteAccessKeyResponse {}))
     }
 
+    async fn rotate_access_key(
+        &self,
+        request: Request<v1::RotateAccessKeyRequest>,
+    ) -> Reply<v1::CreateAccessKeyResponse> {
+        let (caller, change) = mutate::ask(request)?;
+        let may_rotate = |state: &State| {
+            let key = find(state, &caller, &change.access_key);
+            let owner = key.and_then(|it| state.principals.get(&it.principal));
+            KeyPermissions::of(&caller).rotates(
+                key,
+                owner.is_some_and(|it| it.kind == PrincipalKind::Service),
+            )
+        };
+        let permit = mutate::look(&self.0, may_rotate).await?;
+        let secret = |id| self.0.secret.access_key_secret(&permit, id, change.id());
+        let absent = || status::not_found(Kind::AccessKey, &change.access_key);
+        let rotate = |state: &State| {
+            may_rotate(state)?;
+            let old = find(state, &caller, &change.access_key).ok_or_else(absent)?;
+            let id = AccessKeyId(rand::random());
+            if nube_state::access_key::is_asleep(state, old) {
+                return Err(status::precondition(
+                    "WRONG_STATE",
+                    "a cluster admin has to confirm this key first".to_owned(),
+                ));
+            }
+            // Another key that rotates it must not gain access that outlasts its own.
+            let made_with = caller
+                .access_key
+                .filter(|it| *it != old.id)
+                .or(old.made_with);
+            let new = CreateAccessKey {
+                id,
+                principal: old.principal,
+                project: old.project,
+                role: old.role,
+                secret_hash: auth::hash(&secret(id)),
+                ttl_ms: None,
+                made_with,
+            };
+            Ok(Command::RotateAccessKey(old.id, new))
+        };
+        let done = mutate(&self.0, &change, &permit, rotate).await?;
+        let Outcome::AccessKey(id) = done.outcome else {
+            return Err(absent());
+        };
+        let key = done.state.access_keys.get(&id).ok_or_else(absent)?;
+        Ok(Response::new(v1::CreateAccessKeyResponse {
+            access_key: Some(convert::access_key(&done.state, key)),
+            token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),
+        }))
+    }
+
     async fn confirm_access_key(
         &self,
         request: Request<v1::ConfirmAccessKeyRequest>,
@@ -251,14 +304,20 @@ impl AccessKeyService for Service {
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
         let (caller, _) = auth::take(request)?;
         // Clients wait for a quorum with this call, but the console must be able to show its loss.
-        let state = match caller.session {
-            Some(_) => self.0.views.now(),
-            None => self.0.read().await?,
+        let state = match caller.can_log_out() {
+            true => self.0.views.now(),
+            false => self.0.read().await?,
         };
+        let person = caller
+            .login
+            .and(caller.principal)
+            .and_then(|it| state.principals.get(&it));
         let project = state.projects.get(&caller.project);
         let number = |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());
         Ok(Response::new(v1::WhoAmIResponse {
             cluster_version_max: nube_state::version::MAX,
+            person: person.map(|it| convert::principal(&state, it, None)),
+            site: Some(convert::site::profile(&state, false)),
             project_role: number(caller.project_role),
             cell_role: number(caller.cell_role),
             actor: caller.actor,

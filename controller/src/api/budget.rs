@@ -1,12 +1,12 @@
-//! The budget service, and how long a project's money lasts.
+//! The budget service.
 
-use nube_billing::{Subject, UtcMonth, party};
+use nube_billing::{UtcMonth, party};
 use nube_proto::v1;
 use nube_proto::v1::budget_service_server::BudgetService;
 use nube_state::budget::{self, Action, Budget, Threshold};
 use nube_state::command::AddCredit;
-use nube_state::ledger::{Ledger, totals};
-use nube_state::{Account, Command, DesiredState, InstanceState, Kind, State, account, invoice};
+use nube_state::ledger::Ledger;
+use nube_state::{Account, Command, Kind, State, account, invoice};
 use nube_types::limits::THRESHOLDS_PER_BUDGET_MAX;
 use nube_types::{Nanos, ProjectId};
 use tonic::{Request, Response, Status};
@@ -16,19 +16,12 @@ use crate::archive::{Reader, with_reader};
 use crate::auth::{self, Caller, Permit};
 use crate::context::SharedContext;
 use crate::replica::view::View;
-use crate::wire::{Reply, convert, page, status};
+use crate::wire::convert::runway::{action, hourly_cost, runway};
+use crate::wire::{Reply, convert, field, page, status};
 
 const ETAG_BYTES: usize = 8;
 
 pub struct Service(pub SharedContext);
-
-fn action(action: Action) -> v1::BudgetAction {
-    match action {
-        Action::Warn => v1::BudgetAction::Warn,
-        Action::Refuse => v1::BudgetAction::Refuse,
-        Action::Stop => v1::BudgetAction::Stop,
-    }
-}
 
 fn thresholds(given: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
     if given.len() > THRESHOLDS_PER_BUDGET_MAX {
@@ -102,52 +95,6 @@ fn etag(budget: Option<&Budget>) -> String {
     hex::encode(&hasher.finalize().as_bytes()[..ETAG_BYTES])
 }
 
-/// After the discount. It includes instances that are about to run.
-fn hourly_cost(state: &State, project: ProjectId) -> Nanos {
-    let quote = convert::quote(state, project);
-    let instances = state.instances_of(project, None);
-    let running = instances
-        .filter(|it| it.desired == DesiredState::Running && it.state != InstanceState::Failed)
-        .map(|it| quote.hourly(&it.instance_type, 1));
-    let held = totals::open_runs(state, project)
-        .filter(|run| !matches!(run.subject, Subject::Instance(_)))
-        .map(|run| quote.hourly(&run.resource, run.size));
-    running.chain(held).sum()
-}
-
-/// The limit that acts most strongly, and of those the soonest. `more` is an added hourly cost.
-pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runway> {
-    let (account, month) = (state.accounts.get(&project)?, UtcMonth::of(state.time));
-    let of_credit = account
-        .is_prepaid
-        .then(|| (Action::Stop, budget::credit_left(state, account), true));
-    let of_budget = account.budget.as_ref().and_then(|budget| {
-        let strongest = budget.thresholds.iter().max_by_key(|it| it.action)?;
-        let limit = match strongest.action {
-            Action::Warn => budget.monthly,
-            Action::Refuse | Action::Stop => budget.amount(*strongest),
-        };
-        let left = limit.saturating_sub(budget::spent(state, project, month));
-        Some((strongest.action, left, false))
-    });
-    of_credit.or(of_budget)?;
-    let Nanos(hourly) = hourly_cost(state, project).saturating_add(more);
-    let limits = of_credit.into_iter().chain(of_budget);
-    let limits = limits.map(|(limit, Nanos(left), is_credit)| {
-        let seconds = (i128::from(left.max(0)) * 3_600).checked_div(hourly.into());
-        let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let month_left = month.end().since_ms(state.time) / 1000;
-        v1::Runway {
-            is_credit,
-            action: action(limit).into(),
-            left_nanos: left.max(0),
-            seconds: seconds.filter(|seconds| is_credit || *seconds < month_left),
-            currency: state.prices.currency.clone(),
-        }
-    });
-    limits.min_by_key(|it| (-it.action, it.seconds.unwrap_or(u64::MAX)))
-}
-
 fn show(state: &State, project: ProjectId) -> v1::Budget {
     let (account, month) = (account::of(state, project), UtcMonth::of(state.time));
     let reached = account.months.get(&month).map(|it| it.reached.as_slice());
@@ -174,6 +121,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         runway: runway(state, project, Nanos(0)),
         as_of_ms: state.time.0,
         etag: etag(budget),
+        suspension: account.suspension.clone().unwrap_or_default(),
     }
 }
 
@@ -199,8 +147,18 @@ fn listed(state: &State, account: &Account) -> v1::Account {
         .pending_buyer
         .as_ref()
         .map(|it| format!("{} {}", it.country, it.vat_id));
+    let sum = |part: fn(&State, &invoice::Invoice) -> Nanos| {
+        invoice::of_project(state, project)
+            .map(|it| part(state, it))
+            .sum::<Nanos>()
+            .0
+    };
     v1::Account {
         project_id: project.to_string(),
+        buyer_name: convert::id_or_empty(account.buyer.as_ref().map(|it| &it.name)),
+        open_nanos: sum(invoice::open),
+        overdue_nanos: sum(invoice::overdue),
+        suspension: account.suspension.clone().unwrap_or_default(),
         project_name: account::project_name(state, project),
         deleted: state.projects.get(&project).is_none(),
         paid_credit_nanos: account.credit.paid.0,
@@ -220,12 +178,25 @@ fn accounts(
     let first = only
         .or(page::after(&asked.page_token)?)
         .unwrap_or(ProjectId(0));
-    let all = state.accounts.range_from(first);
-    let all = all.take_while(|it| only.is_none_or(|only| only == it.project));
+    let is_wanted = |project: &ProjectId| only.is_none_or(|only| only == *project);
+    let known = state
+        .accounts
+        .range_from(first)
+        .map(|it| it.project)
+        .take_while(is_wanted);
+    let others = state
+        .projects
+        .range_from(first)
+        .map(|it| it.id)
+        .take_while(|it| asked.all_projects && is_wanted(it));
+    let all = std::collections::BTreeSet::from_iter(known.chain(others));
     let (page, next_page_token) =
-        page::cut(all, |it| it.project, asked.page_size, &asked.page_token)?;
+        page::cut(all.iter(), |it| *it, asked.page_size, &asked.page_token)?;
     Ok(v1::ListAccountsResponse {
-        accounts: page.into_iter().map(|it| listed(state, it)).collect(),
+        accounts: page
+            .into_iter()
+            .map(|it| listed(state, &account::of(state, *it)))
+            .collect(),
         next_page_token,
         revision: state.index,
         currency: state.prices.currency.clone(),
@@ -309,6 +280,26 @@ impl BudgetService for Service {
         };
         let done = mutate(&self.0, &change, &permit, add).await?;
         self.show(&permit, project, done.state).await
+    }
+
+    async fn set_suspended(&self, request: Request<v1::SetSuspendedRequest>) -> Reply<v1::Budget> {
+        let (permit, change) = mutate::take(request)?;
+        let reason = match (change.suspended, field::line("reason", &change.reason)?) {
+            (None, _) => return Err(status::invalid("suspended", "required")),
+            (Some(true), it) if it.is_empty() => {
+                return Err(status::invalid("reason", "required: the customer sees it"));
+            }
+            (Some(suspended), reason) => suspended.then_some(reason),
+        };
+        let command = Command::SuspendProject(permit.project, reason);
+        self.change(&permit, &change, |_| Ok(command.clone())).await
+    }
+
+    async fn set_charge(&self, request: Request<v1::SetChargeRequest>) -> Reply<v1::Budget> {
+        let (permit, change) = mutate::take(request)?;
+        let description = field::line("description", &change.description)?;
+        let command = Command::SetCharge(permit.project, description, Nanos(change.amount_nanos));
+        self.change(&permit, &change, |_| Ok(command.clone())).await
     }
 
     async fn set_prepaid(&self, request: Request<v1::SetPrepaidRequest>) -> Reply<v1::Budget> {

@@ -77,7 +77,7 @@ fn disk_format(image: &v1::Image) -> Result<DiskFormat, Status> {
 }
 
 /// Validates a blob that has not been uploaded yet.
-fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
+pub(super) fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
     if !(1..=IMAGE_FILE_BYTES_MAX).contains(&blob.size_bytes) {
         let rule = format!("1 to {IMAGE_FILE_BYTES_MAX}");
         return Err(status::invalid(&format!("{field}.size_bytes"), rule));
@@ -173,6 +173,17 @@ fn meaning(
     })
 }
 
+/// Of an image whose files the project has uploaded.
+pub(super) fn registration(
+    state: &State,
+    project: ProjectId,
+    image: Option<&v1::Image>,
+) -> Result<RegisterImage, Status> {
+    meaning(state, project, image, |field, blob| {
+        stored(state, project, field, blob)
+    })
+}
+
 fn exposed_ports(texts: &[String]) -> Result<Vec<ExposedPort>, Status> {
     let field = "image.exposed_ports";
     if texts.len() > IMAGE_PORTS_MAX {
@@ -231,8 +242,7 @@ impl ImageService for Service {
         let (permit, change) = mutate::take(request)?;
         wait_for_hints(&self.0).await;
         let register = |state: &State| {
-            let file = |field: &str, blob: &v1::Blob| stored(state, permit.project, field, blob);
-            meaning(state, permit.project, change.image.as_ref(), file).map(Command::RegisterImage)
+            registration(state, permit.project, change.image.as_ref()).map(Command::RegisterImage)
         };
         registered(&mutate(&self.0, &change, &permit, register).await?)
     }

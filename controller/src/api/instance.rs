@@ -54,7 +54,7 @@ fn launched(done: &Done, caller: &auth::Caller) -> Reply<v1::LaunchInstancesResp
         .iter()
         .map(|id| show(&done.state, *id, caller.sees_hosts()));
     Ok(Response::new(v1::LaunchInstancesResponse {
-        runway: super::budget::runway(&done.state, caller.project, nube_types::Nanos(0)),
+        runway: convert::runway::runway(&done.state, caller.project, nube_types::Nanos(0)),
         instances: instances.collect::<Result<_, _>>()?,
         revision: done.revision,
     }))

@@ -55,7 +55,7 @@ pub async fn preview(
             .map(|status| status.message().to_owned())
             .unwrap_or_default(),
         time_ms: state.time.0,
-        runway: super::budget::runway(&state, validated.project, Nanos(hourly)),
+        runway: convert::runway::runway(&state, validated.project, Nanos(hourly)),
         instance_type: validated.size.name.clone(),
     };
     if preview.refusal.is_empty() {

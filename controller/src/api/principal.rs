@@ -42,7 +42,7 @@ fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Prin
     Ok(Response::new(convert::principal(state, principal, only)))
 }
 
-fn made(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
+pub(super) fn made(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
     let id = match &done.outcome {
         Outcome::Principal(id) => *id,
         other => return Err(status::fault("changing a principal", &format!("{other:?}"))),
@@ -112,8 +112,12 @@ impl PrincipalService for Service {
                 "" => None,
                 text => Some(resolve::project_of(state, &permit, text)?.id),
             };
-            // A project admin must be able to add any principal, so names are not hidden here.
-            let principal = resolve::principal(state, &change.principal)?.id;
+            // A project admin can add any principal by its name, but has to invite a person.
+            let principal = resolve::principal(state, &change.principal)?;
+            if state.people.get(&principal.id).is_some() && !visible(&permit, principal) {
+                return Err(status::not_found(Kind::Principal, &change.principal));
+            }
+            let principal = principal.id;
             Ok(Command::SetRole(SetRole {
                 principal,
                 project,

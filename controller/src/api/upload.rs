@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use nube_proto::v1;
 use nube_proto::v1::upload_blob_request::Message;
+use nube_state::operation::task::TaskStep;
 use nube_state::upload::{self, NoteUpload};
 use nube_state::{Blob, Command};
 use nube_types::limits::{IMAGE_FILE_BYTES_MAX, UPLOAD_IDLE_MS, UPLOAD_KEPT_MS};
@@ -124,9 +125,11 @@ async fn store(
     let wrong = |error: BlobError| blob_status("data", &error);
     let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
     let mut upload = upload.map_err(wrong)?;
-    let mut reserved = Instant::now();
+    let (mut reserved, mut done) = (Instant::now(), 0);
     let mut data = std::pin::pin!(data);
     while let Some(part) = data.next().await {
+        done += part.as_ref().map_or(0, |it| it.len() as u64);
+        super::task::run::progress(TaskStep::Copying, done, file.size_bytes);
         let mut result = match part {
             Ok(bytes) => upload.write(bytes).await.map_err(wrong),
             Err(status) => Err(status),

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::mutate::{self, mutate};
 use crate::auth::{self, Caller};
 use crate::context::SharedContext;
-use crate::reconcile::webhook::{Targets, literal, parse_url};
+use crate::outbound::{Targets, literal, parse_url};
 use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);

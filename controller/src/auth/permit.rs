@@ -6,6 +6,7 @@
 
 use std::ops::Deref;
 
+use nube_state::person::change::ChangePerson;
 use nube_state::{AccessKey, AccessRole, Command};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Status};
@@ -32,6 +33,25 @@ impl Permit {
         matches!(rule, Rule::Project(_) | Rule::Cluster(_)).then(|| Self(caller.clone()))
     }
 
+    /// For work in the background, which needs the role but outlasts a logout.
+    pub fn detached(&self) -> Self {
+        Self(Caller {
+            session: None,
+            login: None,
+            ..self.caller()
+        })
+    }
+
+    /// Authorizes a change to the caller's own person. Also returns the person and the login.
+    pub fn of_login(caller: &Caller) -> Result<(Self, PrincipalId, u64), Status> {
+        let text = "this needs a person's login, not an access key or a certificate";
+        let (person, login) = caller
+            .principal
+            .zip(caller.login)
+            .ok_or_else(|| status::precondition("NO_LOGIN", text.to_owned()))?;
+        Ok((Self(caller.clone()), person, login))
+    }
+
     /// The caller, for streams that check its permission again.
     pub fn caller(&self) -> Caller {
         self.0.clone()
@@ -53,27 +73,30 @@ impl<'a> KeyPermissions<'a> {
         Self(caller)
     }
 
-    /// The caller's scope: a project, or `None` for the cluster.
-    fn place(&self) -> Option<ProjectId> {
-        self.0.cell_role.is_none().then_some(self.0.project)
-    }
-
-    fn role(&self) -> Option<AccessRole> {
-        self.0.cell_role.or(self.0.project_role)
+    /// A person's login has its roles in the cluster and in the call's project at once.
+    fn role(&self, scope: Option<ProjectId>) -> Option<AccessRole> {
+        match scope {
+            None => self.0.cell_role,
+            Some(project) => self.0.project_role.filter(|_| {
+                project == self.0.project && (self.0.cell_role.is_none() || self.0.login.is_some())
+            }),
+        }
     }
 
     /// A caller sees its own keys in its scope. An admin sees all keys in that scope.
     pub fn sees(&self, key: &AccessKey) -> bool {
         let own = self.0.principal == Some(key.principal);
         self.0.is_cluster_admin()
-            || key.project == self.place() && (own || self.role() == Some(AccessRole::Admin))
+            || self
+                .role(key.project)
+                .is_some_and(|role| own || role == AccessRole::Admin)
     }
 
     /// Authorizes deleting a key. A stolen read-only key must not be able to lock its owner out.
     /// `key` is `None` if it does not exist or is not visible. That is allowed, so that a retry
     /// gets its stored outcome.
     pub fn ends(&self, key: Option<&AccessKey>) -> Result<Permit, Status> {
-        let is_greater = |key: &AccessKey| self.role() < Some(key.role);
+        let is_greater = |key: &AccessKey| self.role(key.project) < Some(key.role);
         if !self.0.is_cluster_admin() && key.is_some_and(is_greater) {
             let text = "this key has a greater role than the one that you call with";
             return Err(status::forbidden(text));
@@ -83,6 +106,12 @@ impl<'a> KeyPermissions<'a> {
 
     /// Authorizes ending the caller's own session, and returns the command that does so.
     pub fn logs_out(&self) -> Result<(Permit, Command), Status> {
+        if let Ok((permit, person, login)) = Permit::of_login(self.0) {
+            return Ok((
+                permit,
+                Command::ChangePerson(person, ChangePerson::LogOut(login)),
+            ));
+        }
         let Some((key, session)) = self.0.access_key.zip(self.0.session) else {
             let text = "only a session token can be logged out".to_owned();
             return Err(status::precondition("NO_SESSION", text));
@@ -93,12 +122,23 @@ impl<'a> KeyPermissions<'a> {
     /// Authorizes reading a key's secret for AWS clients. It would outlive a session.
     pub fn signs(&self, key: Option<AccessKeyId>) -> Result<Permit, Status> {
         let is_allowed = self.0.is_cluster_admin() || key.is_some() && key == self.0.access_key;
-        if is_allowed && self.0.session.is_none() {
+        if is_allowed && !self.0.can_log_out() {
             return Ok(Permit(self.0.clone()));
         }
         let text = "you get AWS credentials only for the access key that you call with, and not \
-                    with a session token; a cluster admin gets them for any key";
+                    with a login or a session token; a cluster admin gets them for any key";
         Err(status::forbidden(text))
+    }
+
+    /// Authorizes replacing a key, which reveals the new secret. `key` is as for [`Self::ends`].
+    pub fn rotates(&self, key: Option<&AccessKey>, is_of_service: bool) -> Result<Permit, Status> {
+        let is_own = key.is_none_or(|it| self.0.principal == Some(it.principal));
+        if !is_own && !is_of_service && !self.0.is_cluster_admin() {
+            return Err(status::forbidden(
+                "this key is another user's; delete it, or let its owner rotate it",
+            ));
+        }
+        self.ends(key)
     }
 
     /// Authorizes creating a key. Only a cluster admin may do so for another principal, because a
@@ -109,8 +149,8 @@ impl<'a> KeyPermissions<'a> {
         place: Option<ProjectId>,
         role: AccessRole,
     ) -> Result<Permit, Status> {
-        let own = self.0.principal == Some(whose) && self.place() == place;
-        if self.0.is_cluster_admin() || own && self.role() >= Some(role) {
+        let own = self.0.principal == Some(whose);
+        if self.0.is_cluster_admin() || own && self.role(place) >= Some(role) {
             return Ok(Permit(self.0.clone()));
         }
         let text = "you can create keys only for yourself, in the scope of the key that you call \

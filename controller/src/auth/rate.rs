@@ -33,12 +33,22 @@ impl Default for Rates {
     }
 }
 
+impl Rates {
+    pub(super) fn of(quota: Quota) -> Self {
+        Self::with(quota, MonotonicClock)
+    }
+}
+
 impl<C: Clock> Rates<C> {
     fn new(clock: C) -> Self {
         const { assert!(REQUESTS_PER_SECOND_MAX > 0 && REQUESTS_BURST_MAX > 0) };
         let number = |value| NonZeroU32::new(value).unwrap_or(NonZeroU32::MIN);
         let quota = Quota::per_second(number(REQUESTS_PER_SECOND_MAX))
             .allow_burst(number(REQUESTS_BURST_MAX));
+        Self::with(quota, clock)
+    }
+
+    fn with(quota: Quota, clock: C) -> Self {
         Self {
             limiter: RateLimiter::new(quota, HashMapStateStore::default(), clock),
             counted: AtomicU32::new(0),
@@ -48,7 +58,7 @@ impl<C: Clock> Rates<C> {
     /// Counts an authenticated request. All keys of a principal share one limit. The error is the
     /// time to wait.
     pub fn of_caller(&self, caller: &Caller) -> Result<(), Duration> {
-        match caller.access_key {
+        match caller.principal {
             Some(_) => self.count(&caller.actor),
             None => Ok(()),
         }
@@ -60,7 +70,7 @@ impl<C: Clock> Rates<C> {
         self.count(&format!("address/{}", address.unwrap_or_default()))
     }
 
-    fn count(&self, who: &String) -> Result<(), Duration> {
+    pub(super) fn count(&self, who: &String) -> Result<(), Duration> {
         if self.counted.fetch_add(1, Ordering::Relaxed) % FORGET_EVERY == FORGET_EVERY - 1 {
             self.limiter.retain_recent();
         }

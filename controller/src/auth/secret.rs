@@ -5,7 +5,8 @@
 use std::path::Path;
 
 use anyhow::Context;
-use nube_types::{AccessKeyId, InstanceId, ProjectId, RequestId, SshKeyId, WebhookId};
+use minicbor::bytes::ByteVec;
+use nube_types::{AccessKeyId, InstanceId, PrincipalId, ProjectId, RequestId, SshKeyId, WebhookId};
 use ring::rand::SecureRandom;
 use ring::{aead, hkdf, rand};
 use ssh_key::private::Ed25519Keypair;
@@ -71,7 +72,7 @@ impl Secret {
     }
 
     /// HKDF (RFC 5869). `purpose` separates the domains of the derived keys.
-    fn derive(&self, purpose: &str, context: &[u8]) -> [u8; 32] {
+    pub(super) fn derive(&self, purpose: &str, context: &[u8]) -> [u8; 32] {
         let key = hkdf::Salt::new(hkdf::HKDF_SHA256, b"nube/v1").extract(self.0.as_ref());
         let info = [purpose.as_bytes(), &[0], context];
         let mut out = [0; 32];
@@ -156,6 +157,29 @@ impl Secret {
             return Some(Vec::new());
         }
         self.decrypt("user-data", &project.0.to_be_bytes(), sealed)
+    }
+
+    /// Encrypts a password hash or a secret of the site for the log.
+    pub fn seal_text(&self, clear: &str) -> ByteVec {
+        self.encrypt("site", b"", clear.as_bytes()).into()
+    }
+
+    pub fn open_text(&self, sealed: &[u8]) -> Result<String, String> {
+        let clear = self
+            .decrypt("site", b"", sealed)
+            .and_then(|it| String::from_utf8(it).ok());
+        clear.ok_or_else(|| "a stored secret cannot be decrypted; set it again".to_owned())
+    }
+
+    /// A hash in hexadecimal that only controllers can compute.
+    pub fn digest(&self, purpose: &str, text: &str) -> String {
+        hex::encode(self.derive("digest", format!("{purpose} {text}").as_bytes()))
+    }
+
+    /// `issuer` is empty, and `subject` the address, for a person with a password.
+    pub fn person(&self, issuer: &str, subject: &str) -> PrincipalId {
+        let bytes = self.derive("person", format!("{issuer} {subject}").as_bytes());
+        PrincipalId(u64::from_be_bytes(std::array::from_fn(|at| bytes[at])))
     }
 
     pub(super) fn seal_session(&self, cluster: &str, clear: &[u8]) -> Vec<u8> {

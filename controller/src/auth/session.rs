@@ -9,6 +9,7 @@ use nube_types::{AccessKeyId, TimestampMs};
 
 use super::Credentials;
 use super::secret::Secret;
+use super::token::{LOGIN_PREFIX, Token};
 
 const PREFIX: &str = "nube1.session.";
 
@@ -27,7 +28,14 @@ pub fn token(secret: &Secret, cluster: &str, key: &AccessKey, session: Session) 
 
 /// Reads `Bearer TOKEN`. `None` unless this cluster has issued the token.
 pub fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Credentials> {
-    let text = value.strip_prefix("Bearer ")?.trim().strip_prefix(PREFIX)?;
+    let text = value.strip_prefix("Bearer ")?.trim();
+    if let Some(Token::Login(person, login)) = text
+        .strip_prefix(LOGIN_PREFIX)
+        .and_then(|it| Token::verify(it, secret, cluster))
+    {
+        return Some(Credentials::Login(person, login));
+    }
+    let text = text.strip_prefix(PREFIX)?;
     let clear = secret.open_session(cluster, &URL_SAFE_NO_PAD.decode(text).ok()?)?;
     let (secret_hash, numbers) = clear.split_first_chunk()?;
     let (&[key, id, issued, expires_at], []) = numbers.as_chunks::<8>() else {

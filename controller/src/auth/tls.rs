@@ -15,10 +15,13 @@ use tokio_rustls::TlsAcceptor;
 use tonic::transport::Channel;
 
 use self::late::LateAgents;
+pub use self::names::{FromAcme, certified};
 use crate::config::Config;
 
 /// The ALPN name of HTTP/1.1, which only the console offers.
 pub const HTTP1: &[u8] = b"http/1.1";
+/// The ALPN name with which an ACME authority asks for the answer to its challenge.
+const ACME: &[u8] = b"acme-tls/1";
 
 #[derive(Clone)]
 pub struct Tls {
@@ -26,6 +29,7 @@ pub struct Tls {
     acceptor: TlsAcceptor,
     console: TlsAcceptor,
     dialer: Dialer,
+    certificates: Arc<names::Certificates>,
 }
 
 impl Tls {
@@ -36,8 +40,10 @@ impl Tls {
             certificate: config.certificate.clone(),
             key: config.key.clone(),
         })?;
-        let api = server(&identity, config)?;
+        let certificates = Arc::new(names::Certificates::load(Arc::clone(&identity), config)?);
+        let api = server(&identity, config, Arc::clone(&certificates))?;
         Ok(Self {
+            certificates,
             console: TlsAcceptor::from(Arc::new(console(&api)?)),
             acceptor: TlsAcceptor::from(Arc::new(api)),
             dialer: Dialer::new(&identity)?,
@@ -48,6 +54,10 @@ impl Tls {
     /// The shared identity. Renewal replaces its certificate.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
+    }
+
+    pub fn present(&self, certificates: FromAcme) {
+        self.certificates.acme.store(Arc::new(certificates));
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {
@@ -76,14 +86,18 @@ fn console(api: &ServerConfig) -> anyhow::Result<ServerConfig> {
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_no_client_auth()
         .with_cert_resolver(Arc::clone(&api.cert_resolver));
-    config.alpn_protocols = vec![ALPN.to_vec(), HTTP1.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec(), HTTP1.to_vec(), ACME.to_vec()];
     Ok(config)
 }
 
 /// Client certificates are optional, because joining hosts and access key users have none. The
 /// authorization layer decides. A presented certificate must be a valid client certificate of the
 /// CA, except as in [`LateAgents`].
-fn server(identity: &Arc<Identity>, config: &Config) -> anyhow::Result<ServerConfig> {
+fn server(
+    identity: &Identity,
+    config: &Config,
+    resolver: Arc<names::Certificates>,
+) -> anyhow::Result<ServerConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(identity.ca().clone())?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
@@ -93,7 +107,6 @@ fn server(identity: &Arc<Identity>, config: &Config) -> anyhow::Result<ServerCon
         strict: verifier,
         cluster_id: config.cluster_id.clone(),
     });
-    let resolver = Arc::new(names::Certificates::load(Arc::clone(identity), config)?);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)

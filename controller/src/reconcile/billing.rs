@@ -14,7 +14,7 @@ const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
 /// After a failure to store an archive file, such as a full disk.
 const RETRY: Duration = Duration::from_secs(30);
 
-async fn planned<T: Send + 'static>(
+pub(super) async fn planned<T: Send + 'static>(
     context: &Context,
     plan: impl FnOnce(&State) -> T + Send + 'static,
 ) -> Option<T> {

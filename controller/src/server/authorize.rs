@@ -20,8 +20,8 @@ use super::{observe, revocation};
 use crate::auth::identity;
 use crate::auth::identity::Identity;
 use crate::auth::{
-    Caller, Credentials, Denied, Method, PROJECT_METADATA, Permit, Rule, SESSION_ENDED, admit,
-    session,
+    Caller, Credentials, Denied, Method, PROJECT_METADATA, Permit, Rule, SESSION_ENDED, Source,
+    admit, session,
 };
 use crate::context::{Context, SharedContext};
 use crate::wire::status;
@@ -91,6 +91,9 @@ where
         );
         if let Some((path, _)) = asked.rule {
             request.extensions_mut().insert(Method(path));
+            request
+                .extensions_mut()
+                .insert(Source(asked.source.clone()));
         }
         Box::pin(async move {
             let connection = asked.connection.clone();
@@ -245,7 +248,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
     }
     let (mut caller, mut permit) = checked.map_err(|denied| denied.status())?;
     rates.of_caller(&caller).map_err(status::too_fast)?;
-    if caller.session.is_some() {
+    if caller.can_log_out() {
         // Another controller may just have acknowledged the logout.
         if WITHOUT_QUORUM.contains(&path) {
             let _ = tokio::time::timeout(QUORUM_WAIT, context.read()).await;
@@ -262,7 +265,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
 fn may_be_late(denied: &Denied, credentials: &Credentials) -> bool {
     match denied {
         Denied::Unauthenticated(text) => match credentials {
-            Credentials::Token(..) => true,
+            Credentials::Token(..) | Credentials::Login(..) => true,
             Credentials::Session(..) => *text != SESSION_ENDED,
             _ => false,
         },

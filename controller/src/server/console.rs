@@ -16,6 +16,7 @@ use nube_console::{Access, Services};
 use nube_ec2::Keys;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::{Connected, TlsConnectInfo};
@@ -61,10 +62,15 @@ pub fn limits(has_console: bool) -> (Limits, Option<Limits>) {
 }
 
 /// An address that cannot be bound is skipped: the cluster needs this controller more than its
-/// console.
-pub async fn start(context: &SharedContext, tls: &TlsAcceptor, limits: Limits) -> io::Result<()> {
+/// console. `None` if none is bound.
+pub async fn start(
+    context: &SharedContext,
+    addresses: &[String],
+    tls: &TlsAcceptor,
+    limits: Limits,
+) -> io::Result<Option<AbortOnDropHandle<()>>> {
     let mut sockets = Vec::new();
-    for address in &context.config.console_listen {
+    for address in addresses {
         match TcpListener::bind(address).await {
             Ok(socket) => {
                 tracing::info!("the console is served at https://{address}");
@@ -72,6 +78,9 @@ pub async fn start(context: &SharedContext, tls: &TlsAcceptor, limits: Limits) -
             }
             Err(error) => tracing::error!("console_listen: cannot listen on {address}: {error}"),
         }
+    }
+    if sockets.is_empty() {
+        return Ok(None);
     }
     let incoming = listener::serve(sockets, tls, limits)?;
     let context = Arc::clone(context);
@@ -87,8 +96,9 @@ pub async fn start(context: &SharedContext, tls: &TlsAcceptor, limits: Limits) -
         };
         (services, Arc::new(keys) as Arc<dyn Keys>)
     };
-    tokio::spawn(serve(incoming, services));
-    Ok(())
+    Ok(Some(AbortOnDropHandle::new(tokio::spawn(serve(
+        incoming, services,
+    )))))
 }
 
 /// The API as one connection calls it. Its first authorized call proves the connection.

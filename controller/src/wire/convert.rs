@@ -6,7 +6,9 @@ mod instance;
 pub mod invoice;
 mod network;
 mod reason;
+pub mod runway;
 mod scaling_group;
+pub mod site;
 pub mod storage;
 
 use nube_billing::quote::Quote;
@@ -283,8 +285,13 @@ pub fn principal(
         project_name: project_name(state, binding.project),
         role: role(binding.role).into(),
     });
+    let person = state.people.get(&principal.id);
     v1::Principal {
         id: principal.id.to_string(),
+        email: id_or_empty(person.map(|it| &it.email)),
+        issuer: id_or_empty(person.and_then(|it| Some(&it.identity.as_ref()?.issuer))),
+        totp: person.is_some_and(|it| it.totp.is_some()),
+        asleep: person.is_some_and(|it| it.is_asleep(state)),
         name: principal.name.to_string(),
         kind: kind.into(),
         roles: roles.collect(),

@@ -145,3 +145,14 @@ pub fn devices(hardware: nube_proto::v1::Hardware) -> Result<nube_types::hardwar
     let choice = hardware.choice();
     choice.map_err(|(field, rule)| super::status::invalid(field, rule))
 }
+
+/// One short line for people to read, trimmed and possibly empty.
+pub fn line(field: &'static str, text: &str) -> Result<String, Status> {
+    nube_billing::party::check_text(field, text.trim())
+        .map_err(|(field, rule)| invalid(field, rule))?;
+    Ok(text.trim().to_owned())
+}
+
+pub fn email(field: &str, text: &str) -> Result<String, Status> {
+    nube_types::email::parse(text).map_err(|rule| invalid(field, rule))
+}

@@ -89,6 +89,17 @@ pub fn too_fast(wait: Duration) -> Status {
     with_reason(Code::ResourceExhausted, "TOO_FAST", text, details)
 }
 
+/// It carries no retry delay, so that clients do not wait and guess again by themselves.
+pub fn too_many_attempts(wait: Duration) -> Status {
+    let text = format!("too many attempts; try again in {} s", wait.as_secs() + 1);
+    with_reason(
+        Code::ResourceExhausted,
+        "TOO_MANY_ATTEMPTS",
+        text,
+        ErrorDetails::new(),
+    )
+}
+
 /// Storage is full.
 pub fn full(text: String) -> Status {
     with_reason(
@@ -210,6 +221,8 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
         Refusal::StalePlacement { .. } | Refusal::StaleName { .. } | Refusal::IdTaken(_) => {
             plain(Code::Unavailable, "PLACEMENT_CONTENDED")
         }
+        Refusal::LinkInvalid => plain(Code::FailedPrecondition, "LINK_INVALID"),
+        Refusal::LoginRefused(_) => plain(Code::Unauthenticated, "LOGIN_REFUSED"),
         Refusal::TokenRefused => plain(Code::Unauthenticated, "TOKEN_REFUSED"),
         Refusal::QuorumAtRisk(_) => plain(Code::FailedPrecondition, "QUORUM_AT_RISK"),
         Refusal::Fence { .. } => plain(Code::FailedPrecondition, "HOST_NOT_LOST"),

@@ -88,7 +88,10 @@ pub fn is_asleep(state: &State, key: &AccessKey) -> bool {
 
 /// The key's effective role, which never exceeds that of its principal.
 pub fn permissions(state: &State, key: &AccessKey) -> Option<AccessRole> {
-    if key.is_expired(state.time) || is_asleep(state, key) {
+    if key.is_expired(state.time)
+        || is_asleep(state, key)
+        || crate::person::is_unconfirmed(state, key.principal)
+    {
         return None;
     }
     let principal = state.principals.get(&key.principal)?;
@@ -140,6 +143,31 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
         made_with: command.made_with,
     });
     Ok(Outcome::AccessKey(command.id))
+}
+
+/// The new key expires no later than the old one.
+pub(crate) fn rotate(
+    state: &mut State,
+    old: AccessKeyId,
+    new: CreateAccessKey,
+) -> Result<Outcome, Refusal> {
+    let end = resource::get::<AccessKey>(state, &old)?.expires_at;
+    if end.is_some_and(|end| end <= state.time) {
+        return Err(Refusal::blocked(
+            Kind::AccessKey,
+            old,
+            "has expired; create a new one",
+        ));
+    }
+    let ttl_ms = end.map(|end| end.since_ms(state.time));
+    state.atomically(|state| {
+        delete(state, old)?;
+        create(state, &CreateAccessKey { ttl_ms, ..new })
+    })
+}
+
+pub(crate) fn note_rotate(state: &State, old: AccessKeyId, new: CreateAccessKey) -> Note {
+    note("access_key.rotate", state, old).detail(format!("replaced by {}", new.id))
 }
 
 /// Reactivates a suspended key.

@@ -1,18 +1,21 @@
 //! A project's billing account: its details as a buyer, its credit and its budget. The record
 //! outlives the project, whose last month is invoiced after it was deleted.
 
+pub mod charge;
+
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use nube_billing::invoice::Credit;
 use nube_billing::party::{self, Party, Seller, Vat};
 use nube_billing::terms::BASIS_POINTS;
-use nube_billing::{UtcMonth, code};
+use nube_billing::{UtcDay, UtcMonth, code};
 use nube_types::limits::AMOUNT_NANOS_MAX;
-use nube_types::{Name, Nanos, ProjectId};
+use nube_types::{Name, Nanos, ProjectId, TimestampMs};
 
 use crate::budget::{self, Budget, BudgetMonth};
 use crate::event::Note;
+use crate::mail::{self, Topic};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::project::{self, Project};
 use crate::state::State;
@@ -47,6 +50,15 @@ pub struct Account {
     /// Details that would lower VAT, and wait for the operator's approval.
     #[n(9)]
     pub pending_buyer: Option<Box<Party>>,
+    /// The operator's reason. It acts like a limit that stops instances.
+    #[n(10)]
+    pub suspension: Option<String>,
+    /// The last warning of low funds, unless the budget or the credit has changed since.
+    #[n(11)]
+    pub warned_at: Option<TimestampMs>,
+    /// How many notices were mailed on the day of the last one.
+    #[n(12)]
+    pub notices: Option<(UtcDay, u32)>,
 }
 
 impl Record for Account {
@@ -96,6 +108,9 @@ pub fn of(state: &State, project: ProjectId) -> Account {
         budget: None,
         months: BTreeMap::new(),
         pending_buyer: None,
+        suspension: None,
+        warned_at: None,
+        notices: None,
     })
 }
 
@@ -206,6 +221,24 @@ pub(crate) fn set_prepaid(
     Ok(Outcome::Done)
 }
 
+/// `None` resumes the project. Its instances stay stopped.
+pub(crate) fn suspend(
+    state: &mut State,
+    project: ProjectId,
+    reason: Option<String>,
+) -> Result<Outcome, Refusal> {
+    project::find(state, project)?;
+    party::check_text("reason", reason.as_deref().unwrap_or_default()).map_err(broken)?;
+    if of(state, project).suspension != reason {
+        budget::change(state, project, |it| it.suspension.clone_from(&reason));
+        if reason.is_some() {
+            budget::stop_all(state, project);
+        }
+        mail::queue(state, Some(project), Topic::Suspension(reason));
+    }
+    Ok(Outcome::Done)
+}
+
 /// Refuses an amount that an invoice could not show.
 pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> {
     let unit = code::minor_unit(&state.prices.currency);
@@ -237,7 +270,9 @@ pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outco
         return Err(Refusal::invalid("amount_nanos", rule));
     }
     *part = sum;
-    budget::change(state, command.project, |account| account.credit = credit);
+    budget::change(state, command.project, |account| {
+        (account.credit, account.warned_at) = (credit, None)
+    });
     Ok(Outcome::Done)
 }
 
@@ -285,4 +320,11 @@ pub(crate) fn note_credit(state: &State, command: &AddCredit) -> Note {
     let (amount, currency) = (command.amount.text(2), &state.prices.currency);
     let detail = format!("{amount} {currency} {kind} {}", command.note);
     note("credit.add", state, command.project).detail(detail.trim_end())
+}
+
+pub(crate) fn note_suspend(state: &State, project: ProjectId, reason: Option<String>) -> Note {
+    match reason {
+        Some(reason) => note("project.suspend", state, project).detail(reason),
+        None => note("project.resume", state, project),
+    }
 }

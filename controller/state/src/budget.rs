@@ -13,6 +13,7 @@ use crate::command::Command;
 use crate::event::Note;
 use crate::instance::{self, DesiredState, Instance};
 use crate::ledger::Ledger;
+use crate::mail::{self, Topic};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::webhook::{self, Notice};
@@ -83,7 +84,7 @@ impl Budget {
     }
 }
 
-/// What the limits did in one month.
+/// What the limits did in one month, and what the operator has added to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BudgetMonth {
     #[n(0)]
@@ -94,6 +95,9 @@ pub struct BudgetMonth {
     /// Compute time past the end of the prepaid credit.
     #[n(2)]
     pub waived_for_credit: Nanos,
+    /// See [`account::charge`].
+    #[cbor(n(3), skip_if = "Vec::is_empty")]
+    pub charges: Vec<statement::Item>,
 }
 
 pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
@@ -112,7 +116,10 @@ pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
 /// The net charges of all months that are not invoiced.
 pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
     let months = books::first_uninvoiced(state, project).through(UtcMonth::of(state.time));
-    months.map(|month| spent(state, project, month)).sum()
+    let charged = |month| statement::net(account::charge::of(state, project, month));
+    months
+        .map(|month| spent(state, project, month).saturating_add(charged(month)))
+        .sum()
 }
 
 /// The net usage that the credit still pays for. Negative if it is overdrawn.
@@ -127,7 +134,7 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
     let month = account.months.get(&UtcMonth::of(state.time));
     let reached = month.into_iter().flat_map(|month| &month.reached);
-    let exhausted = account.is_exhausted.then_some(Action::Stop);
+    let exhausted = (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
     reached.map(|it| it.action).chain(exhausted).max()
 }
 
@@ -141,7 +148,9 @@ pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refus
     if in_force(state, project) < Some(Action::Refuse) {
         return Ok(());
     }
-    let why = match account::of(state, project).is_exhausted {
+    let account = account::of(state, project);
+    let why = match account.is_exhausted {
+        _ if account.suspension.is_some() => "the operator has suspended it; contact support",
         true => "its prepaid credit is used up; ask the operator to add credit",
         false => {
             "it has reached its budget; a project admin can raise it with `cloudctl budget set`"
@@ -277,6 +286,9 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
         webhook::announce(state, project, note, notice);
     }
     put(state, account);
+    for notice in &notices {
+        mail::notify(state, project, Topic::Notice(notice.clone()));
+    }
     if in_force(state, project) == Some(Action::Stop) {
         stop_all(state, project);
     }
@@ -287,7 +299,7 @@ fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
     state.time.since_ms(last_seen) > 4 * NODE_SEEN_COMMIT_MS
 }
 
-fn stop_all(state: &mut State, project: ProjectId) {
+pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
     let all = state.instances_of(project, None);
     let running = all.filter(|instance| instance.desired == DesiredState::Running);
     for instance in running.cloned().collect::<Vec<Instance>>() {
@@ -359,7 +371,7 @@ pub(crate) fn set(
         if let Some(month) = account.months.get_mut(&now) {
             month.waived = month.waived.min(still_waived);
         }
-        account.budget = budget;
+        (account.budget, account.warned_at) = (budget, None);
     });
     Ok(Outcome::Done)
 }

@@ -154,7 +154,15 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
         is_last: false,
     };
     let (mut commands, mut next, mut weight) = (Vec::new(), empty(after), 0);
-    for (project, items) in statements(state, month) {
+    let mut statements = statements(state, month);
+    for &account::Account { project, .. } in state.accounts.iter() {
+        let charges = account::charge::of(state, project, month);
+        statements
+            .entry(project)
+            .or_default()
+            .extend_from_slice(charges);
+    }
+    for (project, items) in statements {
         if Some(project) <= after || !is_billable(&items, &state.prices.currency) {
             continue;
         }

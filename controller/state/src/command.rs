@@ -40,6 +40,7 @@ pub use crate::instance::media::ChangeMedia;
 pub use crate::instance::rebuild::RebuildInstance;
 use crate::instance::resize::ResizeInstance;
 pub use crate::instance::update::UpdateInstance;
+use crate::invitation::{self, InvitationKey, Invite};
 pub use crate::invoice::credit::CreditInvoice;
 use crate::join_token::{CreateJoinToken, RedeemJoinToken};
 pub use crate::label::SetLabels;
@@ -47,14 +48,17 @@ pub use crate::label::along::Labeled;
 pub use crate::load_balancer::command::{
     CreateLoadBalancer, ReportTargetHealth, SetTargetDraining, TargetVerdict,
 };
+use crate::mail::{self, ChangeMail};
 use crate::member::{RegisterMembers, RemoveMember};
 pub use crate::network::command::CreateNetwork;
 pub use crate::node::command::{SetNodeLabels, SetNodeReachable};
 use crate::node::overcommit::{self, Overcommit};
 pub use crate::onboarding::OnboardProject;
 pub use crate::operation::moves::begin::{EvacuateNode, MoveInstance};
+use crate::operation::task::{self, StartTask};
 use crate::operation::{self, moves::begin};
 use crate::operator::RevokeOperatorCertificates;
+use crate::person::{self, change::ChangePerson, login::LogIn};
 pub use crate::price::ApplyPrices;
 pub use crate::principal::{CreatePrincipal, SetRole};
 pub use crate::project::command::{CreateProject, SetProjectIsolation};
@@ -65,6 +69,7 @@ pub use crate::security_group::command::{
     AddSecurityRule, ChangeSecurityRules, CreateSecurityGroup,
 };
 use crate::session::{self, Session};
+use crate::site::{self, RecordOrder};
 use crate::snapshot::CreateSnapshot;
 pub use crate::ssh_key::ImportSshKey;
 pub use crate::state::InitCluster;
@@ -444,4 +449,22 @@ commands! {
     /// Audits that a caller gets the AWS secret of a key other than its own.
     135 RevealAwsSecret { 0 id: AccessKeyId } => access_key::reveal, After access_key::note_reveal;
     136 ChangeMedia(c: ChangeMedia) => instance::media::change, After instance::media::note;
+    137 UpdateSite { 0 settings: Vec<site::Setting> } => site::update, After site::note_update;
+    138 RecordOrder(c: RecordOrder) => site::record_order;
+    139 Invite(c: Invite) => invitation::invite, After invitation::note_invite;
+    140 CancelInvitation { 0 key: InvitationKey }
+        => invitation::close, After invitation::note_cancel;
+    141 LogIn(c: LogIn) => person::login::log_in;
+    142 ChangePerson { 0 id: PrincipalId, 1 change: ChangePerson }
+        => person::change::change, After person::change::note;
+    143 RefuseLogin { 0 cause: String } => site::refuse_login;
+    144 ChangeMail { 0 change: ChangeMail } => mail::change, After mail::note;
+    145 SuspendProject { 0 project: ProjectId, 1 reason: Option<String> }
+        => account::suspend, After account::note_suspend;
+    146 SetCharge { 0 project: ProjectId, 1 description: String, 2 amount: Nanos }
+        => account::charge::set, After account::charge::note;
+    147 RotateAccessKey { 0 old: AccessKeyId, 1 new: CreateAccessKey }
+        => access_key::rotate, Before access_key::note_rotate;
+    148 StartTask(c: StartTask) => task::start, After task::note;
+    149 ReportTask { 0 id: OperationId, 1 report: task::Report } => task::report;
 }

@@ -9,7 +9,7 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_billing::{Subject, UsageInterval};
-use nube_types::limits::{JOIN_TOKENS_MAX, MEMBERS_REMOVED_KEPT};
+use nube_types::limits::{JOIN_TOKENS_MAX, LOGINS_PER_PERSON_MAX, MEMBERS_REMOVED_KEPT};
 use nube_types::ssh;
 
 use crate::instance::{DesiredState, HostFailurePolicy, InstanceState, keys};
@@ -95,8 +95,15 @@ fn groups(state: &State, found: &mut Vec<String>) {
     }
 }
 
-/// C17: the ended sessions of an access key are bounded, and do not outlive it.
+/// C17: the ended sessions of an access key are bounded, and do not outlive it. The same holds for
+/// the logins of a principal.
 fn sessions(state: &State, found: &mut Vec<String>) {
+    for person in state.people.iter() {
+        let fits = person.logins.len() <= LOGINS_PER_PERSON_MAX;
+        if !fits || state.principals.get(&person.id).is_none() {
+            found.push(format!("C17: the logins of {} are invalid", person.id));
+        }
+    }
     for ended in state.ended_sessions.iter() {
         let fits = (1..=session::ENDED_PER_KEY_MAX).contains(&ended.sessions.len());
         if !fits || state.access_keys.get(&ended.key).is_none() {

@@ -9,12 +9,13 @@ use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::{Correction, Credit, Document, InvoiceNumber};
 use nube_billing::party::Vat;
-use nube_billing::statement::Item;
+use nube_billing::statement::{Charge, Item};
 use nube_types::limits::INVOICE_OPEN_MONTHS;
 use nube_types::{Nanos, ProjectId, TimestampMs};
 
 use crate::event::Note;
 use crate::ledger::Ledger;
+use crate::mail::{self, Topic};
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
@@ -36,6 +37,9 @@ pub struct Invoice {
     /// Only in an archive file: see [`credit::credited_due`].
     #[n(4)]
     pub archived_credit: Option<Nanos>,
+    /// How many were sent. `None` if the invoice itself was not mailed.
+    #[n(5)]
+    pub reminders: Option<u32>,
 }
 
 impl Record for Invoice {
@@ -110,6 +114,45 @@ fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
         tax: None,
         exchange_rate: exchange_rate.cloned(),
         follows: None,
+        types: None,
+    }
+}
+
+fn fill(state: &State, document: &mut Document, items: &[Item], credit: Credit) {
+    document.fill(items, credit);
+    let described = items.iter().filter_map(|item| {
+        let Charge::Usage { resource, .. } = &item.charge else {
+            return None;
+        };
+        let size = state.instance_types.get(resource)?;
+        let kind = if size.for_containers {
+            "Container"
+        } else {
+            "Virtual server"
+        };
+        let text = format!("{kind} {resource} ({} vCPU, {})", size.vcpus, size.memory);
+        Some((resource.clone(), text))
+    });
+    document.types = (version::of(state) >= version::ACCOUNTING).then(|| described.collect());
+}
+
+/// What is still to be paid, after credit notes.
+pub fn open(state: &State, invoice: &Invoice) -> Nanos {
+    if invoice.document.is_credit_note() || invoice.paid_at.is_some() {
+        return Nanos(0);
+    }
+    invoice
+        .document
+        .due()
+        .saturating_sub(credit::credited_due(state, invoice))
+        .max(Nanos(0))
+}
+
+/// The same, once its due date has passed.
+pub fn overdue(state: &State, invoice: &Invoice) -> Nanos {
+    match invoice.document.due_day() < state.time.into() {
+        true => open(state, invoice),
+        false => Nanos(0),
     }
 }
 
@@ -130,7 +173,9 @@ pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Docum
     let drafts = books::first_uninvoiced(state, project).through(month);
     drafts.fold(None, |_, month| {
         let mut document = blank(state, project, month);
-        document.fill(&Ledger::live(state, project).items(month), credit);
+        let mut items = Ledger::live(state, project).items(month);
+        items.extend_from_slice(account::charge::of(state, project, month));
+        fill(state, &mut document, &items, credit);
         credit = without(credit, document.credit_used());
         Some(document)
     })
@@ -148,7 +193,7 @@ pub(crate) fn issue(
         corrects,
         ..blank(state, project, month)
     };
-    document.fill(items, credit);
+    fill(state, &mut document, items, credit);
     state.accounts.update(&project, |account| {
         account.credit = without(account.credit, document.credit_used());
         account.months.retain(|open, _| *open > month);
@@ -178,10 +223,12 @@ fn append(state: &mut State, mut document: Document) {
         paid_at: None,
         credited: Nanos(0),
         archived_credit: None,
+        reminders: mail::is_on(state).then_some(0),
     });
+    mail::queue(state, Some(project), Topic::Notice(notice));
 }
 
-fn find(state: &State, number: InvoiceNumber) -> Result<&Invoice, Refusal> {
+pub(crate) fn find(state: &State, number: InvoiceNumber) -> Result<&Invoice, Refusal> {
     state.invoices.get(&number.0).ok_or_else(|| {
         match archive::invoices(state).any(|(_, (first, last))| (first..=last).contains(&number.0))
         {
@@ -210,7 +257,7 @@ pub(crate) fn set_paid(
     Ok(Outcome::Done)
 }
 
-fn note(action: &'static str, state: &State, number: InvoiceNumber) -> Note {
+pub(crate) fn note(action: &'static str, state: &State, number: InvoiceNumber) -> Note {
     let project = state.invoices.get(&number.0).map(|it| it.document.project);
     Note::new(action, Kind::Invoice, number, number).of(project)
 }

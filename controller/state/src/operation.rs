@@ -1,7 +1,8 @@
 //! Operations: work that outlives its request. Each has progress and a deadline, and can be
-//! cancelled. `moves` and `backup::job` define the work itself.
+//! cancelled. `moves`, `task` and `backup::job` define the work itself.
 
 pub mod moves;
+pub mod task;
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::OPERATIONS_PER_PROJECT_MAX;
@@ -43,6 +44,8 @@ pub enum Work {
     Move(#[n(0)] Move),
     #[n(1)]
     Backup(#[n(0)] BackupJob),
+    #[n(2)]
+    Task(#[n(0)] task::Task),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -138,15 +141,19 @@ impl Operation {
     pub fn as_move(&self) -> Option<&Move> {
         match &self.work {
             Work::Move(it) => Some(it),
-            Work::Backup(_) => None,
+            Work::Backup(_) | Work::Task(_) => None,
         }
     }
 
     pub fn as_backup(&self) -> Option<&BackupJob> {
         match &self.work {
             Work::Backup(it) => Some(it),
-            Work::Move(_) => None,
+            Work::Move(_) | Work::Task(_) => None,
         }
+    }
+
+    pub fn is_import(&self) -> bool {
+        matches!(self.work, Work::Task(it) if it.kind == task::TaskKind::Import)
     }
 
     /// The end of a refusal that this move causes.
@@ -246,6 +253,7 @@ pub(crate) fn abort(state: &mut State, operation: Operation, status: Status, pro
     match operation.work {
         Work::Move(_) => moves::abort(state, operation, status, problem),
         Work::Backup(_) => job::abort(state, &operation, status, problem),
+        Work::Task(_) => end(state, operation, status, problem),
     }
 }
 
@@ -296,6 +304,7 @@ pub(crate) fn advance(state: &mut State) {
             _ if operation.deadline <= state.time => Some("it did not finish in time"),
             Work::Move(it) => moves::obstacle(state, it),
             Work::Backup(_) => job::obstacle(state, operation),
+            Work::Task(it) => task::obstacle(state, it),
         };
         if let Some(problem) = problem {
             abort(state, operation.clone(), Status::Failed, problem);

@@ -326,6 +326,12 @@ pub enum Refusal {
     #[n(35)]
     #[error("the group already has the rule `{0}`")]
     DuplicateRule(#[n(0)] String),
+    #[n(36)]
+    #[error("this link was used already or has expired; ask for a new one")]
+    LinkInvalid,
+    #[n(37)]
+    #[error("{0}")]
+    LoginRefused(#[n(0)] String),
     /// The remaining voters would have no reachable quorum.
     #[n(21)]
     #[error("{0}")]

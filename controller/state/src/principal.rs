@@ -142,21 +142,32 @@ pub(crate) fn create(state: &mut State, command: &CreatePrincipal) -> Result<Out
     Ok(Outcome::Principal(command.id))
 }
 
+pub fn check_legal(role: Option<AccessRole>, project: Option<ProjectId>) -> Result<(), Refusal> {
+    if role.is_some_and(|role| !role.is_legal(project)) {
+        let rule = "viewer, member or admin in a project; operator or admin in the cluster";
+        return Err(Refusal::invalid("role", rule));
+    }
+    Ok(())
+}
+
 pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
+    if state
+        .people
+        .get(&command.principal)
+        .is_some_and(|it| it.identity.is_some())
+    {
+        let why = "gets its roles from the identity provider; change its groups there";
+        return Err(Refusal::blocked(Kind::Principal, command.principal, why));
+    }
+    bind(state, command)
+}
+
+pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
     let mut principal = resource::get::<Principal>(state, &command.principal)?.clone();
     if let Some(id) = command.project {
         project::find(state, id)?;
     }
-    if command
-        .role
-        .is_some_and(|role| !role.is_legal(command.project))
-    {
-        return Err(Refusal::Invalid {
-            field: "role".to_owned(),
-            rule: "viewer, member or admin in a project; operator or admin in the cluster"
-                .to_owned(),
-        });
-    }
+    check_legal(command.role, command.project)?;
     principal.roles.retain(|b| b.project != command.project);
     if let Some(role) = command.role {
         resource::check_room(
@@ -176,6 +187,7 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
 pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refusal> {
     resource::get::<Principal>(state, &id)?;
     access_key::forget_principal(state, id);
+    state.people.remove(&id);
     state.principals.remove(&id);
     Ok(Outcome::Done)
 }

@@ -396,6 +396,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     crate::access_key::forget_project(state, id);
     crate::account::forget_project(state, &project);
     crate::webhook::forget_project(state, id);
+    crate::invitation::forget_project(state, id);
     crate::ledger::keep_description(state, nube_billing::Subject::Kept(id));
     state.released.remove(&id);
     state.derived.project_names.remove(&project.name);

@@ -53,6 +53,7 @@ reasons! {
     TimedOut { state, retry } =
         "its host did not finish `{state}` in time; try `cloudctl {retry}` or delete it",
     SpendingLimit = "its project reached a spending limit; see `cloudctl budget show`",
+    Suspended = "the operator suspended its project",
     Placed { host } = "placed on {host}",
     Replaced { host, lost } = "placed anew on {host}: {lost} was lost",
     Moved { host, from } = "moved to {host} from {from}",

@@ -25,17 +25,20 @@ use crate::image::Image;
 use crate::instance::Instance;
 use crate::instance::keys::RevokedKeys;
 use crate::instance_type::InstanceType;
+use crate::invitation::Invitation;
 use crate::invoice::Invoice;
 use crate::join_token::JoinToken;
 use crate::label::LabelSet;
 use crate::label::history::PastLabels;
 use crate::ledger::Description;
 use crate::load_balancer::{LoadBalancer, TargetHealth};
+use crate::mail::Mail;
 use crate::member::Member;
 use crate::network::{Network, ReleasedAddress};
 use crate::node::Node;
 use crate::operation::Operation;
 use crate::overrun::Overrun;
+use crate::person::{Approval, Person};
 use crate::placement::Placement;
 use crate::principal::Principal;
 use crate::project::Project;
@@ -45,6 +48,7 @@ use crate::route_table::RouteTable;
 use crate::scaling_group::{GroupMember, ScalingGroup};
 use crate::security_group::SecurityGroup;
 use crate::session::EndedSessions;
+use crate::site::{Certificate, Site};
 use crate::snapshot::Snapshot;
 use crate::ssh_key::SshKey;
 use crate::state::{Cluster, Derived};
@@ -113,6 +117,8 @@ kinds! {
     26: RouteTable "route_table";
     27: RootDisk "root_disk";
     28: Port "port";
+    29: Site "site";
+    30: Mail "mail";
 }
 
 /// Watched records report their owner.
@@ -248,6 +254,12 @@ tables! {
     48: route_tables: RouteTable, watched;
     49: overruns: Overrun;
     50: released: Released;
+    51: site: Site;
+    52: certificate: Certificate;
+    53: people: Person;
+    54: invitations: Invitation;
+    55: approvals: Approval;
+    56: mail: Mail;
 }
 
 impl State {

@@ -155,6 +155,12 @@ fn queue(state: &mut State, webhook: WebhookKey, project: ProjectId, notice: Not
     });
 }
 
+/// When to repeat an attempt that has failed after this many others. `None` gives up.
+pub(crate) fn next_attempt(now: TimestampMs, failures: u32) -> Option<TimestampMs> {
+    let seconds = RETRY_SECONDS.get(failures as usize)?;
+    Some(TimestampMs(now.0.saturating_add(seconds * 1000)))
+}
+
 pub(crate) fn record(state: &mut State, command: &RecordDelivery) -> Result<Outcome, Refusal> {
     let Some(mut delivery) = state.deliveries.get(&command.key).cloned() else {
         return Ok(Outcome::Done);
@@ -164,11 +170,10 @@ pub(crate) fn record(state: &mut State, command: &RecordDelivery) -> Result<Outc
         webhook.last_attempt = Some(now);
         webhook.last_error = command.error.as_deref().map(bounded);
     });
-    let wait = RETRY_SECONDS.get(delivery.failures as usize);
-    match (&command.error, wait) {
-        (Some(_), Some(seconds)) => {
+    match (&command.error, next_attempt(now, delivery.failures)) {
+        (Some(_), Some(due_at)) => {
             delivery.failures += 1;
-            delivery.due_at = TimestampMs(now.0.saturating_add(seconds * 1000));
+            delivery.due_at = due_at;
             state.deliveries.put(delivery);
         }
         (error, _) => {

@@ -25,7 +25,7 @@ pub fn runway(runway: &Runway) -> String {
     }
 }
 
-fn roughly(seconds: u64) -> String {
+pub fn roughly(seconds: u64) -> String {
     let (unit, name) = match seconds {
         0..120 => (1, "second"),
         120..7_200 => (60, "minute"),
@@ -45,6 +45,7 @@ pub fn threshold(threshold: &BudgetThreshold) -> String {
 /// What a spending limit prevents now; empty if nothing.
 pub fn in_force(budget: &Budget) -> &'static str {
     match budget.in_force() {
+        _ if !budget.suspension.is_empty() => "the operator has suspended the project",
         BudgetAction::Stop => "instances were stopped; starts and new resources are refused",
         BudgetAction::Refuse => "starts and new resources are refused",
         BudgetAction::Warn | BudgetAction::Unspecified => "",

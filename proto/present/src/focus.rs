@@ -187,6 +187,7 @@ fn adjustments(document: &Invoice, listed: Option<i64>) -> Vec<Row> {
             ),
             InvoiceLineKind::SpendingLimit => ("Adjustment", "Spending limit".to_owned()),
             InvoiceLineKind::GrantedCredit => ("Credit", "Granted credit".to_owned()),
+            InvoiceLineKind::Charge => ("Adjustment", line.description.clone()),
             _ => ("Adjustment", "Correction".to_owned()),
         };
         rows.push(row(category, &description, line.amount_nanos));

@@ -82,6 +82,7 @@ pub fn file_name(invoice: &Invoice) -> String {
 /// What a line charges or deducts. The result is escaped.
 pub fn describe(line: &InvoiceLine) -> String {
     let resource = escape(match line.resource.as_str() {
+        _ if !line.description.is_empty() => &line.description,
         "address" => "Elastic address",
         "disk" => "Disk storage",
         "image" => "Image storage",
@@ -91,7 +92,7 @@ pub fn describe(line: &InvoiceLine) -> String {
     });
     match line.kind() {
         InvoiceLineKind::Usage if line.price_nanos == 0 => format!("{resource}, free"),
-        InvoiceLineKind::Usage => resource,
+        InvoiceLineKind::Usage | InvoiceLineKind::Charge => resource,
         InvoiceLineKind::MonthlyCap => format!("Monthly cap, {resource}"),
         InvoiceLineKind::Discount => format!("Discount {}", percent(line.basis_points)),
         InvoiceLineKind::SpendingLimit => "Compute past the spending limit".to_owned(),
@@ -103,6 +104,10 @@ pub fn describe(line: &InvoiceLine) -> String {
 
 /// The quantity of a usage line in the unit of its price, and that unit's symbol.
 fn quantity(line: &InvoiceLine) -> (String, &'static str) {
+    quantity_with(line, 3)
+}
+
+fn quantity_with(line: &InvoiceLine, decimals_min: u32) -> (String, &'static str) {
     let (per_unit, symbol) = match line.unit() {
         PriceUnit::Hour => (3600, "h"),
         PriceUnit::GibHour => (3600 * 1024, "GiB-h"),
@@ -112,7 +117,7 @@ fn quantity(line: &InvoiceLine) -> (String, &'static str) {
     // One more decimal per whole digit of the price keeps quantity times price within 0.0005 of
     // the exact amount.
     let whole = (line.price_nanos / Nanos::PER_UNIT).unsigned_abs();
-    let decimals = whole.checked_ilog10().map_or(3, |log| log + 4);
+    let decimals = whole.checked_ilog10().map_or(decimals_min, |log| log + 4);
     (decimal(line.quantity.into(), per_unit, decimals), symbol)
 }
 
@@ -126,4 +131,36 @@ fn decimal(dividend: i128, divisor: i64, decimals: u32) -> String {
         0 => format!("{sign}{whole}"),
         width => format!("{sign}{whole}.{fraction:0width$}"),
     }
+}
+
+/// The rows of the invoice list as CSV, for an accountant. Credit notes are negative.
+pub fn spreadsheet(all: &[Invoice]) -> Vec<Vec<String>> {
+    let header = "number kind issue_day due_day month project buyer country vat_id currency net vat gross open status";
+    let row = |it: &Invoice| {
+        let (buyer, kind) = (it.buyer.clone().unwrap_or_default(), title(it).to_owned());
+        let texts = [
+            &it.number,
+            &kind,
+            &it.issue_day,
+            &it.due_day,
+            &it.month,
+            &it.project_name,
+            &buyer.name,
+            &buyer.country,
+            &buyer.vat_id,
+            &it.currency,
+        ];
+        let amounts = [it.net_nanos, it.vat_nanos, it.gross_nanos, it.open_nanos()]
+            .map(|nanos| signed(it, nanos));
+        texts
+            .into_iter()
+            .cloned()
+            .chain(amounts)
+            .chain([status(it).0])
+            .collect()
+    };
+    [header.split(' ').map(str::to_owned).collect()]
+        .into_iter()
+        .chain(all.iter().map(row))
+        .collect()
 }

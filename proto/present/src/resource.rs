@@ -1,6 +1,7 @@
 //! Each resource's [`View`], its wording, and its input formats.
 
 pub mod access_key;
+pub mod account;
 pub mod address;
 pub mod backup;
 pub mod image;
@@ -16,6 +17,7 @@ pub mod project;
 pub mod route;
 pub mod scaling_group;
 pub mod security_group;
+pub mod site;
 pub mod snapshot;
 pub mod ssh_key;
 pub mod subnet;

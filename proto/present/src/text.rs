@@ -163,6 +163,33 @@ pub fn capitalized(text: &str) -> String {
     }
 }
 
+/// As `2026-11-22 23:28 UTC`.
+pub fn minute(ms: u64) -> String {
+    time(ms)
+        .rsplit_once(':')
+        .map(|it| format!("{} UTC", it.0))
+        .unwrap_or_default()
+}
+
+/// As `654 h 58 min` or `3 min 20 s`.
+pub fn duration(seconds: u64) -> String {
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, seconds) => format!("{seconds} s"),
+        (0, minutes, seconds) => format!("{minutes} min {seconds} s"),
+        (hours, minutes, _) => format!("{hours} h {minutes} min"),
+    }
+}
+
+/// The ISO 3166-1 codes and English names, in the order of the names.
+pub fn countries() -> impl Iterator<Item = (&'static str, &'static str)> {
+    isocountry::CountryCode::iter().map(|it| (it.alpha2(), it.name()))
+}
+
+/// The code itself if it has no name.
+pub fn country(code: &str) -> &str {
+    isocountry::CountryCode::for_alpha2(code).map_or(code, |it| it.name())
+}
+
 #[cfg(test)]
 mod test {
     use super::*;

@@ -150,6 +150,19 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
         Ok(billing) => checks.extend(billing),
         Err(found) => checks.push(Check::warn("bill", "prices", found, todo)),
     }
+    match client
+        .call("show site", nube_proto::v1::GetSiteRequest {})
+        .await
+    {
+        Ok(site) => checks.extend(health::billing::site(&site)),
+        Err(error) if error.is_unimplemented() => {}
+        Err(error) => checks.push(Check::warn(
+            "bill",
+            "mail",
+            first_line(error),
+            "run this again",
+        )),
+    }
     checks
 }
 

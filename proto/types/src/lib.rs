@@ -7,6 +7,7 @@
 
 pub mod amount;
 pub mod digest;
+pub mod email;
 pub mod hardware;
 pub mod id;
 pub mod key;

@@ -280,3 +280,16 @@ pub const SCREEN_VIEWERS_MAX: usize = 4;
 /// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
 /// would fragment packets between hosts.
 pub const GUEST_MTU: u32 = 1370;
+
+/// Invitations of one project that have not expired, also used ones. Each can send a mail to anyone.
+pub const INVITATIONS_PER_PROJECT_MAX: usize = 50;
+/// A further login ends the person's oldest. Each login rewrites the list.
+pub const LOGINS_PER_PERSON_MAX: usize = 32;
+/// Warnings mailed for one project in a day. A tenant can cause them at will.
+pub const NOTICES_PER_DAY_MAX: u32 = 50;
+/// One-off charges on one invoice.
+pub const CHARGES_PER_MONTH_MAX: usize = 50;
+/// Each import holds its file on a host's disk, outside any quota.
+pub const IMPORTS_PER_PROJECT_MAX: usize = 2;
+/// The logo is part of the replicated state.
+pub const LOGO_BYTES_MAX: usize = 64 * 1024;

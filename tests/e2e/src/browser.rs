@@ -253,6 +253,14 @@ impl Browser {
         })
     }
 
+    pub fn choose_file(&self, selector: &str, file: &Path) -> Result<()> {
+        let file = file.to_str().context("a UTF-8 path")?;
+        Ok(self.runtime.block_on(async {
+            let field = self.client.find(Locator::Css(selector)).await?;
+            field.send_keys(file).await
+        })?)
+    }
+
     /// Picks an option, a radio button or a checkbox, unless it is picked already.
     pub fn choose(&self, name: &str, value: &str) -> Result<()> {
         let option = format!("[name={name}] option[value='{value}']");

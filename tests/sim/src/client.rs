@@ -6,6 +6,7 @@ pub mod groups;
 pub mod networks;
 pub mod ops;
 pub mod settings;
+pub mod site;
 pub mod storage;
 pub mod watch;
 

@@ -152,6 +152,10 @@ pub const CRATES: &[Crate] = &[
     Crate {
         package: "nube-controller",
         may_know: &[
+            // For its catalog. Only hosts convert files.
+            "nube-image",
+            "nube-present",
+            "nube-report",
             "nube-client",
             "nube-console",
             "nube-ec2",

@@ -45,13 +45,13 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["server"],
     &["api"],
     &["setup", "reconcile"],
-    &["agents", "archive"],
+    &["agents", "archive", "provider"],
     &["replication"],
     &["context"],
     &["sessions", "replica"],
     &["auth", "placement"],
     &["wire"],
-    &["images"],
+    &["images", "outbound"],
     &["config", "metrics", "pace", "time", "turns"],
 ];
 

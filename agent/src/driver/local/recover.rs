@@ -25,6 +25,9 @@ fn fault(error: io::Error) -> DriverError {
 
 impl LocalDriver {
     pub(super) async fn recover_all(&self) -> Result<(Vec<Recovered>, Vec<String>), DriverError> {
+        crate::sandbox::convert::sweep(&self.host)
+            .await
+            .map_err(fault)?;
         let (instances, foreign) = record::list(&self.host.config.instances_dir).map_err(fault)?;
         let mut unexplained: Vec<String> = foreign
             .into_iter()

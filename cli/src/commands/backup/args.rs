@@ -1,11 +1,12 @@
 //! Arguments of `backup`.
 
 use clap::{ArgGroup, Args, Subcommand};
+use nube_present::resource::backup::parse_interval;
 use nube_proto::v1::BackupSource;
 use nube_types::Mib;
-use nube_types::limits::{BACKUP_EVERY_S, BACKUPS_KEPT_MAX, VOLUME_MIB};
+use nube_types::limits::{BACKUPS_KEPT_MAX, VOLUME_MIB};
 
-use crate::args::{Filter, parse_span, size};
+use crate::args::{Filter, size};
 use crate::commands::operation::Wait;
 use crate::commands::volume::args::Settings;
 use crate::complete;
@@ -125,11 +126,4 @@ fn one_source() -> ArgGroup {
     ArgGroup::new("disk")
         .args(["instance", "volume"])
         .required(true)
-}
-
-/// Parses an interval such as `1d` into seconds.
-fn parse_interval(text: &str) -> Result<u64, &'static str> {
-    parse_span(&text.to_ascii_lowercase().replace(' ', ""))
-        .filter(|seconds| BACKUP_EVERY_S.contains(seconds))
-        .ok_or("a time from 15m to 366d, such as 6h or 1d")
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_image::catalog::Catalog;
+use nube_image::catalog::{Catalog, OPERATORS_FILE};
 use nube_present::text::mib;
 use nube_proto::v1::Image;
 use serde_json::json;
@@ -16,8 +16,6 @@ use crate::commands::App;
 use crate::files;
 use crate::output::progress::Progress;
 use crate::output::table::Table;
-
-const OPERATORS_FILE: &str = "/etc/nube/catalog.toml";
 
 fn load(own: Option<&Path>) -> Result<Catalog> {
     let operators = files::read_text_if_there(Path::new(OPERATORS_FILE))?;

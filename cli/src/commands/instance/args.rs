@@ -360,6 +360,10 @@ pub struct List {
     #[arg(short, long)]
     pub all: bool,
 
+    /// Of all projects. Requires a cluster role.
+    #[arg(long)]
+    pub all_projects: bool,
+
     /// Sort order.
     #[arg(long, value_enum, default_value_t = Order::Name)]
     pub sort: Order,

@@ -20,6 +20,12 @@ pub enum Invoice {
         /// Of all projects, including deleted ones. Requires a cluster role.
         #[arg(long)]
         all_projects: bool,
+        /// Only those of which something is still to be paid.
+        #[arg(long)]
+        unpaid: bool,
+        /// Only those that are unpaid after their due date.
+        #[arg(long)]
+        overdue: bool,
     },
     /// Show an invoice, or the draft of the current month.
     Show {
@@ -29,6 +35,15 @@ pub enum Invoice {
     },
     Download(Download),
     Credit(Credit),
+    /// Add a one-off charge to this month's invoice. Requires the cluster admin role.
+    #[command(after_help = "Example: cloudctl invoice charge 50 Setup --project acme")]
+    Charge {
+        /// Without VAT. 0 removes the charge.
+        #[arg(value_parser = crate::args::parse_amount, allow_negative_numbers = true)]
+        amount: i64,
+        /// Printed on the invoice. It replaces this month's charge of the same text.
+        description: String,
+    },
     /// Mark an invoice as paid.
     Paid {
         /// Number of the invoice.

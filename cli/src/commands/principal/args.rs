@@ -85,6 +85,15 @@ pub enum AccessKey {
         #[arg(value_name = "KEY", required = true, add = complete::names("access_key"))]
         access_keys: Vec<String>,
     },
+    /// Replace a key by a new one. The old one and all keys created with it stop working.
+    Rotate {
+        /// Id of the key.
+        #[arg(value_name = "KEY", add = complete::names("access_key"))]
+        access_key: String,
+        /// Save the secret to this new file, readable only by you, instead of printing it.
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
+    },
     /// Delete an access key, which revokes it on all controllers.
     #[command(visible_alias = "rm")]
     Delete {

@@ -200,6 +200,7 @@ fn document(items: &[Item], currency: &str, vat: u32) -> Document {
         tax: None,
         exchange_rate: None,
         follows: None,
+        types: None,
     };
     document.fill(items, Credit::default());
     document

@@ -6,6 +6,7 @@ use nube_present::text::role;
 use nube_present::view::View;
 use nube_proto::v1::{
     AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
+    RotateAccessKeyRequest,
 };
 
 use crate::action::Done;
@@ -15,7 +16,7 @@ use crate::view::{Button, Card, Choice, Command, Control, Field, Form, Page, Par
 use crate::visit::{Role, Visit};
 
 const PATH: &str = "/access-keys";
-const ROLES: [(AccessRole, &str); 4] = [
+pub const ROLES: [(AccessRole, &str); 4] = [
     (AccessRole::Viewer, "Reads the project"),
     (AccessRole::Member, "Also creates and deletes resources"),
     (AccessRole::Admin, "Also manages roles, keys and the budget"),
@@ -28,6 +29,7 @@ const ROLES: [(AccessRole, &str); 4] = [
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(PATH, list),
+        Route::action("/access-keys/{id}/rotate", rotate_form, rotate),
         Route::action("/access-keys/create", create_form, create),
         Route::action("/access-keys/{id}/delete", delete_form, delete),
     ]
@@ -43,10 +45,10 @@ async fn list(visit: Visit) -> Result<Page> {
         } else {
             "Delete"
         };
-        [Button::new(
-            label,
-            format!("{PATH}/{}/delete", segment(&key.id)),
-        )]
+        [
+            Button::new("Rotate", format!("{PATH}/{}/rotate", segment(&key.id))),
+            Button::new(label, format!("{PATH}/{}/delete", segment(&key.id))),
+        ]
     };
     let create = Button::new("Create a key", "/access-keys/create").primary();
     let next = "Create a key for each program or person, so that you can revoke one at a time.";
@@ -103,18 +105,22 @@ async fn create_form(visit: Visit) -> Result<Form> {
         "Create key",
         Command::new("access-key create"),
     )
-    .summary(
-        "The token is shown once. Deleting the key that you logged in with revokes this one too.",
-    )
+    .summary(if visit.who.access_key_id.is_empty() {
+        "The token is shown once."
+    } else {
+        "The token is shown once. Deleting the key that you logged in with revokes this one too."
+    })
     .parent("Access keys", PATH);
     if visit.has(Role::ClusterAdmin) {
         let principal = Field::text("principal", "Owner").flag("--principal");
-        form = form.field(match visit.who.access_key_id.is_empty() {
-            true => principal
-                .required()
-                .help("The user or service that owns the key."),
-            false => principal.help("The user or service that owns the key. Default: you."),
-        });
+        form = form.field(
+            match visit.who.access_key_id.is_empty() && visit.who.person.is_none() {
+                true => principal
+                    .required()
+                    .help("The user or service that owns the key."),
+                false => principal.help("The user or service that owns the key. Default: you."),
+            },
+        );
     }
     if is_operator {
         let label = "For the cluster instead of this project";
@@ -172,4 +178,31 @@ async fn delete(visit: Visit) -> Result<Done> {
     };
     visit.client.call("delete access key", request).await?;
     Ok(Done::go(PATH, "Deleted the key."))
+}
+
+async fn rotate_form(visit: Visit) -> Result<Form> {
+    let id = visit.parameter("id");
+    let loss = "You get a new key with the same role and expiry. This key and all keys that were created with it stop working at once.";
+    let form = Form::new(
+        format!("Rotate {id}"),
+        "Rotate key",
+        Command::new("access-key rotate").argument(&id),
+    );
+    Ok(form
+        .parent("Access keys", PATH)
+        .note(Part::note(Tone::Warning, loss)))
+}
+
+async fn rotate(visit: Visit) -> Result<Done> {
+    let request = RotateAccessKeyRequest {
+        request_id: visit.request_id(),
+        access_key: visit.parameter("id"),
+    };
+    let made = visit.client.call("rotate access key", request).await?;
+    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
+    Ok(Done::show(
+        Page::new("New access key")
+            .parent("Access keys", PATH)
+            .card(card),
+    ))
 }

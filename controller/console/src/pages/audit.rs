@@ -22,8 +22,9 @@ pub fn table(events: &[Event]) -> Table {
         };
         vec![
             Value::time(event.time_ms),
-            Value::code(&event.action),
-            Value::from(name.unwrap_or(&event.resource_id)).detail(&event.detail),
+            action(&event.action).into(),
+            Value::from(name.unwrap_or(&event.resource_id))
+                .detail(crate::view::for_browser(&event.detail)),
             actor,
         ]
     };
@@ -82,4 +83,13 @@ async fn list(visit: Visit) -> Result<Page> {
         true => page.watch_cluster(&["event"]),
         false => page.watch(&["event"]),
     })
+}
+
+/// `ssh_key.import` as `SSH key: import`.
+fn action(code: &str) -> String {
+    let words = code
+        .replace(".state", ".state changed")
+        .replace("principal", "member")
+        .replace("ssh", "SSH");
+    nube_present::text::capitalized(&words.replace('_', " ").replace('.', ": "))
 }

@@ -8,7 +8,7 @@ use jiff::{Timestamp, ToSpan};
 use nube_client::error::Result;
 use nube_present::bill::{self, Sum};
 use nube_present::chart;
-use nube_present::text::{amount, capitalized, hms, money, time};
+use nube_present::text::{amount, capitalized, duration, minute};
 use nube_proto::v1::{
     Bill, BillLine, BillLinePart, ExplainBillLineRequest, GetBillRequest, GetReportRequest, Report,
 };
@@ -16,7 +16,7 @@ use nube_proto::v1::{
 use crate::route::Route;
 use crate::values::{segment, with_query};
 use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile, Tone, Value};
-use crate::visit::{PAGE_SIZE, Visit};
+use crate::visit::Visit;
 
 const MONTHS_OFFERED: usize = 24;
 const LISTED_NANOS_MIN: i64 = 100_000;
@@ -35,6 +35,8 @@ pub fn section() -> Page {
         .tab("Usage", "/bill")
         .tab("Invoices", "/bill/invoices")
         .tab("Budget", "/bill/budget")
+        .tab("Payment", "/bill/payment")
+        .tab("Prices", "/bill/prices")
 }
 
 pub fn cost(nanos: i64, currency: &str) -> String {
@@ -116,7 +118,7 @@ fn totals(report: &Report) -> Part {
     let tile = |label, nanos, detail: &str| {
         Tile::new(label, Value::from(cost(nanos, currency)).detail(detail))
     };
-    let exact = format!("{} as of {}", money(total, 9), time(report.as_of_ms));
+    let exact = format!("As of {}", minute(report.as_of_ms));
     let mut tiles = match report.adjustment_nanos {
         0 => vec![tile("Total", total, &exact)],
         adjustment => {
@@ -161,15 +163,20 @@ fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
     };
     let minimum = match sum.minimum_seconds {
         0 => String::new(),
-        seconds => format!("+{} minimum", hms(seconds)),
+        seconds => format!("+{} minimum", duration(seconds)),
     };
     let accruing = if sum.open { "accruing" } else { "" };
     vec![
         Value::link(name_of(line), path).detail(&line.resource_id),
-        Value::from(&line.resource),
+        super::price::resource_title(&line.resource).into(),
         days.into(),
         bill::price(line).into(),
-        Value::from(bill::used(sum)).detail(minimum),
+        Value::from(if sum.mib_seconds == 0 && !bill::is_traffic(line) {
+            duration(sum.seconds)
+        } else {
+            bill::used(sum)
+        })
+        .detail(minimum),
         Value::from(listed_cost(sum.amount_nanos, currency)).detail(accruing),
     ]
 }
@@ -185,15 +192,13 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     sums.retain(|it| resource.is_empty() || it.last.resource_id == resource);
     sums.sort_by_key(|it| Reverse((by_line.then(|| it.last.day.clone()), it.amount_nanos)));
     let row = |sum: &Sum<'_>| line_row(sum, &month, &bill.currency);
-    let skipped: usize = visit.number("page")?.unwrap_or(0);
-    let end = skipped.saturating_add(PAGE_SIZE as usize);
-    let next = (end < sums.len()).then(|| end.to_string());
+    let (shown, next) = visit.cut(&sums)?;
     let headings = ["Name", "Billed as", "Day", ">Price", ">Used", ">Amount"];
     let advice =
         "Resources appear here as soon as they cost something. You can also choose another month.";
     let table = Table::new("Lines of the bill", &headings)
-        .rows(sums.iter().take(end).skip(skipped).map(row))
-        .paged(visit, &next.unwrap_or_default())
+        .rows(shown.iter().map(row))
+        .paged(visit, &next)
         .or(Part::empty("Nothing was used in this month", advice, None));
     let card = match [instance, resource].concat().as_str() {
         "" => Card::new("Lines"),

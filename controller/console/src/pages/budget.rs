@@ -41,8 +41,13 @@ pub fn spending(budget: &Budget) -> Card {
     let card = match in_force(budget) {
         "" => Card::untitled(),
         effect => {
-            let text = format!("A spending limit is reached: {effect}.");
-            Card::untitled().with(Part::note(Tone::Bad, text))
+            let text = match budget.suspension.as_str() {
+                "" => format!("A spending limit is reached: {effect}."),
+                why => format!("The operator has suspended this project: {why}"),
+            };
+            Card::new("Spending")
+                .button(Button::new("How to pay", "/bill/payment"))
+                .with(Part::note(Tone::Bad, text))
         }
     };
     // Rounded to the four decimals of hourly prices, because storage adds many more.
@@ -150,7 +155,7 @@ async fn set_form(visit: Visit) -> Result<Form> {
         .initially(amount)
         .flag("--monthly");
     let warn = Field::text("warn", "Warn at (%)")
-        .help("Records an event and calls the webhooks. Separate percentages with commas.")
+        .help("Notifies the project's admins and webhooks. Separate percentages with commas.")
         .initially(warn)
         .flag("--warn");
     let refuse = Field::text("refuse", "Refuse new resources at (%)")

@@ -1,4 +1,4 @@
-//! Images: list, show, share, publish and delete. Importing needs the CLI, which converts disks.
+//! Images: list, show, share, publish and delete.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +74,7 @@ pub fn title(image: &Image) -> String {
 }
 
 pub fn none() -> Part {
-    let next = "An instance boots from an image. `cloudctl image build micro` makes a small one.";
+    let next = "An instance boots from an image. Add one on the page Images.";
     Part::empty("No images yet", next, None)
 }
 
@@ -98,19 +98,12 @@ async fn list(visit: Visit) -> Result<Page> {
     let table = Table::with_actions("Images", &list.images, launch)
         .paged(&visit, &list.next_page_token)
         .or(none());
-    let how = "The command line converts and uploads a disk, an exported VM, an installer or a \
-               container image. The source is a file, a URL, or a name such as `docker://nginx`.";
-    let import = Card::new("Import an image")
-        .with(Part::text(how))
-        .with(Part::Command(
-            Command::new("image import").argument("SOURCE"),
-        ));
     Ok(Page::new("Images")
         .summary(format!(
             "What instances boot from, including shared images. Prices are in {currency}."
         ))
         .card(Card::untitled().with(table))
-        .card(import)
+        .card(super::import::card(&visit))
         .command(Command::new("image list"))
         .watch(&["image"]))
 }

@@ -32,7 +32,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
     let table = Table::with_actions("Invoices", &list.invoices, pdf)
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No invoices yet", next, Some(draft.clone())));
+        .or(Part::empty(
+            "No invoices yet in this project",
+            next,
+            Some(draft.clone()),
+        ));
     Ok(section()
         .button(draft)
         .card(Card::untitled().with(table))
@@ -40,7 +44,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["event"]))
 }
 
-async fn get(visit: &Visit) -> Result<Invoice> {
+pub async fn get(visit: &Visit) -> Result<Invoice> {
     let request = GetInvoiceRequest {
         invoice: visit.parameter("id"),
     };

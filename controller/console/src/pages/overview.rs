@@ -6,7 +6,7 @@ use nube_client::error::Result;
 use nube_client::event::newest;
 use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
-use super::{audit, budget, project};
+use super::{audit, budget, customer, image, party, project, site};
 use crate::route::Route;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -24,9 +24,16 @@ async fn show(visit: Visit) -> Result<Page> {
         newest(&visit.client, ListEventsRequest::default(), ROWS),
     )?;
     let launch = visit.button(Role::Member, "Launch an instance", "/instances/launch");
-    let page = Page::new("Overview")
+    let mut page = Page::new("Overview")
         .summary("The costs, instances and recent activity of this project.")
         .button(launch.primary());
+    if visit.has(Role::ClusterAdmin) && project.name == "default" {
+        page.cards = match business(&visit).await {
+            // `cloudctl web` may talk to an earlier release.
+            Err(error) if error.is_unimplemented() => Vec::new(),
+            cards => cards?,
+        };
+    }
     let used = project.used.unwrap_or_default();
     let page = match used.instances {
         0 => page
@@ -48,18 +55,77 @@ async fn show(visit: Visit) -> Result<Page> {
         .every(30))
 }
 
-fn first_steps(visit: &Visit, used: Quota) -> Card {
-    let step = |title, why, is_done, button| {
-        let state = match is_done {
-            true => Value::badge("done", Tone::Good),
-            false => Value::badge("to do", Tone::Neutral),
-        };
-        vec![
-            Value::from(title).detail(why),
-            state,
-            Value::buttons([button]),
-        ]
+/// The owner's checklist until it is done, and what customers owe.
+async fn business(visit: &Visit) -> Result<Vec<Card>> {
+    let (site, details, images, accounts) = tokio::try_join!(
+        site::get(visit),
+        party::get(visit),
+        image::launchable(visit),
+        customer::accounts(visit, "")
+    )?;
+    let steps = [
+        (
+            "Name the service",
+            "Its name, logo, address and certificate.",
+            !site.url.is_empty(),
+            "/site/profile",
+        ),
+        (
+            "Set a mail server",
+            "For invitations, invoices and warnings.",
+            site.mail.is_some(),
+            "/site/mail",
+        ),
+        (
+            "Enter the seller",
+            "Your address, VAT and bank account.",
+            details.seller.is_some(),
+            "/site/seller",
+        ),
+        (
+            "Offer an image",
+            "Add one, and publish it to all customers.",
+            images.iter().any(|it| it.public),
+            "/images",
+        ),
+        (
+            "Invite a customer",
+            "Check the page Prices first.",
+            accounts.accounts.len() > 1,
+            "/customers/invite",
+        ),
+    ];
+    let rows = steps
+        .map(|(title, why, is_done, path)| step(title, why, is_done, Button::new("Open", path)));
+    let checklist = steps.iter().any(|it| !it.2).then(|| {
+        Card::new("Set up renting")
+            .with(Table::new("Setup", &["Step", "State", "Actions"]).rows(rows))
+    });
+    let mut money = Card::new("Customers")
+        .button(Button::new("All customers", "/customers"))
+        .with(customer::totals(&accounts));
+    if site.failing_mail > 0 || !site.certificate_problem.is_empty() {
+        money = money.with(Part::note(
+            Tone::Warning,
+            "Mail or the certificate fails. The page Site and mail has the cause.",
+        ));
+    }
+    Ok(checklist.into_iter().chain([money]).collect())
+}
+
+fn step(title: &str, why: &str, is_done: bool, button: Button) -> Vec<Value> {
+    let state = match is_done {
+        true => Value::badge("done", Tone::Good),
+        false => Value::badge("to do", Tone::Neutral),
     };
+    vec![
+        Value::from(title).detail(why),
+        state,
+        Value::buttons([button]),
+    ]
+}
+
+fn first_steps(visit: &Visit, used: Quota) -> Card {
     let add = visit.button(Role::Member, "Add a key", "/ssh-keys/add");
     let launch = visit.button(Role::Member, "Launch", "/instances/launch");
     let steps = Table::new("First steps", &["Step", "State", "Actions"]).rows([

@@ -1,4 +1,4 @@
-//! The price book, for operators: current prices, scheduled changes, and changing one price.
+//! The price book: current prices, scheduled changes, and changing one price.
 
 use nube_client::error::{Error, Result};
 use nube_present::price_book::parse_effective;
@@ -24,6 +24,7 @@ const PROJECTS_PREVIEWED: usize = 10;
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(PATH, show),
+        Route::page("/bill/prices", price_list),
         Route::action("/prices/cancel", cancel_form, cancel),
         Route::action("/prices/{id}/change", change_form, change),
     ]
@@ -88,8 +89,8 @@ fn describe(price: Option<&Price>, currency: &str) -> Value {
     Value::from(text).detail(rules.join(", "))
 }
 
-async fn show(visit: Visit) -> Result<Page> {
-    let book = get(&visit).await?;
+/// The instance types and the other resources, with the owner's buttons or without.
+async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Table; 2]> {
     let request = ListInstanceTypesRequest {
         include_retired: true,
     };
@@ -100,10 +101,14 @@ async fn show(visit: Visit) -> Result<Page> {
         .instance_types;
     let current = book.versions.first().cloned().unwrap_or_default();
     let price = |resource: &str| describe(find(&current, resource), &book.currency);
-    let change = |resource: &str| {
-        let path = format!("{PATH}/{}/change", segment(resource));
-        Value::buttons([visit.button(Role::ClusterAdmin, "Change", path)])
+    let button = |label: &str, resource: &str| {
+        visit.button(
+            Role::ClusterAdmin,
+            label,
+            format!("{PATH}/{}/{}", segment(resource), label.to_lowercase()),
+        )
     };
+    let change = |resource: &str| Value::buttons([button("Change", resource)]);
     let type_row = |it: &InstanceType| {
         let retired = if it.retired { ", retired" } else { "" };
         let kind = match it.kind() {
@@ -117,7 +122,10 @@ async fn show(visit: Visit) -> Result<Page> {
             mib(it.disk_mib).into(),
             price(&it.name),
             cost(it.price_nanos_per_month, &it.currency).into(),
-            change(&it.name),
+            Value::buttons(
+                ["Change", if it.retired { "Offer" } else { "Retire" }]
+                    .map(|label| button(label, &it.name)),
+            ),
         ]
     };
     let headings = [
@@ -137,8 +145,49 @@ async fn show(visit: Visit) -> Result<Page> {
         .chain(&book.unpriced);
     let others = all.filter(|name| types.iter().all(|it| it.name != **name));
     let others = Table::new("Other resources", &["Resource", ">Price", "Actions"])
-        .rows(others.map(|name| vec![name.into(), price(name), change(name)]));
-    let mut page = Page::new("Prices").summary("Without VAT. Earlier usage keeps its price.");
+        .rows(others.map(|name| vec![resource_title(name).into(), price(name), change(name)]));
+    Ok([type_table, others].map(|mut table| {
+        table
+            .columns
+            .truncate(table.columns.len() - usize::from(!is_owner));
+        table
+    }))
+}
+
+pub fn resource_title(resource: &str) -> &str {
+    match resource {
+        "address" => "Public address",
+        "backup" => "Backup storage",
+        "disk" => "Disk storage",
+        "image" => "Image storage",
+        "internet-out" => "Traffic to the internet",
+        "snapshot" => "Snapshot storage",
+        other => other,
+    }
+}
+
+async fn price_list(visit: Visit) -> Result<Page> {
+    let book = read(&visit).await?;
+    let [types, others] = tables(&visit, &book, false).await?;
+    let terms = book.versions.first().into_iter().flat_map(terms).skip(1);
+    Ok(super::bill::section()
+        .summary("Prices are without VAT, and billed by the second.")
+        .card(Card::new("Servers").with(types))
+        .card(Card::new("Storage and network").half().with(others))
+        .card(Card::new("Terms").half().with(Part::facts(terms)))
+        .card(
+            Card::new("Announced changes").with(scheduled(&book).or(Part::text("There are none."))),
+        )
+        .command(Command::new("price show")))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let book = get(&visit).await?;
+    let [type_table, others] = tables(&visit, &book, true).await?;
+    let current = book.versions.first().cloned().unwrap_or_default();
+    let mut page = Page::new("Prices")
+        .summary("Without VAT. Earlier usage keeps its price.")
+        .button(visit.button(Role::ClusterAdmin, "Add a type", "/prices/create"));
     if book.versions.len() > 1 {
         let cancel = visit.button(Role::ClusterAdmin, "Cancel all", "/prices/cancel");
         page = page.card(

@@ -1,14 +1,14 @@
 //! Snapshots: list, restore and delete. They are taken on an instance's page.
 
 use nube_client::error::Result;
-use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_present::text::time;
+use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::{
     DeleteSnapshotRequest, GetSnapshotRequest, ListSnapshotsRequest, RestoreSnapshotRequest,
     Snapshot,
 };
 
-use super::{instance, label, launch};
+use super::{label, launch, operation};
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
@@ -98,13 +98,7 @@ async fn restore(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         snapshot: visit.parameter("id"),
     };
-    let now = visit
-        .client
-        .without_deadline()
-        .slow(COPY_ATTEMPT_MAX)
-        .call("restore snapshot", request)
-        .await?;
-    Ok(instance::done(&now, "Restored the disk of"))
+    operation::copy(&visit, Work::Restore(request)).await
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {

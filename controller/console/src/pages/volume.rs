@@ -2,6 +2,7 @@
 
 mod action;
 mod backup;
+mod schedule;
 
 use nube_client::error::Result;
 use nube_present::resource::volume as words;
@@ -55,6 +56,7 @@ fn attach_or_detach(visit: &Visit, volume: &Volume) -> Button {
 fn tabbed(page: Page) -> Page {
     page.tab("Volumes", "/volumes")
         .tab("Backups", "/volumes/backups")
+        .tab("Schedules", "/volumes/schedules")
 }
 
 async fn list(visit: Visit) -> Result<Page> {

@@ -19,6 +19,12 @@ pub enum Control {
     /// Any of the choices.
     Checkboxes,
     Hidden,
+    /// Never sent back to the browser.
+    Password,
+    /// A small file, which the script submits in hexadecimal.
+    Picture,
+    /// A large file, which the script sends to the form's path followed by `/file`.
+    Upload,
 }
 
 #[derive(Debug, Clone)]

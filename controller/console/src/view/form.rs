@@ -17,6 +17,11 @@ impl Command {
         Self(vec![words.to_owned()])
     }
 
+    /// For a form that only the console has.
+    pub fn none() -> Self {
+        Self(Vec::new())
+    }
+
     pub fn argument(mut self, value: impl Display) -> Self {
         self.0.push(shell_word(&value.to_string()));
         self
@@ -176,15 +181,15 @@ impl Form {
         } else {
             "Summary"
         };
+        let has_aside = !command.0.is_empty();
         let aside = Card {
             parts: self.preview,
             ..Card::new(title)
         }
         .with(Part::Command(command));
         let page = Page::new(self.title).summary(self.summary).fixed();
-        page.parent(self.back.label, self.back.path)
-            .card(form)
-            .card(aside)
+        let page = page.parent(self.back.label, self.back.path).card(form);
+        if has_aside { page.card(aside) } else { page }
     }
 }
 

@@ -21,6 +21,7 @@ const TENANT: &[(&str, &[Entry])] = &[
             ("Scaling groups", "/groups"),
             ("Images", "/images"),
             ("SSH keys", "/ssh-keys"),
+            ("Operations", "/operations"),
         ],
     ),
     (
@@ -42,6 +43,7 @@ const TENANT: &[(&str, &[Entry])] = &[
         "Account",
         &[
             ("Bill", "/bill"),
+            ("Members", "/members"),
             ("Access keys", "/access-keys"),
             ("Audit", "/audit"),
         ],
@@ -55,7 +57,17 @@ const OPERATOR: (&str, &[Entry]) = (
         ("Controllers", "/controllers"),
         ("Health", "/health"),
         ("Projects", "/projects"),
+    ],
+);
+
+const OWNER: (&str, &[Entry]) = (
+    "Business",
+    &[
+        ("Customers", "/customers"),
+        ("Invoices", "/invoices"),
+        ("All instances", "/all-instances"),
         ("Prices", "/prices"),
+        ("Site and mail", "/site"),
     ],
 );
 
@@ -70,6 +82,7 @@ pub fn place_of(kind: &str, id: &str) -> String {
         "node" => own("/hosts"),
         "invoice" => own("/bill/invoices"),
         "project" => base_of(id),
+        "customer" => base_of(id) + "/customer",
         "snapshot" | "ssh_key" | "gateway" | "route_table" => {
             format!("/{}s", kind.replace('_', "-"))
         }
@@ -85,11 +98,17 @@ pub fn place_of(kind: &str, id: &str) -> String {
 struct Frame<'a> {
     visit: &'a Visit,
     page: &'a Page,
+    site: nube_proto::v1::SiteProfile,
 }
 
 impl Frame<'_> {
     fn menu(&self) -> Vec<(&'static str, &'static [Entry])> {
-        let operator = self.visit.has(Role::Operator).then_some(OPERATOR);
+        let operator = self
+            .visit
+            .has(Role::Operator)
+            .then_some([OWNER, OPERATOR])
+            .into_iter()
+            .flatten();
         TENANT.iter().copied().chain(operator).collect()
     }
 
@@ -143,7 +162,11 @@ impl Frame<'_> {
 }
 
 pub fn respond(visit: &Visit, status: StatusCode, page: &Page) -> Response {
-    let frame = Frame { visit, page };
+    let frame = Frame {
+        visit,
+        page,
+        site: visit.who.site.clone().unwrap_or_else(super::default_site),
+    };
     let mut response = super::html(status, &frame);
     let policy = frame.has_terminal().then_some(TERMINAL_POLICY);
     if let Some(policy) = policy.or(frame.has_screen().then_some(SCREEN_POLICY)) {

@@ -10,11 +10,15 @@ impl Value {
         // A dash is how a terminal shows that there is no value.
         let is_shown = text != "-" && value.items.is_empty();
         Self {
-            text: if is_shown { text } else { String::new() },
+            text: if is_shown {
+                super::for_browser(&text)
+            } else {
+                String::new()
+            },
             path: value.link.map(|(kind, id)| place_of(kind, &id)),
             badge: value.tone,
             is_code: value.is_code,
-            detail: value.detail,
+            detail: super::for_browser(&value.detail),
             chips: value.items,
             ..Self::default()
         }

@@ -117,7 +117,7 @@ fn invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     for invoice in ledger.invoices() {
         let document = &invoice.document;
         result.invoices += 1;
-        if !document.is_credit_note() && document.items() != ledger.recount(document.month) {
+        if !document.is_credit_note() && document.usage() != ledger.recount(document.month) {
             let text = format!("{} differs from the usage of its month", document.number);
             result.findings.push(text);
         }

@@ -64,8 +64,15 @@ type Positioned<'a> = Box<dyn Iterator<Item = Result<(u64, v1::Invoice), Status>
 
 fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -> Positioned<'_> {
     let start = only.map_or(first, |only| only.0.max(first));
-    let projects = ledger::projects(state, ProjectId(start));
-    let projects = projects.take_while(move |project| only.is_none_or(|only| only == *project));
+    let is_wanted = |project: &ProjectId| only.is_none_or(|only| only == *project);
+    // A project may have a one-off charge, and no usage.
+    let charged = state
+        .accounts
+        .range_from(ProjectId(start))
+        .map(|it| it.project);
+    let used = ledger::projects(state, ProjectId(start)).take_while(is_wanted);
+    let projects = std::collections::BTreeSet::from_iter(used.chain(charged.take_while(is_wanted)))
+        .into_iter();
     let drafts = projects.filter_map(move |project| invoice::draft(state, project, month));
     let drafts = drafts.filter(|draft| !draft.lines.is_empty());
     Box::new(drafts.map(|draft| Ok((draft.project.0, convert::draft(&draft)))))
@@ -102,6 +109,9 @@ pub fn list(
     let mut bytes = 0;
     for next in all {
         let (position, invoice) = next?;
+        if asked.unpaid && invoice.open_nanos() == 0 {
+            continue;
+        }
         if response.invoices.len() == size || bytes > MESSAGE_BYTES_MAX / 2 {
             response.next_page_token = page::encode(&position);
             break;

@@ -69,7 +69,7 @@ pub fn check(
     request: &v1::LaunchInstancesRequest,
     size: &mut InstanceType,
 ) -> Result<Volumes, Status> {
-    if request.volumes.len() > VOLUMES_PER_INSTANCE_MAX.into() {
+    if request.volumes.len() > usize::from(VOLUMES_PER_INSTANCE_MAX) {
         return Err(status::invalid(
             "volumes",
             format!("at most {VOLUMES_PER_INSTANCE_MAX}"),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`SERVER_NAME`], which all of Nube's programs use | the controller's identity |
 //! | one in the operator's `api_certificate` | that one |
+//! | the site's | the one from ACME, or for the authority the answer to its challenge |
 //! | any other | one from the cluster's CA for this controller's addresses, kept in memory |
 
 use std::fmt;
@@ -27,6 +28,32 @@ pub struct Certificates {
     names: Vec<String>,
     issued: Mutex<Option<(Life, Arc<CertifiedKey>)>>,
     supplied: Option<Mutex<Supplied>>,
+    pub acme: arc_swap::ArcSwap<FromAcme>,
+}
+
+#[derive(Default)]
+pub struct FromAcme {
+    pub issued: Option<Arc<CertifiedKey>>,
+    pub answer: Option<Arc<CertifiedKey>>,
+}
+
+impl FromAcme {
+    /// The self-signed certificate of RFC 8737.
+    pub fn answer(name: &str, digest: &[u8; 32]) -> anyhow::Result<Arc<CertifiedKey>> {
+        let (key, mut params) = (
+            rcgen::KeyPair::generate()?,
+            rcgen::CertificateParams::new([name.to_owned()])?,
+        );
+        params
+            .custom_extensions
+            .push(rcgen::CustomExtension::new_acme_identifier(digest));
+        let chain = vec![params.self_signed(&key)?.der().clone()];
+        let key = provider()
+            .key_provider
+            .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
+        // `from_der` would reject its critical extension.
+        Ok(Arc::new(CertifiedKey::new(chain, key)))
+    }
 }
 
 struct Supplied {
@@ -42,7 +69,7 @@ impl fmt::Debug for Certificates {
     }
 }
 
-fn certified(chain: &str, key: &str) -> anyhow::Result<Arc<CertifiedKey>> {
+pub fn certified(chain: &str, key: &str) -> anyhow::Result<Arc<CertifiedKey>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.context("`chain` holds no PEM certificate")?;
@@ -137,6 +164,7 @@ impl Certificates {
             issuer: Issuer::load(&config.ca, &config.ca_key)?,
             names: names(config),
             issued: Mutex::default(),
+            acme: Default::default(),
             supplied: supplied.transpose().context("api_certificate")?,
         })
     }
@@ -179,8 +207,17 @@ impl ResolvesServerCert for Certificates {
         if name == Some(SERVER_NAME) {
             return self.identity.resolve(hello);
         }
+        let acme = self.acme.load();
+        if hello
+            .alpn()
+            .is_some_and(|mut all| all.any(|it| it == super::ACME))
+        {
+            return acme.answer.clone();
+        }
         self.supplied()
-            .filter(|key| covers(key, name) == Some(true))
+            .into_iter()
+            .chain(acme.issued.clone())
+            .find(|key| covers(key, name) == Some(true))
             .or_else(|| {
                 let issued = self.issued();
                 issued

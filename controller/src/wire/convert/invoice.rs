@@ -1,11 +1,11 @@
 //! Converts invoices and their parties.
 
+use nube_billing::code;
 use nube_billing::invoice::{Document, Line};
 use nube_billing::party::{Party, Vat};
 use nube_billing::statement::Charge;
-use nube_billing::{UtcDay, code};
 use nube_proto::v1;
-use nube_state::invoice::{Invoice, credit, numbering, vat};
+use nube_state::invoice::{self, Invoice, numbering, vat};
 use nube_state::{State, account, books, closing};
 
 use super::billing::{nanos, unit};
@@ -33,7 +33,7 @@ fn category(vat: Vat) -> v1::VatCategory {
     }
 }
 
-fn line(line: &Line) -> v1::InvoiceLine {
+fn line(document: &Document, line: &Line) -> v1::InvoiceLine {
     use v1::InvoiceLineKind as Kind;
     let mut message = v1::InvoiceLine {
         exact_nanos: line.item.exact.0,
@@ -48,6 +48,8 @@ fn line(line: &Line) -> v1::InvoiceLine {
         } => {
             message.resource.clone_from(resource);
             message.set_unit(unit(resource));
+            message.description =
+                super::id_or_empty(document.types.as_ref().and_then(|it| it.get(resource)));
             (message.quantity, message.price_nanos) = (*quantity, nanos(*price));
             Kind::Usage
         }
@@ -62,6 +64,10 @@ fn line(line: &Line) -> v1::InvoiceLine {
         Charge::SpendingLimit => Kind::SpendingLimit,
         Charge::GrantedCredit => Kind::GrantedCredit,
         Charge::Correction => Kind::Correction,
+        Charge::OneOff(text) => {
+            message.description.clone_from(text);
+            Kind::Charge
+        }
     };
     message.set_kind(kind);
     message
@@ -86,7 +92,8 @@ pub fn draft(document: &Document) -> v1::Invoice {
         payment_terms: seller
             .map(|it| it.payment_terms.clone())
             .unwrap_or_default(),
-        lines: document.lines.iter().map(line).collect(),
+        lines: document.lines.iter().map(|it| line(document, it)).collect(),
+        wording: document.types.is_some().into(),
         net_nanos: document.net().0,
         vat_category: category(document.vat).into(),
         vat_basis_points: document.vat.basis_points(),
@@ -110,17 +117,9 @@ pub fn issued(state: &State, invoice: &Invoice) -> v1::Invoice {
         true => v1::InvoiceKind::CreditNote,
         false => v1::InvoiceKind::Invoice,
     };
-    let open = match document.is_credit_note() || invoice.paid_at.is_some() {
-        true => 0,
-        false => document
-            .due()
-            .saturating_sub(credit::credited_due(state, invoice))
-            .0
-            .max(0),
-    };
     v1::Invoice {
-        open_nanos: Some(open),
-        overdue: open > 0 && UtcDay::from(state.time) > document.due_day(),
+        open_nanos: Some(invoice::open(state, invoice).0),
+        overdue: invoice::overdue(state, invoice).0 > 0,
         follows: super::id_or_empty(document.follows),
         number: document.number.to_string(),
         kind: kind.into(),

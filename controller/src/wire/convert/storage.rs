@@ -4,6 +4,7 @@ use nube_proto::v1;
 use nube_state::backup::job;
 use nube_state::backup::schedule::BackupSchedule;
 use nube_state::operation::moves::Step;
+use nube_state::operation::task::{TaskKind, TaskStep};
 use nube_state::operation::{Status, Work};
 use nube_state::volume::{Backend, Content, Phase};
 use nube_state::{Backup, Kind, Operation, State, Volume};
@@ -165,6 +166,19 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
     use v1::OperationStep as Shown;
     let (kind, step) = match &operation.work {
         Work::Backup(_) => (v1::OperationKind::Backup, Shown::Copying),
+        Work::Task(it) => (
+            match it.kind {
+                TaskKind::Import => v1::OperationKind::Import,
+                TaskKind::Clone => v1::OperationKind::Clone,
+                TaskKind::Snapshot => v1::OperationKind::Snapshot,
+                TaskKind::Restore => v1::OperationKind::Restore,
+            },
+            match it.step {
+                TaskStep::Receiving => Shown::Receiving,
+                TaskStep::Converting => Shown::Converting,
+                TaskStep::Copying => Shown::Copying,
+            },
+        ),
         Work::Move(it) => (
             v1::OperationKind::Move,
             match it.step {
@@ -187,7 +201,7 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
         id: operation.id.to_string(),
         project_id: operation.project.to_string(),
         kind: kind.into(),
-        resource_id: operation.subject.to_string(),
+        resource_id: id_or_empty((!operation.is_import()).then_some(operation.subject)),
         resource_name: operation.name.to_string(),
         state: status.into(),
         step: step.into(),

@@ -447,6 +447,8 @@ pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, pr
             crate::label::forget(state, Kind::Backup, operation.id.0);
             if job.is_scheduled && job.part_of.is_none() && status == Status::Failed {
                 schedule::failed(state, operation.subject, problem);
+            } else if job.part_of.is_none() && status == Status::Failed {
+                schedule::report(state, operation.subject, problem);
             }
         }
         operation::end(state, operation, status, problem);

@@ -8,6 +8,7 @@ use nube_types::{OperationId, ProjectId, TimestampMs};
 use super::job::{self, StartBackup};
 use super::{Backup, Origin};
 use crate::event::Note;
+use crate::mail::{self, Topic};
 use crate::node::bounded;
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
@@ -144,6 +145,14 @@ pub(crate) fn run(
 }
 
 pub(super) fn failed(state: &mut State, origin: Origin, problem: &str) {
+    // Its retries would each send a mail.
+    if state
+        .backup_schedules
+        .get(&origin)
+        .is_some_and(|it| it.failures == 0)
+    {
+        report(state, origin, problem);
+    }
     let now = state.time;
     state.backup_schedules.update(&origin, |it| {
         let retry_at = now.0.saturating_add(RETRY_MS << it.failures.min(20));
@@ -185,4 +194,23 @@ pub(crate) fn note_set(state: &State, c: &SetBackupSchedule) -> Note {
         Origin::Volume(id) => Note::about::<Volume>("backup.schedule", state, &id),
     };
     note.of(c.project).detail(detail)
+}
+
+/// Mails the disk's project that its backup has failed.
+pub(super) fn report(state: &mut State, origin: Origin, problem: &str) {
+    let disk = match origin {
+        Origin::Instance(id) => state
+            .instances
+            .get(&id)
+            .filter(|it| it.desired != crate::DesiredState::Deleted)
+            .map(|it| (it.project, &it.name)),
+        Origin::Volume(id) => state.volumes.get(&id).map(|it| (it.project, &it.name)),
+    };
+    if let Some((project, name)) = disk {
+        mail::notify(
+            state,
+            project,
+            Topic::BackupFailed(name.clone(), bounded(problem)),
+        );
+    }
 }

@@ -91,7 +91,11 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
     let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
     if !is_kept || !trust::is_stranded(state, &instance) {
-        stop(state, instance, false, Reason::SpendingLimit.to_string());
+        let reason = match crate::account::of(state, instance.project).suspension {
+            Some(_) => Reason::Suspended,
+            None => Reason::SpendingLimit,
+        };
+        stop(state, instance, false, reason.to_string());
     }
 }
 

@@ -7,6 +7,7 @@ mod archives;
 mod budgets;
 mod catalog;
 mod clock;
+mod collection;
 mod credit_notes;
 mod files;
 #[path = "settings/groups.rs"]

@@ -566,6 +566,15 @@ fn route_refusals() -> impl Iterator<Item = Refusal> {
     blocked.into_iter().chain([duplicate])
 }
 
+fn site_refusals() -> impl Iterator<Item = Refusal> {
+    let absent = [Kind::Site, Kind::Mail].map(|kind| Refusal::NotFound {
+        kind,
+        reference: "what".to_owned(),
+    });
+    let refused = Refusal::LoginRefused("what".to_owned());
+    [Refusal::LinkInvalid, refused].into_iter().chain(absent)
+}
+
 fn storage_refusals() -> [Refusal; 3] {
     [Kind::Volume, Kind::Backup, Kind::Operation].map(|kind| Refusal::Conflict {
         kind,
@@ -731,6 +740,7 @@ fn outcomes() -> Vec<Outcome> {
         .chain([Outcome::Refused(of_kind(Kind::ScalingGroup))])
         .chain(storage_refusals().map(Outcome::Refused))
         .chain(route_refusals().map(Outcome::Refused))
+        .chain(site_refusals().map(Outcome::Refused))
         .collect()
 }
 

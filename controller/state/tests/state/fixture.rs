@@ -8,6 +8,7 @@ pub mod networks;
 pub mod recorded;
 pub mod routes;
 pub mod settings;
+pub mod site;
 pub mod storage;
 
 use nube_state::change_log::Scope;

@@ -12,6 +12,7 @@ mod property;
 mod routes;
 mod script;
 mod session;
+mod site;
 mod storage;
 mod tenancy;
 mod trust;

@@ -249,6 +249,37 @@ const CONSEQUENCES: [&str; 12] = [
     "webhook.failed",
 ];
 
+/// No authenticated client sends it, so a request id adds no audit record.
+fn is_internal(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::InitCluster(_)
+            | Command::Tick(_)
+            | Command::RegisterNode(_)
+            | Command::SetNodeReachable(_)
+            | Command::ReportInstances(_)
+            | Command::RegisterMembers(_)
+            | Command::CheckStateHash(_)
+            | Command::RedeemJoinToken(_)
+            | Command::FenceNode(_)
+            | Command::ReplaceInstance(_)
+            | Command::ReportTraffic(_)
+            | Command::ReportTargetHealth(_)
+            | Command::ReportKeys(_)
+            | Command::EnforceBudget(_)
+            | Command::SealMonth(_)
+            | Command::IssueInvoices(_)
+            | Command::ArchiveRows(_)
+            | Command::RecordDelivery(_)
+            | Command::StepScalingGroup(_)
+            | Command::AutoscaleGroup(_)
+            | Command::RecordOrder(_)
+            | Command::LogIn(_)
+            | Command::RefuseLogin(_)
+            | Command::ReportTask(..)
+    ) || storage::is_internal(command)
+}
+
 /// C19: nothing is added beyond a quota, and every mutation that
 /// took effect left exactly one audit record.
 fn quota_and_audit_hold(
@@ -279,29 +310,7 @@ fn quota_and_audit_hold(
         .filter(|event| !event.action.ends_with(".state"))
         .filter(|event| !CONSEQUENCES.contains(&event.action.as_str()))
         .count();
-    let internal = matches!(
-        envelope.command,
-        Command::InitCluster(_)
-            | Command::Tick(_)
-            | Command::RegisterNode(_)
-            | Command::SetNodeReachable(_)
-            | Command::ReportInstances(_)
-            | Command::RegisterMembers(_)
-            | Command::CheckStateHash(_)
-            | Command::RedeemJoinToken(_)
-            | Command::FenceNode(_)
-            | Command::ReplaceInstance(_)
-            | Command::ReportTraffic(_)
-            | Command::ReportTargetHealth(_)
-            | Command::ReportKeys(_)
-            | Command::EnforceBudget(_)
-            | Command::SealMonth(_)
-            | Command::IssueInvoices(_)
-            | Command::ArchiveRows(_)
-            | Command::RecordDelivery(_)
-            | Command::StepScalingGroup(_)
-            | Command::AutoscaleGroup(_)
-    ) || storage::is_internal(&envelope.command);
+    let internal = is_internal(&envelope.command);
     // A join has no request id, and is audited once.
     let spent = |state: &State| {
         state
@@ -312,8 +321,9 @@ fn quota_and_audit_hold(
     };
     let further = match envelope.command {
         Command::RedeemJoinToken(_) => spent(after) - spent(before),
-        // The user, the role and the key.
-        Command::OnboardProject(_) if effective => 3,
+        // The user, the role and the key or the first login.
+        Command::OnboardProject(_) | Command::LogIn(_) if effective => 3,
+        Command::RecordOrder(_) | Command::RefuseLogin(_) if effective => 1,
         _ => 0,
     };
     let expected = further + usize::from(effective && envelope.request.is_some() && !internal);

@@ -1,7 +1,7 @@
 //! Checks that everything billable has a price, that months close, that invoices will be right, and
 //! that the controllers store the files that are paid for.
 
-use nube_proto::v1::{Account, BillingDetails, PriceBook, StorageCheck};
+use nube_proto::v1::{Account, BillingDetails, PriceBook, Site, StorageCheck};
 
 use super::Check;
 use crate::text::{bytes, plural};
@@ -100,6 +100,24 @@ pub fn stored_files(stores: &[(String, StorageCheck)]) -> Option<Check> {
     let (paid, waiting) = (bytes(it.accounted_bytes), bytes(it.unreferenced_bytes));
     let found = format!("{paid} in the account, {waiting} await removal");
     Some(Check::ok("bill", "stored files", found))
+}
+
+/// Warnings about the mail and the certificate that customers get; none if both are in order.
+pub fn site(site: &Site) -> Vec<Check> {
+    let mail = (site.failing_mail > 0).then(|| {
+        let found = plural(site.failing_mail as usize, "message") + " not delivered";
+        Check::warn(
+            "bill",
+            "mail",
+            found,
+            "`cloudctl mail list` shows the causes",
+        )
+    });
+    let todo = "remove the cause; `cloudctl site set --acme DIRECTORY` then orders at once";
+    let problem = Some(&site.certificate_problem).filter(|it| !it.is_empty());
+    mail.into_iter()
+        .chain(problem.map(|it| Check::warn("bill", "site certificate", it, todo)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use nube_proto::v1::{Invoice, InvoiceKind, InvoiceLineKind, Party, VatCategory};
 use nube_types::Nanos;
 
-use super::{decimal, describe, payment, quantity, rounded, title};
-use crate::text::{escape, money, percent};
+use super::{decimal, describe, payment, quantity_with, rounded, title};
+use crate::text::{country, escape, money, percent};
 
 /// Description, quantity, unit, unit price and amount.
 pub type Row = [String; 5];
@@ -27,6 +27,7 @@ pub struct Document {
 impl Document {
     pub fn new(invoice: &Invoice) -> Self {
         let currency = escape(&invoice.currency);
+        let address = |it| address(it, invoice.wording);
         let seller = invoice.seller.iter().map(|it| ("Seller", address(it)));
         let project = || vec![escape(&invoice.project_name)];
         let buyer = invoice.buyer.as_ref().map_or_else(project, address);
@@ -114,13 +115,20 @@ fn labeled(values: &[(&str, &str)]) -> Vec<String> {
         .collect()
 }
 
-fn address(party: &Party) -> Vec<String> {
+fn address(party: &Party, wording: u32) -> Vec<String> {
     let city = format!("{} {}", party.postal_code, party.city);
     labeled(&[
         ("", party.name.as_str()),
         ("", party.street.as_str()),
         ("", city.trim()),
-        ("", party.country.as_str()),
+        (
+            "",
+            if wording > 0 {
+                country(&party.country)
+            } else {
+                &party.country
+            },
+        ),
         ("VAT ID: ", party.vat_id.as_str()),
         ("Registration: ", party.registration.as_str()),
         ("", party.email.as_str()),
@@ -153,10 +161,13 @@ fn rows(invoice: &Invoice) -> Vec<Row> {
     let prices = invoice.lines.iter().map(|line| money(line.price_nanos, 0));
     let needed = prices.filter_map(|price| Some(price.split_once('.')?.1.len() as u32));
     let decimals = needed.fold(invoice.decimals.min(9), u32::max);
+    // Three decimals read as thousands where a point separates those.
+    let three = if invoice.wording > 0 { 4 } else { 3 };
+    let decimals = if decimals == 3 { three } else { decimals };
     let rows = invoice.lines.iter().map(|line| {
         let ((count, unit), price) = match line.kind() {
             InvoiceLineKind::Usage => (
-                quantity(line),
+                quantity_with(line, three),
                 decimal(line.price_nanos.into(), Nanos::PER_UNIT, decimals),
             ),
             _ => ((String::new(), ""), String::new()),

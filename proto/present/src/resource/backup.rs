@@ -85,3 +85,10 @@ impl View for BackupSchedule {
             .with("+DISKS", if self.all_disks { "all" } else { "one" })
     }
 }
+
+/// The seconds between a schedule's backups.
+pub fn parse_interval(text: &str) -> Result<u64, &'static str> {
+    crate::expiry::parse_span(&text.to_ascii_lowercase().replace(' ', ""))
+        .filter(|seconds| nube_types::limits::BACKUP_EVERY_S.contains(seconds))
+        .ok_or("a time from 15m to 366d, such as 6h or 1d")
+}

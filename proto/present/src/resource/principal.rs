@@ -1,6 +1,6 @@
 //! Users and service accounts.
 
-use nube_proto::v1::{Principal, RoleBinding};
+use nube_proto::v1::{Invitation, Principal, RoleBinding};
 
 use crate::text::{enum_word, or_dash, role, time};
 use crate::view::{Fields, View};
@@ -39,9 +39,78 @@ impl View for Principal {
         Fields::of("name", &self.name)
             .with("id", &self.id)
             .with("kind", kind(self))
+            .with("e-mail", &self.email)
+            .with("issuer", &self.issuer)
             .with("created", time(self.created_at_ms))
             .with("revision", self.revision)
             .with("roles", bindings(&self.roles).join(" "))
             .with_if(self.roles.is_empty(), "roles", "none: it may do nothing")
+    }
+}
+
+/// The address of a person, or else the name.
+pub fn title(principal: &Principal) -> &str {
+    if principal.email.is_empty() {
+        &principal.name
+    } else {
+        &principal.email
+    }
+}
+
+/// A principal with its role in one scope.
+pub struct Member<'a>(pub &'a Principal, pub &'a RoleBinding);
+
+impl<'a> Member<'a> {
+    /// Those of a project, or for an empty id those of the cluster.
+    pub fn all(principals: &'a [Principal], project_id: &str) -> Vec<Self> {
+        let bound = principals.iter().filter_map(|it| {
+            Some(Self(
+                it,
+                it.roles.iter().find(|it| it.project_id == project_id)?,
+            ))
+        });
+        let mut all = Vec::from_iter(bound);
+        all.sort_by_key(|it| title(it.0));
+        all
+    }
+}
+
+impl View for Member<'_> {
+    const NONE: &'static str = "no members; `cloudctl invite EMAIL` adds one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let login = match self.0 {
+            it if it.asleep => "not confirmed since the restore",
+            it if !it.issuer.is_empty() => "identity provider",
+            it if it.totp => "password and one-time code",
+            it if it.email.is_empty() => "access key",
+            _ => "password",
+        };
+        Fields::of("MEMBER", title(self.0))
+            .with("ROLE", role(self.1.role()))
+            .with("LOGIN", login)
+            .with("*NAME|Name in the audit log", &self.0.name)
+    }
+}
+
+impl View for Invitation {
+    const NONE: &str = "no open invitations";
+
+    fn columns(&self, _: u64) -> Fields {
+        let scope = if self.project_name.is_empty() {
+            "cluster "
+        } else {
+            ""
+        };
+        Fields::of(
+            "INVITED",
+            if self.email.is_empty() {
+                &self.id
+            } else {
+                &self.email
+            },
+        )
+        .with("ROLE", format!("{scope}{}", role(self.role())))
+        .with("EXPIRES", time(self.expires_at_ms))
     }
 }

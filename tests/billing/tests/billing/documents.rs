@@ -125,6 +125,7 @@ pub fn the_console_downloads(cluster: &Cluster, number: &str) -> Result<()> {
     let by_cli = cluster.download(&config, number, "pdf")?;
     let browser = cluster.browser()?;
     browser.open("/")?;
+    browser.click("#with-key")?;
     browser.fill("_key", fs::read_to_string(cluster.file(TOKEN))?.trim())?;
     browser.click("form .primary")?;
     browser.wait_until("document.querySelector('#live[data-state=live]')")?;

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 /// include which.
 const ALLOWED: &str = "
 AccessKeyService: ConfirmAccessKey a, CreateAccessKey s, DeleteAccessKey s, ListAccessKeys s, WhoAmI s
-AccessKeyService: CreateSession s, EndSession s, GetAwsCredentials s
+AccessKeyService: CreateSession s, EndSession s, GetAwsCredentials s, RotateAccessKey s
 AddressService: AddAddressPool o, AllocateAddress m, AssociateAddress m, DisassociateAddress m
 AddressService: GetAddress v, ListAddresses v, ListAddressPools o, ReleaseAddress m
 AddressService: RemoveAddressPool o
@@ -33,6 +33,7 @@ BackupService: ListBackupSchedules v, SetBackupSchedule m, VerifyBackup m
 BillingService: ExplainBillLine v, GetBill v, GetReport v, ListUsage v, ReadUsageFeed v
 BillingService: CheckStorage o, VerifyBill v
 BudgetService: AddCredit a, GetBudget v, ListAccounts o, SetBudget p, SetPrepaid a
+BudgetService: SetCharge a, SetSuspended a
 ClusterService: BackupCluster a, CreateJoinToken a, GetCluster o, PromoteMember a
 ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertificates a
 ClusterService: SetNodeCeiling a
@@ -53,6 +54,9 @@ JoinService: Join *, RenewCertificate AC
 LabelService: GetLabels v, SetLabels m
 LoadBalancerService: CreateLoadBalancer m, DeleteLoadBalancer m, GetLoadBalancer v
 LoadBalancerService: ListLoadBalancers v, SetTargetDraining m
+LoginService: AcceptLink *, BeginProviderLogin *, FinishProviderLogin *, GetLink *, LogIn *
+LoginService: LogInTerminal *, RequestReset *
+LoginService: ApproveTerminal s, ChangeLoginSettings s, GetLoginSettings s
 MetricsService: GetInstanceMetrics v, ListInstanceMetrics v
 NetworkService: CreateNetwork m, DeleteNetwork m, ExplainPath v, GetNetwork v, GetNetworkMap v
 NetworkService: ListNetworks v, SetInternetGateway m
@@ -62,6 +66,7 @@ OperationService: CancelOperation m, EvacuateNode o, GetOperation v, ListOperati
 OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
 PeerService: Forward C, ReadClock C
+PersonService: CancelInvitation p, ConfirmPerson a, CreateResetLink a, Invite p, ListInvitations p
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p
 ProjectService: CreateProject a, DeleteProject a, GetProject v, ListProjects v
@@ -74,11 +79,14 @@ ScalingGroupService: ListScalingGroupMembers v, ListScalingGroups v, UpdateScali
 SecurityGroupService: AddSecurityRule m, CreateSecurityGroup m, DeleteSecurityGroup m
 SecurityGroupService: GetSecurityGroup v, ListSecurityGroups v, RemoveSecurityRule m
 SecurityGroupService: ChangeSecurityRules m, SetInstanceSecurityGroups m
+SiteService: DiscardMail a, GetSite o, GetSiteProfile *, ListMail o, RetryMail a, TestMail a
+SiteService: UpdateSite a
 SnapshotService: CreateSnapshot m, DeleteSnapshot m, GetSnapshot v, ListSnapshots v
 SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SshKeyService: RevokeSshKey m
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v, SetSubnetPublicAddresses m
+TaskService: GetCatalog v, ImportImage m, StartCopy m, UploadImage m
 VmService: BootFromCd m, EjectCd m, GetPassword m, GetScreenshot m, InsertCd m, OpenScreen m
 VmService: RescueInstance m, UnrescueInstance m
 VolumeService: AttachVolume m, CreateVolume m, DeleteVolume m, DetachVolume m, GetVolume v
@@ -408,6 +416,12 @@ fn bad_values(field: &FieldDescriptor) -> Vec<(&'static str, Value)> {
 const A_QUOTE: &str = "a quote";
 /// Filter fields. They are only compared with stored values, so any printable text is valid.
 const SEARCHED: [&str; 3] = ["resource", "actor", "search"];
+/// A quote is valid here, so only that row gets an invalid logo. In the base request, the logo
+/// would hide the validation of every other field.
+const SITE_TEXTS: [&str; 2] = [
+    "nube.v1.UpdateSiteRequest.name",
+    "nube.v1.UpdateSiteRequest.support",
+];
 
 /// Fields that accept the largest number or arbitrary text.
 const LEGAL: [(&str, &str); 9] = [
@@ -506,6 +520,9 @@ fn billing_base(method: &str) -> serde_json::Value {
             serde_json::json!({"version": {}})
         }
         "WebhookService/CreateWebhook" => serde_json::json!({"name": "spoilt"}),
+        "PersonService/Invite" => {
+            serde_json::json!({"email": "spoilt@example.com", "role": "ACCESS_ROLE_VIEWER"})
+        }
         _ => serde_json::json!({}),
     }
 }
@@ -548,6 +565,9 @@ async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Res
                     continue;
                 }
                 let mut message = build(method)?;
+                if what == A_QUOTE && SITE_TEXTS.contains(&field.full_name()) {
+                    message.set_field_by_name("logo", Value::Bytes(Bytes::from_static(b"no PNG")));
+                }
                 let value = if field.is_list() {
                     Value::List(vec![value])
                 } else {

@@ -13,6 +13,7 @@ mod inputs;
 mod leader_kills;
 mod membership;
 mod partitions;
+mod people;
 mod renewal;
 mod replace;
 mod scaling_group;

@@ -45,6 +45,7 @@ mod restore;
 mod scaling_group;
 mod scenario;
 mod screen;
+mod site;
 mod slow_link;
 mod snapshot;
 mod system_container;

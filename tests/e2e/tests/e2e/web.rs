@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod crawl;
+mod customer;
 mod scenario;
 mod screen;
 
@@ -29,6 +30,7 @@ fn new_public_key(cloud: &Cloud, name: &str) -> Result<String> {
 
 /// The browser is at the login page.
 fn log_in(browser: &Browser, login: &Login) -> Result<()> {
+    browser.click("#with-key")?;
     browser.fill("_key", &login.token)?;
     browser.click("form .primary")?;
     wait_until_live(browser)

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_billing::invoice::{Document, is_billable};
-use nube_billing::{Transition, UsageInterval};
+use nube_billing::{Transition, UsageInterval, UtcMonth};
 use nube_controller::archive::blob_of;
 use nube_state::archive::Contents;
 use nube_state::budget::{self, Action};
 use nube_state::command::PowerAction;
 use nube_state::ledger::Ledger;
 use nube_state::{
-    Blob, Command, DesiredState, Outcome, Refusal, State, books, codec, instance_type,
+    Blob, Command, DesiredState, Outcome, Refusal, State, account, books, codec, instance_type,
 };
 use nube_types::ProjectId;
 
@@ -24,6 +24,8 @@ pub struct Books {
     files: BTreeMap<[u8; 32], Vec<u8>>,
     /// Every document as it was issued.
     issued: Vec<Document>,
+    /// The months with a one-off charge. Clients remove none.
+    charged: BTreeSet<(ProjectId, UtcMonth)>,
     /// How often the leader has stopped instances for a hard limit.
     pub stops: u64,
     pub marks: Marks,
@@ -153,6 +155,15 @@ impl Books {
             (_, Outcome::Refused(Refusal::SpendingLimit { .. })) => {
                 "a spending limit refused a call"
             }
+            (Command::SetCharge(project, ..), Outcome::Done) => {
+                let month = UtcMonth::of(state.time);
+                // A request that is repeated in the next month adds nothing to it.
+                if !account::charge::of(state, *project, month).is_empty() {
+                    self.charged.insert((*project, month));
+                }
+                "a one-off charge was set"
+            }
+            (Command::SuspendProject(_, Some(_)), Outcome::Done) => "a project was suspended",
             (Command::SealMonth(_), Outcome::Done) => "a month was sealed",
             (Command::IssueInvoices(_), _) if self.issued.len() > known => "an invoice was issued",
             (Command::CreditInvoice(_), _) if self.issued.len() > known => {
@@ -201,7 +212,7 @@ impl Books {
         let mut months = BTreeSet::new();
         for document in own.filter(|it| !it.is_credit_note()) {
             let (number, month) = (document.number, document.month);
-            let (billed, used) = (document.items(), ledger.items(month));
+            let (billed, used) = (document.usage(), ledger.items(month));
             hold("D8", billed == used, || {
                 format!("{number} has {billed:?}, but the ledger has {used:?}")
             });
@@ -213,7 +224,8 @@ impl Books {
         // A run closes at most one month.
         let sealed = books::of(state).sealed;
         if let Some(month) = sealed.filter(|it| *it < books::first_uninvoiced(state, project)) {
-            let is_owed = is_billable(&ledger.items(month), &state.prices.currency);
+            let is_owed = is_billable(&ledger.items(month), &state.prices.currency)
+                || self.charged.contains(&(project, month));
             hold("D8", is_owed == months.contains(&month), || {
                 format!("{project} owes for {month}: {is_owed}; it is invoiced for {months:?}")
             });

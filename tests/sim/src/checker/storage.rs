@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use nube_state::operation::{Operation, Status};
+use nube_state::operation::{Operation, Status, Work};
 use nube_state::volume::Phase;
 use nube_state::{Command, Outcome, State};
 use nube_types::{InstanceId, VolumeId};
@@ -50,6 +50,7 @@ impl Storage {
 fn ending(operation: &Operation) -> Option<&'static str> {
     Some(match (operation.status, operation.as_move()) {
         (Status::Running, _) => return None,
+        _ if matches!(operation.work, Work::Task(_)) => "a task ended",
         (Status::Cancelled, _) => "an operation was cancelled",
         (Status::Failed, Some(_)) => "a move failed",
         (Status::Failed, None) => "a backup failed",

@@ -53,7 +53,9 @@ fn unblock(state: &State, project: ProjectId) -> Option<Command> {
         let retired = books::of(state).retired_types.first()?;
         return Some(Command::SetInstanceTypeRetired(retired.clone(), false));
     }
-    Some(match account::of(state, project).is_exhausted {
+    let account = account::of(state, project);
+    Some(match account.is_exhausted {
+        _ if account.suspension.is_some() => Command::SuspendProject(project, None),
         true => Command::SetPrepaid(project, false),
         false => Command::SetBudget(project, None),
     })

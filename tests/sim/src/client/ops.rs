@@ -20,7 +20,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::networks::{self, Port};
-use super::{Client, Known, billing, groups, settings, storage};
+use super::{Client, Known, billing, groups, settings, site, storage};
 use crate::checker::Checker;
 use crate::controller::leader::PROJECT;
 use crate::scenario::Scenario;
@@ -400,12 +400,13 @@ pub fn draw(random: &mut StdRng, client: &mut Client, check: &Checker, scenario:
         let name = fresh("image", known);
         return Op::RegisterImage { project, name };
     }
-    let parts: [(bool, &str, Draw); 5] = [
+    let parts: [(bool, &str, Draw); 6] = [
         (scenario.bills, "b", billing::draw),
         (scenario.edits, "e", settings::draw),
         (scenario.groups, "g", groups::draw),
         (scenario.storage, "s", storage::draw),
         (scenario.networks, "n", networks::draw),
+        (scenario.bills, "w", site::draw),
     ];
     for (is_on, prefix, draw) in parts {
         if is_on && let Some(command) = draw(random, state, project, &fresh(prefix, known)) {

@@ -10,7 +10,7 @@ use nube_present::text::bytes;
 use nube_proto::v1::{GetInstanceMetricsRequest, InstanceMetrics, InstanceState, MetricsSample};
 
 use super::{command, frame, get, path};
-use crate::view::{Button, Card, Page, Part, Tone};
+use crate::view::{Button, Card, Choice, Field, Page, Part, Tone};
 use crate::visit::{Role, Visit};
 
 const EVENTS_MAX: usize = 500;
@@ -25,7 +25,7 @@ pub async fn usage(visit: Visit) -> Result<Page> {
     let request = GetInstanceMetricsRequest {
         instance: instance.id.clone(),
     };
-    let metrics = visit.client.call("show usage", request).await?;
+    let mut metrics = visit.client.call("show usage", request).await?;
     let mut page = frame(&visit, &instance)
         .command(command("top", &instance))
         .every(10);
@@ -37,6 +37,16 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         let empty = Part::empty("No measurements in the last hour", text, None);
         return Ok(page.card(Card::untitled().with(empty)));
     }
+    let range_ms = u64::from(visit.number::<u16>("minutes")?.unwrap_or(60)) * 60_000;
+    let end_ms = metrics.history.last().map_or(0, |it| it.time_ms);
+    metrics
+        .history
+        .retain(|it| end_ms.saturating_sub(it.time_ms) <= range_ms);
+    let ranges = [60, 30, 10].map(|it| Choice::new(it, format!("Last {it} minutes")));
+    page = page.card(Card::untitled().with(Part::filter(
+        &visit,
+        [Field::select("minutes", "Range", ranges)],
+    )));
     Ok(charts(&metrics).into_iter().fold(page, Page::card))
 }
 
@@ -52,7 +62,7 @@ fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
             Some(format!("{name} now: {now}"))
         });
         let picture = Part::Picture {
-            label: format!("{title} in the last hour"),
+            label: format!("{title} over time"),
             svg: series::svg(&series.collect::<Vec<_>>(), top, format),
         };
         let now = Part::text(now.collect::<Vec<_>>().join(" · "));

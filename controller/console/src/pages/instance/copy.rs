@@ -1,21 +1,19 @@
 //! The actions that copy an instance's disk: clone, snapshot and move.
 
 use nube_client::error::Result;
-use nube_client::instance::COPY_ATTEMPT_MAX;
-use nube_present::resource::image::consistency;
+use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::{
     CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
 };
 
 use super::{command, form, get, path};
 use crate::action::Done;
-use crate::pages::launch;
+use crate::pages::{launch, operation};
 use crate::values::segment;
 use crate::view::{Command, Control, Field, Form, Part, Tone};
 use crate::visit::{Role, Visit};
 
-const PATIENCE: &str = "A running instance keeps running. A large disk takes minutes to copy; \
-                        keep this page open until then.";
+const PATIENCE: &str = "A running instance keeps running. The disk is copied in the background.";
 
 fn name_field(example: &str) -> Field {
     Field::text("name", "Name")
@@ -45,13 +43,7 @@ pub async fn clone(visit: Visit) -> Result<Done> {
         incremental: true,
         ..Default::default()
     };
-    let made = visit
-        .client
-        .without_deadline()
-        .slow(COPY_ATTEMPT_MAX)
-        .call("clone", request)
-        .await?;
-    Ok(launch::launched(&made.instances))
+    operation::copy(&visit, Work::Clone(request)).await
 }
 
 pub async fn snapshot_form(visit: Visit) -> Result<Form> {
@@ -73,14 +65,7 @@ pub async fn snapshot(visit: Visit) -> Result<Done> {
         incremental: true,
         ..Default::default()
     };
-    let made = visit
-        .client
-        .without_deadline()
-        .slow(COPY_ATTEMPT_MAX)
-        .call("create snapshot", request)
-        .await?;
-    let notice = format!("Created `{}`, {}.", made.name, consistency(made.disk_use()));
-    Ok(Done::go("/snapshots", notice))
+    operation::copy(&visit, Work::Snapshot(request)).await
 }
 
 pub async fn move_form(visit: Visit) -> Result<Form> {

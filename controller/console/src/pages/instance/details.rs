@@ -25,7 +25,9 @@ pub async fn show(visit: Visit) -> Result<Page> {
     if !instance.reason.is_empty() {
         let is_failed = instance.state() == InstanceState::Failed;
         let tone = if is_failed { Tone::Bad } else { Tone::Warning };
-        page = page.card(Card::untitled().with(Part::note(tone, &instance.reason)));
+        page = page.card(
+            Card::untitled().with(Part::note(tone, crate::view::for_browser(&instance.reason))),
+        );
     }
     for note in nube_present::hardware::notes(&instance) {
         page = page.card(Card::untitled().with(Part::note(

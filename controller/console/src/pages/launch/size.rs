@@ -81,12 +81,12 @@ fn choice(size: &InstanceType) -> Choice {
         "VM"
     };
     Choice::plain(&size.name).detail(format!(
-        "{kind} · {} vCPU · {} memory\n{} disk · {} {} per month",
+        "{} {} per month\n{kind} · {} vCPU\n{} memory\n{} disk",
+        amount(size.price_nanos_per_month),
+        size.currency,
         size.vcpus,
         mib(size.memory_mib),
-        mib(size.disk_mib),
-        amount(size.price_nanos_per_month),
-        size.currency
+        mib(size.disk_mib)
     ))
 }
 

@@ -9,7 +9,7 @@ use nube_proto::v1::{
     ListBackupsRequest, ListOperationsRequest, OperationKind, OperationState, Volume,
 };
 
-use super::{action, button, path, tabbed};
+use super::{action, button, path, schedule, tabbed};
 use crate::action::Done;
 use crate::route::Route;
 use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone};
@@ -20,6 +20,13 @@ const LIST: &str = "/volumes/backups";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(LIST, list),
+        Route::page(schedule::PATH, schedule::list),
+        Route::action("/volumes/schedules/set", schedule::set_form, schedule::set),
+        Route::action(
+            "/volumes/schedules/{id}/delete",
+            schedule::delete_form,
+            schedule::delete,
+        ),
         Route::action("/volumes/{id}/back-up", create_form, create),
         Route::action("/volumes/backups/{id}/restore", restore_form, restore),
         Route::action("/volumes/backups/{id}/delete", delete_form, delete),

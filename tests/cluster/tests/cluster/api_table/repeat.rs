@@ -11,6 +11,8 @@ use nube_cluster_tests::api::Api;
 use nube_cluster_tests::raw;
 use nube_harness::Cloud;
 use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON};
+use nube_proto::v1;
+use nube_proto::v1::site_service_client::SiteServiceClient;
 use prost_reflect::prost::Message;
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MapKey, MethodDescriptor, ReflectMessage, Value,
@@ -19,10 +21,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{send, short};
+use crate::people::Site;
 
 /// A valid request for each mutation, in dependency order. `$x-` is the last id with that prefix in
-/// a response, and [`placeholders`] has the other `$` words. A mutation without a row gets 1 for
-/// each number and `something` for each string, which suffices for a simple resource.
+/// a response, and [`placeholders`] and [`follow_up`] have the other `$` words. A mutation without
+/// a row gets 1 for each number and `something` for each string, enough for a simple resource.
 const CALLS: &[(&str, &str)] = &[
     ("ProjectService/CreateProject", r#"{"name": "again"}"#),
     (
@@ -56,9 +59,27 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"access_key": "$ak-"}"#,
     ),
     (
+        "AccessKeyService/RotateAccessKey",
+        r#"{"access_key": "$ak-"}"#,
+    ),
+    (
         "AccessKeyService/DeleteAccessKey",
         r#"{"access_key": "$ak-"}"#,
     ),
+    // Before there is a mail server, so that the response has the secret link.
+    (
+        "PersonService/Invite",
+        r#"{"email": "dora@example.com", "role": "ACCESS_ROLE_ADMIN"}"#,
+    ),
+    (
+        "PersonService/CancelInvitation",
+        r#"{"invitation": "$inv-"}"#,
+    ),
+    (
+        "PersonService/CreateResetLink",
+        r#"{"principal": "$person"}"#,
+    ),
+    ("PersonService/ConfirmPerson", r#"{"principal": "$person"}"#),
     (
         "ClusterService/CreateJoinToken",
         r#"{"role": "JOIN_ROLE_CONTROLLER", "name": "newcomer"}"#,
@@ -209,6 +230,10 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"snapshot": "before"}"#,
     ),
     (
+        "TaskService/StartCopy",
+        r#"{"restore": {"snapshot": "before"}}"#,
+    ),
+    (
         "SnapshotService/DeleteSnapshot",
         r#"{"snapshot": "before"}"#,
     ),
@@ -315,6 +340,10 @@ const CALLS: &[(&str, &str)] = &[
         "BudgetService/AddCredit",
         r#"{"amount_nanos": "100000000000"}"#,
     ),
+    (
+        "BudgetService/SetCharge",
+        r#"{"description": "Setup", "amount_nanos": "5000000000"}"#,
+    ),
     ("BudgetService/SetPrepaid", r#"{"prepaid": true}"#),
     (
         "InvoiceService/SetSeller",
@@ -352,6 +381,18 @@ const CALLS: &[(&str, &str)] = &[
     ),
     ("WebhookService/TestWebhook", r#"{"webhook": "alerts"}"#),
     ("WebhookService/DeleteWebhook", r#"{"webhook": "alerts"}"#),
+    // The receiver never answers, so the import keeps running and the mail stays queued.
+    (
+        "TaskService/ImportImage",
+        r#"{"name": "fetched", "source": "http://$receiver/disk.qcow2"}"#,
+    ),
+    (
+        "SiteService/UpdateSite",
+        r#"{"mail": {"url": "smtp+plain://$receiver", "from": "cloud@example.com"}}"#,
+    ),
+    ("SiteService/TestMail", r#"{"email": "ann@example.com"}"#),
+    ("SiteService/RetryMail", r#"{"mail": "$mail"}"#),
+    ("SiteService/DiscardMail", r#"{"mail": "$mail"}"#),
     (
         "ClusterService/SetNodeCeiling",
         r#"{"node": "node-1", "ceiling": {"vcpus": 64}}"#,
@@ -366,6 +407,11 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"node": "node-1", "disk": "i-0000000000000001"}"#,
     ),
     ("OperationService/EvacuateNode", r#"{"node": "node-1"}"#),
+    // Late, because the project can create nothing afterwards.
+    (
+        "BudgetService/SetSuspended",
+        r#"{"suspended": true, "reason": "unpaid"}"#,
+    ),
     // Locks `cloudctl` out, so the caller has to issue a new certificate afterwards.
     ("ClusterService/RevokeOperatorCertificates", "{}"),
     // Last, because no other call finds a host afterwards.
@@ -380,6 +426,8 @@ const NOT_STORED: [&str; 2] = [
     "AccessKeyService/EndSession",
     "InstanceService/PreviewLaunch",
 ];
+/// No access key can call it, so `people` repeats it instead.
+const NEEDS_LOGIN: &str = "LoginService/ApproveTerminal";
 /// This cluster cannot remove its only member, has no invoice, no unknown disk and no second host.
 /// These calls fail for the admin too, so they show only that weaker keys are refused before any lookup.
 const IMPOSSIBLE: [&str; 6] = [
@@ -565,11 +613,15 @@ fn simplest(method: &MethodDescriptor) -> String {
     serde_json::Value::Object(values.collect()).to_string()
 }
 
-/// An image record, a changed price version, and the address of a webhook receiver.
-fn placeholders(
+/// An image record, a changed price version, a person, and the address of a receiver.
+async fn placeholders(
     cloud: &Cloud,
     receiver: &TcpListener,
-) -> anyhow::Result<[(&'static str, String); 4]> {
+) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let site = Site::of(cloud).await?;
+    let person = site
+        .join("erin@example.com", "default", v1::AccessRole::Viewer)
+        .await?;
     let disc = format!("{}/disc.iso", cloud.dir().display());
     nube_harness::shell(&format!("xorriso -outdev {disc} -mkdir /empty --"))?;
     cloud.ctl(&["image", "import", &disc, "--name", "disc"])?;
@@ -578,7 +630,8 @@ fn placeholders(
     let book = cloud.json(&["price", "show"])?;
     let prices =
         serde_json::json!({"minimum_seconds": 30, "prices": book["versions"][0]["prices"]});
-    Ok([
+    Ok(vec![
+        ("$person", site.id_of(&person).await?),
         ("$image", image.to_string()),
         (
             "$month",
@@ -587,6 +640,40 @@ fn placeholders(
         ("$prices", prices.to_string()),
         ("$receiver", receiver.local_addr()?.to_string()),
     ])
+}
+
+/// Prepares for the rows after this one, and returns a placeholder that they need.
+async fn follow_up(
+    cloud: &Cloud,
+    admin: &Key,
+    name: &str,
+    seen: &[String],
+) -> anyhow::Result<Option<(&'static str, String)>> {
+    if name == "SiteService/TestMail" {
+        let mut site = SiteServiceClient::new(admin.channel.clone());
+        let request = admin.api.request(v1::ListMailRequest::default())?;
+        let queued = site.list_mail(request).await?.into_inner().mail;
+        return Ok(Some((
+            "$mail",
+            queued.first().context("a mail")?.id.clone(),
+        )));
+    }
+    // A task commits as its caller, which would look like the trace of a later dry run.
+    if name.starts_with("TaskService/") {
+        let id = seen.iter().rfind(|it| it.starts_with("op-"));
+        let id = id.context("an operation")?.as_str();
+        if name == "TaskService/ImportImage" {
+            cloud.ctl(&["operation", "cancel", id])?;
+        }
+        nube_harness::eventually("the task has ended", PATIENCE, || {
+            let all = cloud.json(&["operation", "list"])?;
+            let mut all = all["operations"].as_array().context("operations")?.iter();
+            let task = all.find(|it| it["id"] == id).context("the task")?;
+            anyhow::ensure!(task["ended_at_ms"] != "0", "{task}");
+            Ok(())
+        })?;
+    }
+    Ok(None)
 }
 
 /// The message of a row, with its placeholders filled in.
@@ -631,10 +718,10 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
     let keys = keys(cloud).await?;
     let (admin, weaker) = keys.split_first().context("keys")?;
     let receiver = TcpListener::bind("127.0.0.1:0")?;
-    let placeholders = placeholders(cloud, &receiver)?;
+    let mut placeholders = placeholders(cloud, &receiver).await?;
     let changes = methods.iter().filter(|method| {
         let asks = method.input().get_field_by_name("request_id").is_some();
-        asks && !NOT_STORED.contains(&short(method).as_str())
+        asks && short(method) != NEEDS_LOGIN && !NOT_STORED.contains(&short(method).as_str())
     });
     let place = |method: &&MethodDescriptor| {
         let name = short(method);
@@ -689,6 +776,7 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
                 wrong.push(format!("{name} returns a different response on retry"));
             }
         }
+        placeholders.extend(follow_up(cloud, admin, &name, &seen).await?);
     }
     anyhow::ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     Ok(rows)

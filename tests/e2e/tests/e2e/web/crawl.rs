@@ -15,18 +15,28 @@ use super::{ctl, log_in, wait_until_live};
 const MARKUP: &str = "\"'><marquee>injected</marquee>";
 /// The other project, and part of the name of each of its resources.
 const OTHER: &str = "zebra";
-const OPERATOR_PAGES: [&str; 5] = ["/hosts", "/controllers", "/health", "/projects", "/prices"];
+const OPERATOR_PAGES: [&str; 9] = [
+    "/customers",
+    "/invoices",
+    "/all-instances",
+    "/site",
+    "/hosts",
+    "/controllers",
+    "/health",
+    "/projects",
+    "/prices",
+];
 /// Links such as "previous month" never end.
 const QUERIES_PER_PATH_MAX: usize = 6;
 const CI_FORMS: [&str; 3] = ["/instances/launch", "/instances/ID/delete", "/ssh-keys/add"];
 /// Name, color scheme and width.
-const VARIANTS: [(&str, &str, u32); 4] = [
+pub const VARIANTS: [(&str, &str, u32); 4] = [
     ("light-wide", "light", 1280),
     ("dark-phone", "dark", 375),
     ("dark-wide", "dark", 1280),
     ("light-phone", "light", 375),
 ];
-const SETUP: [&str; 17] = [
+const SETUP: [&str; 18] = [
     "launch micro --name web --label app=web",
     "address pool add 198.51.100.0/28",
     "address allocate www",
@@ -39,6 +49,7 @@ const SETUP: [&str; 17] = [
     "volume attach data web",
     "backup create --volume data",
     "snapshot create before --from web",
+    "invite guest@example.com --print",
     "budget set --monthly 50",
     "project create zebra",
     "--project zebra ssh-key generate zebra-key",
@@ -109,7 +120,7 @@ fn is_id(segment: &str) -> bool {
 }
 
 /// The path without its project, and with `ID` for each segment that has a digit.
-fn pattern_of(url: &str) -> String {
+pub fn pattern_of(url: &str) -> String {
     let skipped = if url.starts_with("/p/") { 3 } else { 1 };
     let general = |it| match str::contains(it, char::is_numeric) {
         true => "ID",
@@ -262,20 +273,24 @@ fn samples(pages: &Pages) -> BTreeMap<String, &str> {
 }
 
 /// Checks pages with axe-core, and collects what it finds.
-struct Inspection {
-    browser: Browser,
+pub struct Inspection {
+    pub browser: Browser,
     screenshots: Option<PathBuf>,
     problems: Vec<String>,
 }
 
 impl Inspection {
-    /// Inspects the login page, and logs in.
-    fn begin(cloud: &Cloud, login: &Login, screenshots: Option<PathBuf>) -> Result<Self> {
-        let mut inspection = Self {
+    pub fn new(cloud: &Cloud, screenshots: Option<PathBuf>) -> Result<Self> {
+        Ok(Self {
             browser: Browser::start(cloud, &listener(cloud, 1))?,
             screenshots,
             problems: Vec::new(),
-        };
+        })
+    }
+
+    /// Inspects the login page, and logs in.
+    fn begin(cloud: &Cloud, login: &Login, screenshots: Option<PathBuf>) -> Result<Self> {
+        let mut inspection = Self::new(cloud, screenshots)?;
         inspection.browser.open("/login")?;
         inspection.look("/login", &VARIANTS)?;
         log_in(&inspection.browser, login)?;
@@ -288,7 +303,7 @@ impl Inspection {
         self.look(&pattern_of(url), variants)
     }
 
-    fn look(&mut self, pattern: &str, variants: &[(&str, &str, u32)]) -> Result<()> {
+    pub fn look(&mut self, pattern: &str, variants: &[(&str, &str, u32)]) -> Result<()> {
         let browser = &self.browser;
         for (variant, scheme, width) in variants {
             browser.emulate(scheme, *width)?;
@@ -308,7 +323,7 @@ impl Inspection {
         Ok(())
     }
 
-    fn end(self) -> Result<()> {
+    pub fn end(self) -> Result<()> {
         ensure!(self.problems.is_empty(), "{}", self.problems.join("\n"));
         Ok(())
     }

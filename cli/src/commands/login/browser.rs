@@ -1,0 +1,91 @@
+//! `login URL`: the user approves this terminal in the console, on any device.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nube_client::error::{Context, Error, Exit, Result};
+use sha2::{Digest, Sha256};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+
+use crate::commands::web;
+use crate::config::credentials_file::CredentialsFile;
+
+const WAIT_MAX: Duration = Duration::from_secs(600);
+
+fn agent(ca: Option<&Path>) -> Result<ureq::Agent> {
+    let tls = match ca {
+        None => nube_image::trusted_roots(None)?,
+        Some(file) => {
+            let root =
+                Certificate::from_pem(crate::files::read_text(file)?.as_bytes()).context("--ca")?;
+            TlsConfig::builder()
+                .unversioned_rustls_crypto_provider(Arc::new(
+                    rustls::crypto::ring::default_provider(),
+                ))
+                .root_certs(RootCerts::from([root]))
+                .build()
+        }
+    };
+    Ok(ureq::Agent::config_builder()
+        .tls_config(tls)
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .timeout_global(Some(Duration::from_secs(30)))
+        .build()
+        .into())
+}
+
+/// `address` follows `https://`.
+pub fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<CredentialsFile> {
+    let origin = format!(
+        "https://{}",
+        address
+            .split('/')
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches(":443")
+    );
+    let (agent, secret) = (agent(ca)?, hex::encode(rand::random::<[u8; 32]>()));
+    let ask = || {
+        let sent = agent
+            .post(format!("{origin}/login/terminal"))
+            .header("origin", &origin)
+            .send_form([("secret", &*secret)]);
+        let hint =
+            "check the console's address; --ca FILE trusts the cluster's own certificate authority";
+        let mut answer = sent.map_err(|error| {
+            Error::new(Exit::Unavailable, format!("{origin}: {error}")).hint(hint)
+        })?;
+        match answer.status().as_u16() {
+            200 => serde_json::from_str(&answer.body_mut().read_to_string().context(&origin)?)
+                .context(&origin)
+                .map(Some),
+            202 | 503 => Ok(None),
+            status => Err(
+                Error::failed(format!("{origin} refuses the login with HTTP {status}"))
+                    .hint("try again; the console must be of release 0.3.0 or later"),
+            ),
+        }
+    };
+    ask()?;
+    let (digits, page) = (
+        hex::encode_upper(Sha256::digest(&secret)),
+        format!("{origin}/account/terminal"),
+    );
+    eprintln!(
+        "Open {page} and enter this code:\n\n  {}\n",
+        [0, 4, 8, 12].map(|at| &digits[at..at + 4]).join("-")
+    );
+    if opens && web::has_display() {
+        tokio::spawn(web::open_browser(page));
+    }
+    let begun = Instant::now();
+    while begun.elapsed() < WAIT_MAX {
+        std::thread::sleep(Duration::from_secs(1));
+        if let Some(credentials) = ask()? {
+            return Ok(credentials);
+        }
+    }
+    Err(Error::failed("the code was not entered within 10 minutes").hint("run this again"))
+}

@@ -1,0 +1,143 @@
+//! The `site` commands.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use nube_client::Client;
+use nube_client::error::Result;
+use nube_proto::v1::{GetSiteRequest, IdentityProvider, MailServer, UpdateSiteRequest};
+
+use super::App;
+use crate::files;
+
+#[derive(Debug, Subcommand)]
+pub enum Site {
+    /// Show the settings, the certificate and their problems.
+    Show,
+    /// Change the service's name, logo, address or certificate.
+    #[command(arg_required_else_help = true)]
+    #[command(after_help = "Example: cloudctl site set --url cloud.example.com --acme letsencrypt")]
+    Set {
+        /// Shown in the console and in mail.
+        #[arg(long)]
+        name: Option<String>,
+        /// An e-mail address, a URL or a phone number.
+        #[arg(long, value_name = "CONTACT")]
+        support: Option<String>,
+        /// A PNG file of at most 64 KiB.
+        #[arg(long, value_name = "FILE")]
+        logo: Option<PathBuf>,
+        /// Remove the logo.
+        #[arg(long, conflicts_with = "logo")]
+        no_logo: bool,
+        /// The console's public address. Links use it.
+        #[arg(long)]
+        url: Option<String>,
+        /// `letsencrypt` or an ACME directory's URL, whose terms you accept; '' turns it off.
+        #[arg(long, value_name = "DIRECTORY")]
+        acme: Option<String>,
+    },
+    /// Replace the mail server.
+    #[command(after_help = "Example: cloudctl site mail mail.example.com --from cloud@example.com")]
+    Mail {
+        /// smtp://HOST with STARTTLS, smtps://HOST, or smtp+plain://HOST; '' turns mail off.
+        url: String,
+        /// The sender's address.
+        #[arg(long, value_name = "ADDRESS")]
+        from: Option<String>,
+        /// For a server that needs a login.
+        #[arg(long)]
+        user: Option<String>,
+        /// `-` is standard input. Without it, the same server and user keep their password.
+        #[arg(long, value_name = "FILE", requires = "user")]
+        password_file: Option<PathBuf>,
+        /// Send no reminders of overdue invoices.
+        #[arg(long)]
+        no_reminders: bool,
+    },
+    /// Replace the OpenID Connect provider.
+    Oidc {
+        /// Its https URL; '' removes it, which locks its people out.
+        issuer: String,
+        /// Of the client that you registered there.
+        #[arg(long, value_name = "ID")]
+        client_id: Option<String>,
+        /// `-` is standard input. Without it, the same issuer and client keep their secret.
+        #[arg(long, value_name = "FILE")]
+        secret_file: Option<PathBuf>,
+        /// GROUP=PROJECT:ROLE, or GROUP=ROLE for the cluster; repeat for several.
+        #[arg(long = "role", value_name = "MAPPING")]
+        roles: Vec<String>,
+        /// The claim that lists a person's groups.
+        #[arg(long, value_name = "NAME", default_value = "groups")]
+        groups_claim: String,
+        /// How often each person is checked with the provider, 5 to 300.
+        #[arg(long, value_name = "N", default_value_t = 300)]
+        check_seconds: u32,
+    },
+}
+
+fn secret(file: Option<PathBuf>) -> Result<String> {
+    let text = file.map(|it| files::read_text(&it)).transpose()?;
+    Ok(text.unwrap_or_default().trim().to_owned())
+}
+
+pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
+    let mut it = UpdateSiteRequest {
+        request_id: client.request_id(),
+        ..Default::default()
+    };
+    match verb {
+        Site::Show => {
+            return app
+                .output
+                .details(&client.call("show site", GetSiteRequest {}).await?);
+        }
+        Site::Set {
+            name,
+            support,
+            logo,
+            no_logo,
+            url,
+            acme,
+        } => {
+            let logo = logo.map(|it| files::read_argument(&it)).transpose()?;
+            it.logo = logo.or(no_logo.then(Vec::new)).map(Into::into);
+            (it.name, it.support, it.url, it.acme) = (name, support, url, acme);
+        }
+        Site::Mail {
+            url,
+            from,
+            user,
+            password_file,
+            no_reminders,
+        } => {
+            it.mail = Some(MailServer {
+                url,
+                from: from.unwrap_or_default(),
+                user: user.unwrap_or_default(),
+                password: secret(password_file)?,
+                no_reminders,
+            });
+        }
+        Site::Oidc {
+            issuer,
+            client_id,
+            secret_file,
+            roles,
+            groups_claim,
+            check_seconds,
+        } => {
+            it.provider = Some(IdentityProvider {
+                issuer,
+                client_id: client_id.unwrap_or_default(),
+                client_secret: secret(secret_file)?,
+                groups_claim,
+                roles,
+                check_seconds,
+                redirect_uri: String::new(),
+            });
+        }
+    }
+    app.output.details(&client.call("change site", it).await?)
+}

@@ -1,0 +1,329 @@
+//! Customers, for the owner: their money, and what the owner does about it.
+
+use nube_client::error::{Error, Result};
+use nube_present::budget::parse_positive_amount;
+use nube_present::resource::account::select;
+use nube_present::text::money;
+use nube_present::view::View;
+use nube_proto::v1::{
+    AccessRole, AddCreditRequest, CreateProjectRequest, ListAccountsRequest, ListAccountsResponse,
+    Party, SetBuyerRequest, SetChargeRequest, SetPrepaidRequest, SetSuspendedRequest,
+};
+use nube_types::Nanos;
+
+use super::bill::cost;
+use super::controller::require_operator;
+use super::{member, party, sales};
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{
+    Button, Card, Command, Control, Field, Form, Page, Part, Table, Tile, Tone, Value,
+};
+use crate::visit::{Role, Visit};
+
+const LIST: &str = "/customers";
+/// The customer is the page's project.
+const ONE: &str = "/customer";
+
+#[derive(Clone, Copy)]
+enum Change {
+    Credit,
+    Charge,
+    Prepaid(bool),
+    Suspended(bool),
+    Approved(bool),
+}
+
+pub fn routes() -> Vec<Route> {
+    let changes = [
+        ("/customer/credit", Change::Credit),
+        ("/customer/charge", Change::Charge),
+        ("/customer/prepaid", Change::Prepaid(true)),
+        ("/customer/postpaid", Change::Prepaid(false)),
+        ("/customer/suspend", Change::Suspended(true)),
+        ("/customer/resume", Change::Suspended(false)),
+        ("/customer/approve", Change::Approved(true)),
+        ("/customer/reject", Change::Approved(false)),
+    ];
+    let mut all = vec![
+        Route::page(LIST, list),
+        Route::page(ONE, show),
+        Route::action("/customers/invite", invite_form, invite),
+    ];
+    all.extend(changes.map(|(path, it)| Route::variant(path, it, (change_form, change))));
+    all
+}
+
+/// All of them for an empty id.
+pub async fn accounts(visit: &Visit, project_id: &str) -> Result<ListAccountsResponse> {
+    visit
+        .client
+        .all(
+            "list customers",
+            ListAccountsRequest {
+                project_id: project_id.to_owned(),
+                all_projects: true,
+                ..Default::default()
+            },
+        )
+        .await
+}
+
+pub fn totals(list: &ListAccountsResponse) -> Part {
+    let amounts = list
+        .accounts
+        .iter()
+        .map(|it| [it.balance_nanos, it.open_nanos, it.overdue_nanos]);
+    let [balance, open, overdue] = amounts
+        .fold([0_i64; 3], |[a, b, c], [x, y, z]| {
+            [
+                a.saturating_add(x),
+                b.saturating_add(y),
+                c.saturating_add(z),
+            ]
+        })
+        .map(|it| Value::from(cost(it, &list.currency)));
+    Part::Tiles(vec![
+        Tile::new("Balance", balance.detail("Credit less uninvoiced usage")),
+        Tile::new("Unpaid invoices", open),
+        Tile::new("Overdue", overdue),
+    ])
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let mut list = accounts(&visit, "").await?;
+    select(&mut list.accounts, &visit.get("search"));
+    let (shown, next) = visit.cut(&list.accounts)?;
+    let table = Table::of("Customers", shown)
+        .paged(&visit, &next)
+        .or(Part::text("No customer matches."));
+    Ok(Page::new("Customers")
+        .summary(format!(
+            "Each customer is a project. Amounts are in {}.",
+            list.currency
+        ))
+        .button(
+            visit
+                .button(Role::ClusterAdmin, "Invite a customer", "/customers/invite")
+                .primary(),
+        )
+        .card(Card::untitled().with(totals(&list)))
+        .card(
+            Card::untitled()
+                .with(Part::filter(&visit, [Field::text("search", "Search")]))
+                .with(table),
+        )
+        .command(Command::new("customer list").option("--search", visit.get("search")))
+        .every(60))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let (list, details) = (
+        accounts(&visit, &visit.who.project_id).await?,
+        party::get(&visit).await?,
+    );
+    let it = list.accounts.first().cloned().unwrap_or_default();
+    let button = |(label, verb)| visit.button(Role::ClusterAdmin, label, format!("{ONE}/{verb}"));
+    let mut funds = Card::new("Money")
+        .button(button(("Add credit", "credit")))
+        .button(button(("Add a charge", "charge")))
+        .button(button(if it.prepaid {
+            ("End prepayment", "postpaid")
+        } else {
+            ("Require prepayment", "prepaid")
+        }))
+        .with(totals(&list));
+    if !it.suspension.is_empty() {
+        funds = funds.with(Part::note(
+            Tone::Bad,
+            format!("Suspended: {}", it.suspension),
+        ));
+    }
+    let mut page = Page::new(&it.project_name)
+        .parent("Customers", LIST)
+        .status(Value::of(it.summary()))
+        .button(Button::new("Members", "/members"))
+        .button(Button::new("This month's draft", "/bill/invoices/draft"))
+        .button(button(if it.suspension.is_empty() {
+            ("Suspend", "suspend")
+        } else {
+            ("Resume", "resume")
+        }))
+        .card(funds)
+        .card(
+            Card::new("Billing details")
+                .half()
+                .with(party::facts(details.buyer)),
+        );
+    if details.pending_buyer.is_some() {
+        page = page.card(
+            Card::new("New details that lower VAT")
+                .half()
+                .button(button(("Approve", "approve")))
+                .button(button(("Reject", "reject")))
+                .with(party::facts(details.pending_buyer)),
+        );
+    }
+    let invoices = sales::table(&visit, &sales::fetch(&visit, false).await?)?;
+    Ok(page
+        .card(Card::new("Invoices").with(invoices))
+        .command(Command::new("credit show"))
+        .watch(&["event"]))
+}
+
+async fn invite_form(visit: Visit) -> Result<Form> {
+    require_operator(&visit).await?;
+    Ok(
+        Form::new("Invite a customer", "Invite", Command::new("invite"))
+            .summary(
+                "The customer gets a new project with the default quota, and becomes its admin.",
+            )
+            .parent("Customers", LIST)
+            .field(member::email_field())
+            .field(
+                Field::text("name", "Name of the project")
+                    .required()
+                    .example("acme")
+                    .flag("--new-project"),
+            ),
+    )
+}
+
+async fn invite(visit: Visit) -> Result<Done> {
+    nube_types::email::parse(&visit.get("email")).map_err(|rule| Error::invalid("email", rule))?;
+    let request = CreateProjectRequest {
+        request_id: visit.request_id_of("project"),
+        name: visit.get("name"),
+        ..Default::default()
+    };
+    let project = visit.client.call("create project", request).await?;
+    let sent = member::send(&visit, &project.id, AccessRole::Admin, ("Customers", LIST)).await;
+    sent.map_err(|error| {
+        error.hint("The project was created. Invite its admin on its page Members.")
+    })
+}
+
+/// An approval is for the details that were shown, which the customer can replace at any time.
+fn etag(party: Option<&Party>) -> String {
+    blake3::hash(format!("{party:?}").as_bytes()).to_string()
+}
+
+async fn change_form(visit: Visit, change: Change) -> Result<Form> {
+    require_operator(&visit).await?;
+    let name = &visit.who.project_name;
+    let form = |label, command, summary| {
+        Form::new(format!("{label}: {name}"), label, command)
+            .summary(summary)
+            .parent(name, ONE)
+    };
+    let amount = || {
+        Field::text("amount_nanos", "Amount")
+            .required()
+            .example("50")
+            .argument()
+    };
+    Ok(match change {
+        Change::Credit => form("Add credit", Command::new("credit add"), "A payment includes VAT. Future invoices use the credit.").field(amount())
+            .field(Field::new(Control::Checkbox, "granted", "It is a gift, not a payment").flag("--granted")).field(Field::text("note", "Note").flag("--note")),
+        Change::Charge => form("Add a charge", Command::new("invoice charge"), "It appears on this month's invoice, plus VAT. The same description replaces a charge, and the amount 0 removes it.").field(amount())
+            .field(Field::text("description", "Description").required().example("Setup").argument()),
+        Change::Prepaid(true) => form("Require prepayment", Command::new("credit prepaid on"), "Instances stop when the balance reaches zero, so add credit first."),
+        Change::Prepaid(false) => form("End prepayment", Command::new("credit prepaid off"), "Instances keep running without credit."),
+        Change::Suspended(true) => form("Suspend", Command::new("customer suspend").argument(name), "All instances stop, and nothing can be started or created. Disks are kept and billed.")
+            .field(Field::text("reason", "Reason").required().help("The customer sees it.").flag("--reason")).danger(),
+        Change::Suspended(false) => form("Resume", Command::new("customer resume").argument(name), "The customer can start the instances again."),
+        Change::Approved(false) => form("Reject", Command::new("invoice buyer --reject"), "The earlier details stay."),
+        Change::Approved(true) => {
+            let pending = party::get(&visit).await?.pending_buyer;
+            form("Approve", Command::new("invoice buyer --approve"), "Check the VAT ID and the address first.")
+                .field(Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref()))).note(party::facts(pending))
+        }
+    })
+}
+
+async fn change(visit: Visit, change: Change) -> Result<Done> {
+    let (client, request_id) = (&visit.client, visit.request_id());
+    let required = || Error::invalid("amount_nanos", "An amount is required.");
+    let mut notice = "Saved.".to_owned();
+    match change {
+        Change::Credit => {
+            let amount_nanos = visit
+                .parse("amount_nanos", parse_positive_amount)?
+                .ok_or_else(required)?;
+            let request = AddCreditRequest {
+                request_id,
+                amount_nanos,
+                granted: visit.is_checked("granted"),
+                note: visit.get("note"),
+                ..Default::default()
+            };
+            let currency = client.call("add credit", request).await?.currency;
+            notice = format!("Added {} {currency}.", money(amount_nanos, 2));
+        }
+        Change::Charge => {
+            let Nanos(amount_nanos) = visit
+                .parse("amount_nanos", Nanos::parse)?
+                .ok_or_else(required)?;
+            let currency = client
+                .call(
+                    "charge",
+                    SetChargeRequest {
+                        request_id,
+                        amount_nanos,
+                        description: visit.get("description"),
+                    },
+                )
+                .await?
+                .currency;
+            notice = format!("The charge is {} {currency}.", money(amount_nanos, 2));
+        }
+        Change::Prepaid(prepaid) => drop(
+            client
+                .call(
+                    "prepayment",
+                    SetPrepaidRequest {
+                        request_id,
+                        prepaid,
+                    },
+                )
+                .await?,
+        ),
+        Change::Suspended(it) => drop(
+            client
+                .call(
+                    "suspend",
+                    SetSuspendedRequest {
+                        request_id,
+                        suspended: Some(it),
+                        reason: visit.get("reason"),
+                    },
+                )
+                .await?,
+        ),
+        Change::Approved(is_approved) => decide(&visit, is_approved).await?,
+    }
+    Ok(Done::go(ONE, notice))
+}
+
+async fn decide(visit: &Visit, is_approved: bool) -> Result<()> {
+    let details = party::get(visit).await?;
+    let buyer = details
+        .pending_buyer
+        .or(details.buyer)
+        .filter(|_| is_approved);
+    if is_approved && etag(buyer.as_ref()) != visit.get("etag") {
+        return Err(Error::failed(
+            "The customer has changed the details meanwhile. Cancel, and review them again.",
+        ));
+    }
+    let request = SetBuyerRequest {
+        request_id: visit.request_id(),
+        buyer,
+        discard_pending: !is_approved,
+    };
+    visit
+        .client
+        .call("billing details", request)
+        .await
+        .map(drop)
+}

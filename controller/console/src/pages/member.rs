@@ -1,0 +1,270 @@
+//! The members of a project, and its invitations.
+
+use nube_client::error::{Error, Exit, Result};
+use nube_present::resource::principal::{Member, title};
+use nube_present::text::{minute, role};
+use nube_proto::v1::{
+    AccessRole, CancelInvitationRequest, CreateResetLinkRequest, GetPrincipalRequest,
+    InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, SetRoleRequest,
+};
+
+use super::access_key::ROLES;
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
+
+const PATH: &str = "/members";
+
+#[derive(Clone, Copy)]
+enum Change {
+    Role,
+    Remove,
+    Reset,
+}
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, list),
+        Route::action("/members/invite", invite_form, invite),
+        Route::action("/members/{id}/cancel", cancel_form, cancel),
+        Route::variant("/members/{id}/role", Change::Role, (change_form, change)),
+        Route::variant(
+            "/members/{id}/remove",
+            Change::Remove,
+            (change_form, change),
+        ),
+        Route::variant("/members/{id}/reset", Change::Reset, (change_form, change)),
+    ]
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let all = visit
+        .client
+        .all("list members", ListPrincipalsRequest::default())
+        .await?
+        .principals;
+    let button =
+        |label, id: &str, verb| visit.button(Role::Admin, label, format!("{PATH}/{id}/{verb}"));
+    let table = Table::with_actions(
+        "Members",
+        &Member::all(&all, &visit.who.project_id),
+        |Member(it, _)| {
+            let is_own = visit
+                .who
+                .actor
+                .split_once('/')
+                .is_some_and(|(_, name)| name == it.name);
+            let changes = [
+                button("Change role", &it.id, "role"),
+                button("Remove", &it.id, "remove"),
+            ];
+            let changes = changes.map(|one| {
+                one.disabled_if(is_own, "Another admin can do this")
+                    .disabled_if(
+                        !it.issuer.is_empty(),
+                        "The identity provider sets this role",
+                    )
+            });
+            let resets =
+                visit.has(Role::ClusterAdmin) && !it.email.is_empty() && it.issuer.is_empty();
+            Vec::from_iter(
+                changes
+                    .into_iter()
+                    .chain(resets.then(|| button("Reset password", &it.id, "reset"))),
+            )
+        },
+    );
+    let page = Page::new("Members")
+        .summary("Who can use this project. Only its admins see everybody.")
+        .button(
+            visit
+                .button(Role::Admin, "Invite a colleague", "/members/invite")
+                .primary(),
+        )
+        .card(Card::untitled().with(table.or(Part::text("This project has no members yet."))))
+        .command(Command::new("user list"))
+        .watch(&["event"]);
+    if !visit.has(Role::Admin) {
+        return Ok(page);
+    }
+    let open = visit
+        .client
+        .call("list invitations", ListInvitationsRequest {})
+        .await?
+        .invitations;
+    let table = Table::with_actions("Invitations", &open, |it| {
+        [button("Cancel", &it.id, "cancel")]
+    });
+    Ok(page.card(Card::new("Open invitations").with(table.or(Part::text("There are none.")))))
+}
+
+pub fn email_field() -> Field {
+    Field::text("email", "E-mail address")
+        .required()
+        .example("name@example.com")
+        .argument()
+}
+
+fn role_field() -> Field {
+    let roles = ROLES.iter().filter(|it| it.0 != AccessRole::Operator);
+    Field::new(Control::Radios, "role", "Role")
+        .choices(roles.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
+        .initially("member")
+}
+
+fn chosen_role(visit: &Visit) -> Result<AccessRole> {
+    ROLES
+        .iter()
+        .map(|it| it.0)
+        .find(|it| role(*it) == visit.get("role"))
+        .ok_or_else(|| Error::invalid("role", "Choose a role."))
+}
+
+async fn invite_form(_: Visit) -> Result<Form> {
+    Ok(
+        Form::new("Invite a colleague", "Invite", Command::new("invite"))
+            .summary("The link works once, for 7 days.")
+            .parent("Members", PATH)
+            .field(email_field())
+            .field(role_field().flag("--role")),
+    )
+}
+
+async fn invite(visit: Visit) -> Result<Done> {
+    send(
+        &visit,
+        &visit.who.project_id,
+        chosen_role(&visit)?,
+        ("Members", PATH),
+    )
+    .await
+}
+
+pub async fn send(
+    visit: &Visit,
+    project: &str,
+    role: AccessRole,
+    back: (&str, &str),
+) -> Result<Done> {
+    let request = InviteRequest {
+        request_id: visit.request_id(),
+        email: visit.get("email"),
+        role: role.into(),
+        ..Default::default()
+    };
+    let made = visit
+        .client
+        .in_project(Some(project))?
+        .call("invite", request)
+        .await?;
+    Ok(match made.url.as_str() {
+        "" => Done::go(
+            back.1,
+            format!("The invitation is on its way to {}.", made.email),
+        ),
+        url => link(url, made.expires_at_ms, back),
+    })
+}
+
+fn link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
+    let text = format!(
+        "No mail was sent. Pass this link on privately. It works once, until {}.",
+        minute(expires_at_ms)
+    );
+    Done::show(
+        Page::new("The link").parent(label, back).card(
+            Card::untitled()
+                .with(Part::note(Tone::Warning, text))
+                .with(Part::code("Link", url)),
+        ),
+    )
+}
+
+async fn cancel_form(visit: Visit) -> Result<Form> {
+    let (id, request) = (visit.parameter("id"), ListInvitationsRequest {});
+    let open = visit.client.call("list invitations", request).await?;
+    if open.invitations.iter().all(|it| it.id != id) {
+        return Err(Error::new(Exit::NotFound, "This invitation is not open."));
+    }
+    let command = Command::new("user remove").argument(visit.parameter("id"));
+    Ok(
+        Form::new("Cancel the invitation", "End the invitation", command)
+            .summary("Its link stops working.")
+            .parent("Members", PATH)
+            .danger(),
+    )
+}
+
+async fn cancel(visit: Visit) -> Result<Done> {
+    visit
+        .client
+        .call(
+            "cancel invitation",
+            CancelInvitationRequest {
+                request_id: visit.request_id(),
+                invitation: visit.parameter("id"),
+            },
+        )
+        .await?;
+    Ok(Done::go(PATH, "Cancelled the invitation."))
+}
+
+async fn change_form(visit: Visit, change: Change) -> Result<Form> {
+    let it = visit
+        .client
+        .call(
+            "show member",
+            GetPrincipalRequest {
+                principal: visit.parameter("id"),
+            },
+        )
+        .await?;
+    let form = |label, words| {
+        Form::new(
+            format!("{label}: {}", title(&it)),
+            label,
+            Command::new(words).argument(&it.name),
+        )
+        .parent("Members", PATH)
+    };
+    Ok(match change {
+        Change::Role => form("Change role", "principal role").field(role_field().argument()),
+        Change::Remove => form("Remove", "user remove").summary("The member's logins and access keys lose this project at once. SSH keys stay until you revoke them.").danger(),
+        Change::Reset => form("Reset password", "user reset").summary("You get a link that sets a new password and ends all logins. One-time codes stay on."),
+    })
+}
+
+async fn change(visit: Visit, change: Change) -> Result<Done> {
+    let (request_id, principal) = (visit.request_id(), visit.parameter("id"));
+    let role = match change {
+        Change::Role => chosen_role(&visit)?,
+        Change::Remove => AccessRole::Unspecified,
+        Change::Reset => {
+            let made = visit
+                .client
+                .call(
+                    "reset",
+                    CreateResetLinkRequest {
+                        request_id,
+                        principal,
+                    },
+                )
+                .await?;
+            return Ok(link(&made.url, made.expires_at_ms, ("Members", PATH)));
+        }
+    };
+    visit
+        .client
+        .call(
+            "set role",
+            SetRoleRequest {
+                request_id,
+                principal,
+                project: visit.who.project_id.clone(),
+                role: role.into(),
+            },
+        )
+        .await?;
+    Ok(Done::go(PATH, "Saved."))
+}

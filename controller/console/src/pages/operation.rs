@@ -1,0 +1,148 @@
+//! The progress of imports and copies.
+
+use nube_client::error::Result;
+use nube_present::resource::operation::{is_running, kind, name, summary};
+use nube_present::text::capitalized;
+use nube_present::view::View;
+use nube_proto::v1::start_copy_request::Work;
+use nube_proto::v1::{
+    CancelOperationRequest, GetOperationRequest, ListOperationsRequest, Operation, OperationKind,
+    OperationState, StartCopyRequest,
+};
+
+use crate::action::Done;
+use crate::route::Route;
+use crate::values::segment;
+use crate::view::{Button, Card, Command, Form, Meter, Page, Part, Table, Tone, Value};
+use crate::visit::{Role, Visit};
+
+const PATH: &str = "/operations";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, list),
+        Route::page("/operations/{id}", show),
+        Route::action("/operations/{id}/cancel", cancel_form, cancel),
+    ]
+}
+
+pub fn path(it: &Operation) -> String {
+    format!("{PATH}/{}", segment(&it.id))
+}
+
+fn title(it: &Operation) -> String {
+    format!("{} of {}", capitalized(&kind(it)), name(it))
+}
+
+pub fn started(it: &Operation) -> Done {
+    Done::go(path(it), "Started. It continues if you leave this page.")
+}
+
+pub async fn copy(visit: &Visit, work: Work) -> Result<Done> {
+    Ok(started(
+        &visit
+            .client
+            .call(
+                "copy",
+                StartCopyRequest {
+                    request_id: visit.request_id(),
+                    work: Some(work),
+                },
+            )
+            .await?,
+    ))
+}
+
+async fn get(visit: &Visit) -> Result<Operation> {
+    visit
+        .client
+        .call(
+            "show operation",
+            GetOperationRequest {
+                operation: visit.parameter("id"),
+            },
+        )
+        .await
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let mut all = visit
+        .client
+        .all("list operations", ListOperationsRequest::default())
+        .await?
+        .operations;
+    all.sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
+    let (shown, next) = visit.cut(&all)?;
+    let row = |it: &Operation| {
+        vec![
+            Value::link(title(it), path(it)),
+            Value::of(it.summary()).detail(&it.problem),
+            Value::time(it.created_at_ms),
+        ]
+    };
+    let table = Table::new("Operations", &["Operation", "State", "Started"])
+        .rows(shown.iter().map(row))
+        .paged(&visit, &next);
+    Ok(Page::new("Operations")
+        .summary("Imports, copies, backups and moves of the last day.")
+        .card(Card::untitled().with(table.or(Part::text("There were none."))))
+        .command(Command::new("operation list"))
+        .watch(&["operation"]))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let it = get(&visit).await?;
+    let next = match it.kind() {
+        OperationKind::Import => Button::new("Show images", "/images"),
+        OperationKind::Snapshot => Button::new("Show snapshots", "/snapshots"),
+        OperationKind::Backup => Button::new("Show backups", "/volumes/backups"),
+        _ => Button::new("Show instances", "/instances"),
+    };
+    let progress = match it.state() {
+        OperationState::Running => Part::Meters(vec![Meter::new(
+            "Progress",
+            it.done_bytes,
+            Some(it.total_bytes).filter(|it| *it > 0),
+            summary(&it),
+        )]),
+        OperationState::Succeeded => Part::note(Tone::Good, "It has finished."),
+        OperationState::Failed => Part::note(Tone::Bad, capitalized(&it.problem)),
+        _ => Part::text("It was cancelled."),
+    };
+    let cancel = visit
+        .button(Role::Member, "Cancel", path(&it) + "/cancel")
+        .disabled_if(!is_running(&it), "It has ended");
+    Ok(Page::new(title(&it))
+        .parent("Operations", PATH)
+        .status(Value::of(it.summary()))
+        .button(cancel)
+        .button(next.primary())
+        .card(Card::untitled().with(progress))
+        .command(Command::new("operation show").argument(&it.id))
+        .watch(&["operation"]))
+}
+
+async fn cancel_form(visit: Visit) -> Result<Form> {
+    let it = get(&visit).await?;
+    Ok(Form::new(
+        format!("Cancel: {}", title(&it)),
+        "End the operation",
+        Command::new("operation cancel").argument(&it.id),
+    )
+    .parent(title(&it), path(&it))
+    .danger())
+}
+
+async fn cancel(visit: Visit) -> Result<Done> {
+    let it = visit
+        .client
+        .call(
+            "cancel",
+            CancelOperationRequest {
+                request_id: visit.request_id(),
+                operation: visit.parameter("id"),
+            },
+        )
+        .await?;
+    Ok(Done::go(path(&it), "It has ended."))
+}

@@ -1,0 +1,236 @@
+//! Billing details of the customer and of the seller, and how to pay.
+
+use nube_client::error::Result;
+use nube_present::text::{countries, country, percent};
+use nube_proto::v1::{
+    BillingDetails, GetBillingDetailsRequest, ListInvoicesRequest, Party, Seller, SetBuyerRequest,
+    SetSellerRequest,
+};
+use nube_types::amount::parse_basis_points;
+
+use super::bill::{cost, section};
+use super::budget;
+use super::controller::require_operator;
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
+
+const PATH: &str = "/bill/payment";
+
+/// The field, its label, its flag, and its place in a party.
+type Detail = (
+    &'static str,
+    &'static str,
+    &'static str,
+    fn(&mut Party) -> &mut String,
+);
+
+const DETAILS: [Detail; 10] = [
+    ("name", "Name or company", "--name", |it| &mut it.name),
+    ("street", "Street and number", "--street", |it| {
+        &mut it.street
+    }),
+    ("postal_code", "Postal code", "--postal-code", |it| {
+        &mut it.postal_code
+    }),
+    ("city", "City", "--city", |it| &mut it.city),
+    ("country", "Country", "--country", |it| &mut it.country),
+    ("vat_id", "VAT ID", "--vat-id", |it| &mut it.vat_id),
+    ("email", "E-mail for invoices", "--email", |it| {
+        &mut it.email
+    }),
+    ("phone", "Phone", "--phone", |it| &mut it.phone),
+    ("registration", "Trade register", "--registration", |it| {
+        &mut it.registration
+    }),
+    ("endpoint", "Peppol ID", "--endpoint", |it| &mut it.endpoint),
+];
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, show),
+        Route::action("/bill/details", buyer_form, set_buyer),
+        Route::action("/site/seller", seller_form, set_seller),
+    ]
+}
+
+pub async fn get(visit: &Visit) -> Result<BillingDetails> {
+    visit
+        .client
+        .call("billing details", GetBillingDetailsRequest {})
+        .await
+}
+
+pub fn facts(party: Option<Party>) -> Part {
+    let Some(mut party) = party else {
+        return Part::text("No name and address are set.");
+    };
+    party.country = country(&party.country).to_owned();
+    Part::facts(DETAILS.map(|(_, label, _, place)| (label, place(&mut party).into())))
+}
+
+async fn show(visit: Visit) -> Result<Page> {
+    let unpaid = visit.client.all(
+        "list invoices",
+        ListInvoicesRequest {
+            unpaid: true,
+            ..Default::default()
+        },
+    );
+    let (details, budget, unpaid) = tokio::try_join!(get(&visit), budget::get(&visit), unpaid)?;
+    let mut own = Card::new("Billing details")
+        .half()
+        .button(visit.button(Role::Admin, "Edit", "/bill/details"))
+        .with(facts(details.buyer));
+    if details.pending_buyer.is_some() {
+        own = own.with(Part::note(
+            Tone::Warning,
+            "Your new details lower VAT, so they apply once the operator has approved them.",
+        ));
+    }
+    let how = match budget.prepaid {
+        true => format!(
+            "You pay in advance, and your balance is {}. Send any amount with the reference `{}`. It is added when it has arrived.",
+            cost(budget.balance_nanos, &budget.currency),
+            visit.who.project_name
+        ),
+        false => "You get an invoice after each month. Use its number as the payment's reference."
+            .to_owned(),
+    };
+    let (seller, site) = (
+        details.seller.unwrap_or_default(),
+        visit.who.site.clone().unwrap_or_default(),
+    );
+    let payee = [
+        ("Pay to", seller.party.unwrap_or_default().name),
+        ("IBAN", seller.iban),
+        ("Terms", seller.payment_terms),
+        ("Questions", site.support),
+    ];
+    let table = Table::of("Unpaid invoices", &unpaid.invoices).or(Part::text("Nothing is due."));
+    Ok(section()
+        .card(
+            Card::new("How to pay")
+                .half()
+                .with(Part::text(how))
+                .with(Part::details(payee)),
+        )
+        .card(own)
+        .card(Card::new("Unpaid invoices").with(table))
+        .command(Command::new("invoice buyer"))
+        .watch(&["event"]))
+}
+
+fn with_fields(form: Form, party: Option<Party>) -> Form {
+    let mut party = party.unwrap_or_default();
+    DETAILS
+        .into_iter()
+        .fold(form, |form, (name, label, flag, place)| {
+            let field = match name {
+                "name" | "street" | "city" => Field::text(name, label).required(),
+                "country" => {
+                    let unnamed = (country(&party.country) == party.country)
+                        .then(|| Choice::plain(&party.country));
+                    Field::select(name, label, unnamed)
+                        .choices(countries().map(|(code, name)| Choice::new(code, name)))
+                        .required()
+                }
+                "phone" | "registration" | "endpoint" => Field::text(name, label).advanced(),
+                _ => Field::text(name, label),
+            };
+            form.field(field.initially(place(&mut party)).flag(flag))
+        })
+}
+
+fn submitted(visit: &Visit) -> Result<Option<Party>> {
+    let mut party = Party::default();
+    for (name, _, _, place) in DETAILS {
+        *place(&mut party) = visit.get(name);
+    }
+    party.email = visit
+        .parse("email", nube_types::email::parse)?
+        .unwrap_or_default();
+    Ok(Some(party))
+}
+
+async fn buyer_form(visit: Visit) -> Result<Form> {
+    let details = get(&visit).await?;
+    let form = Form::new("Billing details", "Save", Command::new("invoice buyer"))
+        .parent("Payment", PATH)
+        .summary(
+            "For your next invoices. Without an e-mail address, they go to the project's admins.",
+        );
+    Ok(with_fields(form, details.pending_buyer.or(details.buyer)))
+}
+
+async fn set_buyer(visit: Visit) -> Result<Done> {
+    visit
+        .client
+        .call(
+            "billing details",
+            SetBuyerRequest {
+                request_id: visit.request_id(),
+                buyer: submitted(&visit)?,
+                discard_pending: false,
+            },
+        )
+        .await?;
+    Ok(Done::go(PATH, "Saved."))
+}
+
+async fn seller_form(visit: Visit) -> Result<Form> {
+    require_operator(&visit).await?;
+    let seller = get(&visit).await?.seller.unwrap_or(Seller {
+        payment_days: 14,
+        ..Default::default()
+    });
+    let form = Form::new("The seller", "Save", Command::new("invoice seller"))
+        .summary("Your details on future invoices.")
+        .parent("Site and mail", "/site");
+    Ok(with_fields(form, seller.party)
+        .field(
+            Field::text("vat_basis_points", "VAT rate")
+                .initially(percent(seller.vat_basis_points))
+                .flag("--vat"),
+        )
+        .field(
+            Field::text("payment_days", "Days to pay")
+                .initially(seller.payment_days)
+                .flag("--payment-days"),
+        )
+        .field(
+            Field::text("iban", "IBAN")
+                .initially(seller.iban)
+                .flag("--iban"),
+        )
+        .field(
+            Field::text("payment_terms", "Other ways to pay")
+                .initially(seller.payment_terms)
+                .flag("--payment-terms"),
+        ))
+}
+
+async fn set_seller(visit: Visit) -> Result<Done> {
+    let seller = Seller {
+        party: submitted(&visit)?,
+        vat_basis_points: visit
+            .parse("vat_basis_points", parse_basis_points)?
+            .unwrap_or(0),
+        payment_days: visit.number("payment_days")?.unwrap_or(0),
+        payment_terms: visit.get("payment_terms"),
+        iban: visit.get("iban"),
+    };
+    let notice = format!("Saved, with {} VAT.", percent(seller.vat_basis_points));
+    visit
+        .client
+        .call(
+            "seller",
+            SetSellerRequest {
+                request_id: visit.request_id(),
+                seller: Some(seller),
+            },
+        )
+        .await?;
+    Ok(Done::go("/site", notice))
+}

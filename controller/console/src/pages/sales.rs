@@ -1,0 +1,248 @@
+//! What all customers have, for the owner: invoices and instances.
+
+use std::collections::BTreeMap;
+
+use nube_client::error::{Error, Result};
+use nube_present::budget::parse_positive_amount;
+use nube_present::{invoice, spreadsheet};
+use nube_proto::v1::{
+    CreditInvoiceRequest, Invoice, InvoiceKind, ListInstancesRequest, ListInvoicesRequest,
+    ListProjectsRequest, SetInvoicePaidRequest,
+};
+
+use super::controller::require_operator;
+use crate::action::Done;
+use crate::route::{Download, Route};
+use crate::values::with_query;
+use crate::view::{Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Value};
+use crate::visit::{Role, Visit, base_of};
+
+const PATH: &str = "/invoices";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(PATH, list),
+        Route::page("/all-instances", instances),
+        Route::download("/invoices/csv", csv),
+        Route::variant("/invoices/{id}/paid", true, (paid_form, set_paid)),
+        Route::variant("/invoices/{id}/unpaid", false, (paid_form, set_paid)),
+        Route::action("/invoices/{id}/credit", credit_form, credit),
+    ]
+}
+
+/// Those that the URL's filters select, newest first.
+pub async fn fetch(visit: &Visit, all_projects: bool) -> Result<Vec<Invoice>> {
+    let request = ListInvoicesRequest {
+        all_projects,
+        month: visit.get("month"),
+        unpaid: visit.is_checked("only"),
+        ..Default::default()
+    };
+    let all = visit.client.all("list invoices", request).await?.invoices;
+    Ok(all
+        .into_iter()
+        .rev()
+        .filter(|it| it.overdue || visit.get("only") != "overdue")
+        .collect())
+}
+
+pub fn table(visit: &Visit, all: &[Invoice]) -> Result<Part> {
+    let (shown, next) = visit.cut(all)?;
+    let actions = |it: &Invoice| {
+        let verbs = [
+            (it.open_nanos() > 0, "Mark paid", "paid"),
+            (it.paid_at_ms > 0, "Mark unpaid", "unpaid"),
+            (it.kind() == InvoiceKind::Invoice, "Credit note", "credit"),
+        ];
+        Value::buttons(verbs.iter().filter(|it| it.0).map(|(_, label, verb)| {
+            visit.button(
+                Role::ClusterAdmin,
+                label,
+                format!("{PATH}/{}/{verb}", it.number),
+            )
+        }))
+    };
+    let table = Table::of("Invoices", shown)
+        .column(
+            "Customer",
+            shown.iter().map(|it| Value::from(&it.project_name)),
+        )
+        .column("Actions", shown.iter().map(actions));
+    Ok(table.paged(visit, &next).or(Part::text(
+        "There is no such invoice. They are issued after each month.",
+    )))
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let (month, only) = (visit.get("month"), visit.get("only"));
+    let states = [
+        Choice::new("", "All"),
+        Choice::new("unpaid", "Unpaid"),
+        Choice::new("overdue", "Overdue"),
+    ];
+    let filter = Part::filter(
+        &visit,
+        [
+            Field::select("only", "Show", states),
+            Field::text("month", "Month").example("YYYY-MM"),
+        ],
+    );
+    let table = table(&visit, &fetch(&visit, true).await?)?;
+    let command = Command::new("invoice list --all-projects")
+        .option("--month", &month)
+        .switch("--unpaid", only == "unpaid")
+        .switch("--overdue", only == "overdue");
+    Ok(Page::new("Invoices")
+        .summary("Of all customers, newest first.")
+        .button(Button::new(
+            "Download CSV",
+            with_query("/invoices/csv", [("month", &*month), ("only", &*only)]),
+        ))
+        .card(Card::untitled().with(filter).with(table))
+        .command(command))
+}
+
+async fn csv(visit: Visit) -> Result<Download> {
+    let bytes = spreadsheet::csv(invoice::spreadsheet(&fetch(&visit, true).await?))
+        .map_err(Error::failed)?;
+    // Without the mark, Excel does not read it as UTF-8.
+    Ok(Download {
+        name: "invoices.csv".to_owned(),
+        content_type: "text/csv; charset=utf-8",
+        bytes: ["\u{feff}".as_bytes(), &bytes].concat(),
+    })
+}
+
+async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
+    require_operator(visit).await?;
+    let it = super::invoice::get(visit).await?;
+    let summary = format!(
+        "{} {} for {} in {}.",
+        invoice::rounded(&it, it.gross_nanos),
+        it.currency,
+        it.project_name,
+        it.month
+    );
+    Ok(Form::new(
+        format!("{label}: {}", it.number),
+        label,
+        Command::new(words).argument(&it.number),
+    )
+    .summary(summary)
+    .parent("Invoices", PATH))
+}
+
+async fn paid_form(visit: Visit, paid: bool) -> Result<Form> {
+    let (label, words) = if paid {
+        ("Mark paid", "invoice paid")
+    } else {
+        ("Mark unpaid", "invoice paid --undo")
+    };
+    form(&visit, label, words).await
+}
+
+async fn set_paid(visit: Visit, paid: bool) -> Result<Done> {
+    let it = visit
+        .client
+        .call(
+            "invoice",
+            SetInvoicePaidRequest {
+                request_id: visit.request_id(),
+                number: visit.parameter("id"),
+                paid,
+            },
+        )
+        .await?;
+    Ok(Done::go(
+        PATH,
+        format!("{} is {}.", it.number, invoice::status(&it).0),
+    ))
+}
+
+async fn credit_form(visit: Visit) -> Result<Form> {
+    Ok(form(&visit, "Issue a credit note", "invoice credit")
+        .await?
+        .danger()
+        .field(
+            Field::text("reason", "Reason")
+                .required()
+                .help("Printed on the credit note, which cannot be undone.")
+                .flag("--reason"),
+        )
+        .field(
+            Field::text("amount_nanos", "Amount without VAT")
+                .help("Empty credits all that is left.")
+                .flag("--amount"),
+        )
+        .field(
+            Field::new(
+                Control::Checkbox,
+                "reissue",
+                "Issue the invoice again, with today's details",
+            )
+            .flag("--reissue"),
+        ))
+}
+
+async fn credit(visit: Visit) -> Result<Done> {
+    let amount_nanos = visit
+        .parse("amount_nanos", parse_positive_amount)?
+        .unwrap_or(0);
+    let request = CreditInvoiceRequest {
+        request_id: visit.request_id(),
+        number: visit.parameter("id"),
+        amount_nanos,
+        reason: visit.get("reason"),
+        reissue: visit.is_checked("reissue"),
+    };
+    let made = visit.client.call("credit invoice", request).await?.invoices;
+    Ok(Done::go(
+        PATH,
+        format!(
+            "Issued {}.",
+            Vec::from_iter(made.into_iter().map(|it| it.number)).join(" and ")
+        ),
+    ))
+}
+
+async fn instances(visit: Visit) -> Result<Page> {
+    let list = visit
+        .list(
+            "list",
+            ListInstancesRequest {
+                all_projects: true,
+                search: visit.get("search"),
+                ..Default::default()
+            },
+        )
+        .await?;
+    let projects = visit
+        .client
+        .all("list projects", ListProjectsRequest::default())
+        .await?
+        .projects;
+    let names = BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
+    let owners = list.instances.iter().map(|it| {
+        Value::link(
+            names.get(&it.project_id).unwrap_or(&&it.project_id),
+            "/customer",
+        )
+    });
+    let mut table = Table::of("All instances", &list.instances).column("Customer", owners);
+    for (row, instance) in table.rows.iter_mut().zip(&list.instances) {
+        for path in row.iter_mut().filter_map(|it| it.path.as_mut()) {
+            path.insert_str(0, &base_of(&instance.project_id));
+        }
+    }
+    let table = table
+        .paged(&visit, &list.next_page_token)
+        .or(Part::text("No instance matches."));
+    let filter = Part::filter(
+        &visit,
+        [Field::text("search", "Search").example("Name, id or address")],
+    );
+    Ok(Page::new("All instances")
+        .card(Card::untitled().with(filter).with(table))
+        .command(Command::new("list --all-projects").option("--search", visit.get("search")))
+        .every(30))
+}

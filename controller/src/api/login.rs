@@ -1,0 +1,395 @@
+//! The login service. Its requests with a password have no request id, because the log would keep a
+//! fast hash of them.
+
+mod attempt;
+
+use std::sync::Arc;
+
+use nube_proto::v1;
+use nube_proto::v1::login_service_server::LoginService;
+use nube_state::person::change::{ChangePerson, NewCredentials};
+use nube_state::person::login::Proof;
+use nube_state::person::{Person, RECOVERY_CODES};
+use nube_state::{Command, Refusal, State, account, invitation, mail, site};
+use nube_types::PrincipalId;
+use tonic::{Request, Response, Status};
+
+use self::attempt::Attempt;
+use super::mutate::{self, mutate};
+use crate::auth::token::Token;
+use crate::auth::totp::Generator;
+use crate::auth::{self, Permit, password};
+use crate::context::SharedContext;
+use crate::provider::{self, Provider};
+use crate::wire::{Reply, convert, field, status};
+
+pub struct Service(pub SharedContext);
+
+/// Of the codes that are on, or that this login would turn on. It differs after each change, so a
+/// secret that was shown once is never shown again.
+fn seed(person: &Person, login: u64) -> u64 {
+    person.totp.map_or(login ^ person.revision, |it| it.seed)
+}
+
+fn own(state: &State, id: PrincipalId) -> Result<&Person, Status> {
+    state
+        .people
+        .get(&id)
+        .ok_or_else(|| status::unauthenticated(auth::SESSION_ENDED))
+}
+
+impl Service {
+    /// The token of an open link, and what it is for.
+    async fn open_link(&self, text: &str) -> Result<(Token, v1::Link), Status> {
+        let invalid = || status::from_refusal(&Refusal::LinkInvalid);
+        let token = Token::verify(text.trim(), &self.0.secret, &self.0.config.cluster_id)
+            .ok_or_else(invalid)?;
+        let state = self.0.read().await?;
+        let (email, project) = match token {
+            Token::Invitation(key) => (
+                invitation::open(&state, key).map(|it| &it.spec.email),
+                key.0,
+            ),
+            Token::Reset(id, link) => {
+                let is_open = |it: &&Person| it.open_reset(&state).is_some_and(|it| it.id == link);
+                (
+                    state.people.get(&id).filter(is_open).map(|it| &it.email),
+                    None,
+                )
+            }
+            Token::Login(..) => (None, None),
+        };
+        let link = v1::Link {
+            reset: matches!(token, Token::Reset(..)),
+            email: email.ok_or_else(invalid)?.clone(),
+            project_name: convert::id_or_empty(project.map(|it| account::project_name(&state, it))),
+        };
+        Ok((token, link))
+    }
+
+    fn settings(&self, state: &State, person: &Person, login: u64) -> v1::LoginSettings {
+        let mut settings = v1::LoginSettings {
+            email: person.email.clone(),
+            issuer: convert::id_or_empty(person.identity.as_ref().map(|it| &it.issuer)),
+            totp: person.totp.is_some(),
+            recovery_codes_left: person
+                .totp
+                .map_or(0, |it| u32::from(RECOVERY_CODES) - it.spent.count_ones()),
+            ..Default::default()
+        };
+        if !settings.totp && person.identity.is_none() {
+            let escaped = |it: &str| {
+                String::from_iter(form_urlencoded::byte_serialize(it.as_bytes()))
+                    .replace('+', "%20")
+            };
+            let (site, email) = (escaped(site::of(state).title()), escaped(&person.email));
+            settings.totp_secret =
+                Generator::new(&self.0.secret, person.id, seed(person, login)).base32();
+            settings.totp_uri = format!(
+                "otpauth://totp/{site}:{email}?secret={}&issuer={site}",
+                settings.totp_secret
+            );
+        }
+        settings
+    }
+
+    async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider<'_>, Status> {
+        if site::of(&*self.0.read().await?).provider.is_none() {
+            return Err(status::precondition(
+                "NO_PROVIDER",
+                "this site has no identity provider".to_owned(),
+            ));
+        }
+        attempt.count(None)?;
+        Provider::discover(&self.0)
+            .await
+            .map_err(|it| refused_by(attempt, &it))
+    }
+}
+
+fn refused_by(attempt: &Attempt<'_>, error: &provider::Error) -> Status {
+    attempt.report(error.to_string());
+    match error {
+        provider::Error::Refused(why) => status::unauthenticated(why),
+        // Its cause may describe the operator's network.
+        provider::Error::Unusable(_) => status::precondition(
+            "PROVIDER_FAILED",
+            "the identity provider does not answer as it should; try again later".to_owned(),
+        ),
+    }
+}
+
+#[tonic::async_trait]
+impl LoginService for Service {
+    async fn log_in(&self, request: Request<v1::LogInRequest>) -> Reply<v1::Login> {
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        let email = field::email("email", &asked.email)?;
+        let id = self.0.secret.person("", &email);
+        attempt.count(Some(id))?;
+        let person = attempt.check_password(id, &email, &asked.password).await?;
+        let person = person.ok_or_else(|| {
+            status::unauthenticated("the e-mail address or the password is wrong")
+        })?;
+        let code = attempt.check_code(&person, None, &asked.code)?;
+        attempt
+            .finish(
+                id,
+                Proof::Password {
+                    revision: person.revision,
+                    code,
+                },
+                None,
+            )
+            .await
+    }
+
+    async fn get_link(&self, request: Request<v1::GetLinkRequest>) -> Reply<v1::Link> {
+        Ok(Response::new(
+            self.open_link(&request.get_ref().token).await?.1,
+        ))
+    }
+
+    async fn accept_link(&self, request: Request<v1::AcceptLinkRequest>) -> Reply<v1::Login> {
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (token, link) = self.open_link(&asked.token).await?;
+        let email = field::email(
+            "email",
+            if link.email.is_empty() {
+                &asked.email
+            } else {
+                &link.email
+            },
+        )?;
+        password::check_new("password", &asked.password)?;
+        let id = self.0.secret.person("", &email);
+        let known = self.0.views.now().people.get(&id).cloned();
+        // A reset must work while somebody guesses the old password.
+        attempt.count((!link.reset).then_some(id))?;
+        match (token, known) {
+            (Token::Reset(_, link), Some(person)) => {
+                let code = attempt.check_code(&person, None, &asked.code)?;
+                let password_sealed = attempt.seal(asked.password).await?;
+                attempt
+                    .finish(
+                        id,
+                        Proof::Reset {
+                            link,
+                            revision: person.revision,
+                            code,
+                            password_sealed,
+                        },
+                        None,
+                    )
+                    .await
+            }
+            (Token::Invitation(key), None) => {
+                let password_sealed = attempt.seal(asked.password).await?;
+                attempt
+                    .finish(
+                        id,
+                        Proof::New {
+                            email,
+                            password_sealed,
+                        },
+                        Some(key),
+                    )
+                    .await
+            }
+            // The sender may have seen the link, so it does not prove who holds it.
+            (Token::Invitation(key), Some(_)) => {
+                let rule =
+                    "enter the password that this address already has here, or reset it first";
+                let person = attempt.check_password(id, &email, &asked.password).await?;
+                let person = person.ok_or_else(|| status::invalid("password", rule))?;
+                let code = attempt.check_code(&person, None, &asked.code)?;
+                attempt
+                    .finish(
+                        id,
+                        Proof::Password {
+                            revision: person.revision,
+                            code,
+                        },
+                        Some(key),
+                    )
+                    .await
+            }
+            _ => Err(status::from_refusal(&Refusal::LinkInvalid)),
+        }
+    }
+
+    async fn request_reset(
+        &self,
+        request: Request<v1::RequestResetRequest>,
+    ) -> Reply<v1::RequestResetResponse> {
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        let id = self
+            .0
+            .secret
+            .person("", &field::email("email", &asked.email)?);
+        attempt.count(None)?;
+        let state = self.0.read().await?;
+        if !mail::is_on(&state) {
+            return Err(status::precondition(
+                "NO_MAIL",
+                "this site sends no mail; ask its operator for a reset link".to_owned(),
+            ));
+        }
+        let (context, by) = (Arc::clone(&self.0), attempt.by());
+        // In the background, so that the answer takes as long for an unknown address.
+        tokio::spawn(async move {
+            let command = Command::ChangePerson(id, ChangePerson::MailReset(rand::random()));
+            if let Err(error) = context.proposer.submit(by, None, command).await {
+                tracing::warn!(
+                    "a password reset was not queued: {}",
+                    error.status().message()
+                );
+            }
+        });
+        Ok(Response::new(v1::RequestResetResponse {}))
+    }
+
+    async fn begin_provider_login(
+        &self,
+        request: Request<v1::BeginProviderLoginRequest>,
+    ) -> Reply<v1::BeginProviderLoginResponse> {
+        let ((attempt, _), secret) = (
+            Attempt::of(&self.0, request),
+            hex::encode(rand::random::<[u8; 32]>()),
+        );
+        let url = self
+            .provider(&attempt)
+            .await?
+            .authorization_url(&secret)
+            .map_err(|it| refused_by(&attempt, &it))?;
+        Ok(Response::new(v1::BeginProviderLoginResponse {
+            url: url.into(),
+            attempt: secret,
+        }))
+    }
+
+    async fn finish_provider_login(
+        &self,
+        request: Request<v1::FinishProviderLoginRequest>,
+    ) -> Reply<v1::Login> {
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        if !auth::is_same(&asked.state, &self.0.secret.digest("state", &asked.attempt)) {
+            return Err(status::invalid(
+                "state",
+                "this login began in another browser, or too long ago; start again",
+            ));
+        }
+        let claims = self
+            .provider(&attempt)
+            .await?
+            .redeem(&asked.attempt, &asked.code)
+            .await;
+        let claims = claims.map_err(|it| refused_by(&attempt, &it))?;
+        if claims.refresh_sealed.is_none() {
+            attempt.report(
+                "the identity provider gives no refresh token, so logins end after 14 minutes"
+                    .to_owned(),
+            );
+        }
+        let id = self.0.secret.person(&claims.issuer, &claims.subject);
+        attempt.finish(id, Proof::Provider(claims), None).await
+    }
+
+    async fn approve_terminal(
+        &self,
+        request: Request<v1::ApproveTerminalRequest>,
+    ) -> Reply<v1::ApproveTerminalResponse> {
+        let (caller, change) = mutate::ask(request)?;
+        let (permit, id, login) = Permit::of_login(&caller)?;
+        let mut bytes = [0; 8];
+        hex::decode_to_slice(change.code.trim().replace(['-', ' '], ""), &mut bytes).map_err(
+            |_| status::invalid("code", "the 16 digits and letters that your terminal shows"),
+        )?;
+        let command = Command::ChangePerson(
+            id,
+            ChangePerson::ApproveTerminal {
+                login,
+                code: u64::from_be_bytes(bytes),
+            },
+        );
+        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
+        Ok(Response::new(v1::ApproveTerminalResponse {}))
+    }
+
+    async fn log_in_terminal(
+        &self,
+        request: Request<v1::LogInTerminalRequest>,
+    ) -> Reply<v1::Login> {
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        let hash = auth::hash(&asked.secret);
+        let code = u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
+        let person = self.0.views.now().approvals.get(&code).map(|it| it.person);
+        let person = person.ok_or_else(|| {
+            status::precondition(
+                "NOT_APPROVED",
+                "nobody has approved this terminal".to_owned(),
+            )
+        })?;
+        attempt.count(None)?;
+        attempt.finish(person, Proof::Terminal(code), None).await
+    }
+
+    async fn get_login_settings(
+        &self,
+        request: Request<v1::GetLoginSettingsRequest>,
+    ) -> Reply<v1::LoginSettings> {
+        let (_, id, login) = Permit::of_login(&auth::caller(&request)?)?;
+        let state = self.0.read().await?;
+        Ok(Response::new(self.settings(
+            &state,
+            own(&state, id)?,
+            login,
+        )))
+    }
+
+    async fn change_login_settings(
+        &self,
+        request: Request<v1::ChangeLoginSettingsRequest>,
+    ) -> Reply<v1::LoginSettings> {
+        let (permit, id, login) = Permit::of_login(&auth::caller(&request)?)?;
+        let (attempt, asked) = Attempt::of(&self.0, request);
+        attempt.count(Some(id))?;
+        let person = attempt
+            .check_password(id, &permit.actor, &asked.password)
+            .await?;
+        let person = person
+            .ok_or_else(|| status::invalid("password", "this is not your current password"))?;
+        let mut password_sealed = None;
+        if !asked.new_password.is_empty() {
+            password::check_new("new_password", &asked.new_password)?;
+            password_sealed = Some(attempt.seal(asked.new_password).await?);
+        }
+        let seed = asked
+            .totp
+            .unwrap_or(person.totp.is_some())
+            .then(|| seed(&person, login));
+        let code = attempt.check_code(&person, seed, &asked.code)?;
+        let new = NewCredentials {
+            login,
+            revision: person.revision,
+            code,
+            password_sealed,
+            seed,
+        };
+        mutate::submit(
+            &self.0,
+            &permit,
+            Command::ChangePerson(id, ChangePerson::Credentials(new)),
+            true,
+        )
+        .await?;
+        let state = self.0.views.now();
+        let mut settings = self.settings(&state, own(&state, id)?, login);
+        if let (None, Some(seed)) = (person.totp, seed) {
+            let generator = Generator::new(&self.0.secret, id, seed);
+            settings.recovery_codes = (0..RECOVERY_CODES)
+                .map(|it| generator.recovery_code(it))
+                .collect();
+        }
+        Ok(Response::new(settings))
+    }
+}

@@ -1,0 +1,163 @@
+//! The service for invitations and for an admin's help with a login.
+
+use nube_proto::v1;
+use nube_proto::v1::person_service_server::PersonService;
+use nube_state::invitation::{self, Invitation, Invite};
+use nube_state::person::change::ChangePerson;
+use nube_state::{Command, Outcome, Refusal, State, account, mail};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, mutate};
+use super::{principal, resolve};
+use crate::auth::token::Token;
+use crate::auth::{self, Caller};
+use crate::context::SharedContext;
+use crate::wire::{Reply, convert, field, status};
+
+pub struct Service(pub SharedContext);
+
+fn visible<'a>(state: &'a State, caller: &Caller) -> impl Iterator<Item = &'a Invitation> {
+    let of_cluster = caller
+        .is_cluster_admin()
+        .then(|| invitation::of_scope(state, None));
+    let all =
+        invitation::of_scope(state, Some(caller.project)).chain(of_cluster.into_iter().flatten());
+    all.filter(|it| it.is_open(state))
+}
+
+fn shown(state: &State, invitation: &Invitation) -> v1::Invitation {
+    let Invite {
+        key, email, role, ..
+    } = &invitation.spec;
+    v1::Invitation {
+        id: format!("inv-{:016x}", key.1),
+        email: email.clone(),
+        project_name: convert::id_or_empty(key.0.map(|it| account::project_name(state, it))),
+        role: convert::role(*role).into(),
+        expires_at_ms: invitation.expires_at.0,
+        url: String::new(),
+    }
+}
+
+impl Service {
+    fn check_console(&self, state: &State) -> Result<(), Status> {
+        let text = "a link needs the console; the operator can set `console_listen`, and `cloudctl site set --url`";
+        self.0
+            .site_url(state)
+            .map(drop)
+            .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))
+    }
+}
+
+#[tonic::async_trait]
+impl PersonService for Service {
+    async fn invite(&self, request: Request<v1::InviteRequest>) -> Reply<v1::Invitation> {
+        let (permit, change) = mutate::take(request)?;
+        if (change.cluster || change.print) && !permit.is_cluster_admin() {
+            return Err(status::forbidden(
+                "`cluster` and `print` need role `admin` in the cluster",
+            ));
+        }
+        let email = match change.email.as_str() {
+            "" if change.print => String::new(),
+            text => field::email("email", text)?,
+        };
+        let role = principal::role("role", change.role)?
+            .ok_or_else(|| status::invalid("role", "required"))?;
+        let scope = (!change.cluster).then_some(permit.project);
+        let invite = |state: &State| {
+            self.check_console(state)?;
+            let is_mailed = mail::is_on(state) && !change.print;
+            Ok(Command::Invite(Invite {
+                key: (scope, rand::random()),
+                email: email.clone(),
+                role,
+                sender: permit.principal,
+                made_with: permit.access_key,
+                is_mailed,
+            }))
+        };
+        // Whether the caller sees the link must not depend on a stale view.
+        self.0.read().await?;
+        let done = mutate(&self.0, &change, &permit, invite).await?;
+        let (state, key) = (&done.state, (scope, done.digits()?));
+        let made = state
+            .invitations
+            .get(&key)
+            .ok_or_else(|| status::not_found("invitation", &email))?;
+        let url = (!made.spec.is_mailed).then(|| self.0.link(state, Token::Invitation(key)));
+        Ok(Response::new(v1::Invitation {
+            url: url.unwrap_or_default(),
+            ..shown(state, made)
+        }))
+    }
+
+    async fn list_invitations(
+        &self,
+        request: Request<v1::ListInvitationsRequest>,
+    ) -> Reply<v1::ListInvitationsResponse> {
+        let (caller, state) = (auth::caller(&request)?, self.0.read().await?);
+        let invitations = visible(&state, &caller)
+            .map(|it| shown(&state, it))
+            .collect();
+        Ok(Response::new(v1::ListInvitationsResponse { invitations }))
+    }
+
+    async fn cancel_invitation(
+        &self,
+        request: Request<v1::CancelInvitationRequest>,
+    ) -> Reply<v1::CancelInvitationResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let cancel = |state: &State| {
+            let found = visible(state, &permit).find(|it| shown(state, it).id == change.invitation);
+            found
+                .map(|it| Command::CancelInvitation(it.spec.key))
+                .ok_or_else(|| status::not_found("invitation", &change.invitation))
+        };
+        mutate(&self.0, &change, &permit, cancel).await?;
+        Ok(Response::new(v1::CancelInvitationResponse {}))
+    }
+
+    async fn create_reset_link(
+        &self,
+        request: Request<v1::CreateResetLinkRequest>,
+    ) -> Reply<v1::ResetLink> {
+        let (permit, change) = mutate::take(request)?;
+        let reset = |state: &State| {
+            let id = resolve::principal(state, &change.principal)?.id;
+            self.check_console(state)?;
+            Ok(Command::ChangePerson(
+                id,
+                ChangePerson::PrintReset(rand::random()),
+            ))
+        };
+        let done = mutate(&self.0, &change, &permit, reset).await?;
+        let (state, used) = (&done.state, || status::from_refusal(&Refusal::LinkInvalid));
+        let Outcome::Principal(id) = done.outcome else {
+            return Err(used());
+        };
+        let reset = state
+            .people
+            .get(&id)
+            .and_then(|it| it.open_reset(state))
+            .ok_or_else(used)?;
+        Ok(Response::new(v1::ResetLink {
+            url: self.0.link(state, Token::Reset(id, reset.id)),
+            expires_at_ms: reset.expires_at.0,
+        }))
+    }
+
+    async fn confirm_person(
+        &self,
+        request: Request<v1::ConfirmPersonRequest>,
+    ) -> Reply<v1::Principal> {
+        let (permit, change) = mutate::take(request)?;
+        let confirm = |state: &State| {
+            Ok(Command::ChangePerson(
+                resolve::principal(state, &change.principal)?.id,
+                ChangePerson::Confirm,
+            ))
+        };
+        principal::made(&permit, &mutate(&self.0, &change, &permit, confirm).await?)
+    }
+}

@@ -1,0 +1,113 @@
+//! The site service.
+
+mod settings;
+
+use nube_proto::rpc::Mutation;
+use nube_proto::v1;
+use nube_proto::v1::site_service_server::SiteService;
+use nube_state::mail::{ChangeMail, MailId};
+use nube_state::{Command, Kind, State};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, mutate};
+use crate::context::SharedContext;
+use crate::wire::convert::site as convert;
+use crate::wire::{Reply, field, page, status};
+
+pub struct Service(pub SharedContext);
+
+fn mail_id(text: &str) -> Result<MailId, Status> {
+    text.trim()
+        .parse()
+        .map_err(|()| status::not_found(Kind::Mail, text))
+}
+
+impl Service {
+    async fn change_mail<T: Mutation + Sync, R: Default>(
+        &self,
+        request: Request<T>,
+        meaning: fn(&T) -> Result<ChangeMail, Status>,
+    ) -> Reply<R> {
+        let (permit, change) = mutate::take(request)?;
+        let command = Command::ChangeMail(meaning(&change)?);
+        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
+        Ok(Response::new(R::default()))
+    }
+}
+
+#[tonic::async_trait]
+impl SiteService for Service {
+    async fn get_site_profile(
+        &self,
+        request: Request<v1::GetSiteProfileRequest>,
+    ) -> Reply<v1::SiteProfile> {
+        Ok(Response::new(convert::profile(
+            &self.0.views.now(),
+            request.get_ref().with_logo,
+        )))
+    }
+
+    async fn get_site(&self, _: Request<v1::GetSiteRequest>) -> Reply<v1::Site> {
+        Ok(Response::new(convert::site(&*self.0.read().await?)))
+    }
+
+    async fn update_site(&self, mut request: Request<v1::UpdateSiteRequest>) -> Reply<v1::Site> {
+        let asked = request.get_ref().clone();
+        // The log keeps a hash of the request, from which a weak secret could be guessed.
+        let v1::UpdateSiteRequest { mail, provider, .. } = request.get_mut();
+        for secret in mail
+            .iter_mut()
+            .map(|it| &mut it.password)
+            .chain(provider.iter_mut().map(|it| &mut it.client_secret))
+        {
+            *secret = self.0.secret.digest("request", secret);
+        }
+        let (permit, change) = mutate::take(request)?;
+        // A secret that is kept must be the newest.
+        self.0.read().await?;
+        let update =
+            |state: &State| settings::of(&self.0.secret, state, &asked).map(Command::UpdateSite);
+        let done = mutate(&self.0, &change, &permit, update).await?;
+        Ok(Response::new(convert::site(&done.state)))
+    }
+
+    async fn list_mail(
+        &self,
+        request: Request<v1::ListMailRequest>,
+    ) -> Reply<v1::ListMailResponse> {
+        let state = self.0.read().await?;
+        page::list(
+            request.get_ref(),
+            &state,
+            state.mail.iter(),
+            |it| it.id,
+            |it| convert::mail(&state, it),
+        )
+    }
+
+    async fn test_mail(
+        &self,
+        request: Request<v1::TestMailRequest>,
+    ) -> Reply<v1::TestMailResponse> {
+        self.change_mail(request, |it| {
+            field::email("email", &it.email).map(ChangeMail::Test)
+        })
+        .await
+    }
+
+    async fn retry_mail(
+        &self,
+        request: Request<v1::RetryMailRequest>,
+    ) -> Reply<v1::RetryMailResponse> {
+        self.change_mail(request, |it| mail_id(&it.mail).map(ChangeMail::Retry))
+            .await
+    }
+
+    async fn discard_mail(
+        &self,
+        request: Request<v1::DiscardMailRequest>,
+    ) -> Reply<v1::DiscardMailResponse> {
+        self.change_mail(request, |it| mail_id(&it.mail).map(ChangeMail::Discard))
+            .await
+    }
+}

@@ -1,0 +1,339 @@
+//! Validates the site's settings as people type them, and seals their secrets.
+
+use minicbor::bytes::ByteVec;
+use nube_proto::v1;
+use nube_state::site::{self, MailServer, Provider, Setting};
+use nube_state::{AccessRole, RoleBinding, State};
+use nube_types::limits::LOGO_BYTES_MAX;
+use reqwest::Url;
+use rustls::pki_types::ServerName;
+use tonic::Status;
+
+use crate::api::resolve;
+use crate::auth::secret::Secret;
+use crate::outbound;
+use crate::wire::field;
+use crate::wire::status::invalid;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+const SECRET_BYTES_MAX: usize = 1024;
+const ROLES_MAX: usize = 1_000;
+/// Two checks may fail before a person's confirmation runs out.
+const CHECK_SECONDS_MAX: u32 = 300;
+
+pub fn of(
+    secret: &Secret,
+    state: &State,
+    asked: &v1::UpdateSiteRequest,
+) -> Result<Vec<Setting>, Status> {
+    let old = site::of(state);
+    let (url, acme) = (
+        asked.url.as_deref().map(site_url).transpose()?,
+        asked.acme.as_deref().map(directory).transpose()?,
+    );
+    let is_address =
+        Url::parse(url.as_ref().unwrap_or(&old.url)).is_ok_and(|it| it.domain().is_none());
+    if is_address && !acme.as_ref().unwrap_or(&old.acme).is_empty() {
+        return Err(invalid(
+            "url",
+            "a certificate from ACME needs a DNS name, not an IP address",
+        ));
+    }
+    let settings = [
+        asked
+            .name
+            .as_ref()
+            .map(|it| field::line("name", it).map(Setting::Name)),
+        asked
+            .support
+            .as_ref()
+            .map(|it| field::line("support", it).map(Setting::Support)),
+        asked.logo.as_deref().map(logo),
+        url.map(Setting::Url).map(Ok),
+        acme.map(Setting::Acme).map(Ok),
+        asked
+            .mail
+            .as_ref()
+            .map(|it| mail(secret, old.mail.as_ref(), it).map(Setting::Mail)),
+        asked
+            .provider
+            .as_ref()
+            .map(|it| provider(secret, state, it).map(Setting::Provider)),
+    ];
+    if settings.iter().all(Option::is_none) {
+        return Err(invalid("name", "this or another setting is required"));
+    }
+    settings.into_iter().flatten().collect()
+}
+
+fn logo(bytes: &[u8]) -> Result<Setting, Status> {
+    match bytes.is_empty()
+        || bytes.len() <= LOGO_BYTES_MAX && bytes.starts_with(b"\x89PNG\r\n\x1a\n")
+    {
+        true => Ok(Setting::Logo(bytes.to_vec().into())),
+        false => Err(invalid(
+            "logo",
+            format!(
+                "a PNG file of at most {} KiB; it is shown 40 pixels high",
+                LOGO_BYTES_MAX >> 10
+            ),
+        )),
+    }
+}
+
+/// `None` for an empty text. The scheme of `example` may be left out. The error does not quote the
+/// text, which may hold a password.
+fn parse(
+    name: &'static str,
+    text: &str,
+    example: &str,
+    fits: fn(&Url) -> bool,
+) -> Result<Option<Url>, Status> {
+    let text = field::line(name, text)?;
+    let whole = match example.split_once("://") {
+        _ if text.is_empty() => return Ok(None),
+        Some((scheme, _)) if !text.contains("://") => format!("{scheme}://{text}"),
+        _ => text,
+    };
+    let is_plain = |it: &Url| {
+        let host = it.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        ServerName::try_from(host).is_ok()
+            && it.username().is_empty()
+            && it.password().or(it.query()).or(it.fragment()).is_none()
+    };
+    let url = Url::parse(&whole).ok().filter(is_plain).filter(fits);
+    url.map(Some)
+        .ok_or_else(|| invalid(name, format!("an address such as {example}")))
+}
+
+fn text(url: Option<Url>) -> String {
+    url.map(|it| it.as_str().trim_end_matches('/').to_owned())
+        .unwrap_or_default()
+}
+
+fn site_url(typed: &str) -> Result<String, Status> {
+    parse("url", typed, "https://cloud.example.com", |it| {
+        it.scheme() == "https" && it.path() == "/"
+    })
+    .map(text)
+}
+
+fn directory(typed: &str) -> Result<String, Status> {
+    let typed = if typed.trim().eq_ignore_ascii_case("letsencrypt") {
+        LETS_ENCRYPT
+    } else {
+        typed
+    };
+    let url = parse(
+        "acme",
+        typed,
+        "https://ca.example.com/directory, or `letsencrypt`",
+        |it| it.scheme() == "https" && it.path() != "/",
+    )?;
+    Ok(url.map(String::from).unwrap_or_default())
+}
+
+/// `kept` is only for the same server and user, so that a stored secret cannot be sent elsewhere.
+fn sealed(
+    secret: &Secret,
+    name: &str,
+    given: &str,
+    kept: Option<&ByteVec>,
+) -> Result<ByteVec, Status> {
+    if given.len() > SECRET_BYTES_MAX || given.contains(char::is_control) {
+        return Err(invalid(
+            name,
+            format!("one line of at most {SECRET_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(kept
+        .filter(|_| given.is_empty())
+        .cloned()
+        .unwrap_or_else(|| secret.seal_text(given)))
+}
+
+fn mail(
+    secret: &Secret,
+    old: Option<&MailServer>,
+    asked: &v1::MailServer,
+) -> Result<Option<MailServer>, Status> {
+    let example = match asked.url.trim().ends_with(":465") {
+        true => "smtps://mail.example.com:465",
+        false => "smtp://mail.example.com:587, or with smtps:// or smtp+plain://",
+    };
+    let fits =
+        |it: &Url| ["smtp", "smtps", "smtp+plain"].contains(&it.scheme()) && it.path().len() <= 1;
+    let (url, user) = (
+        text(parse("url", &asked.url, example, fits)?),
+        field::line("user", &asked.user)?,
+    );
+    if url.is_empty() {
+        return Ok(None);
+    }
+    let kept = old
+        .filter(|it| (&it.url, &it.user) == (&url, &user))
+        .map(|it| &it.password_sealed);
+    if !user.is_empty() && url.starts_with("smtp+plain") {
+        return Err(invalid(
+            "user",
+            "a password is only sent over TLS; use smtp:// or smtps://",
+        ));
+    }
+    if user.is_empty() != asked.password.is_empty() && (kept.is_none() || user.is_empty()) {
+        return Err(invalid(
+            "password",
+            "a user and a password belong together; give both for a new server",
+        ));
+    }
+    Ok(Some(MailServer {
+        from: field::email("from", &asked.from)?,
+        password_sealed: sealed(secret, "password", &asked.password, kept)?,
+        url,
+        user,
+        reminds: !asked.no_reminders,
+    }))
+}
+
+fn provider(
+    secret: &Secret,
+    state: &State,
+    asked: &v1::IdentityProvider,
+) -> Result<Option<Provider>, Status> {
+    let issuer = asked
+        .issuer
+        .trim()
+        .trim_end_matches("/.well-known/openid-configuration");
+    let issuer = text(parse(
+        "issuer",
+        issuer,
+        "https://id.example.com",
+        outbound::is_private,
+    )?);
+    let (client_id, claim) = (
+        field::line("client_id", &asked.client_id)?,
+        field::line("groups_claim", &asked.groups_claim)?,
+    );
+    let seconds = match asked.check_seconds {
+        _ if issuer.is_empty() => return Ok(None),
+        _ if client_id.is_empty() => return Err(invalid("client_id", "required")),
+        _ if !(1..=ROLES_MAX).contains(&asked.roles.len()) => {
+            return Err(invalid(
+                "roles",
+                format!("1 to {ROLES_MAX}, such as developers=web:member"),
+            ));
+        }
+        0 => CHECK_SECONDS_MAX,
+        seconds @ 5..=CHECK_SECONDS_MAX => seconds,
+        _ => {
+            return Err(invalid(
+                "check_seconds",
+                format!("5 to {CHECK_SECONDS_MAX}"),
+            ));
+        }
+    };
+    let old = site::of(state)
+        .provider
+        .as_ref()
+        .filter(|it| (&it.issuer, &it.client_id) == (&issuer, &client_id));
+    Ok(Some(Provider {
+        secret_sealed: sealed(
+            secret,
+            "client_secret",
+            &asked.client_secret,
+            old.map(|it| &it.secret_sealed),
+        )?,
+        issuer,
+        client_id,
+        groups_claim: if claim.is_empty() {
+            "groups".to_owned()
+        } else {
+            claim
+        },
+        roles: asked
+            .roles
+            .iter()
+            .map(|it| mapping(state, it))
+            .collect::<Result<_, _>>()?,
+        check_ms: u64::from(seconds) * 1000,
+    }))
+}
+
+/// A group's name may contain `=`, as those from LDAP do.
+fn mapping(state: &State, text: &str) -> Result<(String, RoleBinding), Status> {
+    let text = field::line("roles", text)?;
+    let (group, target) = text.rsplit_once('=').unwrap_or_default();
+    let (project, word) = target.split_once(':').unzip();
+    let project = project
+        .map(|it| resolve::project(state, it.trim()))
+        .transpose()?
+        .map(|it| it.id);
+    let all = [
+        AccessRole::Viewer,
+        AccessRole::Member,
+        AccessRole::Operator,
+        AccessRole::Admin,
+    ];
+    let role = all.into_iter().find(|it| {
+        it.word()
+            .eq_ignore_ascii_case(word.unwrap_or(target).trim())
+    });
+    let rule = || {
+        format!(
+            "`{text}` is not GROUP=PROJECT:viewer, member or admin, nor GROUP=operator or admin"
+        )
+    };
+    let role = role
+        .filter(|it| it.is_legal(project) && !group.is_empty())
+        .ok_or_else(|| invalid("roles", rule()))?;
+    Ok((group.trim().to_owned(), RoleBinding { project, role }))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_address_is_read_as_people_type_it() {
+        for typed in [
+            "Cloud.Example.com",
+            " https://cloud.example.com/ ",
+            "cloud.example.com:443",
+        ] {
+            assert_eq!(site_url(typed).expect(typed), "https://cloud.example.com");
+        }
+        for typed in [
+            "http://example.com",
+            "example.com/a",
+            "a@example.com",
+            "a b",
+            "a\"b",
+            "a\nb",
+        ] {
+            assert!(site_url(typed).is_err(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn a_stored_password_stays_with_its_server() {
+        let secret = Secret::new([1; 32]);
+        let asked = |url: &str, password: &str| v1::MailServer {
+            url: url.into(),
+            from: "a@example.com".into(),
+            user: "a".into(),
+            password: password.into(),
+            no_reminders: false,
+        };
+        let old = mail(&secret, None, &asked("mail.example.com:465", "word")).expect("valid");
+        assert_eq!(
+            mail(
+                &secret,
+                old.as_ref(),
+                &asked("smtps://mail.example.com:465", "")
+            )
+            .expect("kept"),
+            old
+        );
+        assert!(mail(&secret, old.as_ref(), &asked("other.example.com", "")).is_err());
+        assert!(mail(&secret, None, &asked("smtp+plain://example.com", "word")).is_err());
+    }
+}

@@ -1,0 +1,231 @@
+//! Imports an image for a caller that cannot convert it. The controller only relays the bytes: a host
+//! converts them in a sandbox, and its result is checked like any client's upload.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
+use nube_proto::agent::v1::{ConvertTarget, open_stream};
+use nube_proto::v1;
+use nube_state::operation::task::{TaskKind, TaskStep};
+use nube_state::{Command, State, image};
+use nube_types::limits::{CHUNK_BYTES, IMAGE_FILE_BYTES_MAX};
+use nube_types::{InstanceId, Name, NodeId};
+use prost::Message;
+use rand::seq::IteratorRandom;
+use tonic::Status;
+
+use super::run::{self, progress};
+use super::source::{self, Data, Source, failed, in_time};
+use crate::api::mutate::{self, Change, mutate};
+use crate::api::{image as images, operation, upload};
+use crate::auth::Permit;
+use crate::context::SharedContext;
+use crate::outbound::parse_url;
+use crate::sessions::attach::{Attached, Down, FromGuest};
+use crate::wire::{Reply, field, status};
+
+struct Import {
+    context: SharedContext,
+    permit: Permit,
+    registration: Change<()>,
+    node: NodeId,
+    name: Name,
+    version: String,
+    memory_mib_min: u64,
+    target: ConvertTarget,
+    /// Of the source.
+    bytes_max: u64,
+}
+
+pub async fn start(
+    context: &SharedContext,
+    permit: &Permit,
+    change: &Change<v1::ImportImageRequest>,
+    source: Source,
+) -> Reply<v1::Operation> {
+    if let Some(done) = mutate::remembered(context, change, permit).await? {
+        return operation::shown(&done, permit);
+    }
+    let state = context.views.now();
+    let name = match (change.name.trim(), &source) {
+        ("", Source::Catalog(name, _)) => name.clone(),
+        ("", _) => nube_image::name_of_file(&change.source)
+            .map_err(|_| status::invalid("name", "required: the source gives none"))?,
+        (name, _) => name.to_owned(),
+    };
+    let invalid = |(field, rule)| status::invalid(field, rule);
+    nube_proto::image::check_version(&change.version).map_err(invalid)?;
+    let mut target = ConvertTarget {
+        user: change.user.clone(),
+        ..Default::default()
+    };
+    if !change.user.is_empty() {
+        nube_proto::image::check_user(&change.user).map_err(invalid)?;
+    }
+    if !change.sha256.is_empty() {
+        target.checksum = hex::encode(field::sha256("sha256", &change.sha256)?);
+    }
+    let quota_mib = state
+        .projects
+        .get(&permit.project)
+        .map_or(0, |it| it.quota.image_mib_max());
+    let import = Import {
+        context: Arc::clone(context),
+        permit: permit.detached(),
+        registration: change.aside(),
+        name: field::name("name", &name)?,
+        node: host(context, &state)?,
+        version: change.version.clone(),
+        memory_mib_min: 0,
+        target,
+        bytes_max: quota_mib.saturating_mul(1 << 20).min(IMAGE_FILE_BYTES_MAX),
+    };
+    match source {
+        Source::Catalog(..) => {}
+        Source::Url(_) => import.check(0)?,
+        Source::Upload(0, _) => return Err(status::invalid("size_bytes", "the file is empty")),
+        Source::Upload(size, _) => import.check(size)?,
+    }
+    let subject = (TaskKind::Import, None, import.name.clone());
+    run::start(
+        context,
+        (permit, change),
+        subject,
+        import.run(source).boxed(),
+    )
+    .await
+}
+
+fn host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
+    let converts = |id: &NodeId| {
+        context
+            .agents
+            .health(*id)
+            .capabilities
+            .iter()
+            .any(|it| it == nube_proto::host::CONVERTS)
+    };
+    let hosts = state
+        .hosts()
+        .filter(|it| it.reachable && !it.drained)
+        .map(|it| it.facts.id);
+    hosts.filter(converts).choose(&mut rand::rng()).ok_or_else(|| failed("no host can convert images now; one needs release 0.3.0 and the package qemu-utils"))
+}
+
+fn lost() -> Status {
+    failed("the host that converts it was lost; start the import again")
+}
+
+impl Import {
+    fn check(&self, size: u64) -> Result<(), Status> {
+        image::edition(
+            &self.context.views.now(),
+            self.permit.project,
+            &self.name,
+            &self.version,
+        )
+        .map_err(|it| status::from_refusal(&it))?;
+        self.check_size(size)
+    }
+
+    fn check_size(&self, size: u64) -> Result<(), Status> {
+        match size <= self.bytes_max {
+            true => Ok(()),
+            false => Err(failed(format!(
+                "the file is larger than the {} MiB that this project may import; compress it, or ask for a higher quota",
+                self.bytes_max >> 20
+            ))),
+        }
+    }
+
+    async fn open(&mut self, source: Source) -> Result<(u64, Data), Status> {
+        let entry = match source {
+            Source::Upload(size, data) => return Ok((size, data)),
+            Source::Url(url) => return source::download(&self.context, url, false).await,
+            Source::Catalog(_, entry) => entry,
+        };
+        self.memory_mib_min = entry.memory_mib;
+        let catalog = source::catalog()?;
+        let found =
+            tokio::task::spawn_blocking(move || catalog.release(&entry, &nube_image::Silent)).await;
+        let release = found.map_err(failed)?.map_err(failed)?;
+        let (listed, typed) = (
+            nube_image::conversion::request(&release.options),
+            std::mem::take(&mut self.target),
+        );
+        let or = |typed: String, listed| if typed.is_empty() { listed } else { typed };
+        self.version = or(self.version.clone(), release.version);
+        self.target = ConvertTarget {
+            user: or(typed.user, listed.user),
+            checksum: or(typed.checksum, listed.checksum),
+            ..listed
+        };
+        source::download(
+            &self.context,
+            parse_url(&release.url).map_err(failed)?,
+            true,
+        )
+        .await
+    }
+
+    /// Ends early if the host has left, which then says why.
+    async fn relay(&self, (size, mut data): (u64, Data), down: &Down) -> Result<(), Status> {
+        let mut done = 0;
+        while let Some(mut bytes) = in_time(data.next()).await?.transpose()? {
+            done += bytes.len() as u64;
+            self.check_size(done)?;
+            progress(TaskStep::Receiving, done, size);
+            while !bytes.is_empty() {
+                if !down
+                    .send(bytes.split_to(bytes.len().min(CHUNK_BYTES)))
+                    .await
+                {
+                    return Ok(());
+                }
+            }
+        }
+        if size != 0 && done != size {
+            return Err(failed(format!(
+                "{done} of {size} bytes arrived; start the import again"
+            )));
+        }
+        down.send(Bytes::new()).await;
+        progress(TaskStep::Converting, 0, 0);
+        Ok(())
+    }
+
+    async fn run(mut self, source: Source) -> Result<(), Status> {
+        progress(TaskStep::Receiving, 0, 0);
+        let source = self.open(source).await?;
+        self.check(source.0)?;
+        let (context, project) = (&self.context, self.permit.project);
+        let (place, kind) = (
+            (self.node, project, InstanceId(project.0)),
+            open_stream::Kind::Convert(self.target.clone()),
+        );
+        let Attached { up, down } = context
+            .agents
+            .open_stream_to(place, kind, Default::default())
+            .await?;
+        let mut up = up.map(|part| match part {
+            Ok(FromGuest::Data(data)) => Ok(data),
+            Ok(FromGuest::Failed(why)) => Err(failed(why)),
+            _ => Err(lost()),
+        });
+        let first = async { up.next().await.ok_or_else(lost)? };
+        let ((), first) = tokio::try_join!(self.relay(source, &down), first)?;
+        let mut image = v1::Image::decode(first).map_err(|_| lost())?;
+        (image.name, image.version) = (self.name.to_string(), self.version.clone());
+        image.memory_mib_min = image.memory_mib_min.max(self.memory_mib_min);
+        let disk = images::announced("disk", &image.disk.clone().unwrap_or_default())?;
+        upload::take(context, &self.permit, &disk, up).await?;
+        drop(down);
+        let register = |state: &State| {
+            images::registration(state, project, Some(&image)).map(Command::RegisterImage)
+        };
+        mutate(context, &self.registration, &self.permit, register)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,95 @@
+//! Runs a task's work, reports its progress, and drops it when its operation ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use nube_proto::v1;
+use nube_state::Command;
+use nube_state::operation::task::{Report, SILENCE_MS, StartTask, TaskKind, TaskStep};
+use nube_types::{InstanceId, Name, OperationId};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::api::mutate::{self, Change, mutate};
+use crate::api::operation;
+use crate::auth::Permit;
+use crate::context::SharedContext;
+use crate::wire::Reply;
+
+const EVERY: Duration = Duration::from_secs(1);
+const SILENCE: Duration = Duration::from_millis(SILENCE_MS);
+
+type Work = BoxFuture<'static, Result<(), Status>>;
+
+tokio::task_local! {
+    static PROGRESS: watch::Sender<Report>;
+}
+
+/// Has no effect outside a task.
+pub fn progress(step: TaskStep, done_bytes: u64, total_bytes: u64) {
+    let _outside =
+        PROGRESS.try_with(|it| it.send_replace(Report::Progress(step, done_bytes, total_bytes)));
+}
+
+/// A repeated request gets the first one's operation, and its work is dropped.
+pub async fn start<T: Sync>(
+    context: &SharedContext,
+    (permit, change): (&Permit, &Change<T>),
+    (kind, instance, name): (TaskKind, Option<InstanceId>, Name),
+    work: Work,
+) -> Reply<v1::Operation> {
+    let id = OperationId(rand::random());
+    let command = Command::StartTask(StartTask {
+        operation: id,
+        project: permit.project,
+        kind,
+        instance,
+        name,
+    });
+    let done = mutate(context, change, permit, |_| Ok(command.clone())).await?;
+    if done.digits()? == id.0 {
+        tokio::spawn(run(Arc::clone(context), permit.detached(), id, work));
+    }
+    operation::shown(&done, permit)
+}
+
+async fn run(context: SharedContext, permit: Permit, id: OperationId, work: Work) {
+    let (sender, mut progress) = watch::channel(Report::Progress(TaskStep::Copying, 0, 0));
+    let report = |it| mutate::submit(&context, &permit, Command::ReportTask(id, it), false);
+    let is_running = || {
+        context
+            .views
+            .now()
+            .operations
+            .get(&id)
+            .is_some_and(|it| it.is_running())
+    };
+    let reporting = async {
+        let mut last = Instant::now();
+        while is_running() && permit.still_holds(&context.views.now()) {
+            if progress.has_changed().unwrap_or(false) || last.elapsed() > SILENCE / 4 {
+                let now = progress.borrow_and_update().clone();
+                // The next round repeats one that failed.
+                last = report(now).await.map_or(last, |()| Instant::now());
+            }
+            tokio::time::sleep(EVERY).await;
+        }
+    };
+    let result = tokio::select! {
+        done = PROGRESS.scope(sender, work) => done.map_err(|it| it.message().to_owned()),
+        () = reporting => Err("the permission that it was started with has ended".to_owned()),
+    };
+    let (last, ended) = (
+        result.map_or_else(Report::Failed, |()| Report::Succeeded),
+        Instant::now(),
+    );
+    while report(last.clone())
+        .await
+        .is_err_and(|it| it.code() == Code::Unavailable)
+        && ended.elapsed() < SILENCE
+    {
+        tokio::time::sleep(EVERY).await;
+    }
+}

@@ -1,0 +1,110 @@
+//! Where an import's bytes come from. A tenant's URL is restricted like a webhook's, at every redirect.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use nube_image::catalog::{Catalog, Entry, OPERATORS_FILE};
+use nube_state::State;
+use nube_types::limits::UPLOAD_IDLE_MS;
+use reqwest::Url;
+use tonic::Status;
+
+use crate::context::Context;
+use crate::outbound::{self, Targets};
+use crate::wire::status;
+
+const REDIRECTS_MAX: usize = 10;
+
+pub type Data = BoxStream<'static, Result<Bytes, Status>>;
+
+pub enum Source {
+    /// With its name there.
+    Catalog(String, Box<Entry>),
+    Url(Url),
+    /// With its size.
+    Upload(u64, Data),
+}
+
+pub fn failed(text: impl ToString) -> Status {
+    status::precondition("IMPORT_FAILED", text.to_string())
+}
+
+pub async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
+    let done = tokio::time::timeout(Duration::from_millis(UPLOAD_IDLE_MS), step).await;
+    done.map_err(|_| failed(format!("no data arrived for {} s", UPLOAD_IDLE_MS / 1000)))
+}
+
+/// With the same files as `cloudctl` on this machine.
+pub fn catalog() -> Result<Catalog, Status> {
+    let own = std::env::var("NUBE_CATALOG")
+        .ok()
+        .filter(|it| !it.is_empty());
+    let operators = Some(OPERATORS_FILE.to_owned()).filter(|it| std::path::Path::new(it).exists());
+    let read = |path: String| {
+        Ok((
+            path.clone(),
+            nube_types::text::decode(&std::fs::read(&path)?)?,
+        ))
+    };
+    let files: std::io::Result<Vec<_>> = operators.into_iter().chain(own).map(read).collect();
+    let files = files.map_err(|error| status::fault("reading the image catalog", &error))?;
+    Catalog::load(&files)
+        .map_err(|error| status::fault("reading the image catalog", &error.in_one_line()))
+}
+
+impl Source {
+    pub fn parse(state: &State, text: &str) -> Result<Self, Status> {
+        if let Some((name, entry)) = catalog()?.find(text.get(..200).unwrap_or(text)) {
+            return Ok(Self::Catalog(name.to_owned(), Box::new(entry.clone())));
+        }
+        let url = outbound::parse_url(text).map_err(|_| {
+            status::invalid("source", "a name from the catalog, or an http or https URL")
+        })?;
+        if let Some(Err(rule)) = outbound::literal(&url).map(|it| Targets::of(state).check(it)) {
+            return Err(status::precondition(
+                "INTERNAL_ADDRESS",
+                format!("source: {rule}"),
+            ));
+        }
+        Ok(Self::Url(url))
+    }
+}
+
+/// The size, or 0 if it is not known, and the bytes. The operator's mirror may be internal.
+pub async fn download(
+    context: &Context,
+    mut url: Url,
+    is_mirror: bool,
+) -> Result<(u64, Data), Status> {
+    let mirror = is_mirror.then(|| url.origin());
+    for _ in 0..=REDIRECTS_MAX {
+        let targets = (Some(url.origin()) != mirror).then(|| Targets::of(&context.views.now()));
+        let host = url.host_str().unwrap_or_default().to_owned();
+        let broken = move |cause: String| failed(format!("downloading from {host}: {cause}"));
+        let client = outbound::client(&url, targets).await.map_err(&broken)?;
+        let mut response = in_time(client.get(url.clone()).send())
+            .await?
+            .map_err(outbound::cause)
+            .map_err(&broken)?;
+        if response.status().is_success() {
+            let size = response.content_length().unwrap_or(0);
+            let data = async_stream::try_stream! {
+                while let Some(chunk) = response.chunk().await.map_err(outbound::cause).map_err(&broken)? {
+                    yield chunk;
+                }
+            };
+            return Ok((size, data.boxed()));
+        }
+        let next = response
+            .headers()
+            .get("location")
+            .and_then(|it| url.join(it.to_str().ok()?).ok());
+        let next = next.filter(|it| {
+            response.status().is_redirection() && ["https", url.scheme()].contains(&it.scheme())
+        });
+        url = next.ok_or_else(|| broken(format!("HTTP {}", response.status())))?;
+    }
+    Err(failed("the server redirects too often"))
+}

@@ -1,0 +1,157 @@
+//! Hashes passwords with Argon2id, and limits how often passwords and codes can be tried. The limits
+//! are per controller and in memory, so they treat an unknown address exactly like a known one.
+
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use argon2::password_hash::SaltString;
+use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
+use governor::Quota;
+use nube_types::{PrincipalId, Queue};
+use tonic::Status;
+
+use super::Rates;
+use crate::wire::status;
+
+const CHARS_MIN: usize = 10;
+const CHARS_MAX: usize = 256;
+
+pub struct Attempts {
+    by_source: Rates,
+    /// Tighter than `by_person`, so that one source cannot lock a person out.
+    by_both: Rates,
+    by_person: Rates,
+    /// Only counted with the right password or link.
+    codes: Rates,
+    /// Of refusals in the audit log.
+    reports: Rates,
+    /// Each hash takes 19 MiB and a core.
+    hashing: Queue<Option<IpAddr>>,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        let rates = |burst, seconds| {
+            let quota =
+                Quota::with_period(Duration::from_secs(seconds)).zip(NonZeroU32::new(burst));
+            Rates::of(
+                quota
+                    .map(|(it, burst)| it.allow_burst(burst))
+                    .expect("neither is zero"),
+            )
+        };
+        Self {
+            by_source: rates(60, 2),
+            by_both: rates(10, 60),
+            by_person: rates(30, 20),
+            codes: rates(10, 600),
+            reports: rates(20, 60),
+            hashing: Queue::new(1, 1),
+        }
+    }
+}
+
+pub fn check_new(field: &str, password: &str) -> Result<(), Status> {
+    match password.chars().take(CHARS_MAX + 1).count() {
+        CHARS_MIN..=CHARS_MAX => Ok(()),
+        _ => Err(status::invalid(
+            field,
+            format!("{CHARS_MIN} to {CHARS_MAX} characters; several words make a good one"),
+        )),
+    }
+}
+
+fn subscriber(source: Option<&str>) -> Option<IpAddr> {
+    source?.parse().ok().map(nube_types::net::subscriber)
+}
+
+fn hash(password: &str) -> argon2::password_hash::Result<String> {
+    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>())?;
+    Ok(Argon2::default()
+        .hash_password(password.as_bytes(), &salt)?
+        .to_string())
+}
+
+impl Attempts {
+    pub fn count(&self, source: Option<&str>, person: Option<PrincipalId>) -> Result<(), Status> {
+        let source = format!("{:?}", subscriber(source));
+        let mut counted = self.by_source.count(&source);
+        if let Some(person) = person {
+            counted = counted
+                .and_then(|()| self.by_both.count(&format!("{source} {person}")))
+                .and_then(|()| self.by_person.count(&person.to_string()));
+        }
+        counted.map_err(status::too_many_attempts)
+    }
+
+    pub fn count_code(&self, person: PrincipalId) -> Result<(), Status> {
+        self.codes
+            .count(&person.to_string())
+            .map_err(status::too_many_attempts)
+    }
+
+    pub fn may_report(&self) -> bool {
+        self.reports.count(&String::new()).is_ok()
+    }
+
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        source: Option<&str>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let turn = self.hashing.take(subscriber(source)).await;
+        // The turn lasts as long as the work, also if the caller has left.
+        let done = tokio::task::spawn_blocking(move || (work(), turn)).await;
+        done.map(|it| it.0)
+            .map_err(|error| status::fault("hashing", &error))
+    }
+
+    /// In the PHC format, which records the parameters.
+    pub async fn hash(&self, source: Option<&str>, password: String) -> Result<String, Status> {
+        self.in_turn(source, move || hash(&password))
+            .await?
+            .map_err(|error| status::fault("hashing", &error))
+    }
+
+    /// Takes as long without a stored hash as with one.
+    pub async fn verify(
+        &self,
+        source: Option<&str>,
+        password: String,
+        stored: Option<String>,
+    ) -> Result<bool, Status> {
+        let check = move || match stored.as_deref().map(PasswordHash::new) {
+            Some(Ok(stored)) => Argon2::default()
+                .verify_password(password.as_bytes(), &stored)
+                .is_ok(),
+            _ => {
+                drop(std::hint::black_box(hash(&password)));
+                false
+            }
+        };
+        self.in_turn(source, check).await
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn one_network_cannot_guess_on_or_lock_a_person_out() {
+        let (attempts, person) = (Attempts::default(), Some(PrincipalId(1)));
+        let passed = |source: fn(u32) -> String| {
+            (0..50)
+                .filter(|it| attempts.count(Some(&source(*it)), person).is_ok())
+                .count()
+        };
+        assert_eq!(passed(|it| format!("2001:db8::{it}")), 10);
+        assert_eq!(passed(|it| format!("192.0.2.{it}")), 20);
+        assert!(
+            hash("a password")
+                .expect("a hash")
+                .starts_with("$argon2id$v=19$m=19456,t=2,p=1$")
+        );
+    }
+}

@@ -1,0 +1,263 @@
+//! The client of the OpenID Connect provider: the code flow with PKCE, and refreshes.
+
+mod id_token;
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use nube_state::person::Identity;
+use nube_state::person::login::Claims;
+use nube_state::site;
+use reqwest::{RequestBuilder, Url};
+use serde_json::Value;
+
+use crate::auth::secret::Secret;
+use crate::context::Context;
+use crate::outbound;
+use crate::wire::convert;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Asked for if the provider knows them; some providers refuse others.
+const SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// It says nothing about the person.
+    #[error("the identity provider cannot be used: {0}")]
+    Unusable(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+pub struct Provider<'a> {
+    secret: &'a Secret,
+    settings: site::Provider,
+    redirect_uri: String,
+    client: reqwest::Client,
+    metadata: Value,
+}
+
+async fn json(request: RequestBuilder) -> Result<Value, Error> {
+    let sent = request
+        .header("accept", "application/json")
+        .timeout(TIMEOUT)
+        .send()
+        .await;
+    let response = sent.map_err(outbound::cause).map_err(Error::Unusable)?;
+    let (status, path) = (response.status(), response.url().path().to_owned());
+    let body = outbound::body(response).await.map_err(Error::Unusable)?;
+    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    match body["error"].as_str() {
+        None if status.is_success() && body.is_object() => Ok(body),
+        Some("invalid_grant" | "invalid_token") => Err(Error::Refused(
+            "the identity provider no longer accepts this login".to_owned(),
+        )),
+        error => Err(Error::Unusable(format!(
+            "{path} answers {status} {:.80}",
+            error.unwrap_or("without JSON")
+        ))),
+    }
+}
+
+fn has(list: &Value, item: &str) -> bool {
+    list == item
+        || list
+            .as_array()
+            .is_some_and(|all| all.iter().any(|it| it == item))
+}
+
+fn encoded(pairs: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish()
+}
+
+impl<'a> Provider<'a> {
+    pub async fn discover(context: &'a Context) -> Result<Self, Error> {
+        let state = context.views.now();
+        let settings = site::of(&state)
+            .provider
+            .clone()
+            .ok_or_else(|| Error::Unusable("none is set".to_owned()))?;
+        let url = format!(
+            "{}/.well-known/openid-configuration",
+            settings.issuer.trim_end_matches('/')
+        );
+        let url = outbound::parse_url(&url).map_err(Error::Unusable)?;
+        let client = outbound::client(&url, None)
+            .await
+            .map_err(Error::Unusable)?;
+        let metadata = json(client.get(url)).await?;
+        // People differ in whether they type the last slash.
+        if metadata["issuer"]
+            .as_str()
+            .map(|it| it.trim_end_matches('/'))
+            != Some(&settings.issuer)
+        {
+            return Err(Error::Unusable(format!(
+                "it names the issuer {:.200}",
+                metadata["issuer"].to_string()
+            )));
+        }
+        Ok(Self {
+            secret: &context.secret,
+            settings,
+            redirect_uri: convert::site::redirect_uri(&state),
+            client,
+            metadata,
+        })
+    }
+
+    fn endpoint(&self, name: &str) -> Result<Url, Error> {
+        let url = self.metadata[name]
+            .as_str()
+            .and_then(|it| outbound::parse_url(it).ok());
+        url.filter(outbound::is_private)
+            .ok_or_else(|| Error::Unusable(format!("its `{name}` is not an https URL")))
+    }
+
+    /// The state, the nonce and the PKCE verifier are all derived from `attempt`.
+    pub fn authorization_url(&self, attempt: &str) -> Result<Url, Error> {
+        let known = SCOPES
+            .into_iter()
+            .filter(|it| has(&self.metadata["scopes_supported"], it));
+        let scope = known.fold("openid".to_owned(), |all, it| format!("{all} {it}"));
+        let challenge =
+            URL_SAFE_NO_PAD.encode(crate::auth::hash(&self.secret.digest("pkce", attempt)));
+        let mut url = self.endpoint("authorization_endpoint")?;
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &self.settings.client_id),
+            ("redirect_uri", &self.redirect_uri),
+            ("scope", &scope),
+            // The standard requires it for a refresh token.
+            ("prompt", "consent"),
+            ("state", &self.secret.digest("state", attempt)),
+            ("nonce", &self.secret.digest("nonce", attempt)),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(url)
+    }
+
+    pub async fn redeem(&self, attempt: &str, code: &str) -> Result<Claims, Error> {
+        let verifier = self.secret.digest("pkce", attempt);
+        let tokens = self
+            .tokens(&[
+                ("grant_type", "authorization_code"),
+                ("code", code),
+                ("redirect_uri", &self.redirect_uri),
+                ("code_verifier", &verifier),
+            ])
+            .await?;
+        let claims = self
+            .verified(&tokens, Some(&self.secret.digest("nonce", attempt)))
+            .await?;
+        self.complete(&tokens, claims).await
+    }
+
+    pub async fn refresh(&self, identity: &Identity) -> Result<Claims, Error> {
+        let token = self
+            .secret
+            .open_text(identity.refresh_sealed.as_ref().map_or(&[], |it| it))
+            .map_err(Error::Unusable)?;
+        let tokens = self
+            .tokens(&[("grant_type", "refresh_token"), ("refresh_token", &token)])
+            .await?;
+        let claims = match tokens["id_token"].is_null() {
+            true => serde_json::json!({ "sub": identity.subject }),
+            false => self.verified(&tokens, None).await?,
+        };
+        let mut claims = self.complete(&tokens, claims).await?;
+        if claims.subject != identity.subject {
+            return Err(Error::Refused(
+                "the refreshed token is for another subject".to_owned(),
+            ));
+        }
+        claims.refresh_sealed = claims.refresh_sealed.or(identity.refresh_sealed.clone());
+        Ok(claims)
+    }
+
+    async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Value, Error> {
+        let (id, secret) = (
+            self.settings.client_id.as_str(),
+            self.secret
+                .open_text(&self.settings.secret_sealed)
+                .map_err(Error::Unusable)?,
+        );
+        let (mut request, mut form) = (
+            self.client.post(self.endpoint("token_endpoint")?),
+            grant.to_vec(),
+        );
+        let methods = &self.metadata["token_endpoint_auth_methods_supported"];
+        if secret.is_empty() {
+            form.push(("client_id", id));
+        } else if methods.is_null() || has(methods, "client_secret_basic") {
+            let escaped =
+                |it: &str| String::from_iter(form_urlencoded::byte_serialize(it.as_bytes()));
+            request = request.basic_auth(escaped(id), Some(escaped(&secret)));
+        } else {
+            form.extend([("client_id", id), ("client_secret", &secret)]);
+        }
+        json(
+            request
+                .header("content-type", "application/x-www-form-urlencoded")
+                .body(encoded(&form)),
+        )
+        .await
+    }
+
+    async fn verified(&self, tokens: &Value, nonce: Option<&str>) -> Result<Value, Error> {
+        let keys = json(self.client.get(self.endpoint("jwks_uri")?)).await?;
+        let expected = id_token::Expected {
+            issuer: &self.metadata["issuer"],
+            audience: &self.settings.client_id,
+            nonce,
+            now_s: crate::time::wall().seconds(),
+        };
+        let verified = id_token::verify(
+            tokens["id_token"].as_str().unwrap_or_default(),
+            &keys,
+            &expected,
+        );
+        verified.map_err(|why| Error::Refused(format!("the ID token {why}")))
+    }
+
+    /// Adds what only the UserInfo endpoint has, and maps the groups.
+    async fn complete(&self, tokens: &Value, claims: Value) -> Result<Claims, Error> {
+        let mut more = Value::Null;
+        if !self.metadata["userinfo_endpoint"].is_null() {
+            let token = tokens["access_token"].as_str().unwrap_or_default();
+            more = json(
+                self.client
+                    .get(self.endpoint("userinfo_endpoint")?)
+                    .bearer_auth(token),
+            )
+            .await?;
+        }
+        let subject = claims["sub"]
+            .as_str()
+            .filter(|it| (1..=255).contains(&it.len()) && (more.is_null() || more["sub"] == *it));
+        let subject = subject
+            .ok_or_else(|| Error::Refused("the provider names no single subject".to_owned()))?;
+        let holder = |name: &str| {
+            if claims[name].is_null() {
+                &more
+            } else {
+                &claims
+            }
+        };
+        let groups = &holder(&self.settings.groups_claim)[&self.settings.groups_claim];
+        let roles = self.settings.roles.iter().filter(|it| has(groups, &it.0));
+        Ok(Claims {
+            issuer: self.settings.issuer.clone(),
+            subject: subject.to_owned(),
+            email: id_token::email(holder("email")).map_err(Error::Refused)?,
+            roles: roles.map(|it| it.1).collect(),
+            refresh_sealed: tokens["refresh_token"]
+                .as_str()
+                .map(|it| self.secret.seal_text(it)),
+        })
+    }
+}

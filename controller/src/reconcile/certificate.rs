@@ -1,0 +1,184 @@
+//! Orders and renews the site's certificate through ACME. The challenge is TLS-ALPN-01, which needs no
+//! port besides the console's. It goes through the log, so that any controller can answer it.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use instant_acme::{
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
+    Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
+};
+use nube_state::site::{self, OrderStep, RecordOrder, Site};
+use nube_state::{Command, Outcome, State};
+use reqwest::Url;
+
+use super::delivery::Queue;
+use super::{leading_term, propose};
+use crate::context::{Context, SharedContext};
+use crate::outbound;
+use crate::wire::convert;
+
+const ORDER_MAX: Duration = Duration::from_secs(180);
+/// For the followers to apply a challenge and to open their port.
+const SPREAD: Duration = Duration::from_secs(2);
+
+pub struct Orders;
+
+impl Queue for Orders {
+    type Item = Site;
+    type Lane = ();
+    const IN_FLIGHT_MAX: usize = 1;
+
+    fn due(state: &State) -> Vec<&Site> {
+        let (site, now_s) = (site::of(state), crate::time::wall().seconds());
+        let retry_at = site::certificate(state).and_then(|it| it.retry_at);
+        let is_due = !site.acme.is_empty()
+            && retry_at.is_none_or(|at| at <= state.time)
+            && convert::site::renewal_s(state).is_none_or(|at| at <= now_s);
+        Vec::from_iter(is_due.then_some(site))
+    }
+
+    fn lane(_: &Site) {}
+
+    async fn attempt(context: &SharedContext, site: Site) -> Option<Command> {
+        let step = match tokio::time::timeout(ORDER_MAX, order(context, &site)).await {
+            Ok(Ok(issued)) => issued,
+            Ok(Err(error)) => OrderStep::Failed(format!("{error:#}")),
+            Err(_late) => {
+                OrderStep::Failed(format!("{} did not finish the order in time", site.acme))
+            }
+        };
+        Some(command(&site, step))
+    }
+}
+
+fn command(site: &Site, step: OrderStep) -> Command {
+    Command::RecordOrder(RecordOrder {
+        url: site.url.clone(),
+        acme: site.acme.clone(),
+        step,
+    })
+}
+
+async fn record(context: &Context, site: &Site, step: OrderStep) -> anyhow::Result<()> {
+    let term = leading_term(context).context("the leader has changed")?;
+    match propose(context, term, command(site, step)).await? {
+        Outcome::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(()),
+    }
+}
+
+async fn account(context: &Context, site: &Site) -> anyhow::Result<Account> {
+    let client = outbound::client(&Url::parse(&site.acme)?, None)
+        .await
+        .map_err(anyhow::Error::msg)?;
+    let builder = Account::builder_with_http(Box::new(Http(client)));
+    // An authority may lose or deactivate an account.
+    let known = site::certificate(&context.views.now())
+        .filter(|it| {
+            !["accountDoesNotExist", "deactivated"]
+                .iter()
+                .any(|word| it.problem.contains(word))
+        })
+        .and_then(|it| it.account_sealed.clone());
+    if let Some(sealed) = known {
+        let text = context
+            .secret
+            .open_text(&sealed)
+            .map_err(anyhow::Error::msg)?;
+        return Ok(builder
+            .from_credentials(serde_json::from_str(&text)?)
+            .await?);
+    }
+    let new = NewAccount {
+        contact: &[],
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
+    let (account, credentials) = builder.create(&new, site.acme.clone(), None).await?;
+    let sealed = context
+        .secret
+        .seal_text(&serde_json::to_string(&credentials)?);
+    record(context, site, OrderStep::Registered(sealed)).await?;
+    Ok(account)
+}
+
+async fn order(context: &Context, site: &Site) -> anyhow::Result<OrderStep> {
+    let name = Url::parse(&site.url)?
+        .domain()
+        .context("the site's URL has no DNS name")?
+        .to_owned();
+    let account = account(context, site)
+        .await
+        .with_context(|| site.acme.clone())?;
+    let mut order = account
+        .new_order(&NewOrder::new(&[Identifier::Dns(name.clone())]))
+        .await?;
+    let mut authorizations = order.authorizations();
+    while let Some(mut authorization) = authorizations.next().await.transpose()? {
+        if authorization.status == AuthorizationStatus::Pending {
+            let mut challenge = authorization
+                .challenge(ChallengeType::TlsAlpn01)
+                .context("the authority offers no TLS-ALPN-01 challenge")?;
+            let digest = challenge.key_authorization().digest().as_ref().try_into()?;
+            record(context, site, OrderStep::Challenged(digest)).await?;
+            tokio::time::sleep(SPREAD).await;
+            challenge.set_ready().await?;
+        }
+    }
+    let patience = RetryPolicy::new().timeout(ORDER_MAX / 2);
+    let failed = || {
+        format!("the authority could not validate {name}, whose port 443 must lead to a controller")
+    };
+    if order.poll_ready(&patience).await.with_context(failed)? != OrderStatus::Ready {
+        let mut authorizations = order.authorizations();
+        let mut authorization = authorizations.next().await.with_context(failed)??;
+        let cause = authorization
+            .refresh()
+            .await?
+            .challenges
+            .iter()
+            .find_map(|it| it.error.as_ref());
+        anyhow::bail!("{}: {}", failed(), convert::id_or_empty(cause));
+    }
+    let key = order.finalize().await?;
+    let chain = order.poll_certificate(&patience).await?;
+    crate::auth::tls::certified(&chain, &key)?;
+    Ok(OrderStep::Issued(chain, context.secret.seal_text(&key)))
+}
+
+/// The library's own client would be a second HTTP stack.
+struct Http(reqwest::Client);
+
+impl HttpClient for Http {
+    fn request(
+        &self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
+        let (client, (head, body)) = (self.0.clone(), request.into_parts());
+        let failed = |cause: String| instant_acme::Error::Other(cause.into());
+        Box::pin(async move {
+            let body = body
+                .collect()
+                .await
+                .map_err(|error| failed(error.to_string()))?
+                .to_bytes();
+            let request = client
+                .request(head.method, head.uri.to_string())
+                .headers(head.headers)
+                .body(body);
+            let response = request
+                .send()
+                .await
+                .map_err(outbound::cause)
+                .map_err(failed)?;
+            let (mut parts, ()) = http::Response::new(()).into_parts();
+            (parts.status, parts.headers) = (response.status(), response.headers().clone());
+            let body = Box::new(Bytes::from(outbound::body(response).await.map_err(failed)?));
+            Ok(BytesResponse { parts, body })
+        })
+    }
+}

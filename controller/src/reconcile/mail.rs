@@ -1,0 +1,230 @@
+//! Sends mail through the operator's server, and queues the mail that only time causes.
+
+mod text;
+
+use std::time::Duration;
+
+use lettre::message::header::{ContentType, HeaderName, HeaderValue};
+use lettre::message::{Attachment, Mailbox, MultiPart, SinglePart};
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::transport::smtp::extension::ClientId;
+use lettre::{Message, SmtpTransport, Transport};
+use nube_proto::v1::BudgetAction;
+use nube_state::mail::{self, ChangeMail, LowFunds, Mail};
+use nube_state::site::{self, MailServer};
+use nube_state::{Command, State};
+use nube_types::{Nanos, ProjectId};
+use reqwest::Url;
+
+use self::text::Letter;
+use super::delivery::Queue;
+use super::{billing, leading_term, propose};
+use crate::context::{Context, SharedContext};
+use crate::wire::convert::runway::runway;
+
+/// Of each step of a session.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PLAN_EVERY: Duration = Duration::from_secs(10);
+
+pub struct Outbox;
+
+struct Failure {
+    error: String,
+    /// Another attempt cannot help before the operator acts.
+    is_final: bool,
+}
+
+impl<E: ToString> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self {
+            error: error.to_string(),
+            is_final: false,
+        }
+    }
+}
+
+impl Queue for Outbox {
+    type Item = Mail;
+    type Lane = Option<ProjectId>;
+    /// Mail providers limit concurrent connections.
+    const IN_FLIGHT_MAX: usize = 3;
+
+    /// Somebody waits for an invitation or a reset, so a month's invoices come last.
+    fn due(state: &State) -> Vec<&Mail> {
+        let is_due =
+            |it: &&Mail| it.due_at.is_some_and(|at| at <= state.time) && mail::is_on(state);
+        let mut due = Vec::from_iter(state.mail.iter().filter(is_due));
+        due.sort_by_key(|it| (it.is_invoice(), it.due_at));
+        due
+    }
+
+    fn lane(mail: &Mail) -> Self::Lane {
+        mail.id.0
+    }
+
+    async fn attempt(context: &SharedContext, mut mail: Mail) -> Option<Command> {
+        Some(Command::ChangeMail(
+            match deliver(context, &mut mail).await {
+                Ok(()) => ChangeMail::Delivered(mail.id),
+                Err(Failure { error, is_final }) => ChangeMail::Failed {
+                    id: mail.id,
+                    error,
+                    is_final,
+                    reached: mail.reached,
+                },
+            },
+        ))
+    }
+}
+
+async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
+    let state = context.views.now();
+    let written = text::write(context, &state, mail).await;
+    let Some(letter) = written.map_err(|error| Failure {
+        error,
+        is_final: true,
+    })?
+    else {
+        return Ok(());
+    };
+    let site = site::of(&state).clone();
+    drop(state);
+    let server = site.mail.as_ref().ok_or("there is no mail server")?;
+    let from = Mailbox::new(Some(site.title().to_owned()), server.from.parse()?);
+    let transport = connect(context, server, from.email.domain())?;
+    // The same in every attempt, so that a mailbox can drop a duplicate.
+    let id = format!(
+        "<{}.{}@{}>",
+        mail.id,
+        mail.created_at.0,
+        from.email.domain()
+    );
+    let mut refused = Ok(());
+    for to in &letter.to {
+        if mail.reached.contains(to) {
+            continue;
+        }
+        let (transport, message) = (
+            transport.clone(),
+            compose(&letter, &from, to, &id, &site.support)?,
+        );
+        match tokio::task::spawn_blocking(move || transport.send(&message)).await? {
+            Ok(_) => mail.reached.push(to.clone()),
+            Err(error) if error.status().is_some() => {
+                // 550 to 554 are about the recipient or the message. Others, such as a refused login, may pass.
+                let is_final = error.status().is_some_and(|it| u16::from(it) >= 550)
+                    && !matches!(
+                        refused,
+                        Err(Failure {
+                            is_final: false,
+                            ..
+                        })
+                    );
+                refused = Err(Failure {
+                    error: format!("{to}: {error}"),
+                    is_final,
+                });
+            }
+            Err(error) => return Err(format!("{}: {error}", server.url).into()),
+        }
+    }
+    refused
+}
+
+fn compose(
+    letter: &Letter,
+    from: &Mailbox,
+    to: &str,
+    id: &str,
+    support: &str,
+) -> Result<Message, Failure> {
+    let automatic = HeaderValue::new(
+        HeaderName::new_from_ascii_str("Auto-Submitted"),
+        "auto-generated".to_owned(),
+    );
+    let mut head = Message::builder()
+        .from(from.clone())
+        .to(Mailbox::new(None, to.parse()?))
+        .subject(&letter.subject)
+        .message_id(Some(id.to_owned()))
+        .raw_header(automatic);
+    if let Ok(address) = nube_types::email::parse(support) {
+        head = head.reply_to(Mailbox::new(None, address.parse()?));
+    }
+    let text = SinglePart::plain(letter.body.clone());
+    Ok(match letter.pdf.clone() {
+        None => head.singlepart(text)?,
+        Some((name, bytes)) => {
+            let file = Attachment::new(name).body(bytes, ContentType::parse("application/pdf")?);
+            head.multipart(MultiPart::mixed().singlepart(text).singlepart(file))?
+        }
+    })
+}
+
+fn connect(
+    context: &Context,
+    server: &MailServer,
+    own_name: &str,
+) -> Result<SmtpTransport, Failure> {
+    let url = Url::parse(&server.url)?;
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let mut builder = match url.scheme() {
+        "smtps" => SmtpTransport::relay(host)?,
+        "smtp+plain" => SmtpTransport::builder_dangerous(host),
+        _ => SmtpTransport::starttls_relay(host)?,
+    };
+    if let Some(port) = url.port() {
+        builder = builder.port(port);
+    }
+    if !server.user.is_empty() {
+        let password = context.secret.open_text(&server.password_sealed)?;
+        builder = builder.credentials(Credentials::new(server.user.clone(), password));
+    }
+    Ok(builder
+        .hello_name(ClientId::Domain(own_name.to_owned()))
+        .timeout(Some(TIMEOUT))
+        .build())
+}
+
+/// The reminders and the warnings that are due.
+pub fn plan(state: &State) -> Vec<Command> {
+    let overdue = state
+        .invoices
+        .iter()
+        .filter(|it| mail::due_reminder(state, it).is_some());
+    let unwarned = state
+        .accounts
+        .iter()
+        .filter(|it| mail::may_warn(state, it.project));
+    let warnings = unwarned.filter_map(|account| {
+        let runway = runway(state, account.project, Nanos(0))?;
+        let funds = LowFunds {
+            is_credit: runway.is_credit,
+            left: Nanos(runway.left_nanos),
+            seconds: runway.seconds?,
+        };
+        let is_near = (1..mail::WARNING_MS / 1000).contains(&funds.seconds);
+        (is_near && runway.action() == BudgetAction::Stop)
+            .then_some(ChangeMail::Warn(account.project, funds))
+    });
+    overdue
+        .map(|it| ChangeMail::Remind(it.document.number))
+        .chain(warnings)
+        .map(Command::ChangeMail)
+        .collect()
+}
+
+pub async fn remind_and_warn(context: SharedContext) {
+    loop {
+        tokio::time::sleep(PLAN_EVERY).await;
+        let Some(term) = leading_term(&context).filter(|_| mail::is_on(&context.views.now()))
+        else {
+            continue;
+        };
+        for command in billing::planned(&context, plan).await.unwrap_or_default() {
+            if propose(&context, term, command).await.is_err() {
+                break;
+            }
+        }
+    }
+}

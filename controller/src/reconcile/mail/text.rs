@@ -1,0 +1,285 @@
+//! The recipients and the wording of each kind of mail.
+
+use nube_billing::invoice::InvoiceNumber;
+use nube_present::budget::roughly;
+use nube_present::invoice as document;
+use nube_present::text::{amount, minute};
+use nube_proto::v1::InvoiceKind;
+use nube_state::budget::Action;
+use nube_state::mail::{LowFunds, Mail, Topic};
+use nube_state::webhook::Notice;
+use nube_state::{AccessRole, State, account, invitation, person, site};
+use nube_types::{Nanos, PrincipalId, ProjectId};
+
+use crate::auth::token::Token;
+use crate::context::Context;
+use crate::wire::convert;
+
+const STOPPED: &str =
+    "Its servers were stopped. Their disks are kept, and storage is still billed.";
+
+#[derive(Default)]
+pub struct Letter {
+    pub to: Vec<String>,
+    pub subject: String,
+    pub body: String,
+    /// With its file name.
+    pub pdf: Option<(String, Vec<u8>)>,
+}
+
+struct Writer<'a> {
+    context: &'a Context,
+    state: &'a State,
+    project: Option<ProjectId>,
+    /// The project's.
+    name: String,
+}
+
+/// `None` if there is nothing to say any more. The error is why it cannot be sent.
+pub async fn write(
+    context: &Context,
+    state: &State,
+    mail: &Mail,
+) -> Result<Option<Letter>, String> {
+    let (project, site) = (mail.id.0, site::of(state));
+    let name = convert::id_or_empty(project.map(|it| account::project_name(state, it)));
+    let writer = Writer {
+        context,
+        state,
+        project,
+        name: name.clone(),
+    };
+    let letter = match &mail.topic {
+        Topic::Invitation(id) => writer.invitation(*id),
+        Topic::Reset(id) => writer.reset(*id),
+        Topic::Notice(Notice::Invoice(number)) => writer.invoice(*number, false).await?,
+        Topic::Reminder(number) => writer.invoice(*number, true).await?,
+        Topic::Notice(notice) => Some(writer.limit(notice)),
+        Topic::LowFunds(funds) => Some(writer.low_funds(*funds)),
+        Topic::Suspension(Some(why)) => Some(writer.notice(
+            format!("{name} is suspended"),
+            format!("The project {name} was suspended: {why}\n\n{STOPPED}"),
+            "/bill/payment",
+        )),
+        Topic::Suspension(None) => Some(writer.notice(
+            format!("{name} is no longer suspended"),
+            format!("You can start the servers of {name} again."),
+            "/instances",
+        )),
+        Topic::BackupFailed(disk, why) => Some(writer.notice(
+            format!("A backup of {disk} has failed"),
+            format!("A backup of {disk} in {name} has failed: {why}\n\nEarlier backups are kept."),
+            "/volumes/schedules",
+        )),
+        Topic::Test(to) => Some(letter(
+            to,
+            format!("Test message from {}", site.title()),
+            "The mail server works.".to_owned(),
+        )),
+    };
+    let Some(mut letter) = letter else {
+        return Ok(None);
+    };
+    if letter.to.is_empty() {
+        return Err("the project has no billing e-mail address, and no admin with one".to_owned());
+    }
+    letter.body += &format!("\n\n-- \n{}\n{}\n", site.title(), site.support);
+    Ok(Some(letter))
+}
+
+fn letter(to: &str, subject: String, body: String) -> Letter {
+    Letter {
+        to: vec![to.to_owned()],
+        subject,
+        body,
+        pdf: None,
+    }
+}
+
+impl Writer<'_> {
+    fn money(&self, nanos: Nanos) -> String {
+        format!("{} {}", amount(nanos.0), self.state.prices.currency)
+    }
+
+    fn admins(&self) -> Vec<String> {
+        let admins = self
+            .state
+            .principals
+            .iter()
+            .filter(|it| it.role_at(self.project) == Some(AccessRole::Admin));
+        let people = admins.filter_map(|it| self.state.people.get(&it.id));
+        let current = people.filter(|it| {
+            !it.email.is_empty() && !person::is_removed_by_provider(self.state, it.id)
+        });
+        current.map(|it| it.email.clone()).collect()
+    }
+
+    fn billing_address(&self) -> Option<String> {
+        nube_types::email::parse(&account::of(self.state, self.project?).buyer?.email).ok()
+    }
+
+    /// To the admins, who can act on it. `page` is where they do.
+    fn notice(&self, subject: String, mut body: String, page: &str) -> Letter {
+        let mut to = self.admins();
+        to.extend(self.billing_address().filter(|_| to.is_empty()));
+        if let Some(url) = self.context.site_url(self.state) {
+            body += &format!("\n\n{url}/p/{}{page}", self.name);
+        }
+        Letter {
+            to,
+            subject,
+            body,
+            pdf: None,
+        }
+    }
+
+    fn invitation(&self, id: u64) -> Option<Letter> {
+        let invitation = invitation::open(self.state, (self.project, id))?;
+        let (spec, site) = (&invitation.spec, site::of(self.state).title());
+        let sender = spec
+            .sender
+            .and_then(|it| self.state.people.get(&it))
+            .map(|it| it.email.as_str());
+        let sender = sender
+            .filter(|it| !it.is_empty())
+            .unwrap_or("An administrator");
+        let place = self
+            .project
+            .map_or(String::new(), |_| format!("the project {} at ", self.name));
+        let body = format!(
+            "{sender} invites you to {place}{site}, with the role {}. Open this link to accept:\n\n{}\n\n\
+             It works once, until {}. If you did not expect it, ignore this message.",
+            spec.role.word(),
+            self.context.link(self.state, Token::Invitation(spec.key)),
+            minute(invitation.expires_at.0)
+        );
+        Some(letter(
+            &spec.email,
+            format!("Your invitation to {site}"),
+            body,
+        ))
+    }
+
+    fn reset(&self, id: PrincipalId) -> Option<Letter> {
+        let person = self.state.people.get(&id)?;
+        let reset = person.open_reset(self.state)?;
+        let body = format!(
+            "Open this link to choose a new password:\n\n{}\n\nIt works once, until {}. If you did not \
+             ask for it, ignore this message; your password stays as it is.",
+            self.context.link(self.state, Token::Reset(id, reset.id)),
+            minute(reset.expires_at.0)
+        );
+        Some(letter(
+            &person.email,
+            format!("Reset your password for {}", site::of(self.state).title()),
+            body,
+        ))
+    }
+
+    fn limit(&self, notice: &Notice) -> Letter {
+        let name = &self.name;
+        let Notice::Threshold {
+            month,
+            threshold,
+            monthly,
+            spent,
+        } = notice
+        else {
+            let body = format!(
+                "The credit of {name} is used up. {STOPPED} Add credit to start them again:"
+            );
+            return self.notice(
+                format!("The credit of {name} is used up"),
+                body,
+                "/bill/payment",
+            );
+        };
+        let (end, effect) = match threshold.action {
+            Action::Warn => ("", "This is a warning, and nothing was changed."),
+            Action::Refuse => (
+                "",
+                "Until you raise the budget, nothing can be started or created.",
+            ),
+            Action::Stop => (", and its servers were stopped", STOPPED),
+        };
+        let (spent, monthly) = (self.money(*spent), self.money(*monthly));
+        self.notice(
+            format!(
+                "{name} has reached {}% of its budget{end}",
+                threshold.percent
+            ),
+            format!("In {month}, {name} has spent {spent} of its budget of {monthly}. {effect}"),
+            "/bill/budget",
+        )
+    }
+
+    fn low_funds(&self, funds: LowFunds) -> Letter {
+        let (name, left, time) = (&self.name, self.money(funds.left), roughly(funds.seconds));
+        let (what, advice, page) = match funds.is_credit {
+            true => ("credit", "Add credit", "/bill/payment"),
+            false => ("budget", "Raise the budget", "/bill/budget"),
+        };
+        let body = format!(
+            "{name} has {left} of {what} left. At the current cost, its servers stop in about {time}. \
+             {advice} to keep them running:"
+        );
+        self.notice(format!("The {what} of {name} is running low"), body, page)
+    }
+
+    /// To the billing address, or else to the admins.
+    async fn invoice(
+        &self,
+        number: InvoiceNumber,
+        is_reminder: bool,
+    ) -> Result<Option<Letter>, String> {
+        let found = self
+            .state
+            .invoices
+            .get(&number.0)
+            .ok_or("it is archived; download it and send it yourself")?;
+        let it = convert::invoice::issued(self.state, found);
+        let (title, day) = (document::title(&it), &it.due_day);
+        let open = format!(
+            "{} {}",
+            document::rounded(&it, it.open_nanos()),
+            it.currency
+        );
+        let mut body = format!(
+            "{title} {number} for {} in {} is attached. ",
+            self.name, it.month
+        );
+        body += &match (is_reminder, it.open_nanos()) {
+            (true, 0) => return Ok(None),
+            _ if it.kind() == InvoiceKind::CreditNote => {
+                format!("It credits invoice {}.", it.corrects)
+            }
+            (false, 0) => "There is nothing to pay.".to_owned(),
+            (false, _) => format!("Please pay {open} by {day}.\n"),
+            (true, _) => {
+                format!("{open} was due on {day}. If you have paid since, ignore this message.\n")
+            }
+        };
+        let details = [
+            ("Payment", &it.payment_terms),
+            ("IBAN", &it.iban),
+            ("Reference", &it.number),
+        ];
+        for (label, value) in details
+            .iter()
+            .filter(|(_, value)| !value.is_empty() && it.open_nanos() > 0)
+        {
+            body += &format!("\n{label}: {value}");
+        }
+        let subject = match is_reminder {
+            true => format!("Reminder: invoice {number} is overdue"),
+            false => format!("{title} {number} from {}", site::of(self.state).title()),
+        };
+        let mut letter = self.notice(subject, body, &format!("/bill/invoices/{number}"));
+        letter.to = self.billing_address().map_or(letter.to, |it| vec![it]);
+        let pdf = nube_report::invoice::pdf(it, None)
+            .await
+            .map_err(|error| error.render())?;
+        letter.pdf = Some((format!("{number}.pdf"), pdf));
+        Ok(Some(letter))
+    }
+}

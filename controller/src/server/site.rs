@@ -1,0 +1,83 @@
+//! Follows the site's ACME settings on every controller: presents its certificate and challenge, and
+//! serves the console on the port of its URL.
+
+use std::time::Duration;
+
+use nube_state::site::{self, Certificate};
+use reqwest::Url;
+use tokio::time::Instant;
+
+use super::console;
+use super::listener::Limits;
+use crate::auth::tls::{FromAcme, Tls, certified};
+use crate::context::{Context, SharedContext};
+
+const EVERY: Duration = Duration::from_millis(500);
+/// For a port that another program has.
+const BIND_AGAIN: Duration = Duration::from_secs(60);
+
+pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
+    let (mut presented, mut served, mut tried) = (None, None, (None, Instant::now()));
+    loop {
+        let state = context.views.now();
+        let url = Url::parse(&site::of(&state).url)
+            .ok()
+            .filter(|_| !site::of(&state).acme.is_empty());
+        let certificate = site::certificate(&state).cloned();
+        drop(state);
+        if certificate != presented {
+            let name = url.as_ref().and_then(Url::host_str).unwrap_or_default();
+            match load(&context, name, certificate.clone().unwrap_or_default()) {
+                Ok(loaded) => tls.present(loaded),
+                Err(error) => tracing::error!("the site's certificate cannot be used: {error:#}"),
+            }
+            presented = certificate;
+        }
+        let port = url.as_ref().and_then(Url::port_or_known_default);
+        if let Some(limits) = limits
+            && (port != tried.0 || served.is_none() && tried.1.elapsed() > BIND_AGAIN)
+        {
+            tried = (port, Instant::now());
+            let addresses = port.map(|it| addresses(&context, it)).unwrap_or_default();
+            let started =
+                console::start(&context, &addresses, &tls.console_acceptor(), limits).await;
+            served = started.unwrap_or_else(|error| {
+                tracing::error!("the console cannot be served on the site's port: {error}");
+                None
+            });
+        }
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+/// The hosts of `console_listen` with this port, unless it has the port already.
+fn addresses(context: &Context, port: u16) -> Vec<String> {
+    let configured = || {
+        context
+            .config
+            .console_listen
+            .iter()
+            .filter_map(|it| it.rsplit_once(':'))
+    };
+    let is_new = configured().all(|it| it.1.parse() != Ok(port));
+    configured()
+        .filter(|_| is_new)
+        .map(|(host, _)| format!("{host}:{port}"))
+        .collect()
+}
+
+fn load(context: &Context, name: &str, it: Certificate) -> anyhow::Result<FromAcme> {
+    let issued = it.issued.map(|(chain, key)| {
+        certified(
+            &chain,
+            &context.secret.open_text(&key).map_err(anyhow::Error::msg)?,
+        )
+    });
+    Ok(FromAcme {
+        issued: issued.transpose()?,
+        answer: it
+            .challenge
+            .map(|it| FromAcme::answer(name, &it))
+            .transpose()?,
+    })
+}

@@ -1,0 +1,114 @@
+//! Converts the site and its mail, without their secrets.
+
+use nube_proto::v1;
+use nube_state::mail::{Mail, Topic};
+use nube_state::site::{self, Provider};
+use nube_state::webhook::Notice;
+use nube_state::{State, account};
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use super::id_or_empty;
+
+pub fn profile(state: &State, with_logo: bool) -> v1::SiteProfile {
+    let site = site::of(state);
+    let logo = site.logo.as_ref();
+    v1::SiteProfile {
+        name: site.title().to_owned(),
+        support: site.support.clone(),
+        logo_etag: id_or_empty(logo.map(|it| it.0)),
+        logo: logo
+            .filter(|_| with_logo)
+            .map(|it| it.1.to_vec().into())
+            .unwrap_or_default(),
+        has_mail: site.mail.is_some(),
+        has_provider: site.provider.is_some(),
+    }
+}
+
+/// The first and the last second of the certificate from ACME.
+fn validity(state: &State) -> Option<[u64; 2]> {
+    let (chain, _) = site::certificate(state)?.issued.as_ref()?;
+    let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
+    let validity = x509_parser::parse_x509_certificate(&leaf)
+        .ok()?
+        .1
+        .validity()
+        .clone();
+    Some([validity.not_before, validity.not_after].map(|it| it.timestamp().unsigned_abs()))
+}
+
+/// When a third of its life is left.
+pub fn renewal_s(state: &State) -> Option<u64> {
+    validity(state).map(|[first, last]| last - last.saturating_sub(first) / 3)
+}
+
+pub fn redirect_uri(state: &State) -> String {
+    format!("{}/login/callback", site::of(state).url)
+}
+
+fn provider(state: &State, provider: &Provider) -> v1::IdentityProvider {
+    let roles = provider.roles.iter().filter_map(|(group, it)| {
+        Some(match it.project {
+            Some(id) => format!(
+                "{group}={}:{}",
+                state.projects.get(&id)?.name,
+                it.role.word()
+            ),
+            None => format!("{group}={}", it.role.word()),
+        })
+    });
+    v1::IdentityProvider {
+        issuer: provider.issuer.clone(),
+        client_id: provider.client_id.clone(),
+        client_secret: String::new(),
+        groups_claim: provider.groups_claim.clone(),
+        roles: roles.collect(),
+        check_seconds: u32::try_from(provider.check_ms / 1000).unwrap_or(u32::MAX),
+        redirect_uri: redirect_uri(state),
+    }
+}
+
+pub fn site(state: &State) -> v1::Site {
+    let site = site::of(state);
+    v1::Site {
+        profile: Some(profile(state, false)),
+        url: site.url.clone(),
+        acme: site.acme.clone(),
+        certificate_expires_at_ms: validity(state).map_or(0, |[_, last]| last.saturating_mul(1000)),
+        certificate_problem: id_or_empty(site::certificate(state).map(|it| &it.problem)),
+        mail: site.mail.as_ref().map(|it| v1::MailServer {
+            url: it.url.clone(),
+            from: it.from.clone(),
+            user: it.user.clone(),
+            password: String::new(),
+            no_reminders: !it.reminds,
+        }),
+        provider: site.provider.as_ref().map(|it| provider(state, it)),
+        failing_mail: state.mail.iter().map(|it| u32::from(it.failures > 0)).sum(),
+    }
+}
+
+pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
+    let topic = match &mail.topic {
+        Topic::Notice(Notice::Invoice(number)) => format!("invoice {number}"),
+        Topic::Reminder(number) => format!("reminder of {number}"),
+        Topic::Notice(_) => "spending limit".to_owned(),
+        Topic::LowFunds(_) => "low funds".to_owned(),
+        Topic::Invitation(_) => "invitation".to_owned(),
+        Topic::Reset(_) => "password reset".to_owned(),
+        Topic::Suspension(_) => "suspension".to_owned(),
+        Topic::BackupFailed(disk, _) => format!("failed backup of {disk}"),
+        Topic::Test(to) => format!("test to {to}"),
+    };
+    v1::Mail {
+        id: mail.id.to_string(),
+        topic,
+        project_name: id_or_empty(mail.id.0.map(|it| account::project_name(state, it))),
+        created_at_ms: mail.created_at.0,
+        failures: mail.failures,
+        last_error: mail.last_error.clone(),
+        next_attempt_ms: mail.due_at.map_or(0, |it| it.0),
+    }
+}

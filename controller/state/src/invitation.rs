@@ -1,0 +1,140 @@
+//! Invitations. Nothing here looks at people, so an invitation cannot reveal who has an account.
+
+use minicbor::{Decode, Encode};
+use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
+use nube_types::{AccessKeyId, PrincipalId, ProjectId, TimestampMs};
+
+use crate::event::Note;
+use crate::mail::{self, Topic};
+use crate::table::Record;
+use crate::{AccessRole, Kind, Outcome, Refusal, State, person, principal, project, resource};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// The project, or `None` for the cluster, and a random number. The link is derived from it.
+pub type InvitationKey = (Option<ProjectId>, u64);
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Invite {
+    #[n(0)]
+    pub key: InvitationKey,
+    /// Empty for any address.
+    #[n(1)]
+    pub email: String,
+    #[n(2)]
+    pub role: AccessRole,
+    /// `None` for an operator certificate.
+    #[n(3)]
+    pub sender: Option<PrincipalId>,
+    #[n(4)]
+    pub made_with: Option<AccessKeyId>,
+    #[n(5)]
+    pub is_mailed: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Invitation {
+    #[n(0)]
+    pub spec: Invite,
+    #[n(1)]
+    pub expires_at: TimestampMs,
+    /// It was accepted, cancelled or replaced, and only counts towards the limit.
+    #[n(2)]
+    pub is_closed: bool,
+}
+
+impl Record for Invitation {
+    type Key = InvitationKey;
+
+    fn key(&self) -> InvitationKey {
+        self.spec.key
+    }
+}
+
+impl Invitation {
+    /// It lasts no longer than the permission that it was made with.
+    pub fn is_open(&self, state: &State) -> bool {
+        let is_admin = |id| {
+            let role = state
+                .principals
+                .get(&id)
+                .and_then(|it| it.permissions_at(self.spec.key.0));
+            role == Some(AccessRole::Admin) && !person::is_removed_by_provider(state, id)
+        };
+        !self.is_closed
+            && state.time < self.expires_at
+            && self.spec.sender.is_none_or(is_admin)
+            && self
+                .spec
+                .made_with
+                .is_none_or(|id| state.access_keys.get(&id).is_some())
+    }
+}
+
+pub fn of_scope(state: &State, scope: Option<ProjectId>) -> impl Iterator<Item = &Invitation> {
+    state
+        .invitations
+        .range_from((scope, 0))
+        .take_while(move |it| it.spec.key.0 == scope)
+}
+
+pub fn open(state: &State, key: InvitationKey) -> Option<&Invitation> {
+    state.invitations.get(&key).filter(|it| it.is_open(state))
+}
+
+pub(crate) fn invite(state: &mut State, command: &Invite) -> Result<Outcome, Refusal> {
+    let ((scope, id), now) = (command.key, state.time);
+    if let Some(project) = scope {
+        project::find(state, project)?;
+    }
+    principal::check_legal(Some(command.role), scope)?;
+    let others = Vec::from_iter(of_scope(state, scope).cloned());
+    let count = others.iter().filter(|it| now < it.expires_at).count();
+    resource::check_room("invitations in 7 days", count, INVITATIONS_PER_PROJECT_MAX)?;
+    if state.invitations.get(&command.key).is_some() {
+        return Err(Refusal::IdTaken(id.to_string()));
+    }
+    for other in others {
+        if other.expires_at <= now {
+            state.invitations.remove(&other.key());
+        } else if other.spec.email == command.email {
+            state
+                .invitations
+                .update(&other.key(), |it| it.is_closed = true);
+        }
+    }
+    let days = if command.email.is_empty() { 1 } else { 7 };
+    state.invitations.put(Invitation {
+        spec: command.clone(),
+        expires_at: TimestampMs(now.0.saturating_add(days * DAY_MS)),
+        is_closed: false,
+    });
+    if command.is_mailed {
+        mail::queue(state, scope, Topic::Invitation(id));
+    }
+    Ok(Outcome::Made(id))
+}
+
+pub(crate) fn close(state: &mut State, key: InvitationKey) -> Result<Outcome, Refusal> {
+    match state.invitations.update(&key, |it| it.is_closed = true) {
+        true => Ok(Outcome::Done),
+        false => Err(Refusal::LinkInvalid),
+    }
+}
+
+pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
+    for key in Vec::from_iter(of_scope(state, Some(project)).map(Invitation::key)) {
+        state.invitations.remove(&key);
+    }
+}
+
+pub(crate) fn note_invite(_: &State, it: &Invite) -> Note {
+    Note::new("principal.invite", Kind::Principal, "", &it.email)
+        .of(it.key.0)
+        .detail(it.role.word())
+}
+
+pub(crate) fn note_cancel(state: &State, key: InvitationKey) -> Option<Note> {
+    let email = &state.invitations.get(&key)?.spec.email;
+    Some(Note::new("principal.uninvite", Kind::Principal, "", email).of(key.0))
+}

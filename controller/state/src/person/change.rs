@@ -1,0 +1,199 @@
+//! Changes to a person, other than a login.
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use nube_types::{PrincipalId, TimestampMs};
+
+use super::login::{Claims, confirm};
+use super::{Approval, Code, Person, Reset, Totp, after, find, refused};
+use crate::event::Note;
+use crate::mail::{self, Topic};
+use crate::{Kind, Outcome, Principal, Refusal, State};
+
+const APPROVAL_MS: u64 = 5 * 60_000;
+const MAILED_RESET_MS: u64 = 3_600_000;
+/// An admin has to pass the link on.
+const PRINTED_RESET_MS: u64 = 24 * 3_600_000;
+/// Anyone can ask for a reset. A shorter pause lets them fill a mailbox.
+const RESET_PAUSE_MS: u64 = 10 * 60_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum ChangePerson {
+    #[n(0)]
+    LogOut(#[n(0)] u64),
+    #[n(1)]
+    Credentials(#[n(0)] NewCredentials),
+    /// With the number of a new link. An open link is mailed again instead, so that nobody can end it.
+    #[n(2)]
+    MailReset(#[n(0)] u64),
+    /// By a cluster admin, which also confirms the person.
+    #[n(3)]
+    PrintReset(#[n(0)] u64),
+    /// After a restore.
+    #[n(4)]
+    Confirm,
+    #[n(5)]
+    ApproveTerminal {
+        #[n(0)]
+        login: u64,
+        #[n(1)]
+        code: u64,
+    },
+    /// The provider's answer, or why it refuses the person. It is ignored unless `since` is still the
+    /// last confirmation.
+    #[n(6)]
+    Checked {
+        #[n(0)]
+        since: TimestampMs,
+        #[n(1)]
+        answer: Result<Claims, String>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct NewCredentials {
+    /// The only one that stays.
+    #[n(0)]
+    pub login: u64,
+    #[n(1)]
+    pub revision: u64,
+    #[n(2)]
+    pub code: Option<Code>,
+    #[n(3)]
+    pub password_sealed: Option<ByteVec>,
+    /// The seed of the one-time codes from now on; `None` turns them off.
+    #[n(4)]
+    pub seed: Option<u64>,
+}
+
+pub(crate) fn change(
+    state: &mut State,
+    id: PrincipalId,
+    change: ChangePerson,
+) -> Result<Outcome, Refusal> {
+    let mut person = find(state, id)?;
+    match change {
+        ChangePerson::LogOut(login) => person.logins.retain(|it| it.id != login),
+        ChangePerson::Credentials(new) => replace_credentials(state, &mut person, new)?,
+        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) if person.identity.is_some() => {
+            let why = "logs in through the identity provider, and has no password here";
+            return Err(Refusal::blocked(Kind::Principal, id, why));
+        }
+        ChangePerson::MailReset(link) => mail_reset(state, &mut person, link),
+        ChangePerson::PrintReset(link) => {
+            if person.is_asleep(state) {
+                (person.password_sealed, person.revision) = (None, state.index);
+            }
+            person.reset = Some(Reset {
+                id: link,
+                expires_at: after(state, PRINTED_RESET_MS),
+                sent_at: TimestampMs(0),
+            });
+        }
+        ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
+        ChangePerson::Confirm => {}
+        ChangePerson::ApproveTerminal { login, code } => approve(state, &person, login, code)?,
+        ChangePerson::Checked { since, answer } => match (&mut person.identity, answer) {
+            (Some(it), Ok(claims)) if it.confirmed_at == Some(since) => {
+                state.atomically(|state| {
+                    confirm(state, &mut person, claims).map(|()| Outcome::Done)
+                })?;
+            }
+            (Some(it), Err(why)) if it.confirmed_at == Some(since) => {
+                (it.confirmed_at, it.refresh_sealed, person.logins) = (None, None, Vec::new());
+                state
+                    .notes
+                    .push(Note::about::<Principal>("principal.locked_out", state, &id).detail(why));
+            }
+            _ => {}
+        },
+    }
+    state.people.put(person);
+    Ok(Outcome::Principal(id))
+}
+
+fn replace_credentials(
+    state: &State,
+    person: &mut Person,
+    new: NewCredentials,
+) -> Result<(), Refusal> {
+    let login = *person
+        .login(state, new.login)
+        .ok_or_else(|| refused("this login has ended"))?;
+    person.totp = person.totp.or(new.seed.map(|seed| Totp {
+        seed,
+        step: 0,
+        spent: 0,
+    }));
+    person.verify(new.revision, new.code)?;
+    person.totp = person.totp.filter(|_| new.seed.is_some());
+    person.password_sealed = new.password_sealed.or(person.password_sealed.take());
+    (person.logins, person.reset, person.revision) = (vec![login], None, state.index);
+    Ok(())
+}
+
+fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
+    let open = person.open_reset(state);
+    if person.is_asleep(state)
+        || open.is_some_and(|it| state.time.since_ms(it.sent_at) < RESET_PAUSE_MS)
+    {
+        return;
+    }
+    let new = Reset {
+        id: link,
+        expires_at: after(state, MAILED_RESET_MS),
+        sent_at: state.time,
+    };
+    // One that is about to expire is of no use in a new mail.
+    let kept = open.filter(|it| it.expires_at > after(state, RESET_PAUSE_MS));
+    person.reset = Some(Reset {
+        sent_at: state.time,
+        ..kept.unwrap_or(new)
+    });
+    mail::queue(state, None, Topic::Reset(person.id));
+}
+
+fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<(), Refusal> {
+    // Otherwise a stolen terminal login could renew itself forever.
+    if person.login(state, login).is_none_or(|it| it.is_terminal) {
+        return Err(Refusal::blocked(
+            Kind::Principal,
+            person.id,
+            "can approve a terminal only from a login in a browser",
+        ));
+    }
+    if state
+        .approvals
+        .get(&code)
+        .is_some_and(|it| it.person != person.id)
+    {
+        return Err(Refusal::invalid(
+            "code",
+            "it was used already; run `cloudctl login` again",
+        ));
+    }
+    let old = state
+        .approvals
+        .iter()
+        .filter(|it| it.person == person.id || it.expires_at <= state.time);
+    for code in Vec::from_iter(old.map(|it| it.code)) {
+        state.approvals.remove(&code);
+    }
+    state.approvals.put(Approval {
+        code,
+        person: person.id,
+        login,
+        expires_at: after(state, APPROVAL_MS),
+    });
+    Ok(())
+}
+
+pub(crate) fn note(state: &State, id: PrincipalId, change: ChangePerson) -> Option<Note> {
+    let action = match change {
+        ChangePerson::Credentials(_) => "principal.credentials",
+        ChangePerson::PrintReset(_) => "principal.reset",
+        ChangePerson::Confirm => "principal.confirm",
+        _ => return None,
+    };
+    Some(Note::about::<Principal>(action, state, &id))
+}

@@ -1,0 +1,249 @@
+//! The site: the name and address under which customers know the cluster, its mail server, its
+//! identity provider and its certificate. The proposer has sealed every secret here.
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use nube_types::TimestampMs;
+
+use crate::event::Note;
+use crate::node::bounded;
+use crate::table::Record;
+use crate::{Kind, Outcome, Refusal, RoleBinding, State, mail, webhook};
+
+/// The index of the longest wait between two orders, two hours.
+const FAILURES_COUNTED_MAX: u32 = 4;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Site {
+    #[n(0)]
+    pub name: String,
+    #[n(1)]
+    pub support: String,
+    /// `https://HOST[:PORT]`, or empty.
+    #[n(2)]
+    pub url: String,
+    /// The ACME directory, or empty.
+    #[n(3)]
+    pub acme: String,
+    #[n(4)]
+    pub mail: Option<MailServer>,
+    #[n(5)]
+    pub provider: Option<Provider>,
+    /// With the log index at which it was set.
+    #[n(6)]
+    pub logo: Option<(u64, ByteVec)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct MailServer {
+    #[n(0)]
+    pub url: String,
+    #[n(1)]
+    pub from: String,
+    #[n(2)]
+    pub user: String,
+    #[n(3)]
+    pub password_sealed: ByteVec,
+    #[n(4)]
+    pub reminds: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Provider {
+    #[n(0)]
+    pub issuer: String,
+    #[n(1)]
+    pub client_id: String,
+    #[n(2)]
+    pub secret_sealed: ByteVec,
+    #[n(3)]
+    pub groups_claim: String,
+    /// The role that each group gives.
+    #[n(4)]
+    pub roles: Vec<(String, RoleBinding)>,
+    #[n(5)]
+    pub check_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Setting {
+    #[n(0)]
+    Name(#[n(0)] String),
+    #[n(1)]
+    Support(#[n(0)] String),
+    #[n(2)]
+    Url(#[n(0)] String),
+    #[n(3)]
+    Acme(#[n(0)] String),
+    #[n(4)]
+    Mail(#[n(0)] Option<MailServer>),
+    #[n(5)]
+    Provider(#[n(0)] Option<Provider>),
+    #[n(6)]
+    Logo(#[n(0)] ByteVec),
+}
+
+/// What the leader has done with the site's ACME directory, for the site's URL.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Certificate {
+    #[n(0)]
+    pub account_sealed: Option<ByteVec>,
+    /// The digest with which every controller answers the current challenge.
+    #[n(1)]
+    pub challenge: Option<[u8; 32]>,
+    /// The chain in PEM, and its sealed key.
+    #[n(2)]
+    pub issued: Option<(String, ByteVec)>,
+    #[n(3)]
+    pub problem: String,
+    #[n(4)]
+    pub failures: u32,
+    #[n(5)]
+    pub retry_at: Option<TimestampMs>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum OrderStep {
+    #[n(0)]
+    Registered(#[n(0)] ByteVec),
+    #[n(1)]
+    Challenged(#[n(0)] [u8; 32]),
+    #[n(2)]
+    Issued(#[n(0)] String, #[n(1)] ByteVec),
+    #[n(3)]
+    Failed(#[n(0)] String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RecordOrder {
+    /// The settings that the order was made for.
+    #[n(0)]
+    pub url: String,
+    #[n(1)]
+    pub acme: String,
+    #[n(2)]
+    pub step: OrderStep,
+}
+
+impl Record for Site {
+    type Key = u32;
+
+    fn key(&self) -> u32 {
+        0
+    }
+}
+
+impl Record for Certificate {
+    type Key = u32;
+
+    fn key(&self) -> u32 {
+        0
+    }
+}
+
+impl Site {
+    pub fn title(&self) -> &str {
+        if self.name.is_empty() {
+            "Nube"
+        } else {
+            &self.name
+        }
+    }
+}
+
+pub fn of(state: &State) -> &Site {
+    static DEFAULTS: Site = Site {
+        name: String::new(),
+        support: String::new(),
+        url: String::new(),
+        acme: String::new(),
+        mail: None,
+        provider: None,
+        logo: None,
+    };
+    state.site.get(&0).unwrap_or(&DEFAULTS)
+}
+
+pub fn certificate(state: &State) -> Option<&Certificate> {
+    state.certificate.get(&0)
+}
+
+pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcome, Refusal> {
+    let (old, mut site) = (of(state), of(state).clone());
+    let retries_order = settings.iter().any(|it| matches!(it, Setting::Acme(_)));
+    for setting in settings {
+        match setting {
+            Setting::Name(it) => site.name = it,
+            Setting::Support(it) => site.support = it,
+            Setting::Url(it) => site.url = it,
+            Setting::Acme(it) => site.acme = it,
+            Setting::Mail(it) => site.mail = it,
+            Setting::Provider(it) => site.provider = it,
+            Setting::Logo(it) => site.logo = (!it.is_empty()).then_some((state.index, it)),
+        }
+    }
+    if site.url.is_empty() && (!site.acme.is_empty() || site.provider.is_some()) {
+        let rule = "ACME and an identity provider need the site's address; set it first";
+        return Err(Refusal::invalid("url", rule));
+    }
+    let has_new_server = site.mail != old.mail;
+    if (&site.url, &site.acme) != (&old.url, &old.acme) {
+        state.certificate.remove(&0);
+    } else if retries_order {
+        state.certificate.update(&0, |it| it.retry_at = None);
+    }
+    if has_new_server {
+        mail::retry_failed(state);
+    }
+    state.site.put(site);
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<Outcome, Refusal> {
+    if (&command.url, &command.acme) != (&of(state).url, &of(state).acme) {
+        return Err(Refusal::invalid("acme", "it was changed during the order"));
+    }
+    let mut it = certificate(state).cloned().unwrap_or_default();
+    let note = |action| Note::new(action, Kind::Site, "", &command.url);
+    it.challenge = None;
+    match command.step.clone() {
+        OrderStep::Registered(account) => it.account_sealed = Some(account),
+        OrderStep::Challenged(digest) => it.challenge = Some(digest),
+        OrderStep::Issued(chain, key) => {
+            (it.issued, it.problem, it.failures) = (Some((chain, key)), String::new(), 0);
+            it.retry_at = webhook::next_attempt(state.time, 0);
+            state.notes.push(note("site.certificate"));
+        }
+        OrderStep::Failed(problem) => {
+            it.retry_at = webhook::next_attempt(state.time, it.failures.min(FAILURES_COUNTED_MAX));
+            (it.problem, it.failures) = (bounded(&problem), it.failures.saturating_add(1));
+            state
+                .notes
+                .push(note("site.certificate_failed").detail(problem));
+        }
+    }
+    state.certificate.put(it);
+    Ok(Outcome::Done)
+}
+
+/// Only the event remains of it. The proposer limits their rate.
+pub(crate) fn refuse_login(state: &mut State, cause: String) -> Result<Outcome, Refusal> {
+    state
+        .notes
+        .push(Note::new("site.login_refused", Kind::Site, "", "login").detail(cause));
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
+    let names = settings.iter().map(|it| match it {
+        Setting::Name(_) => "name",
+        Setting::Support(_) => "support",
+        Setting::Url(_) => "url",
+        Setting::Acme(_) => "acme",
+        Setting::Mail(_) => "mail",
+        Setting::Provider(_) => "provider",
+        Setting::Logo(_) => "logo",
+    });
+    Note::new("site.update", Kind::Site, "", of(state).title())
+        .detail(Vec::from_iter(names).join(", "))
+}

@@ -1,0 +1,55 @@
+//! E-mail addresses as people type or paste them.
+
+/// RFC 5321 allows no longer one.
+const BYTES_MAX: usize = 254;
+
+/// The address in lower case. `Name <address>` and `mailto:address` are accepted too. The error is
+/// the rule.
+pub fn parse(text: &str) -> Result<String, String> {
+    let trimmed = text.trim();
+    let named = trimmed.strip_suffix('>').and_then(|it| it.split_once('<'));
+    let address = named.map_or(trimmed, |it| it.1).to_ascii_lowercase();
+    let address = address.strip_prefix("mailto:").unwrap_or(&address);
+    let is_dotted = |text: &str, others: &str| {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || others.contains(c);
+        text.split('.')
+            .all(|part| !part.is_empty() && part.chars().all(is_plain))
+    };
+    let (local, domain) = address.split_once('@').unwrap_or_default();
+    if address.len() <= BYTES_MAX && is_dotted(local, "#&'*+-/=_~") && is_dotted(domain, "-") {
+        return Ok(address.to_owned());
+    }
+    let shown: String = trimmed.chars().take(60).collect();
+    Err(format!(
+        "`{}` is not one e-mail address in ASCII, such as name@example.com",
+        shown.escape_debug()
+    ))
+}
+
+#[cfg(test)]
+mod test {
+    use super::parse;
+
+    #[test]
+    fn pasted_forms_are_read_and_anything_that_could_add_a_header_is_refused() {
+        for text in [
+            " A.b+c@Example.com\r\n",
+            "Ä B <a.b+c@example.com>",
+            "mailto:a.b+c@example.com",
+        ] {
+            assert_eq!(parse(text).as_deref(), Ok("a.b+c@example.com"));
+        }
+        for text in [
+            "",
+            "a",
+            "a@",
+            "a@b\nBcc: c@d",
+            "a@b, c@d",
+            "<a@b>, <c@d>",
+            "a..b@c",
+            "ä@b",
+        ] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! A real mail server, aiosmtpd, and what it has received.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context, Result};
+use nube_harness::storage::text;
+use nube_harness::{PATIENCE, eventually};
+use serde_json::Value;
+
+use super::server::{Running, free_port};
+
+pub struct Letter {
+    pub body: String,
+    /// Empty without an attachment.
+    pub pdf: Vec<u8>,
+}
+
+pub struct Mailbox {
+    port: u16,
+    received: Arc<Mutex<Vec<Value>>>,
+    server: Option<Running>,
+}
+
+impl Mailbox {
+    pub fn start() -> Result<Self> {
+        let mut mailbox = Self {
+            port: free_port()?,
+            received: Arc::default(),
+            server: None,
+        };
+        mailbox.listen()?;
+        Ok(mailbox)
+    }
+
+    pub fn listen(&mut self) -> Result<()> {
+        // Another Python on the path lacks Debian's modules.
+        let mut python = Command::new("/usr/bin/python3");
+        python.args(["-Ic", include_str!("mailbox.py"), &self.port.to_string()]);
+        let server = Running::listening(python.stdout(Stdio::piped()), self.port)?;
+        let out = self.server.insert(server).0.stdout.take();
+        let lines = BufReader::new(out.context("no output")?).lines();
+        let received = Arc::clone(&self.received);
+        std::thread::spawn(move || {
+            for line in lines.map_while(Result::ok) {
+                let mut all = received.lock().unwrap_or_else(PoisonError::into_inner);
+                all.extend(serde_json::from_str::<Value>(&line).ok());
+            }
+        });
+        Ok(())
+    }
+
+    pub fn stop(&mut self) {
+        self.server = None;
+    }
+
+    pub fn url(&self) -> String {
+        format!("smtp+plain://127.0.0.1:{}", self.port)
+    }
+
+    /// Returns the newest match, and keeps it.
+    pub fn wait(&self, to: &str, subject_part: &str) -> Result<Letter> {
+        let fits = |it: &&Value| {
+            let subject = it["subject"].as_str().unwrap_or_default();
+            it["to"] == to && subject.contains(subject_part)
+        };
+        eventually(&format!("{to} gets `{subject_part}`"), PATIENCE, || {
+            let all = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+            let found = all.iter().rfind(fits).with_context(|| {
+                let heads = all
+                    .iter()
+                    .map(|it| format!("{} {}", it["to"], it["subject"]));
+                format!("received: {}", Vec::from_iter(heads).join(", "))
+            })?;
+            Ok(Letter {
+                body: text(found, "body")?,
+                pdf: serde_json::from_value(found["pdf"].clone())?,
+            })
+        })
+    }
+}
