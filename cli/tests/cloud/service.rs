@@ -120,6 +120,12 @@ impl AccessKeyService for Notes {
     ) -> Answer<DeleteAccessKeyResponse> {
         ok(DeleteAccessKeyResponse {})
     }
+    async fn rotate_access_key(
+        &self,
+        _: Request<nube_proto::v1::RotateAccessKeyRequest>,
+    ) -> Answer<CreateAccessKeyResponse> {
+        ok(CreateAccessKeyResponse::default())
+    }
     async fn confirm_access_key(
         &self,
         _: Request<nube_proto::v1::ConfirmAccessKeyRequest>,

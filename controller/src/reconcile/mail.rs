@@ -192,6 +192,8 @@ pub fn plan(state: &State) -> Vec<Command> {
         .invoices
         .iter()
         .filter(|it| mail::due_reminder(state, it).is_some());
+    // A restore loses the latest paid marks, so reminders wait with the next invoice.
+    let overdue = overdue.filter(|_| !nube_state::invoice::numbering::is_awaited(state));
     let unwarned = state
         .accounts
         .iter()

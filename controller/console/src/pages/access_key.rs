@@ -151,12 +151,18 @@ async fn create(visit: Visit) -> Result<Done> {
     ))
 }
 
-async fn delete_form(visit: Visit) -> Result<Form> {
-    let id = visit.parameter("id");
+async fn get(visit: &Visit) -> Result<AccessKey> {
     let request = ListAccessKeysRequest::default();
     let all = visit.client.all("list access keys", request).await?;
-    let key = all.access_keys.iter().find(|it| it.id == id);
-    let key = key.ok_or_else(|| Error::new(Exit::NotFound, "This access key does not exist."))?;
+    let key = all
+        .access_keys
+        .into_iter()
+        .find(|it| it.id == visit.parameter("id"));
+    key.ok_or_else(|| Error::new(Exit::NotFound, "This access key does not exist."))
+}
+
+async fn delete_form(visit: Visit) -> Result<Form> {
+    let (id, key) = (visit.parameter("id"), get(&visit).await?);
     let loss = match id == visit.who.access_key_id {
         true => {
             "You are logged in with this key. It and all keys that were created with it stop working at once."
@@ -181,7 +187,7 @@ async fn delete(visit: Visit) -> Result<Done> {
 }
 
 async fn rotate_form(visit: Visit) -> Result<Form> {
-    let id = visit.parameter("id");
+    let id = get(&visit).await?.id;
     let loss = "You get a new key with the same role and expiry. This key and all keys that were created with it stop working at once.";
     let form = Form::new(
         format!("Rotate {id}"),

@@ -74,7 +74,7 @@ pub fn title(image: &Image) -> String {
 }
 
 pub fn none() -> Part {
-    let next = "An instance boots from an image. Add one on the page Images.";
+    let next = "An instance boots from an image. Add one from the catalog, a URL or a file.";
     Part::empty("No images yet", next, None)
 }
 

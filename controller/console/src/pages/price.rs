@@ -156,11 +156,11 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
 
 pub fn resource_title(resource: &str) -> &str {
     match resource {
-        "address" => "Public address",
+        "address" => "Elastic address",
         "backup" => "Backup storage",
         "disk" => "Disk storage",
         "image" => "Image storage",
-        "internet-out" => "Traffic to the internet",
+        "internet-out" => "Internet traffic",
         "snapshot" => "Snapshot storage",
         other => other,
     }

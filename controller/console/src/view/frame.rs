@@ -103,13 +103,12 @@ struct Frame<'a> {
 
 impl Frame<'_> {
     fn menu(&self) -> Vec<(&'static str, &'static [Entry])> {
-        let operator = self
-            .visit
-            .has(Role::Operator)
-            .then_some([OWNER, OPERATOR])
-            .into_iter()
-            .flatten();
-        TENANT.iter().copied().chain(operator).collect()
+        let mut groups = TENANT.to_vec();
+        if self.visit.has(Role::Operator) {
+            groups.insert(1, OWNER);
+            groups.push(OPERATOR);
+        }
+        groups
     }
 
     fn is_in(&self, section: &str) -> bool {

@@ -110,7 +110,7 @@ impl Point {
             }
         }
         let entries = usize::from(self.committed.revision) + self.flight.len();
-        let full = self.flight.len() >= FLIGHT_MAX || entries >= model.bounds.entries.into();
+        let full = self.flight.len() >= FLIGHT_MAX || entries >= usize::from(model.bounds.entries);
         if full || self.committed.moved {
             return;
         }

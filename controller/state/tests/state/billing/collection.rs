@@ -51,13 +51,15 @@ fn a_charge_without_usage_is_invoiced_and_uses_prepaid_credit() {
 #[test]
 fn a_full_mail_queue_drops_no_invoice() {
     let mut cluster = invoiced();
-    for link in (1..).take(DELIVERIES_PENDING_MAX + 2) {
-        cluster.done(site::invite(link, None));
+    cluster.done(site::invite(1, None));
+    for number in 0..DELIVERIES_PENDING_MAX + 2 {
+        cluster.done(Command::SuspendProject(PROJECT, Some(number.to_string())));
     }
     let mail = Vec::from_iter(cluster.state.mail.iter());
-    assert_eq!(mail.len(), DELIVERIES_PENDING_MAX + 1);
+    assert_eq!(mail.len(), DELIVERIES_PENDING_MAX + 2);
     assert!(mail[0].is_invoice());
-    assert_eq!(mail[1].topic, Topic::Invitation(3));
+    assert_eq!(mail[1].topic, Topic::Invitation(1));
+    assert_eq!(mail[2].topic, Topic::Suspension(Some("2".to_owned())));
 }
 
 #[test]

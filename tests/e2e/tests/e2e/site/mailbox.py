@@ -11,8 +11,12 @@ from aiosmtpd.smtp import SMTP
 
 class Handler:
     async def handle_DATA(self, _server, _session, envelope):
-        message = email.message_from_bytes(envelope.content, policy=email.policy.default)
-        pdfs = (it for it in message.walk() if it.get_content_type() == "application/pdf")
+        message = email.message_from_bytes(
+            envelope.content, policy=email.policy.default
+        )
+        pdfs = (
+            it for it in message.walk() if it.get_content_type() == "application/pdf"
+        )
         letter = {
             "subject": message["subject"],
             "body": message.get_body(["plain"]).get_content().replace("\r\n", "\n"),

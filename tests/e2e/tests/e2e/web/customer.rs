@@ -215,11 +215,24 @@ impl Tour<'_> {
         self.submit(&[("amount", "0.0001"), ("warn", "1")])?;
         self.mailbox.wait(CUSTOMER, "of its budget")?;
 
+        self.customer_copies_the_disk()?;
         // A month waits for a silent host that has instances.
         self.browser().open("/p/acme/instances/web/delete")?;
         self.submit(&[])?;
         self.follow(&["/instances"])?;
         self.browser().wait_for("#content", "No instances yet")
+    }
+
+    fn customer_copies_the_disk(&mut self) -> Result<()> {
+        self.browser().open("/p/acme/instances/web/snapshot")?;
+        self.submit(&[("name", "before")])?;
+        self.browser().wait_for(".badge", "succeeded")?;
+        self.follow(&["/snapshots", "/restore"])?;
+        self.submit(&[])?;
+        self.browser().wait_for(".badge", "succeeded")?;
+        self.follow(&["/volumes", "/volumes/schedules", "/volumes/schedules/set"])?;
+        self.submit(&[])?;
+        self.browser().wait_for("table", "web")
     }
 
     fn customer_invites_a_colleague(&mut self) -> Result<()> {
