@@ -58,11 +58,13 @@ impl Console {
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
         let address = socket.local_addr().expect("an address");
         let incoming = listener::serve(vec![socket], &tls.console_acceptor(), limits);
-        let unused = |_| {
-            let services = Services(Arc::new(|_| Box::pin(std::future::pending())));
+        let no_cluster = |_| {
+            let services = Services(Arc::new(|_| {
+                Box::pin(async { Ok(tonic::Status::not_found("no site").into_http()) })
+            }));
             (services, Arc::new(NoKeys) as Arc<dyn Keys>)
         };
-        tokio::spawn(serve(incoming.expect("a thread"), unused));
+        tokio::spawn(serve(incoming.expect("a thread"), no_cluster));
         Self { address, tls }
     }
 
