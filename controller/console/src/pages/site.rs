@@ -131,7 +131,7 @@ fn profile_form(site: Site) -> Form {
 
 fn server_form(it: MailServer) -> Form {
     Form::new("Mail server", "Save", Command::new("site mail")).summary("It sends invitations, invoices, reminders and warnings.")
-        .field(Field::text("url", "Server").example("smtp://mail.example.com:587").help("`smtp://` uses STARTTLS, `smtps://` TLS, and `smtp+plain://` neither. Empty turns mail off.").initially(it.url).argument())
+        .field(Field::text("url", "Server").example("smtp://mail.example.com:587").help("`smtp://` uses STARTTLS, `smtps://` TLS, and `smtp+plain://` neither. Empty turns mail off.").initially(it.url).needed_argument())
         .field(Field::text("from", "Sender's address").initially(it.from).flag("--from"))
         .field(Field::text("user", "User").initially(it.user).flag("--user"))
         .field(Field::new(Control::Password, "password", "Password").help("Empty keeps it. The command takes `--password-file`."))
@@ -140,7 +140,7 @@ fn server_form(it: MailServer) -> Form {
 
 fn provider_form(url: &str, it: IdentityProvider) -> Form {
     Form::new("Single sign-on", "Save", Command::new("site oidc")).summary(format!("Register an OpenID Connect client with refresh tokens and the redirect URI `{url}/login/callback`."))
-        .field(Field::text("issuer", "Issuer").example("https://id.example.com").help("Empty removes the provider, which locks its people out.").initially(it.issuer).argument())
+        .field(Field::text("issuer", "Issuer").example("https://id.example.com").help("Empty removes the provider, which locks its people out.").initially(it.issuer).needed_argument())
         .field(Field::text("client_id", "Client ID").initially(it.client_id).flag("--client-id"))
         .field(Field::new(Control::Password, "client_secret", "Client secret").help("Empty keeps it. The command takes `--secret-file`."))
         .field(Field::new(Control::Area, "roles", "Roles of groups").example("developers=web:member").help("One `GROUP=PROJECT:ROLE` per line, or `GROUP=ROLE` for the cluster.").initially(it.roles.join("\n")).flag("--role"))

@@ -75,6 +75,8 @@ pub struct Field {
     pub values: Vec<String>,
     /// Its option in the form's command. Empty for an argument.
     pub flag: Option<&'static str>,
+    /// The form may leave it empty, but the command cannot leave it out.
+    pub is_needed_by_command: bool,
 }
 
 impl Field {
@@ -91,6 +93,7 @@ impl Field {
             choices: Vec::new(),
             values: Vec::new(),
             flag: None,
+            is_needed_by_command: false,
         }
     }
 
@@ -157,6 +160,13 @@ impl Field {
     /// An argument of the form's command.
     pub fn argument(self) -> Self {
         self.flag("")
+    }
+
+    pub fn needed_argument(self) -> Self {
+        Self {
+            is_needed_by_command: true,
+            ..self.argument()
+        }
     }
 
     /// With what was submitted, or given in the query.

@@ -47,7 +47,7 @@ impl Command {
         let given: Vec<&str> = lines.map(str::trim).filter(|it| !it.is_empty()).collect();
         // Sizes are typed with a unit, and a bare number is GiB.
         let placeholder = field.name.trim_end_matches("_mib").to_uppercase();
-        let values = match given.is_empty() && field.is_required {
+        let values = match given.is_empty() && (field.is_required || field.is_needed_by_command) {
             true => vec![placeholder.as_str()],
             false => given,
         };

@@ -33,13 +33,14 @@ struct Watched {
     wrong_ticks: u32,
 }
 
-/// Lost hosts, moves and spending limits have rules of their own.
+/// Lost hosts, moves, spending limits and suspensions have rules of their own.
 fn follows_its_host(state: &State, instance: &Instance) -> bool {
     let account = state.accounts.get(&instance.project);
     let node = state.nodes.get(&instance.node);
     version::of(state) >= version::ACCOUNTING
         && node.is_some_and(|it| it.reachable && !it.trust.gone)
-        && !account.is_some_and(|it| it.budget.is_some() || it.is_prepaid)
+        && !account
+            .is_some_and(|it| it.budget.is_some() || it.is_prepaid || it.suspension.is_some())
         && moves::of_instance(state, instance.id).is_none()
 }
 
