@@ -157,7 +157,8 @@ impl<'a> Provider<'a> {
         self.complete(&tokens, claims).await
     }
 
-    pub async fn refresh(&self, identity: &Identity) -> Result<Claims, Error> {
+    /// `identity` gets the new refresh token, even if a later step fails.
+    pub async fn refresh(&self, identity: &mut Identity) -> Result<Claims, Error> {
         let token = self
             .secret
             .open_text(identity.refresh_sealed.as_ref().map_or(&[], |it| it))
@@ -165,6 +166,9 @@ impl<'a> Provider<'a> {
         let tokens = self
             .tokens(&[("grant_type", "refresh_token"), ("refresh_token", &token)])
             .await?;
+        if let Some(new) = tokens["refresh_token"].as_str().filter(|it| *it != token) {
+            identity.refresh_sealed = Some(self.secret.seal_text(new));
+        }
         let claims = match tokens["id_token"].is_null() {
             true => serde_json::json!({ "sub": identity.subject }),
             false => self.verified(&tokens, None).await?,

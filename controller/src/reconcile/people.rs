@@ -57,17 +57,34 @@ impl Queue for Checks {
     }
 
     async fn attempt(context: &SharedContext, person: Person) -> Option<Command> {
-        let identity = person.identity?;
-        let asking = async { Provider::discover(context).await?.refresh(&identity).await };
+        let mut identity = person.identity?;
+        let (since, before) = (identity.confirmed_at?, identity.refresh_sealed.clone());
+        let asking = async {
+            Provider::discover(context)
+                .await?
+                .refresh(&mut identity)
+                .await
+        };
         let answer = match asking.await {
             Ok(claims) => Ok(claims),
             Err(Error::Refused(why)) => Err(why),
             Err(error) => {
                 context.report_refused_login(None, error.to_string()).await;
+                if identity.refresh_sealed != before {
+                    // Not returned, because the next attempt must wait.
+                    let change = ChangePerson::Rotated {
+                        since,
+                        refresh_sealed: identity.refresh_sealed,
+                    };
+                    let command = Command::ChangePerson(person.id, change);
+                    super::propose(context, super::leading_term(context)?, command)
+                        .await
+                        .ok()?;
+                }
                 return None;
             }
         };
-        let since = identity.confirmed_at?;
+
         Some(Command::ChangePerson(
             person.id,
             ChangePerson::Checked { since, answer },

@@ -122,6 +122,20 @@ pub(crate) fn close(state: &mut State, key: InvitationKey) -> Result<Outcome, Re
     }
 }
 
+/// Call before a principal gets a role, which must not revive what ended with an earlier one.
+pub(crate) fn close_lapsed(state: &mut State, sender: PrincipalId) {
+    let own = state
+        .invitations
+        .iter()
+        .filter(|it| it.spec.sender == Some(sender));
+    for key in Vec::from_iter(
+        own.filter(|it| !it.is_closed && !it.is_open(state))
+            .map(Invitation::key),
+    ) {
+        state.invitations.update(&key, |it| it.is_closed = true);
+    }
+}
+
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     for key in Vec::from_iter(of_scope(state, Some(project)).map(Invitation::key)) {
         state.invitations.remove(&key);

@@ -178,6 +178,7 @@ pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refu
         let project = command.project;
         principal.roles.push(RoleBinding { project, role });
         principal.roles.sort_by_key(|binding| binding.project);
+        crate::invitation::close_lapsed(state, principal.id);
     }
     principal.revision = state.index;
     state.principals.put(principal);

@@ -48,6 +48,14 @@ pub enum ChangePerson {
         #[n(1)]
         answer: Result<Claims, String>,
     },
+    /// The provider has replaced the refresh token, in a check that then failed.
+    #[n(7)]
+    Rotated {
+        #[n(0)]
+        since: TimestampMs,
+        #[n(1)]
+        refresh_sealed: Option<ByteVec>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -93,6 +101,18 @@ pub(crate) fn change(
         ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
         ChangePerson::Confirm => {}
         ChangePerson::ApproveTerminal { login, code } => approve(state, &person, login, code)?,
+        ChangePerson::Rotated {
+            since,
+            refresh_sealed,
+        } => {
+            if let Some(it) = person
+                .identity
+                .as_mut()
+                .filter(|it| it.confirmed_at == Some(since))
+            {
+                it.refresh_sealed = refresh_sealed;
+            }
+        }
         ChangePerson::Checked { since, answer } => match (&mut person.identity, answer) {
             (Some(it), Ok(claims)) if it.confirmed_at == Some(since) => {
                 state.atomically(|state| {

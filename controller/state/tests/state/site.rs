@@ -119,6 +119,8 @@ fn an_invitation_ends_when_its_sender_loses_the_role() {
         role(AccessRole::Member),
     ]);
     assert_eq!(cluster.refused(accept(2, ANN)), Refusal::LinkInvalid);
+    cluster.done(role(AccessRole::Admin));
+    assert_eq!(cluster.refused(accept(2, ANN)), Refusal::LinkInvalid);
 }
 
 #[test]
@@ -229,6 +231,17 @@ fn a_provider_sets_the_roles_and_must_confirm_them_every_14_minutes() {
         fixture::role(ANN, Some(PROJECT), None),
         "identity provider",
     );
+    for (ms, token) in [(0, 7), (1, 8)] {
+        cluster.done(change(ChangePerson::Rotated {
+            since: at_ms(ms),
+            refresh_sealed: Some(vec![token].into()),
+        }));
+        let kept = ann(&cluster)
+            .identity
+            .clone()
+            .and_then(|it| it.refresh_sealed);
+        assert_eq!(kept, Some(vec![7].into()));
+    }
     cluster.pass(14 * 60_000 - 1);
     assert_eq!(access(&cluster), (true, Some(AccessRole::Member)));
     cluster.pass(1);
