@@ -239,6 +239,8 @@ fn the_old_release_runs_again_after_a_kill_at_any_step() -> Result<()> {
             listings::compare(cluster, listings)?;
             // A second migration must not reuse what the first one left.
             cluster.ctl("subnet create later 10.2.1.0/24 --network vault")?;
+            // A step of the manual: that release does not save its state when it is stopped.
+            std::thread::sleep(std::time::Duration::from_secs(5));
             cluster.stop("controller-1")?;
             cluster.programs = new;
             cluster.start_controllers()?;
