@@ -59,6 +59,7 @@ suite_screens() {
 }
 suite_storage() { own_tests; }
 suite_together() { own_tests; }
+suite_uplink() { own_tests; }
 suite_vms() { own_tests; }
 suite_windows() {
     tests/guest-tools --all
@@ -90,6 +91,10 @@ suite_quick_start() {
 suite_installer() { tests/bare-root --installer; }
 
 suite_kvm() {
+    "$xtask" deb --profile test
+    stock_tests
+}
+suite_stock_uplink() {
     "$xtask" deb --profile test
     stock_tests
 }

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use nube_types::limits::{ADDRESS_BYTES_MAX, TRAFFIC_REPORT_MS};
-use nube_types::net::Ipv4Prefix;
+use nube_types::net::IpPrefix;
 use nube_types::{Labels, Name, NodeId, label};
 use serde::Deserialize;
 
@@ -96,10 +96,10 @@ pub struct Ceph {
     pub user: String,
 }
 
-/// An IPv4 range that guests may not reach.
+/// A range that guests may not reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct ClosedRange(pub Ipv4Prefix);
+pub struct ClosedRange(pub IpPrefix);
 
 impl TryFrom<String> for ClosedRange {
     type Error = String;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::{BootReport, Inventory, ScreenshotTarget};
+use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpStream, UnixStream};
@@ -256,6 +256,13 @@ pub trait Driver: Send + Sync + 'static {
         _instance: InstanceId,
     ) -> impl Future<Output = Result<BootReport, DriverError>> + Send {
         std::future::ready(Ok(BootReport::default()))
+    }
+
+    fn links(
+        &self,
+        _asked: LinksTarget,
+    ) -> impl Future<Output = Result<LinkReport, DriverError>> + Send {
+        std::future::ready(Ok(LinkReport::default()))
     }
 
     /// The instances and local volumes on this host. `in_full` also has its keys and user-data.

@@ -9,6 +9,7 @@
 
 pub mod apply;
 pub mod desired;
+pub mod edge;
 pub mod elastic;
 pub mod firewall;
 pub mod guests;
@@ -20,12 +21,14 @@ pub mod meter;
 pub mod mirror;
 pub mod plan;
 pub mod port;
+pub mod public;
 pub mod rules;
 #[cfg(test)]
 pub mod scratch;
 pub mod service;
 pub mod spec;
 pub mod store;
+pub mod survey;
 pub mod task;
 pub mod tenant;
 pub mod testbed;

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use nube_proto::agent::v1::{Hello, NetworkChanges, agent_message};
 use nube_types::hardware;
-use nube_types::net::Ipv4Prefix;
+use nube_types::net::IpPrefix;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -393,15 +393,12 @@ async fn choose_accelerator(config: &Config, probe: Option<&Probe>) -> anyhow::R
 
 /// Guests may not reach the controllers from inside the cloud. Names that do
 /// not resolve now are left out: the networks of the host are closed anyway.
-async fn controller_addresses(config: &Config) -> anyhow::Result<Vec<Ipv4Prefix>> {
+async fn controller_addresses(config: &Config) -> anyhow::Result<Vec<IpPrefix>> {
     let mut closed: Vec<_> = config.closed.iter().map(|range| range.0).collect();
     let remembered = Journal::open(&config.data_dir)?.controllers()?;
     for controller in config.controllers.iter().chain(&remembered) {
         match tokio::net::lookup_host(controller).await {
-            Ok(found) => closed.extend(found.filter_map(|address| match address.ip() {
-                IpAddr::V4(address) => Some(Ipv4Prefix::around(address, 32)),
-                IpAddr::V6(_) => None,
-            })),
+            Ok(found) => closed.extend(found.map(|it| IpPrefix::from(it.ip()))),
             Err(error) => tracing::warn!(controller, %error, "cannot resolve a controller"),
         }
     }

@@ -21,7 +21,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use nube_types::net::Ipv4Prefix;
+use nube_types::net::IpPrefix;
 use nube_types::{InstanceId, NodeId};
 
 use self::fencer::Fencer;
@@ -79,7 +79,7 @@ pub struct Settings {
     pub host_namespace: Option<String>,
     /// Networks that guests must not reach, such as those of controllers and hosts. The
     /// networks that the host itself is in are always closed.
-    pub closed: Vec<Ipv4Prefix>,
+    pub closed: Vec<IpPrefix>,
     /// How leased instances are fenced. Without it, no leased instance can start.
     pub fence: Option<Fence>,
     pub ceph: Option<crate::config::Ceph>,

@@ -221,6 +221,9 @@ impl<D: Driver> Streams<D> {
             Some(open_stream::Kind::Metrics(asked)) => {
                 Target::message(Ok(self.sampler.report(&*self.driver, asked).await))
             }
+            Some(open_stream::Kind::Links(it)) => {
+                Target::message(self.driver.links(it.clone()).await)
+            }
             Some(open_stream::Kind::Boot(_)) => Target::message(self.driver.boot_report(id).await),
             Some(open_stream::Kind::Inventory(asked)) => {
                 Target::message(self.driver.inventory(asked.in_full.parse().ok()).await)

@@ -17,6 +17,7 @@ mod doctor;
 mod event;
 mod exec;
 mod explain;
+mod expose;
 mod hardware;
 mod identity;
 pub(crate) mod image;
@@ -64,6 +65,7 @@ mod top;
 mod tunnel;
 mod up;
 mod update;
+mod uplink;
 mod user;
 mod volume;
 mod watch;
@@ -97,7 +99,8 @@ pub const TOPICS: [(&str, &str); 11] = [
     ("Storage", "volume backup cd"),
     (
         "Network",
-        "network subnet gateway route-table security-group address load-balancer explain-path",
+        "network subnet gateway route-table security-group address expose unexpose load-balancer \
+         explain-path uplink",
     ),
     (
         "Billing",
@@ -301,6 +304,11 @@ pub enum Networks {
     /// Choose which subnets reach the internet.
     #[command(subcommand, arg_required_else_help = true)]
     RouteTable(route::args::RouteTable),
+    Expose(expose::Expose),
+    Unexpose(expose::Unexpose),
+    /// Connect guests to your networks.
+    #[command(subcommand, arg_required_else_help = true)]
+    Uplink(uplink::Uplink),
 }
 
 // The commands about this client itself.
@@ -462,6 +470,9 @@ async fn dispatch_networks(app: &App, command: Networks) -> Result<()> {
         Networks::Network(verb) => network::run(app, verb).await,
         Networks::Subnet(verb) => subnet::run(app, verb).await,
         Networks::Gateway(verb) => route::gateway(app, verb).await,
+        Networks::Expose(args) => expose::expose(app, args).await,
+        Networks::Unexpose(args) => expose::unexpose(app, args).await,
+        Networks::Uplink(verb) => uplink::run(app, verb).await,
         Networks::RouteTable(verb) => route::table(app, verb).await,
     }
 }

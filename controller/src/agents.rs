@@ -5,6 +5,7 @@ pub mod cache;
 pub mod desired;
 pub mod facts;
 mod full_reports;
+pub mod links;
 pub mod metrics;
 pub mod networks;
 mod news;

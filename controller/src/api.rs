@@ -14,6 +14,7 @@ pub mod cluster;
 mod disk_backup;
 pub mod event;
 pub mod exec;
+mod exposed_port;
 pub mod image;
 pub mod instance;
 pub mod instance_type;
@@ -48,6 +49,7 @@ pub mod stream;
 pub mod subnet;
 mod task;
 mod update;
+mod uplink;
 mod upload;
 mod user_data;
 mod vm;
@@ -93,6 +95,8 @@ pub fn routes(context: &SharedContext) -> Routes {
         route: route_service_server::RouteServiceServer,
         security_group: security_group_service_server::SecurityGroupServiceServer,
         address: address_service_server::AddressServiceServer,
+        exposed_port: exposed_port_service_server::ExposedPortServiceServer,
+        uplink: uplink_service_server::UplinkServiceServer,
         load_balancer: load_balancer_service_server::LoadBalancerServiceServer,
         scaling_group: scaling_group_service_server::ScalingGroupServiceServer,
         principal: principal_service_server::PrincipalServiceServer,

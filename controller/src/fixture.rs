@@ -176,6 +176,7 @@ impl ClusterFixture {
             security_groups: groups.to_vec(),
             image_named: None,
             options: None,
+            expose: None,
         }));
         self.seen(id, InstanceState::Running);
         id

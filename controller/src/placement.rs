@@ -186,7 +186,11 @@ pub fn choose_many(
         }
     };
     // Once for all instances, because an upgrade can put every host in `avoid`.
-    fleet.without(avoid, &mut fill);
+    let unfit = nube_state::uplink::unfit(state).filter(|it| !avoid.contains(it));
+    fleet.without(
+        &Vec::from_iter(unfit.chain(avoid.iter().copied())),
+        &mut fill,
+    );
     fill(fleet);
     if chosen.len() < count {
         on_lack(fleet, chosen.len());

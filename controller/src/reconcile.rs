@@ -7,6 +7,7 @@ pub mod certificate;
 pub mod clock;
 pub mod cluster;
 pub mod delivery;
+pub mod links;
 pub mod mail;
 pub mod member;
 pub mod moves;

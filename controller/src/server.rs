@@ -89,6 +89,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::backups::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::run(Arc::clone(&context)));
     loops.spawn(reconcile::scaling::follow_cpu(Arc::clone(&context)));
+    loops.spawn(reconcile::links::run(Arc::clone(&context)));
     loops.spawn(delivery::run::<Webhooks>(Arc::clone(&context)));
     loops.spawn(delivery::run::<mail::Outbox>(Arc::clone(&context)));
     loops.spawn(delivery::run::<Checks>(Arc::clone(&context)));

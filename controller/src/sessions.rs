@@ -1,6 +1,7 @@
 //! The agents that are connected to this controller: their health, leases and streams. `agents` has
 //! the protocol.
 
+mod ask;
 pub mod attach;
 pub mod lease;
 

@@ -77,7 +77,7 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
     }
     cgroups.remove_node()?;
     cgroups.remove_top()?;
-    for name in ["volumes", "sockets"] {
+    for name in ["volumes", "sockets", "imports"] {
         unless_absent(std::fs::remove_dir_all(
             target.instances_dir.with_file_name(name),
         ))?;
@@ -102,14 +102,17 @@ async fn clean_host(target: &Target) -> io::Result<()> {
     let (table, device) = (host_table(target.node), wireguard::device_name(target.node));
     host.run_async(move || async move {
         // Their routes lead into networks that no longer exist.
-        elastic::withdraw(&elastic::Announced::new()).await?;
+        elastic::withdraw(&elastic::Announced::default()).await?;
         nft::apply(&nft::no_table("inet", &table))?;
         let links = Links::open()?;
+        crate::host::routing::Routing::default()
+            .apply(&links)
+            .await?;
         // An agent may have died before it moved the device to its own namespace.
         links.delete(&device).await?;
-        let prefix = firewall::UPLINK_PATTERN.trim_end_matches('*');
+
         for name in links.names().await?.into_values() {
-            if name.starts_with(prefix) {
+            if firewall::is_uplink(&name) {
                 links.delete(&name).await?;
             }
         }

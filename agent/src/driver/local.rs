@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use nube_proto::agent::v1::{BootReport, Inventory, ScreenshotTarget};
+use nube_proto::agent::v1::{BootReport, Inventory, LinkReport, LinksTarget, ScreenshotTarget};
 use nube_proto::v1::{CopyFiles, DiskUse, ExecCommand, Screenshot};
 use nube_types::{InstanceId, PlacementEpoch, VolumeId};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
@@ -60,7 +60,7 @@ use crate::runtime::{Allocate, DiskCopy, Locked, Runtime};
 use crate::sandbox::console::Console;
 use crate::sandbox::console::port::Port;
 use crate::sandbox::convert::Conversion;
-use crate::sandbox::record::{self, Directory, Record};
+use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
 use crate::transfer::Listener;
@@ -132,13 +132,7 @@ impl LocalDriver {
             .mode(0o700)
             .create(&config.instances_dir)
             .map_err(fault)?;
-        let mut held = BTreeMap::new();
-        for instance in record::list(&config.instances_dir).map_err(fault)?.0 {
-            // A record that cannot be read is reported by `recover`.
-            if let Ok(Some(record)) = Directory::of(&config.instances_dir, instance).read() {
-                held.insert(instance, record.uid);
-            }
-        }
+        let held = recover::held_uids(&config.instances_dir).map_err(fault)?;
         let (ended, ended_taken) = mpsc::channel(ENDED_QUEUED);
         let stop = CancellationToken::new();
         let cgroups = Cgroups::detect(config.node.hex()).map_err(fault)?;
@@ -426,6 +420,10 @@ impl Driver for LocalDriver {
 
     async fn boot_report(&self, instance: InstanceId) -> Result<BootReport, DriverError> {
         self.observe_boot(instance).await
+    }
+
+    async fn links(&self, asked: LinksTarget) -> Result<LinkReport, DriverError> {
+        self.host.networks.survey(asked).await
     }
 
     async fn inventory(&self, in_full: Option<InstanceId>) -> Result<Inventory, DriverError> {

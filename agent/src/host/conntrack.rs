@@ -3,7 +3,7 @@
 //! started by whichever side sends first, and the security groups might drop it.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 // From linux/netfilter/nfnetlink_conntrack.h.
 const NEW: u16 = 0x100;
 const GET: u16 = 0x101;
+const DELETE: u16 = 0x102;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
 const PROTOINFO: u16 = 4;
@@ -91,6 +92,14 @@ impl Flow {
         let is_masqueraded = matches!(self.reply[1].0, IpAddr::V4(it) if it.is_link_local());
         let ends = [self.original[0].0, self.reply[0].0];
         !is_masqueraded && ends.iter().any(|end| addresses.contains(end))
+    }
+
+    /// As the guest's next host sees it: a flow to an exposed port stays translated at its edge.
+    pub fn past_its_edge(mut self) -> Self {
+        if matches!(self.original[1].0, IpAddr::V4(it) if it.is_link_local()) {
+            self.original = [self.reply[1], self.reply[0]];
+        }
+        self
     }
 
     fn tuple(&self, kind: u16, [source, destination]: [End; 2]) -> Vec<u8> {
@@ -198,6 +207,27 @@ pub fn read() -> io::Result<Vec<Flow>> {
     let request = (GET, libc::NLM_F_DUMP, libc::AF_UNSPEC);
     Socket::open()?.ask(request, &[], |it| flows.extend(Flow::parse(it)))?;
     Ok(flows)
+}
+
+/// Deletes UDP flows by their IPv4 destination and the address that it is translated to. A flow is
+/// translated only once, and lasts for as long as its client keeps sending.
+pub fn forget_udp(is_stale: impl Fn(SocketAddrV4, IpAddr) -> bool) -> io::Result<()> {
+    let socket = Socket::open()?;
+    for flow in read()? {
+        if let (UDP, (IpAddr::V4(to), port)) = (flow.protocol, flow.original[1])
+            && is_stale(SocketAddrV4::new(to, port), flow.reply[0].0)
+        {
+            match socket.ask(
+                (DELETE, libc::NLM_F_ACK, libc::AF_INET),
+                &flow.tuple(ORIGINAL, flow.original),
+                |_| {},
+            ) {
+                Ok(()) | Err(Errno::NOENT) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Creates the entries, or updates those that exist. Returns the number that the kernel refused.

@@ -10,15 +10,45 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use futures::TryStreamExt;
 use nube_types::net::Ipv4Prefix;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
-use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute};
+use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags};
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope};
 use rtnetlink::{
     Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
 };
 
+use super::neighbours::Wire;
+
 #[derive(Debug, Clone)]
 pub struct Links {
     handle: Handle,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Device {
+    pub index: u32,
+    pub name: String,
+    pub mtu: u32,
+    pub is_up: bool,
+    mac: Option<[u8; 6]>,
+    /// With their prefix lengths.
+    pub addresses: Vec<(IpAddr, u8)>,
+}
+
+impl Device {
+    pub fn wire(&self) -> Option<Wire> {
+        self.mac.filter(|it| *it != [0; 6]).map(|mac| Wire {
+            index: self.index,
+            mac,
+        })
+    }
+
+    /// Its addresses without IPv6's link-local ones.
+    pub fn routable(&self) -> impl Iterator<Item = (IpAddr, u8)> {
+        self.addresses
+            .iter()
+            .copied()
+            .filter(|it| !matches!(it.0, IpAddr::V6(it) if it.is_unicast_link_local()))
+    }
 }
 
 /// Preserves the kernel's error number.
@@ -72,6 +102,41 @@ impl Links {
             Some((index, link.attributes.into_iter().find_map(name)?))
         });
         Ok(named.collect())
+    }
+
+    pub async fn devices(&self) -> io::Result<Vec<Device>> {
+        let (mut all, mut links) = (
+            BTreeMap::<u32, Device>::new(),
+            self.handle.link().get().execute(),
+        );
+        while let Some(link) = links.try_next().await.map_err(fault)? {
+            let device = all.entry(link.header.index).or_default();
+            (device.index, device.is_up) =
+                (link.header.index, link.header.flags.contains(LinkFlags::Up));
+            for attribute in link.attributes {
+                match attribute {
+                    LinkAttribute::IfName(name) => device.name = name,
+                    LinkAttribute::Mtu(mtu) => device.mtu = mtu,
+                    LinkAttribute::Address(bytes) => device.mac = bytes.try_into().ok(),
+                    _ => {}
+                }
+            }
+        }
+        let mut addresses = self.handle.address().get().execute();
+        while let Some(message) = addresses.try_next().await.map_err(fault)? {
+            let own = message
+                .attributes
+                .iter()
+                .find_map(|attribute| match attribute {
+                    AddressAttribute::Local(it) | AddressAttribute::Address(it @ IpAddr::V6(_)) => {
+                        Some((*it, message.header.prefix_len))
+                    }
+                    _ => None,
+                });
+            all.entry(message.header.index)
+                .and_modify(|it| it.addresses.extend(own));
+        }
+        Ok(all.into_values().collect())
     }
 
     /// Creates the peer directly in another namespace, so that a crash leaves both ends or none.
@@ -139,6 +204,10 @@ impl Links {
     pub async fn shape(&self, index: u32, mac: [u8; 6], mtu: u16) -> io::Result<()> {
         let change = Self::change(index).address(mac.to_vec()).mtu(mtu.into());
         self.set(change).await
+    }
+
+    pub async fn set_mtu(&self, index: u32, mtu: u32) -> io::Result<()> {
+        self.set(Self::change(index).mtu(mtu)).await
     }
 
     /// Moves a link to another namespace, where it is down and has no addresses.

@@ -106,6 +106,14 @@ impl Rules {
         }
     }
 
+    /// Starts additions to an existing table.
+    pub fn extending(family: &'static str, table: &str) -> Self {
+        Self {
+            commands: Vec::new(),
+            ..Self::replacing(family, table)
+        }
+    }
+
     fn named(&self, name: &str) -> serde_json::Map<String, Value> {
         let value = json!({ "family": self.family, "table": self.table, "name": name });
         match value {
@@ -328,6 +336,37 @@ pub mod word {
 
     pub fn prefix(address: impl Display, length: u8) -> Value {
         json!({ "prefix": { "addr": address.to_string(), "len": length } })
+    }
+
+    /// Matches `saddr` or `daddr`, in the range's family.
+    pub fn within(field: &str, range: impl Into<nube_types::net::IpPrefix>) -> Value {
+        let range = range.into();
+        let family = if range.address().is_ipv4() {
+            "ip"
+        } else {
+            "ip6"
+        };
+        matches(
+            payload(family, field),
+            prefix(range.address(), range.length()),
+        )
+    }
+
+    pub fn between(first: u16, last: u16) -> Value {
+        if first == last {
+            json!(first)
+        } else {
+            json!({ "range": [first, last] })
+        }
+    }
+
+    /// The value of `key` in an anonymous map, whose elements are pairs.
+    pub fn lookup(key: Value, pairs: Vec<Value>) -> Value {
+        json!({ "map": { "key": key, "data": { "set": pairs } } })
+    }
+
+    pub fn assign(key: Value, value: Value) -> Value {
+        json!({ "mangle": { "key": key, "value": value } })
     }
 
     pub fn text(value: impl Display) -> Value {

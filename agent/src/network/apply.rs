@@ -12,26 +12,20 @@ use nube_types::net::transit_mac;
 use rtnetlink::LinkVxlan;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 
-use super::elastic::{self, Announced};
+use super::edge;
 use super::kernel::{self, Changes};
 use super::plan::plan;
+use super::rules::limit::Limits;
 use super::rules::{self, OVERLAY, Policy};
 use super::spec::NetworkSpec;
 use super::update::Installed;
 use crate::guest::PortSpec;
 use crate::host::link::{Links, fault};
 use crate::host::nft::{self, Standing, Table};
-use crate::network::firewall::{Closed, HostPolicy, OVERLAY_PORT, guard_rules};
+use crate::network::firewall::{Closed, OVERLAY_PORT, guard_rules};
 use crate::network::port::Networks;
 use crate::network::tenant::tap_name;
 use crate::network::wireguard::key::{PrivateKey, PublicKeys};
-
-/// Desired state of the host's own namespace.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HostPlan {
-    /// Elastic addresses to announce, each with its network's number.
-    pub elastic: BTreeMap<Ipv4Addr, u32>,
-}
 
 impl Networks {
     /// Configures a network according to `spec`; without one, nothing is forwarded. A missing
@@ -58,7 +52,8 @@ impl Networks {
         guests.retain(|instance, _| devices.contains(&tap_name(*instance)));
         let plan = plan(spec, overlay, &guests, uplink);
         let mut tables = vec![rules::closed()];
-        let (mut device, mut installed) = (None, None);
+        let (mut device, mut installed, mut limits) = (None, None, None);
+        let ways = spec.map(|it| it.outside.ways.clone()).unwrap_or_default();
         if let Some(spec) = spec {
             let policy = Policy {
                 spec,
@@ -66,15 +61,13 @@ impl Networks {
                 guests: &present,
             };
             let (new, rules, sources) = Installed::new(&policy, uplink);
-            (installed, tables) = (Some(new), vec![guard_rules(closed), rules]);
-            device = sources.zip(overlay).map(|(table, own)| {
-                let mtu = spec.mtu;
-                Overlay {
-                    number,
-                    own,
-                    mtu,
-                    table,
-                }
+            (installed, tables) = (Some(new), vec![guard_rules(closed, &ways), rules]);
+            limits = Some(Limits::of(&policy));
+            device = sources.zip(overlay).map(|(table, own)| Overlay {
+                number,
+                own,
+                mtu: spec.mtu,
+                table,
             });
         }
         let made = async {
@@ -86,6 +79,8 @@ impl Networks {
             }
             let made = namespace.run_async(move || async move { kernel::apply(&plan).await });
             changes.extend(made.await?);
+            let routed = namespace.run_async(move || edge::route(number, ways, overlay));
+            changes.extend(counted("routing", routed.await?));
             io::Result::Ok(changes)
         };
         // Return the error later: a revoked rule must go even if a device or route fails.
@@ -93,12 +88,19 @@ impl Networks {
         // Replacing rules is the slowest part, and only this task changes those of an existing
         // network. Release the lock so that starting guests do not wait for it.
         drop(turn);
-        let replaced = namespace.run(move || nft::replace(&Standing::read()?, &tables));
+        let replaced = namespace.run(move || {
+            let standing = Standing::read()?;
+            tables.extend(limits.and_then(|it| it.table(&standing)));
+            nft::replace(&standing, &tables)
+        });
         let replaced = match replaced.await {
             // Its last guest has left meanwhile.
             Err(_) if self.uplink(number).await?.is_none() => 0,
             replaced => replaced?,
         };
+        if let Some(spec) = spec.filter(|_| replaced > 0) {
+            self.forget_flows(spec, overlay).await?;
+        }
         let mut changes = made?;
         changes.extend(counted("rules", replaced));
         Ok((changes, installed))
@@ -140,56 +142,17 @@ impl Networks {
         own: Ipv4Addr,
         key: PrivateKey,
         hosts: BTreeMap<Ipv4Addr, PublicKeys>,
+        guest_mtu: Option<u16>,
     ) -> io::Result<Changes> {
         let _turn = self.turn().await;
         if hosts.is_empty() && !self.wireguard().is_up().await? {
             return Ok(Changes::new());
         }
         let changes = self.wireguard().connect(own, key, hosts).await?;
-        Ok(counted("hosts", changes))
-    }
-
-    /// Withdraws elastic addresses that are not this host's any more.
-    pub async fn withdraw(&self, host: &HostPlan) -> io::Result<Changes> {
-        let _turn = self.turn().await;
-        let announced = self.announced(host).await?;
-        let gone = self
-            .host()
-            .run_async(move || async move { elastic::withdraw(&announced).await })
-            .await?;
-        Ok(counted("elastic", gone))
-    }
-
-    /// Updates the host's rules, then announces elastic addresses.
-    pub async fn announce(&self, host: &HostPlan) -> io::Result<Changes> {
-        let mut turn = self.turn().await;
-        let announced = self.announced(host).await?;
-        let link =
-            |(address, (link, _)): (&Ipv4Addr, &(String, Ipv4Addr))| (*address, link.clone());
-        let policy = HostPolicy {
-            elastic: announced.iter().map(link).collect(),
-        };
-        let mut changes = counted("rules", self.host_rules(Some(policy.clone())).await?);
-        *turn = Some(policy);
-        let made = self
-            .host()
-            .run_async(move || async move { elastic::announce(&announced).await })
-            .await?;
-        changes.extend(counted("elastic", made));
-        Ok(changes)
-    }
-
-    async fn announced(&self, host: &HostPlan) -> io::Result<Announced> {
-        let mut announced = Announced::new();
-        for (address, number) in &host.elastic {
-            // The uplink is gone if the network was removed.
-            if let Some(near) = self.uplink(*number).await? {
-                let inside = Ipv4Addr::from_bits(near.to_bits() + 1);
-                let link = crate::network::tenant::uplink_name(*number);
-                announced.insert(*address, (link, inside));
-            }
+        if let Some(mtu) = guest_mtu {
+            self.wireguard().fit(mtu).await?;
         }
-        Ok(announced)
+        Ok(counted("hosts", changes))
     }
 }
 

@@ -4,23 +4,25 @@
 //! ```text
 //!  network ─► veth nl-… ─► forward (own elastic addresses or the link's; not to
 //!             the host's networks, not to other networks) ─► masquerade ─► world
-//!  world ─► forward (elastic addresses only) ─► veth nl-… ─► network
+//!  world ─► forward (public addresses and exposed ports only) ─► veth nl-… ─► network
 //!  world ─► input (no packets of networks: they come through WireGuard)
 //!  WireGuard ─► input of its namespace (known hosts, each with its own MAC)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
-use nube_types::net::{Ipv4Prefix, LINK_LOCAL, transit_mac};
+use nube_types::net::{IpPrefix, Ipv4Prefix, LINK_LOCAL, transit_mac};
 use serde_json::{Value, json};
 
 use crate::host::nft::word::{
-    accept, back, concat, count, differs, direction, drop, established, from_link, jump,
-    masquerade, matches, meta, payload, raw, text, to_link,
+    accept, any_of, back, between, concat, count, differs, direction, drop, established,
+    first_destination, from_link, jump, lookup, masquerade, matches, meta, payload, prefix, raw,
+    text, to_link, translated, within,
 };
 use crate::host::nft::{Rules, Table};
 use crate::network::rules::UPLINK;
+use crate::network::spec::outside::{Lan, OpenRange, Ways};
 
 /// Matches the veths from the host's namespace into networks.
 pub const UPLINK_PATTERN: &str = "nl-*";
@@ -37,10 +39,140 @@ const MULTICAST_AND_ABOVE: Ipv4Prefix = Ipv4Prefix::fixed([224, 0, 0, 0], 3);
 pub struct HostPolicy {
     /// Elastic addresses that this host answers for, and the link to each.
     pub elastic: BTreeMap<Ipv4Addr, String>,
+    /// Exposed ports, each with the inner address of its network's uplink.
+    pub ports: BTreeMap<(SocketAddrV4, &'static str), Ipv4Addr>,
+    pub open_ranges: BTreeSet<OpenRange>,
+    pub lans: BTreeMap<Ipv4Prefix, Lan>,
+    pub has_ipv6: bool,
+}
+
+pub fn is_uplink(name: &str) -> bool {
+    name.starts_with(UPLINK_PATTERN.trim_end_matches('*'))
+}
+
+fn open_ports(rules: &mut Rules, chain: &str, ranges: &BTreeSet<OpenRange>) {
+    for (address, first, last) in ranges {
+        rules.rule(
+            chain,
+            vec![
+                matches(payload("ip", "daddr"), text(address)),
+                matches(meta("l4proto"), any_of(vec![json!("tcp"), json!("udp")])),
+                matches(payload("th", "dport"), between(*first, *last)),
+                accept(),
+            ],
+        );
+    }
+}
+
+/// Each network filters these flows itself.
+fn exposed_ports(rules: &mut Rules, policy: &HostPolicy) {
+    let (inward, outward) = (|| to_link(UPLINK_PATTERN), || from_link(UPLINK_PATTERN));
+    let pairs = Vec::from_iter(policy.ports.iter().map(|((public, protocol), inner)| {
+        json!([
+            concat(vec![
+                text(public.ip()),
+                json!(protocol),
+                json!(public.port())
+            ]),
+            inner
+        ])
+    }));
+    if !pairs.is_empty() {
+        let key = concat(vec![
+            payload("ip", "daddr"),
+            meta("l4proto"),
+            payload("th", "dport"),
+        ]);
+        rules.chain("exposed");
+        rules.rule(
+            "exposed",
+            vec![json!({ "dnat": { "family": "ip", "addr": lookup(key, pairs) } })],
+        );
+        for hook in ["prerouting", "output"] {
+            rules.base_chain(hook, "nat", hook, -100, "accept");
+            rules.rule(hook, vec![jump("exposed")]);
+        }
+        rules.rule(
+            "forward",
+            vec![
+                inward(),
+                translated(),
+                within("daddr", UPLINK_PREFIX),
+                accept(),
+            ],
+        );
+        rules.rule(
+            "input",
+            vec![outward(), translated(), direction("reply"), accept()],
+        );
+        // An uplink's address means something else on the target's host.
+        let snat = json!({ "snat": { "family": "ip", "addr": first_destination() } });
+        rules.rule(
+            "postrouting",
+            vec![inward(), translated(), within("saddr", UPLINK_PREFIX), snat],
+        );
+    }
+    open_ports(rules, "forward", &policy.open_ranges);
+    keep_offered_ports(rules, &policy.open_ranges);
+}
+
+/// Guests' own addresses in a LAN or an IPv6 prefix.
+fn routed_addresses(rules: &mut Rules, policy: &HostPolicy) {
+    let (inward, outward) = (|| to_link(UPLINK_PATTERN), || from_link(UPLINK_PATTERN));
+    for (range, lan) in &policy.lans {
+        let elsewhere = |link| differs(meta(link), json!(lan.interface));
+        let (from, to) = (|| within("saddr", *range), || within("daddr", *range));
+        rules.rule("forward", vec![outward(), from(), inward(), to(), accept()]);
+        rules.rule(
+            "forward",
+            vec![inward(), to(), elsewhere("iifname"), drop()],
+        );
+        let beyond = differs(meta("oifname"), json!(UPLINK_PATTERN));
+        rules.rule(
+            "forward",
+            vec![outward(), from(), elsewhere("oifname"), beyond, drop()],
+        );
+        rules.rule(
+            "forward",
+            vec![outward(), from(), within("daddr", lan.whole), accept()],
+        );
+    }
+    if policy.has_ipv6 {
+        rules.rule(
+            "forward",
+            vec![inward(), matches(meta("nfproto"), json!("ipv6")), accept()],
+        );
+        rules.rule("input", neighbour_discovery(UPLINK_PATTERN));
+    }
+}
+
+/// Accepts it from the link's other end. A forwarded packet has a lower hop limit.
+pub fn neighbour_discovery(link: &str) -> Vec<Value> {
+    let is_near = matches(payload("ip6", "hoplimit"), json!(255));
+    vec![
+        from_link(link),
+        is_near,
+        matches(payload("icmpv6", "type"), between(135, 136)),
+        accept(),
+    ]
+}
+
+/// A guest that leaves from an offered port would get, as replies, what a client sends to that port.
+fn keep_offered_ports(rules: &mut Rules, ranges: &BTreeSet<OpenRange>) {
+    let elsewhere = json!({ "masquerade": { "port": between(32_768, 60_999) } });
+    for (_, first, last) in ranges {
+        for protocol in ["tcp", "udp"] {
+            let is_offered = matches(payload(protocol, "sport"), between(*first, *last));
+            rules.rule(
+                "postrouting",
+                vec![from(&[UPLINK_PREFIX]), is_offered, elsewhere.clone()],
+            );
+        }
+    }
 }
 
 /// Rules of the agent's own namespace.
-pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Table {
+pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Table {
     let mut rules = Rules::replacing("inet", table);
     let pair = |(address, link): (&Ipv4Addr, &String)| concat(vec![json!(link), text(address)]);
     let pairs = policy.elastic.iter().map(pair).collect();
@@ -62,17 +194,20 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Ta
         ],
     );
     rules.rule("forward", vec![established(), accept()]);
+    exposed_ports(&mut rules, policy);
+    routed_addresses(&mut rules, policy);
     let inward = concat(vec![meta("oifname"), payload("ip", "daddr")]);
     rules.rule(
         "forward",
         vec![matches(inward, json!("@elastic")), accept()],
     );
-    let mut closed = closed.to_vec();
-    closed.extend([LINK_LOCAL, MULTICAST_AND_ABOVE]);
-    let closed = outermost(closed);
-    rules.rule(
+    // Guests' IPv6 addresses lie within the host's subnets; the guard tells them apart.
+    let closed = closed.iter().copied().filter(|it| it.address().is_ipv4());
+    close(
+        &mut rules,
         "forward",
-        vec![from_link(UPLINK_PATTERN), to(&closed), drop()],
+        &[from_link(UPLINK_PATTERN)],
+        closed.chain(never()).collect(),
     );
     // Only replies may enter a network. This also isolates networks from each other.
     rules.rule("forward", vec![to_link(UPLINK_PATTERN), drop()]);
@@ -91,14 +226,17 @@ pub fn host_rules(table: &str, closed: &[Ipv4Prefix], policy: &HostPolicy) -> Ta
 /// Destinations that guests may not connect to, for the rules inside each network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
-    pub ranges: Vec<Ipv4Prefix>,
+    /// The host's own subnets, which may have a LAN or a prefix of guests in them.
+    pub ranges: Vec<IpPrefix>,
+    /// Its addresses, the controllers, and what the operator has closed.
+    pub always: Vec<IpPrefix>,
     /// Elastic addresses on this host, which are open also within those ranges.
     pub except: BTreeSet<Ipv4Addr>,
 }
 
 /// Closes the host a second time, from inside a network's namespace. `nft flush ruleset`
 /// on the host, which Debian's nftables.service runs, does not reach there.
-pub fn guard_rules(closed: &Closed) -> Table {
+pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
     let mut rules = Rules::replacing("inet", "nube_guard");
     rules.set(
         "elastic",
@@ -106,18 +244,74 @@ pub fn guard_rules(closed: &Closed) -> Table {
         closed.except.iter().map(text).collect(),
     );
     rules.base_chain("forward", "filter", "forward", -10, "accept");
-    let ranges = [&closed.ranges[..], &[LINK_LOCAL, MULTICAST_AND_ABOVE]].concat();
+    let chain = "outward";
+    rules.chain(chain);
     rules.rule(
         "forward",
+        vec![to_link(UPLINK), direction("original"), jump(chain)],
+    );
+    rules.rule(
+        chain,
+        vec![matches(payload("ip", "daddr"), json!("@elastic")), accept()],
+    );
+    open_ports(&mut rules, chain, &ways.open_ranges);
+    let broadcast = ways.lan.as_ref().map(|it| IpAddr::from(it.whole.last()));
+    let machines = ways
+        .closed
+        .iter()
+        .copied()
+        .chain(broadcast)
+        .map(IpPrefix::from);
+    close(
+        &mut rules,
+        chain,
+        &[],
+        [closed.always.clone(), machines.collect(), never()].concat(),
+    );
+    let guests = ways.open_prefixes.iter().map(|it| it.guests());
+    for range in guests.chain(ways.lan.as_ref().map(|it| it.whole.into())) {
+        rules.rule(chain, vec![within("daddr", range), accept()]);
+    }
+    let whole = ways.open_prefixes.iter().map(|it| it.whole());
+    close(
+        &mut rules,
+        chain,
+        &[],
+        whole.chain(closed.ranges.iter().copied()).collect(),
+    );
+    // Unique local addresses are the operator's, and NAT64 would lead back to closed ranges.
+    rules.rule(
+        chain,
         vec![
-            to_link(UPLINK),
-            direction("original"),
-            to(&outermost(ranges)),
-            differs(payload("ip", "daddr"), json!("@elastic")),
+            differs(payload("ip6", "daddr"), prefix("2000::", 3)),
             drop(),
         ],
     );
     rules.finish()
+}
+
+fn never() -> Vec<IpPrefix> {
+    vec![LINK_LOCAL.into(), MULTICAST_AND_ABOVE.into()]
+}
+
+/// Drops what matches and goes to one of these ranges.
+fn close(rules: &mut Rules, chain: &str, matching: &[Value], ranges: Vec<IpPrefix>) {
+    let (v4, v6): (Vec<_>, _) = outermost(ranges)
+        .into_iter()
+        .partition(|it| it.address().is_ipv4());
+    for (family, ranges) in [("ip", v4), ("ip6", v6)]
+        .into_iter()
+        .filter(|it| !it.1.is_empty())
+    {
+        rules.rule(
+            chain,
+            [
+                matching,
+                &[matches(payload(family, "daddr"), prefixes(&ranges)), drop()],
+            ]
+            .concat(),
+        );
+    }
 }
 
 /// Rules of the WireGuard namespace. WireGuard authenticates the outer source address. The inner
@@ -169,29 +363,19 @@ pub fn testbed_rules(table: &str, bridge: &str, subnet: Ipv4Prefix, gateway: Ipv
 }
 
 /// Prefixes that no other prefix of the list contains: nft refuses overlaps.
-fn outermost(mut prefixes: Vec<Ipv4Prefix>) -> Vec<Ipv4Prefix> {
-    prefixes.sort_by_key(|prefix| (prefix.length(), prefix.address()));
-    let mut kept: Vec<Ipv4Prefix> = Vec::new();
-    for prefix in prefixes {
-        if !kept.iter().any(|outer| outer.contains(prefix)) {
-            kept.push(prefix);
-        }
-    }
-    kept
+fn outermost(mut prefixes: Vec<IpPrefix>) -> Vec<IpPrefix> {
+    prefixes.sort_by_key(|prefix| (prefix.address(), prefix.length()));
+    prefixes.dedup_by(|next, outer| outer.contains(*next));
+    prefixes
 }
 
-fn prefixes(list: &[Ipv4Prefix]) -> Value {
-    let items: Vec<Value> = list
-        .iter()
-        .map(|prefix| {
-            json!({ "prefix": { "addr": prefix.address().to_string(), "len": prefix.length() } })
-        })
-        .collect();
-    json!({ "set": items })
-}
-
-fn to(list: &[Ipv4Prefix]) -> Value {
-    matches(payload("ip", "daddr"), prefixes(list))
+fn prefixes(list: &[impl Into<IpPrefix> + Copy]) -> Value {
+    let ranges = list.iter().map(|it| (*it).into());
+    any_of(
+        ranges
+            .map(|it: IpPrefix| prefix(it.address(), it.length()))
+            .collect(),
+    )
 }
 
 fn from(list: &[Ipv4Prefix]) -> Value {
@@ -204,9 +388,9 @@ mod test {
 
     #[test]
     fn nested_prefixes_are_left_out() {
-        let lan = Ipv4Prefix::around(Ipv4Addr::new(10, 0, 0, 0), 8);
-        let inside = Ipv4Prefix::around(Ipv4Addr::new(10, 213, 7, 0), 24);
-        let other = Ipv4Prefix::around(Ipv4Addr::new(192, 0, 2, 0), 24);
+        let lan = IpPrefix::around(Ipv4Addr::new(10, 0, 0, 0), 8);
+        let inside = IpPrefix::around(Ipv4Addr::new(10, 213, 7, 0), 24);
+        let other = IpPrefix::around(Ipv4Addr::new(192, 0, 2, 0), 24);
         assert_eq!(outermost(vec![inside, other, lan, lan]), vec![lan, other]);
     }
 }

@@ -21,6 +21,7 @@ pub struct Hosts {
     handshake: watch::Sender<Option<PublicKeys>>,
     /// From the leader's latest list; includes this host.
     known: BTreeMap<Ipv4Addr, PublicKeys>,
+    guest_mtu: Option<u16>,
     /// The key and peers that WireGuard was last configured with.
     connected: Option<(PublicKey, BTreeMap<Ipv4Addr, PublicKeys>)>,
 }
@@ -38,6 +39,7 @@ impl Hosts {
             keys,
             handshake,
             known: BTreeMap::new(),
+            guest_mtu: None,
             connected: None,
         };
         hosts.handshake();
@@ -61,6 +63,12 @@ impl Hosts {
         }
     }
 
+    pub fn set_guest_mtu(&mut self, mtu: Option<u16>) {
+        if mtu.is_some() && std::mem::replace(&mut self.guest_mtu, mtu) != mtu {
+            self.check_again();
+        }
+    }
+
     /// Updates WireGuard, then publishes this host's keys. In that order, because peers may expect
     /// a key as soon as they receive it.
     pub async fn connect(&mut self, networks: &Networks) -> io::Result<Changes> {
@@ -80,7 +88,7 @@ impl Hosts {
         if self.connected == wanted {
             return Ok(Changes::new());
         }
-        let changes = networks.connect(own, key, others).await?;
+        let changes = networks.connect(own, key, others, self.guest_mtu).await?;
         self.connected = wanted;
         Ok(changes)
     }

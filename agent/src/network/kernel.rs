@@ -12,13 +12,14 @@ use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
 use super::plan::{Plan, Way};
 use super::rules::{OVERLAY, UPLINK};
 use crate::host::link::{Links, fault};
+use crate::host::routing::address_in;
 
 /// Number of changes by kind. The kind is a metric label.
 pub type Changes = BTreeMap<&'static str, u64>;
@@ -333,14 +334,6 @@ fn route_of(message: &RouteMessage, names: &BTreeMap<u32, String>) -> Option<((I
         _ => return None,
     };
     Some(((to, header.destination_prefix_length), way))
-}
-
-fn address_in(address: &RouteAddress) -> Option<IpAddr> {
-    match address {
-        RouteAddress::Inet(address) => Some((*address).into()),
-        RouteAddress::Inet6(address) => Some((*address).into()),
-        _ => None,
-    }
 }
 
 fn route((to, length): (IpAddr, u8), way: &Way, index: u32) -> RouteMessage {

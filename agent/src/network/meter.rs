@@ -232,6 +232,9 @@ impl Meter {
                 if reading.life.is_empty() {
                     nft::apply(&rules::create(rand::random()))?;
                 }
+                if !reading.is_extended {
+                    nft::apply(&rules::extension(reading.bytes.keys()))?;
+                }
                 if let Some(change) = rules::members(&reading, &asked) {
                     nft::apply(&change)?;
                 }

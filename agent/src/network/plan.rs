@@ -68,7 +68,7 @@ pub fn plan(
             plan.add_port(own, port, guests.get_key_value(instance));
         }
         let hosts = spec.ports.values().filter_map(|it| it.remote_host(own));
-        BTreeSet::from_iter(hosts)
+        BTreeSet::from_iter(hosts.chain(spec.outside.ways.remote_edges(overlay)))
             .into_iter()
             .for_each(|it| plan.add_host(it));
     }
@@ -93,7 +93,10 @@ pub fn local(
     for subnet in &spec.subnets {
         plan.own(subnet.gateway.into(), 32);
         let range = (subnet.range.address().into(), subnet.range.length());
-        plan.routes.insert(range, Way::Unreachable);
+        // Guests of other projects have addresses in a LAN's range too.
+        if spec.outside.ways.lan.is_none() {
+            plan.routes.insert(range, Way::Unreachable);
+        }
     }
     // Transit addresses must not leak out of the default route.
     let hosts = (TRANSIT.address().into(), TRANSIT.length());

@@ -9,22 +9,24 @@
 //!
 //! There is no bridge and no MAC learning. A guest's frames end at its tap, so tenants share no
 //! broadcast domain and networks may use the same addresses. All names derive from ids and numbers,
-//! so every step can be repeated after a crash. The namespace is removed with its last tap.
+//! so every step can be repeated after a crash. The namespace is removed with its last tap, unless this
+//! host is one of its edges.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 
-use nube_types::net::Ipv4Prefix;
+use nube_types::net::IpPrefix;
 use nube_types::{InstanceId, NodeId};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::firewall::HostPolicy;
+use super::edge::is_held;
+use super::firewall::{Closed, HostPolicy};
 use super::tenant::{
     ensure_host, ensure_host_rules, ensure_inside, ensure_ports, has_taps, host_table,
-    namespace_name, namespace_prefix, own_ranges, remove_overlay, remove_tap, tap_name,
+    namespace_name, namespace_prefix, own_addresses, remove_overlay, remove_tap, tap_name,
     uplink_address, uplink_name,
 };
 use super::veth::Unplugged;
@@ -44,7 +46,7 @@ pub struct Networks {
     host: Namespace,
     wireguard: Wireguard,
     /// Ranges that guests may not reach, besides the host's own subnets.
-    closed: Vec<Ipv4Prefix>,
+    closed: Vec<IpPrefix>,
     /// Read a last time before a port is removed.
     meter: Meter,
     /// The host's inbound policy, once known. Also the one lock for all changes to devices and
@@ -59,7 +61,7 @@ impl Networks {
     pub fn new(
         node: NodeId,
         host_namespace: Option<&str>,
-        closed: Vec<Ipv4Prefix>,
+        closed: Vec<IpPrefix>,
         meter: Meter,
     ) -> Self {
         let host = Namespace::of(host_namespace);
@@ -101,20 +103,24 @@ impl Networks {
     }
 
     /// The ranges that guests may not reach, as the host's addresses are now.
-    pub async fn closed(&self) -> io::Result<Vec<Ipv4Prefix>> {
-        let mut closed = self.closed.clone();
-        closed.extend(self.host.run_async(own_ranges).await?);
+    pub async fn closed(&self, except: BTreeSet<Ipv4Addr>) -> io::Result<Closed> {
+        let mut own = self.host.run_async(own_addresses).await?;
+        let ranges = own.iter().map(|it| IpPrefix::around(it.0, it.1)).collect();
         let machine = Namespace::outer();
         if machine != Namespace::of(None) {
             // This host is emulated, so close the outer host's addresses too.
-            let own = machine.run_async(|| async { Links::open()?.addresses().await });
-            closed.extend(
-                own.await?
-                    .iter()
-                    .map(|(_, own, _)| Ipv4Prefix::around(*own, 32)),
-            );
+            own.extend(machine.run_async(own_addresses).await?);
         }
-        Ok(closed)
+        let always = own
+            .iter()
+            .map(|it| it.0.into())
+            .chain(self.closed.clone())
+            .collect();
+        Ok(Closed {
+            ranges,
+            always,
+            except,
+        })
     }
 
     /// The host's address on its link into a network, if the network is here.
@@ -160,14 +166,17 @@ impl Networks {
         self.host_rules(policy.clone())
             .await
             .map_err(|error| DriverError::host("guard host", error))?;
-        self.ensure_network(port)
+        self.ensure_network(port.network_number, Some(port.gateway))
             .await
             .map_err(|error| DriverError::host("create network", error))
     }
 
     /// Namespace, the link to the host, gateway and routes.
-    async fn ensure_network(&self, port: &PortSpec) -> io::Result<()> {
-        let number = port.network_number;
+    pub(super) async fn ensure_network(
+        &self,
+        number: u32,
+        gateway: Option<Ipv4Addr>,
+    ) -> io::Result<()> {
         let namespace = self.namespace(number);
         namespace.create()?;
         let inside = namespace.open()?;
@@ -175,9 +184,8 @@ impl Networks {
             .host
             .run_async(move || ensure_host(number, inside))
             .await?;
-        let port = port.clone();
         namespace
-            .run_async(move || ensure_inside(port, host_end))
+            .run_async(move || ensure_inside(gateway, host_end))
             .await
     }
 
@@ -204,11 +212,11 @@ impl Networks {
         if namespace.exists() {
             self.meter.read_last(&namespace, number, instance).await;
             let tap = tap_name(instance);
-            let taps_left = namespace
-                .run_async(move || remove_tap(tap))
+            let is_needed = namespace
+                .run_async(move || async move { Ok(remove_tap(tap).await? || is_held()?) })
                 .await
                 .map_err(|error| DriverError::host("remove port", error))?;
-            if taps_left || guests.are_in(number, instance) {
+            if is_needed || guests.are_in(number, instance) {
                 return Ok(());
             }
         }
@@ -224,17 +232,22 @@ impl Networks {
         guests: &Guests,
     ) -> Result<(), DriverError> {
         let fault = |error| DriverError::host("remove port", error);
-        let prefix = namespace_prefix(self.node);
-        for name in namespace::list(&prefix).map_err(fault)? {
-            let Ok(number) = name[prefix.len()..].parse() else {
-                continue;
-            };
+        for number in self.numbers().map_err(fault)? {
             self.remove_from(instance, number, guests).await?;
         }
         Ok(())
     }
 
-    async fn remove_network(&self, number: u32) -> io::Result<()> {
+    /// The networks that have a namespace here.
+    pub(super) fn numbers(&self) -> io::Result<BTreeSet<u32>> {
+        let prefix = namespace_prefix(self.node);
+        Ok(namespace::list(&prefix)?
+            .iter()
+            .filter_map(|it| it[prefix.len()..].parse().ok())
+            .collect())
+    }
+
+    pub(super) async fn remove_network(&self, number: u32) -> io::Result<()> {
         // The kernel would delete the veth with the namespace, but asynchronously. A network that
         // is recreated at once must not find the old one.
         self.host
@@ -297,7 +310,9 @@ impl Networks {
                 continue;
             }
             let namespace = Namespace::named(name.clone());
-            if namespace == *self.wireguard.namespace() {
+            if namespace == *self.wireguard.namespace()
+                || namespace.exists() && namespace.run(is_held).await?
+            {
                 continue;
             }
             let taps_left = namespace.exists()

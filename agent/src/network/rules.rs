@@ -16,8 +16,10 @@
 
 pub mod balance;
 pub mod filter;
+pub mod limit;
 pub mod meter;
 pub mod nat;
+pub mod outside;
 pub mod overlay;
 pub mod spoof;
 
@@ -96,6 +98,9 @@ fn render(policy: &Policy<'_>, generation: u32) -> Rules {
     filter::input(&mut rules);
     filter::forward(&mut rules, policy, generation);
     nat::chains(&mut rules, policy);
+    outside::translate(&mut rules, policy);
+    outside::steer(&mut rules, policy);
+    outside::clamp(&mut rules);
     rules
 }
 

@@ -1,6 +1,8 @@
 //! Validates the leader's networks and converts them from protobuf. An invalid network is rejected
 //! as a whole, with a reason, and does not affect the others.
 
+pub mod outside;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -68,6 +70,7 @@ pub struct NetworkSpec {
     pub load_balancers: BTreeMap<LoadBalancerId, LoadBalancerSpec>,
     /// For the metadata service. Older controllers do not send it.
     pub project: Option<ProjectId>,
+    pub outside: outside::Outside,
 }
 
 /// A range, and the address in it for which every host answers as the gateway.
@@ -100,6 +103,8 @@ pub struct NetworkPortSpec {
     pub groups: Vec<SecurityGroupId>,
     /// For the metadata service. Older controllers do not send it.
     pub image: Option<ImageId>,
+    /// Per second, in each direction; 0 for no limit.
+    pub bandwidth_mbit: u32,
 }
 
 impl NetworkPortSpec {
@@ -220,6 +225,7 @@ pub fn network(
         ports,
         groups,
         elastic: public,
+        outside: outside::check(wire.outside.as_ref().unwrap_or(&Default::default()))?,
         load_balancers,
     })
 }
@@ -398,6 +404,7 @@ fn network_port(wire: &NetworkPort) -> Result<NetworkPortSpec, String> {
             .transpose()?,
         epoch: PlacementEpoch(wire.placement_epoch),
         local: wire.local,
+        bandwidth_mbit: wire.bandwidth_mbit_per_second,
         image: wire.image_id.parse().ok(),
         groups,
     })

@@ -5,6 +5,8 @@
 //! external changes. The host's own rules are restored as soon as the kernel reports a change of
 //! rules or addresses.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +17,13 @@ use nube_types::{InstanceId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::apply::HostPlan;
 use super::desired::{Desired, News};
 use super::guests::{Guest, Present};
 use super::health::{self, Health};
 use super::hosts::Hosts;
 use super::kernel::Changes;
 use super::meter::Owners;
+use super::public::HostPlan;
 use super::spec::NetworkSpec;
 use super::store::Store;
 use super::update::{Installed, Version};
@@ -81,6 +83,8 @@ pub struct Task {
     /// Networks whose guests are served.
     served: BTreeSet<u32>,
     host: Option<HostPlan>,
+    /// The networks that are kept because this host is their edge.
+    held: Option<BTreeSet<u32>>,
     health: Health,
     answers: mpsc::Receiver<health::Answer>,
     changed: Changes,
@@ -101,6 +105,7 @@ impl Task {
             made: BTreeMap::new(),
             served: BTreeSet::new(),
             host: None,
+            held: None,
             health: Health::new(sender),
             answers,
             changed: Changes::new(),
@@ -185,6 +190,7 @@ impl Task {
     /// Makes the next pass compare everything with the kernel's state.
     fn forget_made(&mut self) {
         self.made.clear();
+        self.held = None;
         self.host = None;
         self.parts.hosts.check_again();
     }
@@ -216,6 +222,8 @@ impl Task {
             self.informed = true;
             self.desired.apply(changes, &mut news);
         }
+        let mtu = self.desired.specs().values().next().map(|it| it.mtu);
+        self.parts.hosts.set_guest_mtu(mtu);
         if news.of_hosts {
             self.parts.hosts.learn(&self.desired.hosts());
         }
@@ -230,6 +238,7 @@ impl Task {
             let number = guest.port.network_number;
             by_number.entry(number).or_default().insert(instance, guest);
         }
+        let mut whole = !self.informed || self.hold_edges(&mut by_number).await;
         self.made.retain(|number, _| by_number.contains_key(number));
         let here = |number: &u32| by_number.contains_key(number);
         let gone: Vec<u32> = self.served.iter().copied().filter(|n| !here(n)).collect();
@@ -242,7 +251,7 @@ impl Task {
             return true;
         }
         let connected = self.parts.hosts.connect(&self.parts.networks).await;
-        let mut whole = self.done("connect with other hosts", connected);
+        whole &= self.done("connect with other hosts", connected);
         let host = self.host_plan(&by_number);
         if self.host.as_ref() != Some(&host) {
             let withdrawn = self.parts.networks.withdraw(&host).await;
@@ -260,16 +269,44 @@ impl Task {
         whole
     }
 
+    /// Adds the networks whose edge this host is.
+    async fn hold_edges(&mut self, by_number: &mut BTreeMap<u32, Present>) -> bool {
+        let own = self.parts.hosts.own();
+        let specs = self.desired.specs().values();
+        let held = specs.filter(|it| own.is_some_and(|own| it.outside.ways.edges.contains(&own)));
+        let held = BTreeSet::from_iter(held.map(|it| it.number));
+        held.iter().for_each(|it| {
+            by_number.entry(*it).or_default();
+        });
+        if self.held.as_ref() == Some(&held) {
+            return true;
+        }
+        let guests = &self.parts.guests;
+        let has_guests = |number| {
+            guests
+                .borrow()
+                .values()
+                .any(|it| it.port.network_number == number)
+        };
+        let result = self
+            .parts
+            .networks
+            .hold(&held, self.held.take(), has_guests)
+            .await;
+        (self.held, self.host) = (result.is_ok().then_some(held), None);
+        self.done(
+            "keep networks without guests",
+            result.map(|()| Changes::new()),
+        )
+    }
+
     async fn settle_networks(
         &mut self,
         by_number: &BTreeMap<u32, Present>,
         host: &HostPlan,
     ) -> bool {
-        let closed = match self.parts.networks.closed().await {
-            Ok(ranges) => Closed {
-                ranges,
-                except: host.elastic.keys().copied().collect(),
-            },
+        let closed = match self.parts.networks.closed(host.open()).await {
+            Ok(closed) => closed,
             Err(error) => return self.done("read the host's addresses", Err(error)),
         };
         let mut whole = true;
@@ -392,56 +429,11 @@ impl Task {
     fn host_plan(&self, by_number: &BTreeMap<u32, Present>) -> HostPlan {
         let mut host = HostPlan::default();
         for (number, spec) in self.desired.specs() {
-            let announced = spec.elastic.iter().filter(|(_, elastic)| elastic.announced);
-            if spec.internet_gateway && by_number.contains_key(number) {
-                host.elastic
-                    .extend(announced.map(|(address, _)| (*address, *number)));
+            if let Some(guests) = by_number.get(number) {
+                host.add(spec, self.parts.hosts.own(), guests.keys());
             }
         }
         host
-    }
-
-    fn check_targets(&mut self, by_number: &BTreeMap<u32, Present>) {
-        let mut wanted = BTreeMap::new();
-        for (number, guests) in by_number {
-            if let Some(spec) = self.desired.specs().get(number) {
-                let namespace = self.parts.networks.namespace(*number);
-                wanted.extend(health::checks(&namespace, spec, |id| {
-                    guests.contains_key(&id)
-                }));
-            }
-        }
-        self.health.set(wanted);
-    }
-
-    async fn read_meters(&self) {
-        let networks = &self.parts.networks;
-        let numbers: BTreeSet<u32> = self.made.keys().copied().collect();
-        for number in numbers {
-            let namespace = networks.namespace(number);
-            if namespace.exists()
-                && let Err(error) = networks.meter().read(&namespace, number).await
-            {
-                tracing::warn!(number, %error, "cannot read a network's traffic");
-            }
-        }
-        if let Err(error) = networks.meter().keep() {
-            tracing::error!(%error, "cannot keep traffic totals");
-        }
-    }
-
-    /// A report may be dropped, because totals are cumulative and sent again.
-    fn report_traffic(&self) {
-        let report = self.parts.networks.meter().report();
-        if !report.instances.is_empty() {
-            let _ = self.parts.tell.try_send(Message::Traffic(report));
-        }
-    }
-
-    fn report_health(&mut self) {
-        if let Some(report) = self.health.report() {
-            let _ = self.parts.tell.try_send(Message::Health(report));
-        }
     }
 
     fn done(&mut self, step: &'static str, result: std::io::Result<Changes>) -> bool {

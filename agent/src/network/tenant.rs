@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, OwnedFd};
 
-use nube_types::net::{GATEWAY_V6, Ipv4Prefix, METADATA, METADATA_V6, RESOLVER};
+use nube_types::net::{GATEWAY_V6, IpPrefix, METADATA, METADATA_V6, RESOLVER};
 use nube_types::{InstanceId, NodeId};
 
 use super::firewall::{self, HostPolicy, UPLINK_PREFIX};
@@ -56,7 +56,7 @@ pub fn host_table(node: NodeId) -> String {
 /// In the host namespace: installs its rules. A previous agent's rules stay until the policy is
 /// known, because flows may depend on them.
 pub async fn ensure_host_rules(
-    mut closed: Vec<Ipv4Prefix>,
+    mut closed: Vec<IpPrefix>,
     table: String,
     policy: Option<HostPolicy>,
 ) -> io::Result<u64> {
@@ -64,20 +64,21 @@ pub async fn ensure_host_rules(
     if policy.is_none() && standing.has("inet", &table) {
         return Ok(0);
     }
-    closed.extend(own_ranges().await?);
+    closed.extend(
+        own_addresses()
+            .await?
+            .iter()
+            .map(|it| IpPrefix::around(it.0, it.1)),
+    );
     let rules = firewall::host_rules(&table, &closed, &policy.unwrap_or_default());
     nft::replace(&standing, &[rules])
 }
 
-/// The subnets of the current namespace's addresses, without the links into networks.
-pub async fn own_ranges() -> io::Result<Vec<Ipv4Prefix>> {
-    let own = Links::open()?.addresses().await?;
-    let own = own
-        .iter()
-        .map(|(_, address, length)| Ipv4Prefix::around(*address, *length));
-    Ok(own
-        .filter(|prefix| !UPLINK_PREFIX.contains(*prefix))
-        .collect())
+/// The current namespace's addresses with their prefix lengths, without the links into networks.
+pub async fn own_addresses() -> io::Result<Vec<(IpAddr, u8)>> {
+    let devices = Links::open()?.devices().await?;
+    let outer = devices.iter().filter(|it| !firewall::is_uplink(&it.name));
+    Ok(outer.flat_map(|it| it.routable()).collect())
 }
 
 /// In the host namespace: forwarding, and the link into the network. Returns the
@@ -135,7 +136,7 @@ fn free_uplink(number: u32, addresses: &[(u32, Ipv4Addr, u8)]) -> io::Result<Ipv
 
 /// In the network's namespace: everything that its ports share. What the network's
 /// policy adds comes later (`network::apply`); until then nothing is forwarded.
-pub async fn ensure_inside(port: PortSpec, host_end: Ipv4Addr) -> io::Result<()> {
+pub async fn ensure_inside(gateway: Option<Ipv4Addr>, host_end: Ipv4Addr) -> io::Result<()> {
     for (name, value) in [
         ("ipv4/ip_forward", "1"),
         // Sources are pinned per tap, which is stricter than a reverse path check.
@@ -160,7 +161,7 @@ pub async fn ensure_inside(port: PortSpec, host_end: Ipv4Addr) -> io::Result<()>
     let links = Links::open()?;
     let lo = links.require("lo").await?;
     links.up(lo).await?;
-    for address in [port.gateway, METADATA, RESOLVER] {
+    for address in gateway.into_iter().chain([METADATA, RESOLVER]) {
         links.address(lo, address, 32).await?;
     }
     links.address_v6(lo, METADATA_V6, 128).await?;
@@ -256,6 +257,6 @@ mod test {
         let next = free_uplink(3, &[(9, first, 30)]).expect("free");
         assert_eq!(next, Ipv4Addr::new(169, 254, 64, 17));
         let last = free_uplink(u32::MAX, &[]).expect("free");
-        assert!(UPLINK_PREFIX.contains(Ipv4Prefix::around(last, 30)));
+        assert!(UPLINK_PREFIX.has(last));
     }
 }

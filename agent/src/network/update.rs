@@ -12,6 +12,7 @@ use super::apply::counted;
 use super::kernel::{self, Changes};
 use super::plan::{self, Plan};
 use super::port::Networks;
+use super::rules::limit::Limits;
 use super::rules::{self, Policy, filter, overlay};
 use super::spec::{self, NetworkPortSpec, NetworkSpec, PortChange};
 use super::tenant::tap_name;
@@ -24,7 +25,7 @@ pub struct Installed {
     rules: Filled,
     /// With this host's overlay address.
     sources: Option<(Ipv4Addr, Filled)>,
-    /// The number of ports on each other host.
+    /// The number of ports on each other host, and one more for an edge.
     hosts: BTreeMap<Ipv4Addr, u32>,
     uplink: Ipv4Addr,
 }
@@ -47,14 +48,15 @@ impl Installed {
         let (rules, whole) = Filled::new(rules::table(policy, rand::random()), &members);
         let mut hosts = BTreeMap::new();
         let sources = policy.overlay.map(|own| {
-            for host in ports().filter_map(|it| it.remote_host(own)) {
+            let edges = || policy.spec.outside.ways.remote_edges(Some(own));
+            for host in ports().filter_map(|it| it.remote_host(own)).chain(edges()) {
                 *hosts.entry(host).or_default() += 1;
             }
             let of_ports = ports().flat_map(|it| overlay::of_port(own, it));
             let all: Vec<_> = of_ports
                 .chain(hosts.keys().copied().map(overlay::of_host))
                 .collect();
-            let (filled, whole) = Filled::new(overlay::table(), &all);
+            let (filled, whole) = Filled::new(overlay::table(edges()), &all);
             ((own, filled), whole)
         });
         let (sources, whole_sources) = sources.unzip();
@@ -184,12 +186,26 @@ impl Networks {
         restarted: BTreeSet<InstanceId>,
     ) -> io::Result<Option<Changes>> {
         let namespace = self.namespace(after.spec.number);
-        // The namespace may have been removed with its last guest, and created again.
         if before.spec.mtu != after.spec.mtu
+            || before.spec.outside.ways != after.spec.outside.ways
             || !namespace.exists()
-            || !installed.is_in(&namespace.run(Standing::read).await?)
         {
             return Ok(None);
+        }
+        // The namespace may have been removed with its last guest, and created again.
+        let standing = namespace.run(Standing::read).await?;
+        if !installed.is_in(&standing) {
+            return Ok(None);
+        }
+        let policy = Policy {
+            spec: after.spec,
+            overlay: installed.own(),
+            guests: &after.guests.keys().copied().collect(),
+        };
+        if let Some(table) = Limits::of(&policy).table(&standing) {
+            namespace
+                .run(move || nft::replace(&standing, &[table]))
+                .await?;
         }
         let ports: Vec<_> = spec::changed_ports(&before.spec.ports, &after.spec.ports).collect();
         let hosts = installed.count_hosts(&ports);
@@ -203,6 +219,9 @@ impl Networks {
             let transaction = json!({ "nftables": commands });
             namespace.run(move || nft::apply(&transaction)).await?;
             changes.extend(counted("elements", (!replaces_rules).into()));
+        }
+        if replaces_rules {
+            self.forget_flows(after.spec, installed.own()).await?;
         }
         let mut ids = restarted;
         ids.extend(ports.iter().map(|it| it.0));

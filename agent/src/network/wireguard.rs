@@ -106,6 +106,23 @@ impl Wireguard {
         Ok(changes)
     }
 
+    /// Makes the device carry guests' packets of this size.
+    pub async fn fit(&self, guest_mtu: u16) -> io::Result<()> {
+        const VXLAN_BYTES: u32 = 50;
+        let device = self.device.clone();
+        self.inside
+            .run_async(move || async move {
+                let links = Links::open()?;
+                links
+                    .set_mtu(
+                        links.require(&device).await?,
+                        u32::from(guest_mtu) + VXLAN_BYTES,
+                    )
+                    .await
+            })
+            .await
+    }
+
     async fn ensure_device(&self, own: Ipv4Addr) -> io::Result<bool> {
         let device = self.device.clone();
         let look = move || async move { is_complete(&device, own).await };

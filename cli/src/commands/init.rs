@@ -104,7 +104,8 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     } else {
         String::new()
     };
-    next_steps(app, &cluster.id, &node, &link)
+    let suggestions = super::uplink::check(&client).await?.suggestions;
+    next_steps(app, &cluster.id, &node, &link, &suggestions)
 }
 
 /// Empty if the controller serves no console.
@@ -293,7 +294,13 @@ async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) ->
     }
 }
 
-fn next_steps(app: &App, cluster_id: &str, node: &Node, link: &str) -> Result<()> {
+fn next_steps(
+    app: &App,
+    cluster_id: &str,
+    node: &Node,
+    link: &str,
+    suggestions: &[String],
+) -> Result<()> {
     let answer = serde_json::json!({
         "cluster_id": cluster_id,
         "node_id": node.id,
@@ -301,6 +308,7 @@ fn next_steps(app: &App, cluster_id: &str, node: &Node, link: &str) -> Result<()
         "accelerator": node.accelerator,
         "config": home("client.toml"),
         "invitation_url": link,
+        "uplink_suggestions": suggestions,
     });
     let console = match system::Addresses::read().console_listen.first() {
         Some(_) if !link.is_empty() => {
@@ -309,7 +317,16 @@ fn next_steps(app: &App, cluster_id: &str, node: &Node, link: &str) -> Result<()
         Some(address) => format!("https://{address}, or `cloudctl web`"),
         None => "`cloudctl web`".to_owned(),
     };
-    let steps = super::up::first_steps(app);
+    let mut steps = super::up::first_steps(app);
+    if !suggestions.is_empty() {
+        let commands = suggestions
+            .join("\n")
+            .replace("\ncloudctl", &format!("\n{}", super::up::own_command(app)));
+        steps += &format!(
+            "To reach guests from outside:\n  {}\n",
+            commands.replace('\n', "\n  ")
+        );
+    }
     app.output
         .value(&answer, |_| format!("{steps}Web console: {console}\n"))
 }

@@ -30,6 +30,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 true => InstanceKind::Container,
                 false => InstanceKind::Machine,
             };
+            if args.bandwidth_mbit.is_some() {
+                super::whoami::require_0_3(&client, "limit bandwidth").await?;
+            }
             let request = CreateInstanceTypeRequest {
                 request_id: client.request_id(),
                 name: args.name,
@@ -38,6 +41,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 disk_mib: args.disk,
                 kind: kind.into(),
                 price_nanos_per_hour: args.price,
+                bandwidth_mbit_per_second: args.bandwidth_mbit.unwrap_or_default(),
                 disk_iops: args.disk_iops.unwrap_or_default(),
                 disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),
             };

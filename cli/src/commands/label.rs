@@ -57,6 +57,8 @@ pub enum Kind {
     Gateway,
     #[value(alias = "route_table")]
     RouteTable,
+    #[value(alias = "exposed_port")]
+    ExposedPort,
     #[value(alias = "root_disk")]
     RootDisk,
     Port,

@@ -13,6 +13,7 @@ use nube_client::error::{Error, Result};
 use nube_client::instance::LAUNCH_ATTEMPT_MAX;
 use nube_client::{Client, wait};
 use nube_present::hardware::runs_windows;
+use nube_present::resource::exposed_port;
 use nube_present::text::{money, plural};
 use nube_proto::v1::{
     DiskFormat, GetSubnetRequest, HostFailurePolicy, Instance, InstanceKind, InstanceStage,
@@ -57,6 +58,9 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
         let no_key = no_key(first).filter(|_| request.user_data.is_empty());
         let warnings = [no_key, unroutable(&client, first).await];
         warnings.iter().flatten().for_each(|text| warn(text));
+        for port in &first.exposed_ports {
+            super::expose::warn_if_closed(&client, port).await;
+        }
     }
     follow_all(app, &client, answer, goal, timeout).await
 }
@@ -146,6 +150,9 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         OnHostFailure::Keep => HostFailurePolicy::Keep,
         OnHostFailure::Replace => HostFailurePolicy::Replace,
     };
+    if !args.expose.is_empty() {
+        super::whoami::require_0_3(client, "expose ports").await?;
+    }
     if args.devices.message().is_some() {
         hardware::check_support(client).await?;
     }
@@ -163,6 +170,7 @@ pub async fn checked_request(client: &Client, args: Launch) -> Result<LaunchInst
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
         boot_volume: args.boot_volume.unwrap_or_default(),
         volumes: args.volumes,
+        expose: args.expose,
         hardware: args.devices.message(),
         public_address: (args.public_address || args.no_public_address)
             .then_some(args.public_address),
@@ -341,6 +349,17 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
     };
     let mut text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
+    for it in answer.instances.iter().flat_map(|it| &it.exposed_ports) {
+        let (public, port, price) = (
+            exposed_port::public(it),
+            exposed_port::port(it),
+            money(it.price_nanos_per_hour, 4),
+        );
+        text += &format!(
+            "public: {public} for {port} of {}, {price} {currency} per hour\n",
+            it.target_name
+        );
+    }
     if let Some(runway) = &answer.runway {
         text += &format!("funds:  {}\n", nube_present::budget::runway(runway));
     }

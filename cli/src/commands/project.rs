@@ -219,6 +219,7 @@ impl Flags {
             self.images,
             self.image_mib,
             self.addresses,
+            self.exposed_ports,
         ];
         all.iter().all(Option::is_none)
     }
@@ -233,6 +234,7 @@ impl Flags {
             disk_mib: pick(self.disk_mib, |q| q.disk_mib)?,
             ssh_keys: pick(self.ssh_keys, |q| q.ssh_keys)?,
             images: pick(self.images, |q| q.images)?,
+            exposed_ports: pick(self.exposed_ports, |q| q.exposed_ports).unwrap_or(0),
             addresses: self.addresses.or(now.map(|q| q.addresses)).unwrap_or(0),
             image_mib: self.image_mib.or(now.map(|q| q.image_mib)).unwrap_or(0),
         })
@@ -262,6 +264,7 @@ mod test {
                 images: UNLIMITED,
                 addresses: 0,
                 image_mib: 20_480,
+                exposed_ports: 0,
             }),
             used: Some(Quota {
                 instances: 10,
@@ -272,6 +275,7 @@ mod test {
                 images: 1,
                 addresses: 0,
                 image_mib: 61,
+                exposed_ports: 0,
             }),
             created_at_ms: 1_790_000_000_000,
             revision: 42,
@@ -292,6 +296,7 @@ mod test {
             images: UNLIMITED,
             addresses: UNLIMITED,
             image_mib: UNLIMITED,
+            exposed_ports: 0,
         });
         let all = [free.clone(), sample("web")];
         let text = list(Style::default(), &all) + "\n" + &details(&all[1]);

@@ -111,7 +111,7 @@ mod test {
             };
             found.iter().map(text).collect::<Vec<_>>()
         };
-        assert_eq!(complete(&["cloudctl", "exp"]), ["explain", "explain-path"]);
+        assert_eq!(complete(&["cloudctl", "expl"]), ["explain", "explain-path"]);
         assert_eq!(complete(&["cloudctl", "project", "quo"]), ["quota"]);
         assert_eq!(complete(&["cloudctl", "launch", "--dry"]), ["--dry-run"]);
         // Without a cluster, completion returns quickly with no names and no errors.

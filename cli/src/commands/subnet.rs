@@ -5,7 +5,7 @@ use nube_client::error::Result;
 use nube_present::text::escape;
 use nube_proto::v1::{
     CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest,
-    SetSubnetPublicAddressesRequest,
+    SetSubnetPublicAddressesRequest, SetSubnetPublicIpv6Request,
 };
 
 use super::App;
@@ -33,6 +33,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             };
             app.output
                 .row(&client.call("create subnet", request).await?)
+        }
+        Verb::Update {
+            subnet,
+            public_ipv6,
+            no_public_ipv6,
+            place,
+            ..
+        } if public_ipv6 || no_public_ipv6 => {
+            set_ipv6(app, &client, subnet, place, public_ipv6).await
         }
         Verb::Update {
             subnet,
@@ -77,4 +86,22 @@ async fn delete(app: &App, client: &Client, subnet: String, place: Place) -> Res
     let done = client.call("delete subnet", request).await?;
     let say = |_| format!("deleted subnet {}\n", escape(&subnet));
     app.output.message(&done, say)
+}
+
+async fn set_ipv6(
+    app: &App,
+    client: &Client,
+    subnet: String,
+    place: Place,
+    public_ipv6: bool,
+) -> Result<()> {
+    let request = SetSubnetPublicIpv6Request {
+        request_id: client.request_id(),
+        subnet,
+        network: place.network.unwrap_or_default(),
+        public_ipv6,
+    };
+    let changed = client.call("update subnet", request).await?;
+    crate::output::progress::warn("existing instances keep their IPv6 addresses");
+    app.output.row(&changed)
 }

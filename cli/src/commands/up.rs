@@ -337,6 +337,12 @@ async fn ready(
     }
     address::add_pool(&client, cluster.address_pool()).await?;
     super::price::set_currency(&client, args.currency.as_deref()).await?;
+    if let Err(error) = super::uplink::offer_ports(&client, cluster.first_node()).await {
+        crate::output::progress::warn(&format!(
+            "no ports are offered for `expose`: {}",
+            error.render().trim_end()
+        ));
+    }
     let leader = cluster::get(&client, false).await?.leader_id;
     track.done(&format!(
         "controller {leader} leads, {} nodes are ready",
@@ -416,7 +422,7 @@ fn next_steps(
 }
 
 /// How to call `cloudctl` for the local cluster.
-fn own_command(app: &App) -> String {
+pub fn own_command(app: &App) -> String {
     let other = app.locations().is_ok_and(|meant| meant.context.is_some());
     match &app.global.dir {
         Some(dir) => format!("cloudctl --dir {}", shell_word(&dir.display().to_string())),

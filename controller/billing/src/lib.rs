@@ -43,5 +43,5 @@ pub use month::UtcMonth;
 pub use price::{PriceBook, PriceError, PriceVersion};
 pub use rate::{rate, rate_traffic};
 pub use round::{Rounded, Rounding, Unit};
-pub use subject::{ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT, Subject};
+pub use subject::{ADDRESS, DISK, EXPOSED_PORT, IMAGE, INTERNET_OUT, SNAPSHOT, Subject};
 pub use verify::{Field, Finding, LineSum, Report, Transition, TransitionKind, verify};

@@ -11,7 +11,7 @@ use crate::interval::UsageInterval;
 use crate::month::UtcMonth;
 use crate::price::{PriceBook, PriceVersion};
 use crate::round::{Unit, divide, price_of};
-use crate::subject::{ADDRESS, INTERNET_OUT, Subject};
+use crate::subject::{ADDRESS, EXPOSED_PORT, INTERNET_OUT, Subject};
 use crate::terms::{BASIS_POINTS, Terms};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -61,7 +61,7 @@ pub fn net(items: &[Item]) -> Nanos {
 pub fn compute(items: &[Item]) -> Nanos {
     let is_compute = |item: &&Item| match &item.charge {
         Charge::Usage { resource, .. } | Charge::MonthlyCap(resource) => {
-            Unit::of(resource) == Unit::Second && resource != ADDRESS
+            Unit::of(resource) == Unit::Second && resource != ADDRESS && resource != EXPOSED_PORT
         }
         charge => *charge == Charge::SpendingLimit,
     };

@@ -6,13 +6,16 @@ use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
 use nube_types::{
-    AddressId, BackupId, ImageId, InstanceId, KeyBytes, ProjectId, SnapshotId, VolumeId,
+    AddressId, BackupId, ExposedPortId, ImageId, InstanceId, KeyBytes, ProjectId, SnapshotId,
+    VolumeId,
 };
 
 use crate::round::Unit;
 
 /// The resource of a held elastic address, priced per hour.
 pub const ADDRESS: &str = "address";
+/// The resource of an exposed port, priced per hour.
+pub const EXPOSED_PORT: &str = "exposed-port";
 /// The resource of bytes from instances to the internet, priced per GiB.
 pub const INTERNET_OUT: &str = "internet-out";
 /// The resource of volumes, and of disk space beyond the instance type's, per GiB and hour.
@@ -23,7 +26,7 @@ pub const IMAGE: &str = "image";
 pub const SNAPSHOT: &str = "snapshot";
 
 /// Everything with a price, except the instance types.
-pub const RESOURCES: [&str; 5] = [ADDRESS, DISK, IMAGE, INTERNET_OUT, SNAPSHOT];
+pub const RESOURCES: [&str; 6] = [ADDRESS, DISK, EXPOSED_PORT, IMAGE, INTERNET_OUT, SNAPSHOT];
 
 /// The disk of an instance is written as this prefix and the digits of the instance's id.
 const DISK_PREFIX: &str = "disk-";
@@ -52,6 +55,8 @@ pub enum Subject {
     /// Files that a project still needs, and that no billed image, snapshot or backup has.
     #[n(7)]
     Kept(#[n(0)] ProjectId),
+    #[n(8)]
+    ExposedPort(#[n(0)] ExposedPortId),
 }
 
 impl Subject {
@@ -60,7 +65,7 @@ impl Subject {
 
     pub fn unit(self) -> Unit {
         match self {
-            Self::Instance(_) | Self::Address(_) => Unit::Second,
+            Self::Instance(_) | Self::Address(_) | Self::ExposedPort(_) => Unit::Second,
             Self::Disk(_)
             | Self::Image(_)
             | Self::Snapshot(_)
@@ -79,6 +84,7 @@ impl Subject {
             | Self::Snapshot(_)
             | Self::Volume(_)
             | Self::Backup(_)
+            | Self::ExposedPort(_)
             | Self::Kept(_) => None,
         }
     }
@@ -95,6 +101,7 @@ impl KeyBytes for Subject {
             Self::Volume(id) => (5, id.0),
             Self::Backup(id) => (6, id.0),
             Self::Kept(id) => (7, id.0),
+            Self::ExposedPort(id) => (8, id.0),
         };
         bytes.push(kind);
         number.append_to(bytes);
@@ -147,6 +154,7 @@ impl fmt::Display for Subject {
             Self::Snapshot(id) => id.fmt(f),
             Self::Volume(id) => id.fmt(f),
             Self::Backup(id) => id.fmt(f),
+            Self::ExposedPort(id) => id.fmt(f),
             Self::Kept(id) => write!(f, "{KEPT_PREFIX}{}", id.hex()),
         }
     }
@@ -176,6 +184,7 @@ impl FromStr for Subject {
             .or_else(|_| snapshot())
             .or_else(|_| text.parse().map(Self::Volume))
             .or_else(|_| text.parse().map(Self::Backup))
+            .or_else(|_| text.parse().map(Self::ExposedPort))
             .or_else(|_| instance())
     }
 }
@@ -195,6 +204,7 @@ mod test {
             Subject::Volume(VolumeId(7)),
             Subject::Backup(BackupId(7)),
             Subject::Kept(ProjectId(7)),
+            Subject::ExposedPort(ExposedPortId(7)),
         ];
         let mut keys = Vec::new();
         for subject in all {

@@ -9,6 +9,7 @@ mod budget;
 mod choice;
 mod controller;
 mod customer;
+mod exposed_port;
 mod firewall;
 mod gateway;
 mod group;
@@ -34,6 +35,7 @@ mod sales;
 mod site;
 mod snapshot;
 mod ssh_key;
+mod uplink;
 mod volume;
 
 use crate::route::Route;
@@ -43,6 +45,8 @@ pub fn routes() -> Vec<Route> {
         access_key::routes,
         account::routes,
         address::routes,
+        exposed_port::routes,
+        uplink::routes,
         customer::routes,
         import::routes,
         instance_type::routes,

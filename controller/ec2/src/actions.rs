@@ -103,7 +103,7 @@ actions! {
     DeleteVpc vpc::delete;
     CreateSubnet subnet::create "Without a zone, its instances run in any, and it shows the first.";
     DescribeSubnets subnet::all [SUBNETS];
-    ModifySubnetAttribute subnet::modify "Only `MapPublicIpOnLaunch`.";
+    ModifySubnetAttribute subnet::modify "Only `MapPublicIpOnLaunch` and `AssignIpv6AddressOnCreation`.";
     DeleteSubnet subnet::delete;
     CreateInternetGateway gateway::create;
     DescribeInternetGateways gateway::all [GATEWAYS];

@@ -10,13 +10,13 @@ use nube_proto::agent::v1::{
 use nube_proto::machine;
 use nube_state::instance::{keys, resize};
 use nube_state::operation::moves;
+use nube_state::uplink;
 use nube_state::{
     Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, hardware, instance_type,
     subnet, version, volume,
 };
 use nube_types::hardware::{Hardware, Os, VERSION_LATEST};
-use nube_types::limits::GUEST_MTU;
-use nube_types::{InstanceId, NodeId, net};
+use nube_types::{InstanceId, NodeId};
 
 use super::{cache, storage};
 use crate::auth::secret;
@@ -209,7 +209,7 @@ pub fn warm_images(state: &State) -> WarmImages {
             base_format,
             hardware: has_hardware.then(|| latest(it).into()),
             port: Some(Port {
-                mtu: GUEST_MTU,
+                mtu: uplink::of(state).guest_mtu(),
                 ..Port::default()
             }),
             ..InstanceSpec::default()
@@ -252,8 +252,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             prefix_length: range.length().into(),
             gateway: subnet::gateway(range).to_string(),
             mac_address: convert::mac_text(instance.mac),
-            mtu: GUEST_MTU,
-            ipv6_address: net::address_v6(network.id, instance.address.into()).to_string(),
+            mtu: instance.mtu(),
+            ipv6_address: instance.ipv6().to_string(),
             network_name: network.name().to_owned(),
             // Guests of older images, and those resumed from a boot snapshot, keep their interface
             // name.

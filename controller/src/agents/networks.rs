@@ -1,6 +1,8 @@
 //! Builds the parts of a network: its settings and its ports. Each is the same for every host.
 
-use std::collections::BTreeMap;
+mod outside;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use nube_proto::agent::v1::{
@@ -11,12 +13,12 @@ use nube_proto::agent::v1::{
 use nube_proto::networks::assemble;
 use nube_state::change_log::Item;
 use nube_state::security_group::{Direction, Peer};
+use nube_state::uplink::{self, external};
 use nube_state::{
     Instance, LoadBalancer, Network, SecurityRule, State, address, load_balancer, network,
     route_table, security_group, subnet,
 };
-use nube_types::limits::GUEST_MTU;
-use nube_types::{NetworkId, NodeId, SecurityGroupId, net};
+use nube_types::{NetworkId, NodeId, SecurityGroupId};
 
 use crate::wire::convert;
 
@@ -77,28 +79,33 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
     });
     let subnets: Vec<_> = subnets.collect();
     let is_partial = subnets.iter().any(|it| it.private);
+    let is_open = !network.isolated && !external::is_revoked(state, network.id);
     let balancers = || load_balancer::of_network(state, network.id);
     let settings = DesiredNetwork {
         network_id: network.id.to_string(),
         number: network.number,
         name: network.name().to_owned(),
-        internet_gateway: !network.isolated && !is_partial,
-        partial_gateway: !network.isolated && is_partial,
+        internet_gateway: is_open && !is_partial,
+        partial_gateway: is_open && is_partial,
         project_id: network.project.to_string(),
-        mtu: GUEST_MTU,
+        mtu: uplink::of(state).guest_mtu(),
+        outside: outside::of(state, network.id),
         subnets,
         security_groups: groups(state, network),
         load_balancers: balancers().map(|one| balancer(state, one)).collect(),
         ..DesiredNetwork::default()
     };
     let incoming = network::incoming(state).filter(|(id, _)| *id == network.id);
+    let edges = BTreeSet::from_iter(uplink::edges(state, network.id));
     NetworkPart {
         settings: Some(settings),
         port: None,
-        addresses: balancers()
-            .filter_map(|it| elastic(state, network, it))
+        addresses: balancers().flat_map(|it| elastic(state, it)).collect(),
+        hosts: incoming
+            .map(|it| it.1)
+            .chain(edges)
+            .filter_map(|it| host(state, it))
             .collect(),
-        hosts: incoming.filter_map(|(_, to)| host(state, to)).collect(),
     }
 }
 
@@ -106,11 +113,13 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
     let address = Ipv4Addr::from_bits(instance.address);
     let node = state.nodes.get(&instance.node);
     let overlay = node.and_then(|node| node.facts.overlay_address);
+    let size = state.instance_types.get(&instance.instance_type);
     let port = NetworkPort {
         instance_id: instance.id.to_string(),
         name: instance.name.to_string(),
         address: address.to_string(),
-        ipv6_address: net::address_v6(instance.network, address).to_string(),
+        ipv6_address: instance.ipv6().to_string(),
+        bandwidth_mbit_per_second: size.and_then(|it| it.bandwidth_mbit).unwrap_or_default(),
         mac_address: convert::mac_text(instance.mac),
         host_address: overlay
             .map(|host| Ipv4Addr::from_bits(host).to_string())
@@ -171,18 +180,20 @@ fn rule(rule: &SecurityRule) -> DesiredSecurityRule {
     }
 }
 
-/// In a private subnet, no host announces a load balancer's address.
-fn elastic(state: &State, network: &Network, balancer: &LoadBalancer) -> Option<ElasticAddress> {
-    let held = address::of_load_balancer(state, balancer.id)?;
-    let subnet = subnet::around(state, network, balancer.address);
-    let table = subnet.map(|it| route_table::of_subnet(state, network, it.id));
-    let is_public = table.is_some_and(|it| it.has_internet(state));
-    let host = load_balancer::announcer(state, balancer).filter(|_| is_public);
-    Some(ElasticAddress {
-        address: Ipv4Addr::from_bits(held.address).to_string(),
-        load_balancer_id: balancer.id.to_string(),
-        announcer: host.map_or(0, |host| host.0),
-        ..ElasticAddress::default()
+/// A load balancer's elastic address, and its own in a LAN. In a private subnet, no host announces
+/// them.
+fn elastic(state: &State, balancer: &LoadBalancer) -> impl Iterator<Item = ElasticAddress> {
+    let held = address::of_load_balancer(state, balancer.id).map(|it| it.address);
+    let own = external::of_network(state, balancer.network).map(|_| balancer.address);
+    held.into_iter().chain(own).map(|address| {
+        let is_public = subnet::has_internet(state, balancer.network, balancer.address);
+        let host = load_balancer::announcer(state, balancer).filter(|_| is_public);
+        ElasticAddress {
+            address: Ipv4Addr::from_bits(address).to_string(),
+            load_balancer_id: balancer.id.to_string(),
+            announcer: host.map_or(0, |host| host.0),
+            ..ElasticAddress::default()
+        }
     })
 }
 

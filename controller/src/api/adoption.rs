@@ -18,7 +18,7 @@ use nube_types::{InstanceId, Mib, NodeId, PlacementEpoch, ProjectId};
 use tonic::{Request, Status};
 
 use super::mutate::{self, mutate};
-use super::{resolve, stream};
+use super::resolve;
 use crate::context::Context;
 use crate::wire::{field, status};
 
@@ -29,7 +29,10 @@ const LISTED_MAX: usize = 1_000;
 async fn inventory(context: &Context, node: NodeId, in_full: String) -> Result<Inventory, Status> {
     let kind = open_stream::Kind::Inventory(InventoryTarget { in_full });
     // No project has this id, so the streams count against no tenant's limit.
-    stream::ask(context, (node, ProjectId(0), InstanceId(0)), kind, DEADLINE).await
+    context
+        .agents
+        .ask((node, ProjectId(0), InstanceId(0)), kind, DEADLINE)
+        .await
 }
 
 pub async fn differences(context: &Context) -> Result<v1::ListDifferencesResponse, Status> {

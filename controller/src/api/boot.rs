@@ -7,7 +7,6 @@ use nube_proto::v1;
 use nube_state::{Instance, State};
 use nube_types::limits::REASON_BYTES_MAX;
 
-use super::stream;
 use crate::agents::facts;
 use crate::context::Context;
 
@@ -24,7 +23,11 @@ pub async fn fill(
 ) {
     let place = (instance.node, instance.project, instance.id);
     let kind = open_stream::Kind::Boot(BootTarget {});
-    let Ok(report) = stream::ask::<BootReport>(context, place, kind, DEADLINE).await else {
+    let Ok(report) = context
+        .agents
+        .ask::<BootReport>(place, kind, DEADLINE)
+        .await
+    else {
         return;
     };
     let is_inserted =

@@ -95,10 +95,12 @@ fn request(
         false => Some(Vec::new()),
     };
     let subnets = network::subnets(state, source.network);
-    // Any other subnet could have another route table.
+    // Any other subnet could have another route table, or no public IPv6.
     let network = state.networks.get(&source.network).filter(|network| {
         let has_route = |id| route_table::of_subnet(state, network, id).has_internet(state);
-        !network.isolated && !subnets.iter().all(|it| has_route(it.id)) || network.without_subnet
+        !network.isolated && !subnets.iter().all(|it| has_route(it.id))
+            || network.without_subnet
+            || source.public_ipv6.is_some()
     });
     let subnet = network.map(|it| convert::subnet_of(state, it, source.address));
     let gives_addresses = subnets.iter().any(|it| it.public_addresses);
@@ -131,6 +133,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         needs,
         security_groups,
         hardware,
+        public_ipv6,
         // Kept by `request`, as far as its rules allow.
         project: _,
         ssh_keys: _,
@@ -151,6 +154,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         name: _,
         address: _,
         mac: _,
+        mtu: _,
         ssh_host_public_key: _,
         node: _,
         epoch: _,
@@ -184,6 +188,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         on_host_failure: convert::host_failure(*on_host_failure).into(),
         security_groups: security_groups.iter().map(ToString::to_string).collect(),
         hardware: hardware.map(Into::into),
+        without_public_ipv6: public_ipv6.is_none(),
         ..constraints(needs)
     }
 }

@@ -149,6 +149,7 @@ impl InstanceService for Service {
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
         launch::catch_up(&self.0, permit.project, &change).await?;
+        super::uplink::probe_launch(&self.0, &permit, &change).await?;
         let launch = |state: &State| launch::command(&self.0, state, &permit, &change);
         let turn = self.0.pace.admit(&self.0.views.now(), permit.project);
         let turn = turn.await;

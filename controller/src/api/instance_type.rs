@@ -74,6 +74,7 @@ impl InstanceTypeService for Service {
         };
         let size = InstanceType {
             disk_limits: Some(limits).filter(|it| *it != DiskLimits::default()),
+            bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|it| *it > 0),
             name: name(&change.name)?,
             vcpus: change.vcpus,
             memory: Mib(change.memory_mib),

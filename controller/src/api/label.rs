@@ -18,7 +18,7 @@ use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
-const KINDS: [Kind; 18] = [
+const KINDS: [Kind; 19] = [
     Kind::Instance,
     Kind::Image,
     Kind::Snapshot,
@@ -37,6 +37,7 @@ const KINDS: [Kind; 18] = [
     Kind::RouteTable,
     Kind::RootDisk,
     Kind::Port,
+    Kind::ExposedPort,
 ];
 
 pub(super) fn kind(word: &str) -> Result<Kind, Status> {
@@ -57,6 +58,7 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
             resolve::instance(state, project, reference)?.id.0
         }
         Kind::SecurityRule => resolve::id::<SecurityRuleId>(kind, reference)?.0,
+        Kind::ExposedPort => resolve::id::<nube_types::ExposedPortId>(kind, reference)?.0,
         Kind::Gateway => resolve::id::<GatewayId>(kind, reference)?.0,
         Kind::RouteTable => resolve::id::<RouteTableId>(kind, reference)?.0,
         // It may not be finished yet.

@@ -8,7 +8,7 @@ use nube_state::command::{LaunchInstances, LaunchOptions, NewInstance};
 use nube_state::instance::resize;
 use nube_state::{
     Command, Explanation, HostFailurePolicy, HostNeeds, Image, InstanceType, Kind, Node, Refusal,
-    State, instance_type, project, ssh_key,
+    State, instance_type, network, project, ssh_key, uplink,
 };
 use nube_types::limits::{
     DISK_MIB_MAX, INSTANCES_PER_LAUNCH_MAX, SSH_KEYS_PER_INSTANCE_MAX, USER_DATA_BYTES_MAX,
@@ -209,6 +209,9 @@ fn options(
         protected: request.delete_protection,
         expires_at: update::expiry(state, request.expires_at_ms, request.expires_in_seconds)?,
         public_address: request.public_address,
+        // Without a prefix it means nothing, and must not need cluster version 2.
+        without_public_ipv6: request.without_public_ipv6
+            && !nube_state::uplink::of(state).prefixes.is_empty(),
         devices: None,
     })
 }
@@ -348,16 +351,31 @@ const CHECKED_MAX: usize = 20_000;
 /// Chooses hosts on a view. Capacity is reserved only by `apply`.
 pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
     let mut kept = context.hosts.at(state);
-    let is_allowed = |node: &Node| {
-        validated.node.is_none_or(|id| id == node.facts.id) && validated.volumes.allow(node)
+    let avoid = context.agents.to_avoid(&validated.placement);
+    let network = validated
+        .port
+        .network
+        .or(network::default_of(state, validated.project).map(|it| it.id));
+    let lacks = |node: &Node| {
+        network.is_some_and(|id| uplink::lack(state, node, id, &validated.size.name).is_some())
     };
-    let is_limited = validated.node.is_some() || !validated.volumes.is_empty();
+    let mut doubtful = uplink::unfit(state)
+        .chain(avoid.iter().copied())
+        .filter_map(|id| state.nodes.get(&id));
+    // If no host fits, `apply` names the cause.
+    let skips_some = doubtful.any(lacks) && !state.hosts().all(lacks);
+    let is_allowed = |node: &Node| {
+        !(skips_some && lacks(node))
+            && validated.node.is_none_or(|id| id == node.facts.id)
+            && validated.volumes.allow(node)
+    };
+    let is_limited = skips_some || validated.node.is_some() || !validated.volumes.is_empty();
     let mut only = is_limited.then(|| placement::among(state, is_allowed));
     let (fleet, request) = (
         only.as_mut().unwrap_or(&mut kept.fleet),
         &validated.placement,
     );
-    let avoid = context.agents.to_avoid(request);
+
     let checked = fleet.hosts().len().saturating_mul(validated.names.len());
     let mut refusal = None;
     let on_lack = |fleet: &nube_scheduler::Fleet, placed| {
@@ -405,6 +423,7 @@ pub fn propose(
         network: validated.port.network,
         subnet: validated.port.subnet,
         address: validated.port.address,
+        expose: validated.port.expose,
         security_groups: validated.port.security_groups,
         image_named: validated.image_named,
         options: Some(validated.options).filter(|it| *it != LaunchOptions::default()),

@@ -17,7 +17,7 @@ use crate::wire::{Reply, convert, field, page, status};
 pub struct Service(pub SharedContext);
 
 fn quota(quota: &v1::Quota) -> Quota {
-    Quota {
+    let mut stored = Quota {
         instances: quota.instances,
         vcpus: quota.vcpus,
         memory_mib: quota.memory_mib,
@@ -26,7 +26,12 @@ fn quota(quota: &v1::Quota) -> Quota {
         images: quota.images,
         addresses: (quota.addresses != 0).then_some(quota.addresses),
         image_mib: (quota.image_mib != 0).then_some(quota.image_mib),
-    }
+        exposed_ports: None,
+    };
+    // The default needs no cluster version.
+    stored.exposed_ports =
+        Some(quota.exposed_ports).filter(|it| ![0, stored.exposed_ports_max()].contains(it));
+    stored
 }
 
 fn new(name: &Name, wanted: Option<&v1::Quota>) -> CreateProject {
@@ -148,11 +153,16 @@ impl ProjectService for Service {
         request: Request<v1::SetProjectQuotaRequest>,
     ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
-        let wanted = change.quota.as_ref().map(quota);
-        let wanted = wanted.ok_or_else(|| status::invalid("quota", "required"))?;
+        let asked = change
+            .quota
+            .ok_or_else(|| status::invalid("quota", "required"))?;
         let set = |state: &State| {
-            let id = resolve::project(state, &change.project)?.id;
-            Ok(Command::SetProjectQuota(id, wanted))
+            let (project, mut wanted) = (resolve::project(state, &change.project)?, quota(&asked));
+            // Older clients send 0, and newer ones send back the default that they were shown.
+            if [0, project.quota.exposed_ports_max()].contains(&asked.exposed_ports) {
+                wanted.exposed_ports = project.quota.exposed_ports;
+            }
+            Ok(Command::SetProjectQuota(project.id, wanted))
         };
         made(&mutate(&self.0, &change, &permit, set).await?)
     }

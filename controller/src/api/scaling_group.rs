@@ -43,6 +43,8 @@ fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ("boot_volume", !it.boot_volume.is_empty()),
         ("volumes", !it.volumes.is_empty()),
         ("ip", !it.ip.is_empty()),
+        ("expose", !it.expose.is_empty()),
+        ("without_public_ipv6", it.without_public_ipv6),
         ("node", !it.node.is_empty()),
         ("if_revision", it.if_revision != 0),
         ("delete_protection", it.delete_protection),

@@ -10,8 +10,8 @@ use nube_proto::agent::v1::TunnelTarget;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::v1;
 use nube_state::{Instance, InstanceState};
+use nube_types::ProjectId;
 use nube_types::limits::CHUNK_BYTES;
-use nube_types::{InstanceId, NodeId, ProjectId};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
@@ -23,8 +23,6 @@ use crate::wire::stream::BoxStream;
 
 const WAIT_MS_MAX: u32 = 10 * 60 * 1000;
 const SSH_PORT: u32 = 22;
-/// The inventory of a host with 10,000 instances is a quarter of this.
-const ANSWER_BYTES_MAX: usize = 12 << 20;
 
 pub(super) async fn find(
     context: &Context,
@@ -50,28 +48,6 @@ pub(super) async fn open(
 ) -> Result<Attached, Status> {
     let wait = Duration::from_millis(wait_ms.into());
     context.agents.open_stream(instance, kind, wait).await
-}
-
-/// Asks a host for the one message that a stream of this kind carries.
-pub(super) async fn ask<M: prost::Message + Default>(
-    context: &Context,
-    place: (NodeId, ProjectId, InstanceId),
-    kind: Kind,
-    deadline: Duration,
-) -> Result<M, Status> {
-    let asking = async {
-        let opening = context.agents.open_stream_to(place, kind, Duration::ZERO);
-        let (mut attached, mut bytes) = (opening.await?, Vec::new());
-        while let Some(FromGuest::Data(data)) = attached.up.next().await.transpose()? {
-            bytes.extend_from_slice(&data);
-            if bytes.len() > ANSWER_BYTES_MAX {
-                return Err(Status::unavailable("the host's answer is too long"));
-            }
-        }
-        M::decode(&*bytes).map_err(|_| Status::unavailable("the host's answer is malformed"))
-    };
-    let answer = tokio::time::timeout(deadline, asking).await;
-    answer.unwrap_or_else(|_| Err(Status::unavailable("the host did not answer in time")))
 }
 
 /// Opens a tunnel between the client and a TCP port of the guest.

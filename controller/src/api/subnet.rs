@@ -73,6 +73,26 @@ impl SubnetService for Service {
         made(project, &mutate(&self.0, &change, &permit, set).await?)
     }
 
+    async fn set_subnet_public_ipv6(
+        &self,
+        request: Request<v1::SetSubnetPublicIpv6Request>,
+    ) -> Reply<v1::Subnet> {
+        let (permit, change) = mutate::take(request)?;
+        let set = |state: &State| {
+            let (_, found) =
+                resolve::subnet(state, permit.project, &change.network, &change.subnet)?;
+            Ok(Command::SetSubnetPublicIpv6(
+                permit.project,
+                found.id,
+                change.public_ipv6,
+            ))
+        };
+        made(
+            permit.project,
+            &mutate(&self.0, &change, &permit, set).await?,
+        )
+    }
+
     async fn get_subnet(&self, request: Request<v1::GetSubnetRequest>) -> Reply<v1::Subnet> {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;

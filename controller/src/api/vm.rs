@@ -111,7 +111,9 @@ impl VmService for Service {
             width_max: asked.width_max,
             jpeg: asked.jpeg,
         });
-        stream::ask(&self.0, place, kind, SCREENSHOT_MAX)
+        self.0
+            .agents
+            .ask(place, kind, SCREENSHOT_MAX)
             .await
             .map(Response::new)
     }

@@ -15,7 +15,7 @@ use nube_types::{Mib, OperationId, VolumeId};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
-use super::{launch, resolve, stream};
+use super::{launch, resolve};
 use crate::agents::facts;
 use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
@@ -119,7 +119,7 @@ async fn may_be_mounted(context: &Context, state: &State, volume: &Volume) -> Re
     let volume_id = volume.id.to_string();
     let kind = open_stream::Kind::Mounts(MountsTarget { volume_id });
     let place = (instance.node, instance.project, instance.id);
-    let Ok(MountReport { mount_point }) = stream::ask(context, place, kind, MOUNTS_DEADLINE).await
+    let Ok(MountReport { mount_point }) = context.agents.ask(place, kind, MOUNTS_DEADLINE).await
     else {
         return Ok(true);
     };

@@ -125,7 +125,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     for node in state
         .hosts()
         .filter(is_asked)
-        .filter(|it| begin::can_hold(it, &load))
+        .filter(|it| begin::can_hold(state, it, &load))
     {
         let mut host = placement::host(state, node);
         if let Some(why) = load

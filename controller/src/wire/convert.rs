@@ -10,6 +10,7 @@ pub mod runway;
 mod scaling_group;
 pub mod site;
 pub mod storage;
+pub mod uplink;
 
 use nube_billing::quote::Quote;
 use nube_proto::v1;
@@ -63,6 +64,7 @@ pub fn instance_type(
         price_nanos_per_hour: quote(state, project).hourly(&size.name, 1).0,
         price_nanos_per_month: added_monthly(state, project, &size.name, 1).0,
         disk_iops: limits.iops,
+        bandwidth_mbit_per_second: size.bandwidth_mbit.unwrap_or_default(),
         disk_mib_per_second: limits.mib_per_s,
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
@@ -215,6 +217,7 @@ fn quota(quota: &state::Quota) -> v1::Quota {
         ssh_keys: quota.ssh_keys,
         images: quota.images,
         addresses: quota.addresses_max(),
+        exposed_ports: quota.exposed_ports_max(),
         image_mib: quota.image_mib_max(),
     }
 }
@@ -236,6 +239,8 @@ pub fn project(state: &State, project: &state::Project) -> v1::Project {
             ssh_keys: keys as u64,
             images: images as u64,
             addresses: addresses as u64,
+            exposed_ports: state::exposed_port::of(state, (Kind::Project, project.id.0)).count()
+                as u64,
             image_mib: state::upload::bytes(state, project).div_ceil(1024 * 1024),
         }),
         created_at_ms: project.created_at.0,
@@ -378,6 +383,7 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
         Watched::Operation(one) => Object::Operation(storage::operation(view, one, sees_hosts)),
         Watched::Snapshot(one) => Object::Snapshot(snapshot(view, one)),
         Watched::Gateway(one) => Object::Gateway(gateway(view, one)),
+        Watched::ExposedPort(one) => Object::ExposedPort(uplink::exposed_port(view, one)),
         Watched::RouteTable(one) => Object::RouteTable(route_table(view, one)),
         Watched::LoadBalancer(one) => Object::LoadBalancer(load_balancer(view, one)),
     }

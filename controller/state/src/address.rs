@@ -18,7 +18,7 @@ pub(crate) use change::{
     allocate, allocate_at_launch, associate, disassociate, forget_balancer, forget_instance,
     listen, must_be_free, release,
 };
-pub(crate) use pool::{add, remove};
+pub(crate) use pool::{add, check_range, remove};
 pub use pool::{held, pool_of};
 
 // The resource name in the price book.
@@ -55,6 +55,15 @@ pub enum AddressTarget {
     LoadBalancer(#[n(0)] LoadBalancerId),
 }
 
+impl AddressTarget {
+    pub fn key(self) -> (Kind, u64) {
+        match self {
+            Self::Instance(id) => (Kind::Instance, id.0),
+            Self::LoadBalancer(id) => (Kind::LoadBalancer, id.0),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Address {
     #[n(0)]
@@ -82,10 +91,8 @@ pub struct Address {
 owned_resource!(Address, AddressId, by_name: by_name, refers: references);
 
 fn references(it: &Address) -> Vec<Reference> {
-    Vec::from_iter(it.target.map(|target| match target {
-        AddressTarget::Instance(id) => OnDelete::Ends.of(Kind::Instance, id.0),
-        AddressTarget::LoadBalancer(id) => OnDelete::Ends.of(Kind::LoadBalancer, id.0),
-    }))
+    let target = it.target.map(AddressTarget::key);
+    Vec::from_iter(target.map(|(kind, digits)| OnDelete::Ends.of(kind, digits)))
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Address> {

@@ -4,6 +4,7 @@
 use minicbor::{Decode, Encode};
 use nube_billing::EndReason;
 use nube_types::hardware::Hardware;
+use nube_types::net::PublicPrefix;
 use nube_types::{ImageId, InstanceId, Mib, NodeId, PlacementEpoch, VolumeId};
 
 use crate::backup::Origin;
@@ -51,6 +52,11 @@ pub struct NewRecord {
     pub mac: [u8; 6],
     #[n(2)]
     pub hardware: Hardware,
+    #[n(3)]
+    pub mtu: Option<u32>,
+    /// Of the guest's IPv6 address, which it keeps if the cluster has this prefix.
+    #[n(4)]
+    pub prefix: Option<PublicPrefix>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -186,6 +192,15 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
         state.mac_count = state.mac_count.max(number);
     }
     instance.set_hardware(new.hardware);
+    let number = resource::get::<crate::Network>(state, &instance.network)?.number;
+    let prefix = new
+        .prefix
+        .filter(|it| crate::uplink::of(state).prefixes.contains_key(it));
+    (instance.mtu, instance.public_ipv6) = (
+        new.mtu,
+        prefix.map(|it| it.address(number, instance.address.into())),
+    );
+    network::touch(state, instance.network);
     instance::store(state, instance);
     Ok(())
 }

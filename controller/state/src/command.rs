@@ -7,10 +7,10 @@ use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Seller};
 use nube_types::net::{IpPrefix, Ipv4Prefix};
 use nube_types::{
-    AccessKeyId, AddressId, BackupId, GatewayId, ImageId, InstanceId, LoadBalancerId, Nanos,
-    NetworkId, NodeId, OperationId, PrincipalId, ProjectId, RequestId, RouteTableId,
-    ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId, TimestampMs,
-    VolumeId,
+    AccessKeyId, AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId,
+    LoadBalancerId, Nanos, NetworkId, NodeId, OperationId, PrincipalId, ProjectId, RequestId,
+    RouteTableId, ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId,
+    TimestampMs, VolumeId,
 };
 
 pub use crate::access_key::CreateAccessKey;
@@ -27,6 +27,7 @@ use crate::closing::IssueInvoices;
 use crate::event::Note;
 use crate::eviction::{FenceNode, ReplaceInstance};
 use crate::exec::NoteExec;
+use crate::exposed_port::{self, ExposePort};
 use crate::hash_check::CheckStateHash;
 use crate::image::Blob;
 pub use crate::image::command::RegisterImage;
@@ -77,6 +78,7 @@ pub use crate::subnet::CreateSubnet;
 pub use crate::tick::{NodeSeen, Tick};
 pub use crate::traffic::{InstanceTraffic, ReportTraffic};
 use crate::trust::{Ceiling, RemoveNode};
+use crate::uplink;
 use crate::upload::NoteUpload;
 use crate::version::RaiseClusterVersion;
 use crate::volume;
@@ -467,4 +469,11 @@ commands! {
         => access_key::rotate, Before access_key::note_rotate;
     148 StartTask(c: StartTask) => task::start, After task::note;
     149 ReportTask { 0 id: OperationId, 1 report: task::Report } => task::report;
+    150 ChangeUplink(c: uplink::Change) => uplink::change, After uplink::note;
+    151 SurveyLinks { 0 survey: uplink::Survey } => uplink::record_survey;
+    152 ExposePort(c: ExposePort) => exposed_port::expose, After exposed_port::note_expose;
+    153 UnexposePort { 0 project: ProjectId, 1 id: ExposedPortId }
+        => exposed_port::unexpose, Before exposed_port::note_unexpose;
+    154 SetSubnetPublicIpv6 { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
+        => subnet::set_public_ipv6, After subnet::note_public_ipv6;
 }

@@ -241,7 +241,8 @@ fn check_new_host(
     if !volume::of_instance(state, instance.id).all(|it| it.backend.is_on(to)) {
         return Err(stale("it lacks the backend of a volume".to_owned()));
     }
-    if let Some(why) = crate::hardware::lack(to, instance.hardware_needed()) {
+    let links = crate::uplink::lack(state, to, instance.network, &instance.instance_type);
+    if let Some(why) = crate::hardware::lack(to, instance.hardware_needed()).or(links) {
         return Err(stale(why.to_owned()));
     }
     let used = state.node_use(command.to);

@@ -23,12 +23,15 @@ pub mod pinned;
 pub mod power;
 pub mod rebuild;
 pub mod resize;
+mod state;
 pub mod update;
 
 use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
 
 use minicbor::{Decode, Encode};
 use nube_types::hardware::Hardware;
+use nube_types::net::{self, PublicPrefix};
 use nube_types::{
     ImageId, InstanceId, Labels, Mib, Name, NetworkId, NodeId, PlacementEpoch, ProjectId,
     ScalingGroupId, SecurityGroupId, SshKeyId, TimestampMs,
@@ -44,98 +47,10 @@ use crate::project::ProjectUse;
 use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
 use crate::state::{Derived, State};
+use crate::uplink::{self, Entry};
 use crate::{load_balancer, network, resource, security_group};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cbor(index_only)]
-pub enum DesiredState {
-    #[n(0)]
-    Running,
-    /// The disk and address are kept.
-    #[n(1)]
-    Stopped,
-    /// Final: it never changes to another desired state.
-    #[n(2)]
-    Deleted,
-}
-
-/// The observed state, as committed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cbor(index_only)]
-pub enum InstanceState {
-    /// Placed, but the host has not started on it. Ends by a report or the deadline.
-    #[n(0)]
-    Pending,
-    /// The host is preparing and booting it. Ends by a report or the deadline.
-    #[n(1)]
-    Starting,
-    /// Billed, unless it is paused. For the time before and after, see `overrun.rs`.
-    #[n(2)]
-    Running,
-    /// Shutting down. Ends by a report or the deadline.
-    #[n(3)]
-    Stopping,
-    #[n(4)]
-    Stopped,
-    /// The host is cleaning up. Ends by a report, an unreachable host or the deadline.
-    #[n(5)]
-    Deleting,
-    /// Deleted from the owner's point of view. The host may still owe the cleanup.
-    #[n(6)]
-    Deleted,
-    /// It could not start, or it crashed.
-    #[n(7)]
-    Failed,
-}
-
-impl InstanceState {
-    /// Whether the state waits for the agent, and so has a deadline.
-    pub fn is_transitional(self) -> bool {
-        matches!(
-            self,
-            Self::Pending | Self::Starting | Self::Stopping | Self::Deleting
-        )
-    }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Deleting => "deleting",
-            Self::Deleted => "deleted",
-            Self::Failed => "failed",
-        }
-    }
-}
-
-/// Progress of a starting instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cbor(index_only)]
-pub enum InstanceStage {
-    /// Not started, or not applicable.
-    #[n(0)]
-    None,
-    /// The image is fetched and checked.
-    #[n(1)]
-    Image,
-    /// The disk, seed and port are being created.
-    #[n(2)]
-    Prepare,
-    /// The instance's process is starting.
-    #[n(3)]
-    Boot,
-    #[n(4)]
-    Running,
-    /// Running after a resume from the image's boot snapshot.
-    #[n(5)]
-    Continued,
-    /// QEMU has paused it because the host's disk is full. It is not billed meanwhile.
-    #[n(6)]
-    Paused,
-}
+pub use state::{DesiredState, InstanceStage, InstanceState};
 
 /// What happens to an instance whose host is lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -273,6 +188,12 @@ pub struct Instance {
     /// How often a Windows VM has got a new disk. `None` for 0.
     #[n(43)]
     pub disk_generation: Option<u32>,
+    /// Fixed at the launch, because guests write it into their configuration. `None` for 1370.
+    #[n(44)]
+    pub mtu: Option<u32>,
+    /// Takes the place of its unique local address. Fixed at the launch.
+    #[n(45)]
+    pub public_ipv6: Option<Ipv6Addr>,
 }
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
@@ -319,6 +240,20 @@ fn takes(instance: &Instance) -> Option<ProjectUse> {
 }
 
 impl Instance {
+    pub fn mtu(&self) -> u32 {
+        self.mtu.unwrap_or(nube_types::limits::GUEST_MTU)
+    }
+
+    pub fn ipv6(&self) -> Ipv6Addr {
+        self.public_ipv6
+            .unwrap_or(net::address_v6(self.network, self.address.into()))
+    }
+
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        self.public_ipv6
+            .map(|it| Entry::Prefix(PublicPrefix::of(it)))
+    }
+
     pub fn hardware(&self) -> Hardware {
         self.hardware.unwrap_or_default()
     }
@@ -450,7 +385,19 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
     let network = instance.network;
     let port = |it: &Instance| {
         let groups: Vec<_> = security_group::ids_of(it).collect();
-        let port = (groups, it.name.clone(), it.node, it.epoch, it.image, it.mac);
+        let limit = state
+            .instance_types
+            .get(&it.instance_type)
+            .and_then(|it| it.bandwidth_mbit);
+        let port = (
+            groups,
+            it.name.clone(),
+            it.node,
+            it.epoch,
+            it.image,
+            it.mac,
+            limit,
+        );
         it.holds_place().then_some(port)
     };
     let (old, new) = (before.and_then(port), port(instance));
@@ -462,7 +409,10 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
         let is_first_or_last = |id: &SecurityGroupId| {
             old.contains(id) != new.contains(id) && !counts.contains_key(&(*id, network))
         };
-        if old.iter().chain(&new).any(is_first_or_last) {
+        let is_alone = instance
+            .entry()
+            .is_some_and(|it| !uplink::uses(state, network, it));
+        if is_alone || old.iter().chain(&new).any(is_first_or_last) {
             network::touch(state, network);
         }
     }

@@ -6,7 +6,9 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::Mib;
-use nube_types::limits::{IMAGE_DISK_BYTES_MAX, NAME_BYTES_MAX, TYPE_ALIASES_MAX};
+use nube_types::limits::{
+    BANDWIDTH_MBIT_MAX, IMAGE_DISK_BYTES_MAX, NAME_BYTES_MAX, TYPE_ALIASES_MAX,
+};
 
 use crate::event::Note;
 use crate::image::Image;
@@ -32,6 +34,9 @@ pub struct InstanceType {
     /// Of a VM's own disk.
     #[n(5)]
     pub disk_limits: Option<DiskLimits>,
+    /// Per second, in each direction.
+    #[n(6)]
+    pub bandwidth_mbit: Option<u32>,
 }
 
 /// Zero is no limit.
@@ -66,6 +71,7 @@ pub fn default_types() -> Vec<InstanceType> {
             disk: Mib(disk),
             for_containers,
             disk_limits: None,
+            bandwidth_mbit: None,
         })
     };
     [family("n1", false), family("c1", true)].concat()
@@ -163,7 +169,18 @@ pub(crate) fn create(
     } else if limits.mib_per_s > 1_000_000 {
         let rule = format!("{} is not 1 to 1000000", limits.mib_per_s);
         ("disk_mib_per_second", rule)
+    } else if let Some(mbit) = size
+        .bandwidth_mbit
+        .filter(|it| !(1..=BANDWIDTH_MBIT_MAX).contains(it))
+    {
+        (
+            "bandwidth_mbit_per_second",
+            format!("{mbit} is not 1 to {BANDWIDTH_MBIT_MAX}"),
+        )
     } else {
+        if size.bandwidth_mbit.is_some() {
+            crate::uplink::check_agents(state)?;
+        }
         price::add_resource(state, &size.name, price)?;
         state.instance_types.put(size);
         return Ok(Outcome::Done);

@@ -331,6 +331,7 @@ fn is_billable(state: &State, subject: Subject) -> bool {
         Subject::Disk(_) => {
             instance.is_some_and(|instance| instance.desired != DesiredState::Deleted)
         }
+        Subject::ExposedPort(id) => state.exposed_ports.get(&id).is_some(),
         Subject::Address(id) => state.addresses.get(&id).is_some(),
         Subject::Image(id) => state.images.get(&id).is_some_and(|it| !it.deleted),
         Subject::Kept(id) => state.projects.get(&id).is_some(),

@@ -8,12 +8,13 @@ use minicbor::{Decode, Encode};
 use nube_billing::Subject;
 use nube_types::limits::RULE_LABELS_BYTES_MAX;
 use nube_types::{
-    AddressId, BackupId, GatewayId, ImageId, InstanceId, Labels, LoadBalancerId, NetworkId,
-    OperationId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId, SecurityRuleId,
-    SnapshotId, SshKeyId, SubnetId, VolumeId, label,
+    AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId, Labels, LoadBalancerId,
+    NetworkId, OperationId, ProjectId, RouteTableId, ScalingGroupId, SecurityGroupId,
+    SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId, label,
 };
 
 use crate::event::Note;
+use crate::exposed_port::ExposedPort;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::resource::{self, Resource};
 use crate::state::State;
@@ -129,6 +130,7 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             _ => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
         },
         Kind::SshKey => Target::of(owned::<SshKey>(state, project, &SshKeyId(id))?),
+        Kind::ExposedPort => Target::of(owned::<ExposedPort>(state, project, &ExposedPortId(id))?),
         Kind::Address => Target::of(owned::<Address>(state, project, &AddressId(id))?),
         Kind::Network => Target::of(network::find(state, project, NetworkId(id))?),
         Kind::LoadBalancer => {
@@ -202,6 +204,7 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
         Kind::Snapshot => Some(Subject::Snapshot(SnapshotId(id))),
         Kind::Volume => Some(Subject::Volume(VolumeId(id))),
         Kind::Backup => Some(Subject::Backup(BackupId(id))),
+        Kind::ExposedPort => Some(Subject::ExposedPort(ExposedPortId(id))),
         Kind::Address => Some(Subject::Address(AddressId(id))),
         _ => None,
     };
@@ -244,6 +247,7 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
         Kind::Volume => touch!(volumes, VolumeId),
         Kind::Backup => touch!(backups, BackupId),
         Kind::SshKey => touch!(ssh_keys, SshKeyId),
+        Kind::ExposedPort => touch!(exposed_ports, ExposedPortId),
         Kind::Address => touch!(addresses, AddressId),
         Kind::Network => touch!(networks, NetworkId),
         Kind::LoadBalancer => touch!(load_balancers, LoadBalancerId),

@@ -114,6 +114,10 @@ pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Label
             let image = state.images.get(&id).filter(|it| !it.deleted)?;
             (image.name(), labels(Kind::Image, id.0))
         }
+        Subject::ExposedPort(id) => (
+            &state.exposed_ports.get(&id)?.name,
+            labels(Kind::ExposedPort, id.0),
+        ),
         Subject::Kept(id) => {
             state.projects.get(&id)?;
             (&KEPT, &NO_LABELS)

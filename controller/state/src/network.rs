@@ -27,9 +27,10 @@ use crate::reference::{self, Deleted};
 use crate::resource;
 use crate::state::State;
 use crate::table::Record;
-use crate::{gateway, route_table, security_group, subnet};
+use crate::{gateway, route_table, security_group, subnet, uplink};
 
 pub use crate::subnet::{SubnetView, subnets};
+pub use allocate::upcoming;
 pub(crate) use allocate::{Ask, allocate, expire, release, usable, waits_until};
 pub use index::Holder;
 pub(crate) use index::{touch, touch_group, touch_host, touch_port, touch_targets};
@@ -77,6 +78,12 @@ pub struct Network {
     /// The first subnet's [`crate::Subnet::public_addresses`].
     #[cbor(n(11), skip_if = "std::ops::Not::not")]
     pub public_addresses: bool,
+    /// The first subnet's [`crate::Subnet::public_ipv6`].
+    #[cbor(n(12), skip_if = "std::ops::Not::not")]
+    pub public_ipv6: bool,
+    /// The first subnet's zone. Only an external network has one.
+    #[n(13)]
+    pub zone: Option<Name>,
 }
 
 impl Record for Network {
@@ -159,6 +166,8 @@ pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) ->
         revision: 0,
         without_subnet: false,
         public_addresses: false,
+        public_ipv6: false,
+        zone: None,
     }
 }
 
@@ -213,6 +222,7 @@ pub fn of_node(state: &State, node: NodeId) -> BTreeSet<NetworkId> {
     placed
         .map(|it| it.1)
         .chain(incoming.map(|it| it.0))
+        .chain(uplink::entering_at(state, node))
         .collect()
 }
 
@@ -221,7 +231,10 @@ pub fn hosts(state: &State, id: NetworkId) -> impl Iterator<Item = NodeId> {
     let all = (id, NodeId(0))..=(id, NodeId(u64::MAX));
     let placed = state.derived.network.port_hosts.range(all);
     let incoming = incoming(state).filter(move |(of, _)| *of == id);
-    placed.map(|(it, _)| it.1).chain(incoming.map(|it| it.1))
+    placed
+        .map(|(it, _)| it.1)
+        .chain(incoming.map(|it| it.1))
+        .chain(uplink::edges(state, id))
 }
 
 /// The security groups of its ports, in id order.
@@ -279,6 +292,13 @@ pub(crate) fn id_is_free(state: &State, digits: u64) -> bool {
 pub(crate) fn create(state: &mut State, command: &CreateNetwork) -> Result<Outcome, Refusal> {
     project::find(state, command.project)?;
     subnet::check_range(command.range)?;
+    create_with_any_range(state, command)
+}
+
+pub(crate) fn create_with_any_range(
+    state: &mut State,
+    command: &CreateNetwork,
+) -> Result<Outcome, Refusal> {
     resource::check_name(of_project(state, command.project), &command.name)?;
     if command.without_subnet && !command.isolated {
         let rule = "required without a subnet; attach a gateway and add a route afterwards";
@@ -309,6 +329,8 @@ pub(crate) fn create(state: &mut State, command: &CreateNetwork) -> Result<Outco
         revision: state.index,
         without_subnet: command.without_subnet,
         public_addresses: false,
+        public_ipv6: false,
+        zone: None,
     };
     if network.without_subnet {
         security_group::create_for_network(state, &network);
@@ -358,6 +380,7 @@ pub(crate) fn delete(
 /// Removes a network and what it has of its own.
 pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
     if let Some(network) = state.networks.get(&id).cloned() {
+        uplink::external::forget_network(state, id);
         gateway::forget_network(state, &network);
         route_table::forget_network(state, &network);
         security_group::forget_network(state, &network);

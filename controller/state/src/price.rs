@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 use nube_billing::price::check_entries;
-use nube_billing::subject::RESOURCES;
+use nube_billing::subject::{EXPOSED_PORT, RESOURCES};
 use nube_billing::terms::Rules;
 use nube_billing::{PriceBook, PriceError, PriceVersion, code};
 use nube_types::TimestampMs;
@@ -45,7 +45,8 @@ pub struct ApplyPrices {
 /// Everything that can be metered.
 pub fn billable(state: &State) -> impl Iterator<Item = &str> {
     let types = state.instance_types.iter().map(|size| size.name.as_str());
-    types.chain(RESOURCES)
+    // Exposed ports get their price with the first port range.
+    types.chain(RESOURCES.into_iter().filter(|it| *it != EXPOSED_PORT))
 }
 
 /// The version in force, followed by the scheduled ones.
@@ -68,10 +69,16 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     }
     check_entries(&command.entries).map_err(refused)?;
     let is_known = |name: &String| {
-        RESOURCES.contains(&name.as_str()) || state.instance_types.get(name).is_some()
+        billable(state).any(|it| it == name)
+            || name == EXPOSED_PORT && crate::version::of(state) >= crate::version::UPLINK
     };
     if let Some(name) = command.entries.keys().find(|name| !is_known(name)) {
-        let others = RESOURCES.join(", ");
+        let others = Vec::from_iter(
+            RESOURCES
+                .into_iter()
+                .filter(|it| is_known(&(*it).to_owned())),
+        )
+        .join(", ");
         let rule = format!(
             "`{name}` is not an instance type, nor one of {others}; `cloudctl type create` adds a \
              type"
@@ -85,9 +92,14 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     let imminent = imminent.filter(|from| (next_second.0..next_second.0 + 5_000).contains(from));
     let soonest = imminent.map_or(next_second, |from| TimestampMs(from + 1000));
     let from = command.effective_from.unwrap_or(soonest);
+    // A price book that was written for an earlier release does not name it.
+    let mut entries = command.entries.clone();
+    if let Some(price) = last.and_then(|it| it.entries.get(EXPOSED_PORT)) {
+        entries.entry(EXPOSED_PORT.to_owned()).or_insert(*price);
+    }
     let is_same = |last: &PriceVersion| {
         (last.minimum_seconds, &last.entries, &last.rules)
-            == (command.minimum_seconds, &command.entries, &command.rules)
+            == (command.minimum_seconds, &entries, &command.rules)
     };
     if last.is_some_and(|last| is_same(last) && last.effective_from <= from) {
         return Ok(book);
@@ -96,7 +108,7 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
         let rule = "at most a year ahead; check the date, and the clock in `cloudctl status`";
         return Err(Refusal::invalid("effective_from_ms", rule));
     }
-    let (entries, rules) = (command.entries.clone(), command.rules.clone());
+    let rules = command.rules.clone();
     let added = book.add_version(state.time, from, command.minimum_seconds, entries, rules);
     added.map_err(refused)?;
     Ok(book)
@@ -150,7 +162,7 @@ pub(crate) fn cancel(state: &mut State) -> Result<Outcome, Refusal> {
 pub(crate) fn add_resource(state: &mut State, name: &str, price: u64) -> Result<(), Refusal> {
     let mut book = PriceBook::clone(&state.prices);
     for version in &mut book.versions[started(state).saturating_sub(1)..] {
-        version.entries.insert(name.to_owned(), price);
+        version.entries.entry(name.to_owned()).or_insert(price);
         check_entries(&version.entries).map_err(refused)?;
     }
     store(state, book);

@@ -43,6 +43,9 @@ pub struct Quota {
     /// Image files, kept files and pending uploads. For `None`, see [`Quota::image_mib_max`].
     #[n(7)]
     pub image_mib: Option<u64>,
+    /// For `None`, see [`Quota::exposed_ports_max`].
+    #[n(8)]
+    pub exposed_ports: Option<u64>,
 }
 
 impl Quota {
@@ -56,6 +59,7 @@ impl Quota {
         images: u64::MAX,
         addresses: None,
         image_mib: None,
+        exposed_ports: None,
     };
     /// For a project created without a quota; sized for a small team.
     pub const DEFAULT: Self = Self {
@@ -67,6 +71,7 @@ impl Quota {
         images: 50,
         addresses: None,
         image_mib: None,
+        exposed_ports: None,
     };
 
     /// Defaults to five, as in EC2, or to no limit if instances are unlimited.
@@ -74,6 +79,13 @@ impl Quota {
         let unlimited = self.instances == u64::MAX;
         self.addresses
             .unwrap_or(if unlimited { u64::MAX } else { 5 })
+    }
+
+    /// Defaults to 20, or to no limit if instances are unlimited.
+    pub fn exposed_ports_max(&self) -> u64 {
+        let unlimited = self.instances == u64::MAX;
+        self.exposed_ports
+            .unwrap_or(if unlimited { u64::MAX } else { 20 })
     }
 
     /// Defaults to 20 GiB, or to no limit if instances are unlimited.

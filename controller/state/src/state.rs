@@ -130,6 +130,7 @@ impl Derived {
         let place = |it: &Instance| (it.node, it.network, it.address, it.image, it.pinned);
         ![a.state, b.state].contains(&InstanceState::Deleted)
             && a.media == b.media
+            && a.public_ipv6 == b.public_ipv6
             && (place(a), NodeUse::of_instance(a)) == (place(b), NodeUse::of_instance(b))
             && (a.project, &a.name, &a.security_groups) == (b.project, &b.name, &b.security_groups)
     }

@@ -21,6 +21,7 @@ use crate::reference::{self, Deleted, OnDelete, Reference};
 use crate::resource;
 use crate::resource::{name_of, owned_resource};
 use crate::state::State;
+use crate::uplink::{self, external};
 
 /// An additional subnet of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -51,6 +52,9 @@ pub struct Subnet {
     /// Instances get an ephemeral address unless their launch says otherwise.
     #[cbor(n(9), skip_if = "std::ops::Not::not")]
     pub public_addresses: bool,
+    /// New instances get a global IPv6 address.
+    #[cbor(n(10), skip_if = "std::ops::Not::not")]
+    pub public_ipv6: bool,
 }
 
 owned_resource!(Subnet, SubnetId, takes: takes, refers: references);
@@ -80,6 +84,7 @@ pub struct SubnetView {
     pub revision: u64,
     pub zone: Option<Name>,
     pub public_addresses: bool,
+    pub public_ipv6: bool,
 }
 
 pub fn first_id(network: NetworkId) -> SubnetId {
@@ -99,7 +104,10 @@ pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
 
 impl Subnet {
     pub fn view(&self, state: &State) -> SubnetView {
-        let held = holders(state, self.network, self.range).count();
+        let sharing = external::siblings(state, self.network).chain([self.network]);
+        let held = sharing
+            .flat_map(|id| holders(state, id, self.range))
+            .count();
         let held = u32::try_from(held).unwrap_or(u32::MAX);
         SubnetView {
             id: self.id,
@@ -111,6 +119,7 @@ impl Subnet {
             revision: self.revision,
             zone: self.zone.clone(),
             public_addresses: self.public_addresses,
+            public_ipv6: self.public_ipv6,
         }
     }
 }
@@ -131,8 +140,9 @@ fn first(network: &Network) -> Option<Subnet> {
         next_offset: network.next_offset,
         created_at: network.created_at,
         revision: network.revision,
-        zone: None,
+        zone: network.zone.clone(),
         public_addresses: network.public_addresses,
+        public_ipv6: network.public_ipv6,
     })
 }
 
@@ -141,6 +151,16 @@ pub fn around(state: &State, network: &Network, address: u32) -> Option<Subnet> 
     let has = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
     let later = || further(state, network.id).find(|it| has(it)).cloned();
     first(network).filter(has).or_else(later)
+}
+
+/// Whether the subnet of this address has a route to the network's gateway.
+pub fn has_internet(state: &State, network: NetworkId, address: u32) -> bool {
+    state.networks.get(&network).is_some_and(|network| {
+        let subnet = around(state, network, address);
+        subnet.is_some_and(|it| {
+            crate::route_table::of_subnet(state, network, it.id).has_internet(state)
+        })
+    })
 }
 
 pub(crate) fn may_give_public_addresses(state: &State, id: NetworkId) -> bool {
@@ -175,6 +195,29 @@ pub(crate) fn set_public_addresses(
     if !state.subnets.update(&id, change) {
         let change = |it: &mut Network| (it.public_addresses, it.revision) = (on, index);
         state.networks.update(&network, change);
+    }
+    Ok(Outcome::Subnet(id))
+}
+
+pub(crate) fn set_public_ipv6(
+    state: &mut State,
+    project: ProjectId,
+    id: SubnetId,
+    on: bool,
+) -> Result<Outcome, Refusal> {
+    let (network, index) = (network_of(state, project, id)?.id, state.index);
+    if on && uplink::of(state).prefixes.is_empty() {
+        let why =
+            "gets no public IPv6 until the operator adds a prefix with `cloudctl uplink add-ipv6`";
+        return Err(Refusal::blocked(Kind::Subnet, id, why));
+    }
+    if !state
+        .subnets
+        .update(&id, |it| (it.public_ipv6, it.revision) = (on, index))
+    {
+        state
+            .networks
+            .update(&network, |it| (it.public_ipv6, it.revision) = (on, index));
     }
     Ok(Outcome::Subnet(id))
 }
@@ -234,6 +277,7 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
 
 pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcome, Refusal> {
     let network = network::find(state, command.project, command.network)?;
+    external::refuse(state, network.id, "further subnets")?;
     check_range(command.range)?;
     if network.without_subnet && !network.range().contains(command.range) {
         let (range, whole) = (command.range, network.range());
@@ -272,6 +316,7 @@ pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcom
         revision: state.index,
         zone: command.zone.clone(),
         public_addresses: command.public_addresses,
+        public_ipv6: false,
     };
     state.derived.network.note_subnet(&subnet);
     state.subnets.put(subnet);
@@ -357,5 +402,10 @@ pub(crate) fn note_public_addresses(
     on: bool,
 ) -> Note {
     let note = Note::about::<Subnet>("subnet.public_addresses", state, &id);
+    note.of(project).detail(if on { "on" } else { "off" })
+}
+
+pub(crate) fn note_public_ipv6(state: &State, project: ProjectId, id: SubnetId, on: bool) -> Note {
+    let note = Note::about::<Subnet>("subnet.public_ipv6", state, &id);
     note.of(project).detail(if on { "on" } else { "off" })
 }

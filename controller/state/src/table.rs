@@ -315,6 +315,7 @@ mod test {
             disk: Mib(1),
             for_containers: false,
             disk_limits: None,
+            bandwidth_mbit: None,
         }
     }
 

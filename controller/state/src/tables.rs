@@ -19,6 +19,7 @@ use crate::books::Books;
 use crate::codec::StoredTable;
 use crate::event::{Event, Note};
 use crate::eviction::Eviction;
+use crate::exposed_port::ExposedPort;
 use crate::gateway::Gateway;
 use crate::hash_check::Marks;
 use crate::image::Image;
@@ -55,6 +56,7 @@ use crate::state::{Cluster, Derived};
 use crate::subnet::Subnet;
 use crate::table::{Listed, Table};
 use crate::traffic::{TrafficCounter, TrafficUsage};
+use crate::uplink::Uplink;
 use crate::volume::{Remnant, Volume};
 use crate::watched::watched;
 use crate::webhook::{Delivery, Webhook};
@@ -119,6 +121,8 @@ kinds! {
     28: Port "port";
     29: Site "site";
     30: Mail "mail";
+    31: ExposedPort "exposed_port";
+    32: Uplink "uplink";
 }
 
 /// Watched records report their owner.
@@ -260,6 +264,8 @@ tables! {
     54: invitations: Invitation;
     55: approvals: Approval;
     56: mail: Mail;
+    57: uplink: Uplink;
+    58: exposed_ports: ExposedPort, watched;
 }
 
 impl State {

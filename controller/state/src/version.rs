@@ -5,7 +5,7 @@
 //! |---|---|
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
-//! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks |
+//! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks; the uplink, exposed ports and bandwidth limits |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -37,6 +37,8 @@ pub const HARDWARE: u32 = 2;
 pub const CONTINUITY: u32 = 2;
 /// The version of the rules that count everything a tenant uses, and of the newer invoice rules.
 pub const ACCOUNTING: u32 = 2;
+/// The version that enables [`crate::uplink`].
+pub const UPLINK: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RaiseClusterVersion {
@@ -58,6 +60,7 @@ pub fn needed(command: &Command) -> u32 {
         Command::Labeled(it) => needed(&it.command).max(1),
         _ if has_hardware(command) => HARDWARE,
         _ if command.number() >= 127 => CONTINUITY,
+        _ if has_uplink(command) => UPLINK,
         _ if takes_all_disks(command) => CONTINUITY,
         _ if has_accounting(command) => ACCOUNTING,
         Command::RevokeOperatorCertificates(_) => 1,
@@ -105,6 +108,22 @@ fn has_accounting(command: &Command) -> bool {
         Command::SetBuyer(_, it) => is_new(it),
         Command::CreateInstanceType(it, _) => it.disk_limits.is_some(),
         Command::ArchiveRows(it) => matches!(it.dropped, Dropped::Invoices { .. }),
+        _ => false,
+    }
+}
+
+fn has_uplink(command: &Command) -> bool {
+    match command {
+        Command::LaunchInstances(it) => it.expose.is_some(),
+        Command::LaunchWithVolumes(it) => it.launch.expose.is_some(),
+        Command::CreateInstanceType(it, _) => it.bandwidth_mbit.is_some(),
+        Command::CreateProject(it) => it.quota.is_some_and(|it| it.exposed_ports.is_some()),
+        Command::OnboardProject(it) => it
+            .project
+            .quota
+            .is_some_and(|it| it.exposed_ports.is_some()),
+        Command::SetProjectQuota(_, quota) => quota.exposed_ports.is_some(),
+        Command::SetLabels(it) => it.kind == Kind::ExposedPort,
         _ => false,
     }
 }

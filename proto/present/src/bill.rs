@@ -122,6 +122,7 @@ pub fn compared(v: &BillVerification) -> Vec<(&'static str, String)> {
 pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static str, String); 5] {
     let of = match (line.resource.as_str(), line.kind()) {
         ("address", _) => "address",
+        ("exposed-port", _) => "port",
         ("image", _) => "image",
         ("snapshot", _) => "snapshot",
         (_, InstanceKind::Machine) => "machine",

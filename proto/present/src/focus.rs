@@ -206,6 +206,12 @@ fn service(line: &BillLine) -> [&'static str; 4] {
             "Addresses",
             "Address",
         ],
+        "exposed-port" => [
+            "Networking",
+            "Network Infrastructure",
+            "Exposed ports",
+            "Port",
+        ],
         "disk" => ["Storage", "Block Storage", "Disks", "Instance"],
         "image" => ["Storage", "Block Storage", "Images", "Image"],
         "snapshot" => ["Storage", "Backup Storage", "Snapshots", "Snapshot"],

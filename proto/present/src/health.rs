@@ -105,6 +105,23 @@ impl Check {
     }
 }
 
+pub fn links(found: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
+    let mut checks = Vec::from_iter(
+        found
+            .problems
+            .iter()
+            .map(|it| Check::problem("load", &it.check, it)),
+    );
+    if found.path_mtu > 0 && checks.iter().all(|it| it.name != "path MTU") {
+        checks.push(Check::ok(
+            "load",
+            "path MTU",
+            format!("{} bytes between hosts", found.path_mtu),
+        ));
+    }
+    checks
+}
+
 pub fn worst(checks: &[Check]) -> Verdict {
     let verdicts = checks.iter().map(|check| check.verdict);
     verdicts.max().unwrap_or(Verdict::Ok)

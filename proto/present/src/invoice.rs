@@ -84,6 +84,7 @@ pub fn describe(line: &InvoiceLine) -> String {
     let resource = escape(match line.resource.as_str() {
         _ if !line.description.is_empty() => &line.description,
         "address" => "Elastic address",
+        "exposed-port" => "Exposed port",
         "disk" => "Disk storage",
         "image" => "Image storage",
         "snapshot" => "Snapshot storage",

@@ -14,7 +14,14 @@ use crate::text::{escape, money, percent, time};
 
 const PRICE_KEYS: &[&str] = &["price", "monthly_cap", "free", "tiers"];
 /// The resources that are not instance types.
-const RESOURCES: &[&str] = &["address", "disk", "image", "snapshot", "internet-out"];
+const RESOURCES: &[&str] = &[
+    "address",
+    "disk",
+    "image",
+    "snapshot",
+    "internet-out",
+    "exposed-port",
+];
 const YEAR_1971_MS: u64 = 365 * 86_400_000;
 
 const PRICES_HELP: &str = r#"

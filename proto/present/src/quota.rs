@@ -16,7 +16,7 @@ pub struct Usage {
     pub text: fn(u64) -> String,
 }
 
-pub fn usage(project: &Project) -> [Usage; 8] {
+pub fn usage(project: &Project) -> [Usage; 9] {
     let limit = project.quota.unwrap_or_default();
     let used = project.used.unwrap_or_default();
     let row = |name, used, limit, text: fn(u64) -> String| Usage {
@@ -35,6 +35,12 @@ pub fn usage(project: &Project) -> [Usage; 8] {
         row("images", used.images, limit.images, count),
         row("image files", used.image_mib, limit.image_mib, amount_mib),
         row("addresses", used.addresses, limit.addresses, count),
+        row(
+            "exposed ports",
+            used.exposed_ports,
+            limit.exposed_ports,
+            count,
+        ),
     ]
 }
 

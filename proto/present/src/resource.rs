@@ -4,6 +4,7 @@ pub mod access_key;
 pub mod account;
 pub mod address;
 pub mod backup;
+pub mod exposed_port;
 pub mod image;
 pub mod instance;
 pub mod instance_type;
@@ -21,6 +22,7 @@ pub mod site;
 pub mod snapshot;
 pub mod ssh_key;
 pub mod subnet;
+pub mod uplink;
 pub mod volume;
 pub mod webhook;
 
@@ -43,6 +45,7 @@ pub fn summary(object: &Object) -> (&str, Value) {
         Object::Operation(it) => (&it.resource_name, it.summary()),
         Object::Principal(it) => (&it.name, it.summary()),
         Object::Project(it) => (&it.name, it.summary()),
+        Object::ExposedPort(it) => (&it.target_name, it.summary()),
         Object::RouteTable(it) => (&it.id, it.summary()),
         Object::ScalingGroup(it) => (&it.name, it.summary()),
         Object::SecurityGroup(it) => (&it.name, it.summary()),

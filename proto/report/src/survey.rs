@@ -19,6 +19,8 @@ use nube_client::{Client, Link};
 
 /// A controller that takes longer counts as unreachable.
 pub const SILENT: Duration = Duration::from_secs(3);
+/// For a call in which the hosts measure their links.
+pub const LINKS_ATTEMPT_MAX: Duration = Duration::from_secs(120);
 /// Delay between rounds.
 const PAUSE: Duration = Duration::from_millis(70);
 /// Rounds in which to observe all controllers at one log index, which advances every second.
@@ -145,6 +147,20 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
             "run this again",
         )],
     };
+    match client
+        .slow(LINKS_ATTEMPT_MAX)
+        .call("check uplink", nube_proto::v1::CheckUplinkRequest {})
+        .await
+    {
+        Ok(found) => checks.extend(health::links(&found)),
+        Err(error) if error.is_unimplemented() => {}
+        Err(error) => checks.push(Check::warn(
+            "load",
+            "links",
+            first_line(error),
+            "run this again",
+        )),
+    }
     let todo = "upgrade all controllers, and run this again";
     match billing(client).await.map_err(first_line) {
         Ok(billing) => checks.extend(billing),

@@ -146,6 +146,10 @@ typed_id!(
     RouteTableId, "rtb-"
 );
 typed_id!(
+    /// A public port that leads to an instance or a load balancer.
+    ExposedPortId, "port-"
+);
+typed_id!(
     /// A set of rules about the traffic of ports.
     SecurityGroupId, "sg-"
 );

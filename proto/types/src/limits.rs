@@ -277,9 +277,20 @@ pub const CD_DRIVES: usize = 2;
 pub const RESCUE_DISK_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Viewers of one screen. QEMU encodes the picture for each of them.
 pub const SCREEN_VIEWERS_MAX: usize = 4;
-/// MTU of guest interfaces. WireGuard takes 80 of the usual 1500 bytes and VXLAN 50. A larger value
-/// would fragment packets between hosts.
-pub const GUEST_MTU: u32 = 1370;
+/// Bytes that WireGuard (80) and VXLAN (50) add to a guest's packet between hosts.
+pub const OVERLAY_BYTES: u32 = 130;
+/// MTU of guest interfaces on links of the usual 1500 bytes.
+pub const GUEST_MTU: u32 = 1500 - OVERLAY_BYTES;
+/// IPv6 needs 1280 bytes.
+pub const LINK_MTU_MIN: u32 = 1280 + OVERLAY_BYTES;
+/// The usual size of jumbo frames.
+pub const LINK_MTU_MAX: u32 = 9000;
+/// Each is a rule that the first packet of a connection passes.
+pub const EXPOSED_PORTS_PER_NETWORK_MAX: usize = 500;
+pub const EXPOSED_PORTS_PER_LAUNCH_MAX: usize = 8;
+/// Of port ranges, of IPv6 prefixes and of external networks. Every network's settings list them.
+pub const UPLINK_ENTRIES_MAX: usize = 64;
+pub const BANDWIDTH_MBIT_MAX: u32 = 100_000;
 
 /// Invitations of one project that have not expired, also used ones. Each can send a mail to anyone.
 pub const INVITATIONS_PER_PROJECT_MAX: usize = 50;

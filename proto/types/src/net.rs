@@ -159,7 +159,29 @@ impl FromStr for Ipv4Prefix {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IpPrefix(IpNet);
 
+impl From<IpAddr> for IpPrefix {
+    fn from(address: IpAddr) -> Self {
+        Self(address.into())
+    }
+}
+
+impl From<Ipv4Prefix> for IpPrefix {
+    fn from(range: Ipv4Prefix) -> Self {
+        Self::around(range.address(), range.length())
+    }
+}
+
 impl IpPrefix {
+    /// The range of this length that contains the address. Too great a length gives the address.
+    pub fn around(address: impl Into<IpAddr>, length: u8) -> Self {
+        let address = address.into();
+        Self(IpNet::new(address, length).map_or(address.into(), |it| it.trunc()))
+    }
+
+    pub fn contains(self, other: Self) -> bool {
+        self.0.contains(&other.0)
+    }
+
     pub fn address(self) -> IpAddr {
         self.0.addr()
     }
@@ -256,6 +278,54 @@ pub fn network_prefix_v6(network: crate::NetworkId) -> Ipv6Addr {
 pub fn address_v6(network: crate::NetworkId, address: Ipv4Addr) -> Ipv6Addr {
     let prefix = network_prefix_v6(network).to_bits();
     Ipv6Addr::from_bits(prefix | u128::from(address.to_bits()))
+}
+
+/// An operator's /64. A guest's address in it consists of the byte 0x4c, its network's number and
+/// its IPv4 address, so it needs no allocation and leaves the rest of the prefix to the operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
+pub struct PublicPrefix(#[n(0)] pub u64);
+
+impl PublicPrefix {
+    pub fn of(address: Ipv6Addr) -> Self {
+        Self((address.to_bits() >> 64) as u64)
+    }
+
+    pub fn address(self, network_number: u32, address: Ipv4Addr) -> Ipv6Addr {
+        let network = u128::from(0x4c << 24 | network_number);
+        Ipv6Addr::from_bits(
+            u128::from(self.0) << 64 | network << 32 | u128::from(address.to_bits()),
+        )
+    }
+
+    pub fn whole(self) -> IpPrefix {
+        IpPrefix::around(self.guests().address(), 64)
+    }
+
+    /// The part that guests' addresses lie in.
+    pub fn guests(self) -> IpPrefix {
+        IpPrefix::around(self.network(0).address(), 72)
+    }
+
+    pub fn network(self, number: u32) -> IpPrefix {
+        self.subnet(number, Ipv4Prefix::fixed([0; 4], 0))
+    }
+
+    pub fn subnet(self, network_number: u32, range: Ipv4Prefix) -> IpPrefix {
+        IpPrefix::around(
+            self.address(network_number, range.address()),
+            96 + range.length(),
+        )
+    }
+}
+
+/// Whether the kernel takes this name for an interface, and it means nothing in a path or a rule.
+pub fn is_interface_name(name: &str) -> bool {
+    name.len() <= 15
+        && name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name
+            .bytes()
+            .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
 }
 
 /// The address of a host inside guest networks, computed from its overlay address.

@@ -180,6 +180,7 @@ pub fn launch(project: ProjectId, ssh_keys: Vec<SshKeyId>, instances: Vec<NewIns
         security_groups: Vec::new(),
         image_named: None,
         options: None,
+        expose: None,
     })
 }
 

@@ -40,7 +40,11 @@ impl Probe {
     /// Compiles each version of the source once, and keeps the result beside the test executable.
     pub fn build(cloud: &Cloud) -> anyhow::Result<Self> {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("guest/probe.rs");
-        let name = format!("probe-{:x}", Sha256::digest(fs::read(&source)?));
+        let text = [
+            fs::read(&source)?,
+            fs::read(source.with_file_name("raw.rs"))?,
+        ];
+        let name = format!("probe-{:x}", Sha256::digest(text.concat()));
         let cached = std::env::current_exe()?.with_file_name(name);
         let path = cloud.scratch().join("probe");
         if cached.exists() {

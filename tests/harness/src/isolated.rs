@@ -72,6 +72,12 @@ pub fn shell(script: &str) -> anyhow::Result<String> {
     run(Command::new("sh").args(["-ec", script]))?.ok()
 }
 
+/// Like [`shell`], in a node's network namespace.
+pub fn on_node(cloud: &crate::Cloud, node: &str, script: &str) -> anyhow::Result<String> {
+    let namespace = format!("--net=/proc/{}/ns/net", cloud.process(node)?.pid);
+    run(Command::new("nsenter").args([&namespace, "sh", "-ec", script]))?.ok()
+}
+
 fn reserve_subnets() -> anyhow::Result<(u8, File)> {
     for index in SUBNETS.step_by(CLUSTERS) {
         let lock = File::create(std::env::temp_dir().join(format!("nube-subnet-{index}.lock")))?;

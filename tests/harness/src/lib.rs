@@ -21,7 +21,7 @@ pub use cloud::{Cloud, Size, image, micro_image};
 pub use cloudctl::{Cloudctl, PATIENCE};
 pub use host::{Leftovers, Process, guest_of, machines, shim_of, tpm_of};
 pub use internet::Internet;
-pub use isolated::{hide_own_cluster, isolated, shell};
+pub use isolated::{hide_own_cluster, isolated, on_node, shell};
 pub use run::{Finished, eventually, run, within};
 pub use scratch::Scratch;
 pub use workload::Workload;

@@ -107,6 +107,8 @@ pub const SOMETIMES: &[&str] = &[
     "a default route was set",
     "a subnet got a route table",
     "a route table was deleted",
+    "a port was exposed",
+    "the uplink was changed",
     "a type alias was changed",
     "an instance was launched in a network without a first subnet",
     "an instance got a public address at launch",

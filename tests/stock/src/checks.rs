@@ -8,3 +8,4 @@ pub mod init;
 pub mod join;
 pub mod moves;
 pub mod power;
+pub mod uplink;

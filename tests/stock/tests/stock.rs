@@ -1,7 +1,9 @@
 //! The scenarios: from the package to running guests, on stock Debian hosts.
 
 use anyhow::Result;
-use nube_stock_tests::checks::{catalog, containers, firewall, guests, init, join, moves, power};
+use nube_stock_tests::checks::{
+    catalog, containers, firewall, guests, init, join, moves, power, uplink,
+};
 use nube_stock_tests::{Hardware, Host, Lan, Release, Scenario, VM, guide, outside};
 
 const ONLINE: Hardware = Hardware {
@@ -17,6 +19,17 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
     let host = &mut debian_12(&mut test)?;
     first_instances(&mut test, host)?;
     test.check("fast devices", host, guests::new_vm_has_fast_devices);
+    test.finish()
+}
+
+#[test]
+#[ignore = "suite stock_uplink"]
+fn debian_12_connects_guests_to_a_vlan() -> Result<()> {
+    let mut test = Scenario::start()?;
+    let host = &mut debian_12(&mut test)?;
+    test.require("guide: the first instances", host, guide::first_instances)?;
+    test.require("a VLAN", host, uplink::client_reaches_guest_in_vlan)?;
+    test.check("port and IPv6", host, uplink::client_reaches_port_and_ipv6);
     test.finish()
 }
 

@@ -30,6 +30,12 @@ fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
         layer_sha256: spec.image.layer.unwrap_or_default().0,
         network_id: spec.port.network.to_string(),
         address: spec.port.address.to_string(),
+        mtu: spec.port.mtu.into(),
+        ipv6_address: spec
+            .port
+            .address_v6
+            .map(|it| it.to_string())
+            .unwrap_or_default(),
         mac_address: spec.port.mac.to_vec().into(),
         hardware: Some(spec.hardware.into()),
         has_root_volume: spec.root_volume.is_some(),

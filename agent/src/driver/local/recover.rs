@@ -19,6 +19,16 @@ use crate::sandbox::record;
 use crate::sandbox::record::Record;
 use crate::volume::ceph;
 
+pub(super) fn held_uids(instances: &std::path::Path) -> io::Result<BTreeMap<InstanceId, u32>> {
+    // A record that cannot be read is reported by `recover`.
+    let uid = |id| Some((id, record::Directory::of(instances, id).read().ok()??.uid));
+    Ok(record::list(instances)?
+        .0
+        .into_iter()
+        .filter_map(uid)
+        .collect())
+}
+
 fn fault(error: io::Error) -> DriverError {
     DriverError::host("recover", error)
 }

@@ -17,6 +17,7 @@ use crate::host::namespace;
 use crate::network::scratch::Scratch;
 use crate::network::tenant;
 use crate::runtime::qemu::boot_snapshot::CGROUP as BUILDER;
+use crate::sandbox::record::Directory;
 use crate::sandbox::watch::GuestExit;
 use crate::sandbox::{Fence, socket};
 

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_types::net::Ipv4Prefix;
+use nube_types::net::IpPrefix;
 
 use super::guest::listen;
 use super::{Lab, WORLD};
@@ -60,7 +60,7 @@ async fn a_network_that_the_operator_closed_is_not_reached() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
     let server = listen(&lab.outside, 7000).await;
-    let world = Ipv4Prefix::around(WORLD, 24);
+    let world = IpPrefix::around(WORLD, 24);
     for closed in [vec![], vec![world], vec![]] {
         // The agent starts again, with this list in its configuration.
         let is_open = closed.is_empty();

@@ -184,6 +184,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
             local: true,
             groups: vec![group],
             image: None,
+            bandwidth_mbit: 0,
         };
         (*instance, known)
     };
@@ -204,6 +205,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
         project: None,
+        outside: Default::default(),
     }
 }
 
@@ -273,10 +275,10 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
     networks.ensure(&ports).await.expect("again");
     let guests: BTreeMap<_, _> = ports.clone().into();
     // Without a policy a guest is answered by its host, and nothing passes.
-    let closed = Closed {
-        ranges: networks.closed().await.expect("the host's addresses"),
-        except: BTreeSet::new(),
-    };
+    let closed = networks
+        .closed(BTreeSet::new())
+        .await
+        .expect("the host's addresses");
     let (policy, apply) = (open(&ports), async |spec| {
         networks
             .apply(3, spec, None, &guests, &closed)
@@ -397,6 +399,7 @@ async fn a_revoked_rule_goes_even_if_a_route_fails() {
     let closed = Closed {
         ranges: Vec::new(),
         except: BTreeSet::new(),
+        always: Vec::new(),
     };
     let (allowed, mut revoked) = (open(&ports), open(&ports));
     revoked.groups.values_mut().for_each(Vec::clear);

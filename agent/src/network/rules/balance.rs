@@ -9,9 +9,15 @@ use super::super::spec::{ElasticTarget, ListenerSpec, LoadBalancerSpec, Protocol
 use super::{Policy, TAP_PATTERN};
 use crate::host::nft::Rules;
 use crate::host::nft::word::{
-    accept, back, concat, differs, drop, first_destination, from_link, matches, meta, payload,
-    text, to_link, translated,
+    accept, back, between, concat, differs, drop, first_destination, from_link, goto, lookup,
+    matches, meta, payload, text, to_link, translated,
 };
+
+/// The chain that gives a balanced flow this host's address.
+pub(super) const HIDE: &str = "hide_client";
+/// Flows from the internet get these source ports, by which a target's host meters them. Others get
+/// higher ones, as they usually did from older agents.
+pub(super) const INTERNET_PORTS: (u16, u16) = (1024, 32767);
 
 /// A balancer with every address that leads to it.
 pub(super) fn all<'a>(
@@ -23,7 +29,11 @@ pub(super) fn all<'a>(
         let public = spec.elastic.iter().filter(|(_, to)| leads(to.target));
         let public = public.filter(|_| spec.internet_gateway);
         let mut addresses = vec![balancer.address];
-        addresses.extend(public.map(|(address, _)| *address));
+        addresses.extend(
+            public
+                .map(|(address, _)| *address)
+                .filter(|it| *it != balancer.address),
+        );
         (addresses, balancer)
     })
 }
@@ -127,20 +137,24 @@ pub(super) fn refuse(rules: &mut Rules) {
     rules.rule(chain, vec![theirs(), drop()]);
 }
 
-/// Sends each new flow to a random target that is not draining.
+/// A random target that is not draining, if there is one.
+pub(super) fn pick(policy: &Policy<'_>, balancer: &LoadBalancerSpec) -> Option<Value> {
+    let taking = balancer.targets.iter().filter(|(_, takes_new)| **takes_new);
+    let taking = taking.filter_map(|(id, _)| policy.spec.ports.get(id));
+    let targets = Vec::from_iter(
+        taking
+            .enumerate()
+            .map(|(number, port)| json!([number, port.address])),
+    );
+    let random = json!({ "numgen": { "mode": "random", "mod": targets.len(), "offset": 0 } });
+    (!targets.is_empty()).then(|| lookup(random, targets))
+}
+
 pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     for (addresses, balancer) in all(policy) {
-        let taking = balancer.targets.iter().filter(|(_, takes_new)| **takes_new);
-        let taking = taking.filter_map(|(id, _)| policy.spec.ports.get(id));
-        let targets: Vec<Value> = (0..)
-            .zip(taking)
-            .map(|(number, port): (u32, _)| json!([number, port.address.to_string()]))
-            .collect();
-        if targets.is_empty() {
+        let Some(target) = pick(policy, balancer) else {
             continue;
-        }
-        let random = json!({ "numgen": { "mode": "random", "mod": targets.len(), "offset": 0 } });
-        let target = json!({ "map": { "key": random, "data": { "set": targets } } });
+        };
         for listener in &balancer.listeners {
             for address in &addresses {
                 let port = listener.target_port;
@@ -163,7 +177,16 @@ pub(super) fn hide_asker(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let gateway = policy.spec.subnets.first().map(|subnet| subnet.gateway);
     if let Some(own) = policy.transit().or(gateway) {
         let theirs = matches(first_destination(), json!("@balancers"));
-        let snat = json!({ "snat": { "family": "ip", "addr": own.to_string() } });
-        rules.rule(chain, vec![translated(), theirs, snat]);
+        rules.rule(chain, vec![translated(), theirs, goto(HIDE)]);
+        rules.chain(HIDE);
+        let snat = |(first, last)| json!({ "snat": { "family": "ip", "addr": own, "port": between(first, last) } });
+        for word in ["tcp", "udp"] {
+            let is = || matches(meta("l4proto"), json!(word));
+            rules.rule(
+                HIDE,
+                vec![is(), from_link(super::UPLINK), snat(INTERNET_PORTS)],
+            );
+            rules.rule(HIDE, vec![is(), snat((INTERNET_PORTS.1 + 1, u16::MAX))]);
+        }
     }
 }

@@ -12,11 +12,11 @@ use nube_types::net::{LINK_LOCAL, METADATA, METADATA_V6, RESOLVER, TRANSIT};
 use serde_json::{Value, json};
 
 use super::super::spec::{NetworkPortSpec, NetworkSpec, Peer, Protocol, RuleSpec};
-use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance};
+use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance, outside};
 use crate::host::nft::word::{
-    accept, any_of, back, concat, count, differs, direction, drop, established, first_destination,
-    from_link, goto, invalid, jump, matches, meta, payload, prefix, state, text, to_link,
-    translated,
+    accept, any_of, assign, back, between, concat, count, differs, direction, drop, established,
+    first_destination, from_link, goto, invalid, jump, matches, meta, payload, prefix, state, text,
+    to_link, translated,
 };
 use crate::host::nft::{Element, Rules};
 
@@ -42,6 +42,7 @@ pub fn input(rules: &mut Rules) {
     rules.base_chain(chain, "filter", "input", 0, "drop");
     rules.rule(chain, vec![established(), accept()]);
     rules.rule(chain, vec![from_link("lo"), accept()]);
+    rules.rule(chain, crate::network::firewall::neighbour_discovery(UPLINK));
     let mut guests = |mut statements: Vec<Value>| {
         statements.insert(0, from_link(TAP_PATTERN));
         statements.push(accept());
@@ -87,9 +88,9 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
         rules.verdicts(name, &["ifname"], elements);
     }
     let marked = || json!({ "ct": { "key": "mark" } });
-    let mark = json!({ "mangle": { "key": marked(), "value": generation } });
-    first_packets(rules, &mark, local.keys());
-    answers(rules, &mark);
+    let mark = assign(marked(), json!(generation));
+    first_packets(rules, &mark, policy);
+    answers(rules, &mark, policy);
     if policy.spec.subnets.iter().any(|it| it.private) {
         // Between the internet and a private subnet, only a load balancer's flows pass.
         rules.chain("private");
@@ -132,18 +133,40 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     rules.rule(chain, vec![goto("answer")]);
 }
 
+/// Evaluates the security groups of both ends, and accepts the flow.
+fn groups(rules: &mut Rules, way: &str, maps: [&str; 2], mark: &Value) {
+    let chain = &format!("groups_{way}");
+    rules.chain(chain);
+    for (link, map) in ["iifname", "oifname"].into_iter().zip(maps) {
+        rules.rule(
+            chain,
+            vec![json!({ "vmap": { "key": meta(link), "data": map } })],
+        );
+    }
+    rules.rule(chain, vec![mark.clone(), accept()]);
+    rules.rule(way, vec![goto(chain)]);
+}
+
+/// Lets load balancers, and then the ways in from outside, take their flows.
+fn entries(rules: &mut Rules, policy: &Policy<'_>, way: &str, mark: &Value) {
+    rules.rule(way, vec![translated(), jump(&format!("balanced_{way}"))]);
+    if outside::is_used(policy) {
+        outside::admit(rules, policy, way, mark);
+        rules.rule(way, vec![jump(&format!("outside_{way}"))]);
+    }
+}
+
 /// Rules for the original direction of a flow.
-fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item = &'a String>) {
-    let vmap = |link: &str, map: &str| json!({ "vmap": { "key": meta(link), "data": map } });
+fn first_packets(rules: &mut Rules, mark: &Value, policy: &Policy<'_>) {
     let chain = "first";
     rules.chain(chain);
     // All guests of the host share one conntrack table.
-    for tap in taps {
+    for tap in policy.local().keys() {
         let over = json!({ "ct count": { "val": FLOWS_PER_GUEST_MAX, "inv": true } });
         rules.rule(chain, vec![from_link(tap), over, count("flows"), drop()]);
     }
-    rules.rule(chain, vec![translated(), jump("balanced_first")]);
-    // From the internet, accept only traffic to elastic addresses.
+    entries(rules, policy, chain, mark);
+    // From the internet, accept otherwise only traffic to elastic addresses.
     let there = concat(vec![first_destination(), payload("ip", "daddr")]);
     let there = differs(there, json!("@elastic_pairs"));
     rules.rule(chain, vec![from_link(UPLINK), there, drop()]);
@@ -186,9 +209,7 @@ fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item =
         chain,
         vec![from_link(OVERLAY), from_host, goto("transit_first")],
     );
-    rules.rule(chain, vec![vmap("iifname", "@leaving")]);
-    rules.rule(chain, vec![vmap("oifname", "@entering")]);
-    rules.rule(chain, vec![mark.clone(), accept()]);
+    groups(rules, chain, ["@leaving", "@entering"], mark);
     rules.chain("transit_first");
     let pair = concat(vec![
         meta("l4proto"),
@@ -202,11 +223,10 @@ fn first_packets<'a>(rules: &mut Rules, mark: &Value, taps: impl Iterator<Item =
 }
 
 /// The other direction: the same rules, mirrored.
-fn answers(rules: &mut Rules, mark: &Value) {
-    let vmap = |link: &str, map: &str| json!({ "vmap": { "key": meta(link), "data": map } });
+fn answers(rules: &mut Rules, mark: &Value, policy: &Policy<'_>) {
     let chain = "answer";
     rules.chain(chain);
-    rules.rule(chain, vec![translated(), jump("balanced_answer")]);
+    entries(rules, policy, chain, mark);
     let there = concat(vec![first_destination(), payload("ip", "saddr")]);
     let there = differs(there, json!("@elastic_pairs"));
     rules.rule(chain, vec![to_link(UPLINK), there, drop()]);
@@ -218,9 +238,7 @@ fn answers(rules: &mut Rules, mark: &Value) {
         chain,
         vec![to_link(OVERLAY), to_host, goto("transit_answer")],
     );
-    rules.rule(chain, vec![vmap("iifname", "@entered")]);
-    rules.rule(chain, vec![vmap("oifname", "@left")]);
-    rules.rule(chain, vec![mark.clone(), accept()]);
+    groups(rules, chain, ["@entered", "@left"], mark);
     rules.chain("transit_answer");
     let pair = concat(vec![
         meta("l4proto"),
@@ -375,11 +393,7 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
         statements.extend(protocol.map(|word| matches(meta("l4proto"), json!(word))));
         statements.extend(numbers(rule.protocol, family, mirrored));
         if let (Some((first, last)), Some(word)) = (rule.ports, protocol) {
-            let ports = match first == last {
-                true => json!(first),
-                false => json!({ "range": [first, last] }),
-            };
-            statements.push(matches(payload(word, port), ports));
+            statements.push(matches(payload(word, port), between(first, last)));
         }
         statements.push(back());
         statements

@@ -2,24 +2,29 @@
 //! created once and never replaced, so elements keep their counts while others come and go.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use nube_types::net::TRANSIT;
 use serde_json::{Value, json};
 
-use super::UPLINK;
+use super::{UPLINK, balance, outside};
 use crate::host::nft::Rules;
-use crate::host::nft::word::{from_link, matches, payload, to_link};
+use crate::host::nft::word::{between, from_link, matches, payload, to_link, within};
 
 /// Name of the table, in the family `inet`.
 pub const TABLE: &str = "nube_meter";
 const LIFE_PREFIX: &str = "life_";
 const SETS: [&str; 2] = ["bytes_out", "bytes_in"];
+/// A guest's IPv6 address ends in its IPv4 address, and only that end is stored.
+const SETS_V6: [&str; 2] = ["bytes_out_6", "bytes_in_6"];
 
 /// What was counted since the table was made.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reading {
     /// Id of this instance of the table. Counters restart when it changes.
     pub life: String,
+    /// The table has its [`extension`].
+    pub is_extended: bool,
     /// From and to each guest, in bytes.
     pub bytes: BTreeMap<Ipv4Addr, (u64, u64)>,
 }
@@ -45,6 +50,40 @@ pub fn create(life: u64) -> Value {
     rules.commands()
 }
 
+/// Adds what 0.2.0 did not count to a table with these guests: IPv6, and traffic that reaches the
+/// internet through another host.
+pub fn extension<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
+    let mut rules = Rules::extending("inet", TABLE);
+    let ways = [
+        (to_link(UPLINK), "saddr", "daddr", "dport"),
+        (from_link(UPLINK), "daddr", "saddr", "sport"),
+    ];
+    for (way, (uplink, own, other, port)) in ways.into_iter().enumerate() {
+        rules.counting_set(SETS_V6[way], "ipv6_addr");
+        let v4 = || matches(payload("ip", own), json!(format!("@{}", SETS[way])));
+        let v6 = || {
+            matches(
+                json!({ "&": [payload("ip6", own), "::ffff:ffff"] }),
+                json!(format!("@{}", SETS_V6[way])),
+            )
+        };
+        let ([overlay, mark], (first, last)) = (&outside::relayed()[way], balance::INTERNET_PORTS);
+        let is_client = matches(payload("th", port), between(first, last));
+        rules.rule("to_forward", vec![uplink, v6()]);
+        rules.rule("to_forward", vec![overlay.clone(), mark.clone(), v4()]);
+        rules.rule("to_forward", vec![overlay.clone(), mark.clone(), v6()]);
+        rules.rule(
+            "to_forward",
+            vec![overlay.clone(), within(other, TRANSIT), is_client, v4()],
+        );
+    }
+    let mut all = rules.commands();
+    if let Value::Array(commands) = &mut all["nftables"] {
+        commands.extend(guests.flat_map(|it| change("add", it)));
+    }
+    all
+}
+
 /// The query whose result [`read`] parses.
 pub fn question() -> Value {
     json!({ "nftables": [{ "list": { "table": { "family": "inet", "name": TABLE } } }] })
@@ -60,18 +99,20 @@ pub fn read(answer: &[Value]) -> Reading {
             life.clone_into(&mut reading.life);
         }
         let set = &entry["set"];
-        let out = match set["name"].as_str() {
-            Some("bytes_out") => true,
-            Some("bytes_in") => false,
-            _ => continue,
-        };
+        let name = set["name"].as_str().unwrap_or_default();
+        let out = name.starts_with(SETS[0]);
+        reading.is_extended |= SETS_V6.contains(&name);
         for element in set["elem"].as_array().into_iter().flatten() {
             let element = &element["elem"];
             let address = element["val"].as_str().and_then(|text| text.parse().ok());
             let bytes = element["counter"]["bytes"].as_u64();
             if let (Some(address), Some(bytes)) = (address, bytes) {
+                let address = match address {
+                    IpAddr::V4(it) => it,
+                    IpAddr::V6(it) => Ipv4Addr::from_bits(it.to_bits() as u32),
+                };
                 let counts = reading.bytes.entry(address).or_default();
-                *(if out { &mut counts.0 } else { &mut counts.1 }) = bytes;
+                *(if out { &mut counts.0 } else { &mut counts.1 }) += bytes;
             }
         }
     }
@@ -84,13 +125,17 @@ pub fn addition<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
     json!({ "nftables": commands })
 }
 
-fn change(verb: &str, address: &Ipv4Addr) -> [Value; 2] {
-    SETS.map(|name| {
-        let element = json!({
-            "family": "inet", "table": TABLE, "name": name, "elem": [address.to_string()],
-        });
-        json!({ verb: { "element": element } })
-    })
+fn change(verb: &str, address: &Ipv4Addr) -> impl Iterator<Item = Value> {
+    let v6 = SETS_V6.map(|it| (it, IpAddr::V6(address.to_ipv6_compatible())));
+    SETS.map(|it| (it, IpAddr::V4(*address)))
+        .into_iter()
+        .chain(v6)
+        .map(move |(name, address)| {
+            let element = json!({
+                "family": "inet", "table": TABLE, "name": name, "elem": [address.to_string()],
+            });
+            json!({ verb: { "element": element } })
+        })
 }
 
 /// Commands that make the table count exactly these guests; `None` if it already does.

@@ -35,13 +35,20 @@ pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
         let to_itself = matches(ends, any_of(policy.elastic().map(own).collect()));
         rules.rule(chain, vec![to_itself, snat]);
     }
-    if policy.spec.internet_gateway {
+    if policy.spec.internet_gateway && policy.spec.outside.ways.lan.is_none() {
         let announced = policy.elastic().filter(|(_, _, announced)| *announced);
         let outward = announced.map(|(public, private, _)| (private, public));
         if let Some(snat) = translation("snat", "saddr", outward) {
             rules.rule(chain, vec![to_link(UPLINK), snat]);
         }
-        rules.rule(chain, vec![to_link(UPLINK), masquerade()]);
+        rules.rule(
+            chain,
+            vec![
+                to_link(UPLINK),
+                matches(meta("nfproto"), json!("ipv4")),
+                masquerade(),
+            ],
+        );
     }
 }
 

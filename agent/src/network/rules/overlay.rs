@@ -7,15 +7,17 @@ use nube_types::net::{transit_address, transit_mac};
 use serde_json::json;
 
 use super::OVERLAY;
-use crate::host::nft::word::{accept, concat, count, drop, mac, matches, payload, text};
+use crate::host::nft::word::{
+    accept, assign, concat, count, drop, mac, matches, meta, payload, text,
+};
 use crate::host::nft::{Element, Rules, Table};
 use crate::network::spec::NetworkPortSpec;
 
 /// Name of the table, in the family `netdev`.
 pub const TABLE: &str = "nube_overlay";
 
-/// The rules without their sources.
-pub fn table() -> Table {
+/// The rules without their sources. An edge also sends as any client outside.
+pub fn table(edges: impl Iterator<Item = Ipv4Addr>) -> Table {
     let mut rules = Rules::replacing("netdev", TABLE);
     rules.counter("fenced");
     rules.filled_set("sources_4", &["ether_addr", "ipv4_addr"]);
@@ -24,6 +26,17 @@ pub fn table() -> Table {
     for (family, set) in [("ip", "@sources_4"), ("ip6", "@sources_6")] {
         let source = concat(vec![payload("ether", "saddr"), payload(family, "saddr")]);
         rules.rule("c_in", vec![matches(source, json!(set)), accept()]);
+    }
+    for edge in edges {
+        let mark = assign(meta("mark"), json!(super::outside::FROM_EDGE));
+        rules.rule(
+            "c_in",
+            vec![
+                matches(payload("ether", "saddr"), mac(transit_mac(edge))),
+                mark,
+                accept(),
+            ],
+        );
     }
     rules.rule("c_in", vec![count("fenced"), drop()]);
     rules.finish()

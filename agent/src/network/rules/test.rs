@@ -32,6 +32,7 @@ fn port(last: u8, host: Ipv4Addr) -> NetworkPortSpec {
         local: host == OWN,
         groups: vec![GROUP],
         image: None,
+        bandwidth_mbit: 0,
     }
 }
 
@@ -62,6 +63,7 @@ fn spec() -> NetworkSpec {
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
         project: None,
+        outside: Default::default(),
     }
 }
 

@@ -24,6 +24,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
         local: true,
         groups: Vec::new(),
         image: None,
+        bandwidth_mbit: 0,
     };
     NetworkSpec {
         id: port.network,
@@ -42,6 +43,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
         elastic: BTreeMap::new(),
         load_balancers: BTreeMap::new(),
         project: None,
+        outside: Default::default(),
     }
 }
 

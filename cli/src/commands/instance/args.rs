@@ -82,6 +82,10 @@ pub struct Launch {
     #[arg(long)]
     pub no_public_address: bool,
 
+    /// Give this port a public address and port, as `cloudctl expose` does. Up to 8 times.
+    #[arg(long, value_name = "PORT", value_delimiter = ',')]
+    pub expose: Vec<String>,
+
     /// Use only this node. Requires the cluster admin role.
     #[arg(long, value_name = "NODE", add = complete::names("node"))]
     pub node: Option<String>,

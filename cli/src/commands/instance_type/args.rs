@@ -69,4 +69,7 @@ pub struct Create {
     /// Limit the MiB per second of a VM's own disk, 1 to 1000000.
     #[arg(long, value_name = "N", conflicts_with = "containers")]
     pub disk_mib_per_second: Option<u32>,
+    /// Limit the network traffic in each direction, 1 to 100000 Mbit/s.
+    #[arg(long, value_name = "N")]
+    pub bandwidth_mbit: Option<u32>,
 }

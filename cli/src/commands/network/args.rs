@@ -93,7 +93,7 @@ pub enum Subnet {
         #[command(flatten)]
         place: Place,
     },
-    /// Change whether later launches in a subnet get a public address.
+    /// Change whether later launches in a subnet get a public IPv4 or IPv6 address.
     #[command(group = ArgGroup::new("change").required(true))]
     Update {
         /// Id, or name within the network.
@@ -105,6 +105,12 @@ pub enum Subnet {
         /// Give a public address only to launches that ask for one.
         #[arg(long, group = "change")]
         no_public_addresses: bool,
+        /// Give each new instance a global IPv6 address. Its security groups still apply.
+        #[arg(long, group = "change")]
+        public_ipv6: bool,
+        /// Give new instances only a private IPv6 address.
+        #[arg(long, group = "change")]
+        no_public_ipv6: bool,
         #[command(flatten)]
         place: Place,
     },

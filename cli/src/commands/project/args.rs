@@ -149,4 +149,8 @@ pub struct Quota {
     /// Elastic and ephemeral addresses, at least 1.
     #[arg(long, value_name = "N", value_parser = parse_addresses)]
     pub addresses: Option<u64>,
+
+    /// Exposed ports, at least 1.
+    #[arg(long, value_name = "N", value_parser = parse_addresses)]
+    pub exposed_ports: Option<u64>,
 }

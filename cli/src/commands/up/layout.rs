@@ -71,6 +71,10 @@ impl LocalCluster {
         format!("10.213.{}.0", self.subnet_index)
     }
 
+    pub fn first_node(&self) -> String {
+        format!("10.213.{}.11", self.subnet_index)
+    }
+
     /// Checks this host's firewall. Agents reach the controllers, and guests the internet, through
     /// a bridge that `cloud-agent testbed` names `nub…`.
     pub fn firewall_problems(&self) -> Vec<nube_os::problem::Problem> {

@@ -27,7 +27,7 @@ type Limit = (
     fn(&mut Quota) -> &mut u64,
 );
 
-const LIMITS: [Limit; 8] = [
+const LIMITS: [Limit; 9] = [
     ("instances", "Instances", "--instances", |it| {
         &mut it.instances
     }),
@@ -43,6 +43,9 @@ const LIMITS: [Limit; 8] = [
     }),
     ("addresses", "Addresses", "--addresses", |it| {
         &mut it.addresses
+    }),
+    ("exposed_ports", "Exposed ports", "--exposed-ports", |it| {
+        &mut it.exposed_ports
     }),
 ];
 
@@ -208,7 +211,7 @@ async fn set_quota(visit: Visit) -> Result<Done> {
     let mut quota = project.quota.unwrap_or_default();
     for (name, _, _, place) in LIMITS {
         let parser = match name {
-            "addresses" => quota::parse_addresses,
+            "exposed_ports" | "addresses" => quota::parse_addresses,
             _ if is_size(name) => quota::parse_size,
             _ => quota::parse_count,
         };

@@ -36,6 +36,7 @@ const TENANT: &[(&str, &[Entry])] = &[
             ("Route tables", "/route-tables"),
             ("Firewall", "/firewall"),
             ("Addresses", "/addresses"),
+            ("Exposed ports", "/exposed-ports"),
             ("Load balancers", "/load-balancers"),
         ],
     ),
@@ -55,6 +56,7 @@ const OPERATOR: (&str, &[Entry]) = (
     &[
         ("Hosts", "/hosts"),
         ("Controllers", "/controllers"),
+        ("Uplink", "/uplink"),
         ("Health", "/health"),
         ("Projects", "/projects"),
     ],
@@ -83,7 +85,7 @@ pub fn place_of(kind: &str, id: &str) -> String {
         "invoice" => own("/bill/invoices"),
         "project" => base_of(id),
         "customer" => base_of(id) + "/customer",
-        "snapshot" | "ssh_key" | "gateway" | "route_table" => {
+        "snapshot" | "ssh_key" | "gateway" | "route_table" | "exposed_port" => {
             format!("/{}s", kind.replace('_', "-"))
         }
         "subnet" => "/networks".to_owned(),

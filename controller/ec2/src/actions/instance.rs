@@ -44,6 +44,7 @@ pub const STATUSES: Listing = Listing {
 };
 
 pub const RESERVATION: &str = "aws:reservation";
+pub const PREFERENCE: &str = "aws:capacity-reservation";
 pub const KEY_NAME: &str = "aws:key-name";
 pub const CLIENT_TOKEN: &str = "aws:client-token";
 
@@ -206,6 +207,12 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         blockDeviceMapping: related.devices_of(instance),
         clientToken: instance.labels.get(CLIENT_TOKEN),
         ebsOptimized: false,
+        // Terraform replaces an instance that does not show what its launch asked for.
+        enclaveOptions: xml! { enabled: false },
+        hibernationOptions: xml! { configured: false },
+        capacityReservationSpecification: xml! {
+            capacityReservationPreference: tags::attribute(&instance.labels, PREFERENCE, "open"),
+        },
         cpuOptions: xml! { coreCount: instance.vcpus, threadsPerCore: "1" },
         metadataOptions: xml! {
             state: "applied", httpEndpoint: "enabled", httpTokens: "required",
@@ -222,6 +229,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         vpcId: VPC.of(&instance.network_id),
         subnetId: &instance.subnet_id,
         privateIpAddress: &instance.private_ip,
+        ipv6Address: instance.public_ipv6.then_some(&instance.ipv6),
         privateDnsName: interface::dns_name(instance),
         ipAddress: some(&instance.elastic_address),
         sourceDestCheck: true,

@@ -57,6 +57,7 @@ pub fn show(
         interfaceType: "interface",
         macAddress: &instance.mac_address,
         sourceDestCheck: true,
+        ipv6AddressesSet: list(instance.public_ipv6.then(|| xml! { ipv6Address: &instance.ipv6 })),
         groupSet: related.groups_of(instance),
         attachment: xml! {
             attachmentId: format!("eni-attach-{}", digits(&instance.id)),

@@ -34,7 +34,7 @@ fn show(call: &Call<'_>, subnet: &v1::Subnet, first_zone: &str, is_default: bool
         availabilityZoneId: zone,
         defaultForAz: is_default && digits(&subnet.id) == digits(&subnet.network_id),
         mapPublicIpOnLaunch: subnet.public_addresses,
-        assignIpv6AddressOnCreation: false,
+        assignIpv6AddressOnCreation: subnet.public_ipv6,
         ipv6CidrBlockAssociationSet: EMPTY,
         ipv6Native: false,
         enableDns64: false,
@@ -88,11 +88,22 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let (params, subnet) = (&call.params, call.params.id("SubnetId", &SUBNET)?);
-    params.only(&[
-        ("AssignIpv6AddressOnCreation.Value", "false"),
-        ("EnableDns64.Value", "false"),
-    ])?;
-    match params.flag("MapPublicIpOnLaunch.Value")? {
+    params.only(&[("EnableDns64.Value", "false")])?;
+    let ipv6 = params.flag("AssignIpv6AddressOnCreation.Value")?;
+    let addresses = params.flag("MapPublicIpOnLaunch.Value")?;
+    // Like EC2, a call changes one attribute.
+    if addresses.is_some() {
+        params.only(&[("AssignIpv6AddressOnCreation.Value", "false")])?;
+    }
+    match addresses {
+        None if let Some(public_ipv6) = ipv6 => {
+            call.change(v1::SetSubnetPublicIpv6Request {
+                subnet,
+                public_ipv6,
+                ..Default::default()
+            })
+            .await
+        }
         Some(public_addresses) => {
             call.change(v1::SetSubnetPublicAddressesRequest {
                 subnet,

@@ -96,16 +96,7 @@ fn record(
             "boots from a volume; discard it, and adopt that volume",
         ));
     }
-    let sizes = state.instance_types.iter().filter(|it| {
-        (it.vcpus, it.memory.0) == (held.vcpus, held.memory_mib)
-            && it.for_containers == image.is_for_containers()
-            && it.disk.0 <= held.disk_mib
-    });
-    let (vcpus, memory) = (held.vcpus, Mib(held.memory_mib));
-    let why = format!("needs a type with {vcpus} vCPUs and {memory}; create one");
-    let size = sizes
-        .max_by_key(|it| it.disk)
-        .ok_or_else(|| refuse(id, &why))?;
+    let size = size(state, image, held).map_err(|why| refuse(id, &why))?;
     let malformed = || refuse(id, "has a malformed record on its host");
     let reported = held.hardware.unwrap_or_default();
     let hardware = Hardware {
@@ -144,10 +135,34 @@ fn record(
             devices: (!image.is_for_containers()).then_some(hardware.devices),
             ..LaunchOptions::default()
         }),
+        expose: None,
     };
     Ok(NewRecord {
         launch,
+        mtu: Some(held.mtu)
+            .filter(|it| *it != nube_types::limits::GUEST_MTU && (1280..=9000).contains(it)),
+        prefix: held
+            .ipv6_address
+            .parse()
+            .ok()
+            .map(nube_types::net::PublicPrefix::of),
         mac: held.mac_address[..].try_into().map_err(|_| malformed())?,
         hardware,
     })
+}
+
+fn size<'a>(
+    state: &'a State,
+    image: &Image,
+    held: &HeldInstance,
+) -> Result<&'a nube_state::InstanceType, String> {
+    let (vcpus, memory) = (held.vcpus, Mib(held.memory_mib));
+    let sizes = state.instance_types.iter().filter(|it| {
+        (it.vcpus, it.memory) == (vcpus, memory)
+            && it.for_containers == image.is_for_containers()
+            && it.disk.0 <= held.disk_mib
+    });
+    sizes
+        .max_by_key(|it| it.disk)
+        .ok_or_else(|| format!("needs a type with {vcpus} vCPUs and {memory}; create one"))
 }

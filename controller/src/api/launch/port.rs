@@ -1,12 +1,13 @@
 //! The network, subnet, address and security groups of a launch.
 
 use nube_proto::v1;
+use nube_state::exposed_port::Service;
 use nube_state::network::SubnetView;
 use nube_state::{State, network};
 use nube_types::{Name, NetworkId, ProjectId, SecurityGroupId, SubnetId};
 use tonic::Status;
 
-use crate::api::{resolve, security_group};
+use crate::api::{exposed_port, resolve, security_group};
 use crate::wire::{field, status};
 
 pub struct Port {
@@ -15,6 +16,7 @@ pub struct Port {
     /// The zone of the subnet.
     pub zone: Option<Name>,
     pub address: Option<u32>,
+    pub expose: Option<Vec<Service>>,
     pub security_groups: Vec<SecurityGroupId>,
 }
 
@@ -85,6 +87,7 @@ pub fn check(
         subnet: subnet.map(|it| it.id),
         zone,
         address,
+        expose: exposed_port::of_launch(&request.expose)?,
         security_groups: security_group::groups(state, project, &request.security_groups)?,
     })
 }

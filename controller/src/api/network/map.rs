@@ -7,7 +7,7 @@ use nube_proto::v1;
 use nube_state::{
     Instance, LoadBalancer, Network, State, address, load_balancer, network, security_group,
 };
-use nube_types::{NodeId, net};
+use nube_types::NodeId;
 
 use crate::wire::convert;
 
@@ -68,7 +68,7 @@ fn port(state: &State, network: &Network, instance: &Instance, hosts: &Hosts) ->
         state: instance.state.word().to_owned(),
         subnet_id: convert::subnet_of(state, network, instance.address).to_string(),
         private_ip: address.to_string(),
-        ipv6: net::address_v6(network.id, address).to_string(),
+        ipv6: instance.ipv6().to_string(),
         elastic_address: elastic.map(|one| one.to_string()).unwrap_or_default(),
         security_groups: groups.iter().map(|group| group.name.to_string()).collect(),
         host: hosts.name(state, instance.node),

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use nube_state::uplink::{external, port_range};
 use nube_state::{
     Address, Instance, InstanceState, LoadBalancer, Network, State, address, load_balancer, network,
 };
@@ -18,7 +19,7 @@ const RULE: &str = "an instance (name or id), an address, or `internet`";
 pub(super) enum From<'a> {
     Port(&'a Instance),
     /// `None` means any address.
-    Internet(Option<Ipv4Addr>),
+    Internet(Option<IpAddr>),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -30,8 +31,10 @@ pub(super) enum To<'a> {
     /// The load balancer's address in its network.
     Balancer(&'a LoadBalancer),
     Elastic(&'a Address),
+    /// An address on which the operator offers ports.
+    Shared(ProjectId, Ipv4Addr),
     /// `None` means any address.
-    Internet(Option<Ipv4Addr>),
+    Internet(Option<IpAddr>),
     /// The metadata service or DNS resolver, which each host serves locally.
     Service(IpAddr),
     /// An unassigned or unroutable address.
@@ -42,23 +45,26 @@ pub(super) fn own_address(instance: &Instance) -> Ipv4Addr {
     Ipv4Addr::from_bits(instance.address)
 }
 
-fn own_address_v6(instance: &Instance) -> IpAddr {
-    net::address_v6(instance.network, own_address(instance)).into()
-}
-
 /// The project's live instances that have this address.
 fn holders(state: &State, project: ProjectId, address: IpAddr) -> Vec<&Instance> {
     let all = state.instances_of(project, None);
     all.filter(|one| one.state != InstanceState::Deleted)
         .filter(|one| match address {
             IpAddr::V4(address) => own_address(one) == address,
-            IpAddr::V6(_) => own_address_v6(one) == address,
+            IpAddr::V6(_) => one.ipv6() == address,
         })
         .collect()
 }
 
-fn is_public(address: Ipv4Addr) -> bool {
+/// Whether a client outside can have it.
+fn is_outside(state: &State, project: ProjectId, address: IpAddr) -> bool {
+    let IpAddr::V4(address) = address else {
+        return net::is_public(address);
+    };
+    let mut lans =
+        network::of_project(state, project).filter_map(|it| external::of_network(state, it.id));
     !(address.is_private() || address.is_link_local() || net::TRANSIT.has(address))
+        || lans.any(|it| it.lan.whole.has(address))
 }
 
 fn instance<'a>(
@@ -89,7 +95,7 @@ impl<'a> From<'a> {
         };
         match (holders(state, project, address).as_slice(), address) {
             ([one], _) => Ok(Self::Port(one)),
-            ([], IpAddr::V4(address)) if is_public(address) => Ok(Self::Internet(Some(address))),
+            ([], _) if is_outside(state, project, address) => Ok(Self::Internet(Some(address))),
             ([], _) => Err(status::not_found("instance", reference)),
             (several, _) => {
                 let rule = format!("{} instances have it: name one", several.len());
@@ -131,6 +137,11 @@ impl<'a> To<'a> {
                 Ok(Self::Port(to, own_address(to).into()))
             }
             (From::Internet(_), Err(_)) => {
+                if resolve::instance(state, project, reference).is_err()
+                    && let Ok(it) = resolve::load_balancer(state, project, reference)
+                {
+                    return Ok(Self::Balancer(it));
+                }
                 let to = instance(state, project, FIELD, reference)?;
                 Ok(Self::Outside(to, address::of_instance(state, to.id)))
             }
@@ -144,7 +155,7 @@ impl<'a> To<'a> {
         };
         let own = network::instances(state, place.id).find(|one| match address {
             IpAddr::V4(address) => own_address(one) == address,
-            IpAddr::V6(_) => own_address_v6(one) == address,
+            IpAddr::V6(_) => one.ipv6() == address,
         });
         if let Some(own) = own {
             return Self::Port(own, address);
@@ -153,6 +164,7 @@ impl<'a> To<'a> {
             let service = address == IpAddr::V6(net::METADATA_V6);
             return match service {
                 true => Self::Service(address),
+                false if net::is_public(address) => Self::Internet(Some(address)),
                 false => Self::Nobody(address),
             };
         };
@@ -162,16 +174,21 @@ impl<'a> To<'a> {
         }
         match v4 {
             net::METADATA | net::RESOLVER => Self::Service(address),
-            _ if is_inside(state, place, v4) => Self::Nobody(address),
+            _ if port_range::on(state, v4.to_bits()).is_some() => Self::Shared(place.project, v4),
+            _ if is_inside(state, place, v4) && external::of_network(state, place.id).is_none() => {
+                Self::Nobody(address)
+            }
             _ if v4.is_link_local() || net::TRANSIT.has(v4) => Self::Nobody(address),
             _ => Self::elastic(state, place.project, v4)
-                .map_or(Self::Internet(Some(v4)), Self::Elastic),
+                .map_or(Self::Internet(Some(address)), Self::Elastic),
         }
     }
 
     fn from_outside(state: &'a State, project: ProjectId, address: IpAddr) -> Self {
         let IpAddr::V4(v4) = address else {
-            return Self::Nobody(address);
+            return holders(state, project, address)
+                .first()
+                .map_or(Self::Nobody(address), |it| Self::Port(it, address));
         };
         match (
             Self::elastic(state, project, v4),
@@ -180,6 +197,9 @@ impl<'a> To<'a> {
             (Some(elastic), _) => Self::Elastic(elastic),
             (None, Some(instance)) => {
                 Self::Outside(instance, address::of_instance(state, instance.id))
+            }
+            (None, None) if port_range::on(state, v4.to_bits()).is_some() => {
+                Self::Shared(project, v4)
             }
             (None, None) => Self::Nobody(address),
         }
@@ -195,6 +215,7 @@ impl<'a> To<'a> {
             Self::Port(instance, address) => format!("{} ({address})", instance.name),
             Self::Outside(instance, _) => instance.name.to_string(),
             Self::Balancer(balancer) => format!("load balancer {}", balancer.name),
+            Self::Shared(_, address) => address.to_string(),
             Self::Elastic(held) => Ipv4Addr::from_bits(held.address).to_string(),
             Self::Internet(None) => "the internet".to_owned(),
             Self::Internet(Some(address)) => address.to_string(),

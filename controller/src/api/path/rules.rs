@@ -16,6 +16,7 @@ const TOLD_MAX: usize = 8;
 pub(super) struct Other {
     /// `None` means any internet address.
     pub address: Option<IpAddr>,
+    pub is_ipv6: bool,
     /// The peer's security groups, if it is in the same network.
     pub groups: Vec<SecurityGroupId>,
 }
@@ -24,6 +25,7 @@ impl Other {
     pub(super) fn internet(address: Option<IpAddr>) -> Self {
         Self {
             address,
+            is_ipv6: address.is_some_and(|it| it.is_ipv6()),
             groups: Vec::new(),
         }
     }
@@ -33,6 +35,7 @@ impl Other {
         let groups = security_group::of_instance(state, instance);
         Self {
             address: Some(address),
+            is_ipv6: address.is_ipv6(),
             groups: groups.iter().map(|group| group.id).collect(),
         }
     }
@@ -127,11 +130,7 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
         return Some("another protocol");
     }
     // An ICMP packet stands for an echo request.
-    let echo = if other.address.is_some_and(|it| it.is_ipv6()) {
-        128
-    } else {
-        8
-    };
+    let echo = if other.is_ipv6 { 128 } else { 8 };
     match rule.only {
         None => {}
         Some(Only::IcmpType(kind, None | Some(0))) if kind == echo => {}
@@ -144,8 +143,12 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
     }
     match (rule.peer, other.address) {
         (Peer::Range(range), Some(address)) if range.has(address) => None,
-        // Only `0.0.0.0/0` matches every internet address.
-        (Peer::Range(range), None) if range.length() == 0 && range.address().is_ipv4() => None,
+        // Only a /0 matches every internet address.
+        (Peer::Range(range), None)
+            if range.length() == 0 && range.address().is_ipv6() == other.is_ipv6 =>
+        {
+            None
+        }
         (Peer::Range(range), Some(address)) if range.address().is_ipv4() != address.is_ipv4() => {
             Some("another family")
         }

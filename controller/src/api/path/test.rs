@@ -221,7 +221,8 @@ fn cloud_and_unassigned_addresses_are_distinguished() {
         ("169.254.1.1", "no: route"),
         ("100.64.0.9", "no: route"),
         ("10.0.0.99", "no: route"),
-        ("2001:db8::1", "no: route"),
+        ("fd11::1", "no: route"),
+        ("2001:db8::1", "no: public IPv6"),
     ] {
         assert_eq!(verdict(&cluster, "web", to, "tcp 80"), answer, "{to}");
     }

@@ -1,11 +1,13 @@
 //! Follows a packet through the stages of its path, up to the first that blocks it.
 
+mod outside;
+
 use std::net::{IpAddr, Ipv4Addr};
 
 use nube_proto::v1;
 use nube_state::security_group::Direction;
 use nube_state::{
-    Address, AddressTarget, Instance, InstanceState, LoadBalancer, Network, State, load_balancer,
+    AddressTarget, Instance, InstanceState, LoadBalancer, Network, State, load_balancer,
     route_table, security_group,
 };
 use nube_types::NetworkId;
@@ -44,7 +46,11 @@ impl<'a> Walk<'a> {
     pub(super) fn go(&mut self, from: From<'_>, to: To<'_>) -> Step {
         match from {
             From::Port(instance) => self.guest_sends(instance, to),
-            From::Internet(address) => self.internet_sends(address, to),
+            From::Internet(source) => {
+                let from = source.map_or("any address".to_owned(), |it| it.to_string());
+                self.yes("source", format!("{from} of the internet"));
+                self.enter(source, to)
+            }
         }
     }
 
@@ -100,10 +106,26 @@ impl<'a> Walk<'a> {
                     }
                     None => {}
                 }
-                let leaves = self.leave(from, Some(address))?;
+                let leaves = self.leave(from, Some(address.into()))?;
                 self.arrive(held, leaves)
             }
-            To::Internet(address) => self.leave(from, address).map(drop),
+            To::Shared(_, address) => {
+                let leaves = self.leave(from, Some(address.into()))?;
+                self.enter(leaves, to)
+            }
+            To::Internet(address) => {
+                let leaves = self.leave(from, address)?;
+                // It may be the public IPv6 address of an instance in another network.
+                let mut own = self
+                    .state
+                    .instances_of(from.project, None)
+                    .filter(|it| it.holds_place());
+                let to =
+                    own.find(|it| address.is_some() && it.public_ipv6.map(IpAddr::from) == address);
+                to.map_or(Ok(()), |it| {
+                    self.enter(leaves, To::Port(it, it.ipv6().into()))
+                })
+            }
             // From inside, an instance is reached by its private address.
             To::Outside(to, _) => self.guest_receives(from, to, own_address(to).into()),
             To::Service(address) => {
@@ -130,7 +152,7 @@ impl<'a> Walk<'a> {
         let near = from.network == to.network;
         let own = match address {
             IpAddr::V4(_) => IpAddr::from(own_address(from)),
-            IpAddr::V6(_) => nube_types::net::address_v6(from.network, own_address(from)).into(),
+            IpAddr::V6(_) => from.ipv6().into(),
         };
         let (source, other) = match near {
             true => (
@@ -143,32 +165,6 @@ impl<'a> Walk<'a> {
         self.route(from, to)?;
         self.ingress(to, &source)?;
         self.alive(to)
-    }
-
-    fn internet_sends(&mut self, source: Option<Ipv4Addr>, to: To<'_>) -> Step {
-        const STAGE: &str = "elastic address";
-        let from = source.map_or("any address".to_owned(), |address| address.to_string());
-        self.yes("source", format!("{from} of the internet"));
-        match to {
-            To::Elastic(held) | To::Outside(_, Some(held)) => self.arrive(held, source),
-            To::Outside(to, None) | To::Port(to, _) => {
-                let name = &to.name;
-                let detail = format!("{name} has none: nothing from outside finds it");
-                let advice = format!(
-                    "`cloudctl address allocate`, then `cloudctl address associate ADDRESS {name}`"
-                );
-                self.no(STAGE, detail, advice)
-            }
-            To::Balancer(balancer) => {
-                let detail = format!("{} has none", balancer.name);
-                self.no(STAGE, detail, "make it with an elastic address")
-            }
-            To::Internet(_) => Ok(()),
-            To::Service(address) | To::Nobody(address) => {
-                let detail = format!("{address} is not an elastic address of this project");
-                self.no(STAGE, detail, "that address is not in use here")
-            }
-        }
     }
 
     fn source(&mut self, from: &Instance) -> Step {
@@ -216,9 +212,10 @@ impl<'a> Walk<'a> {
             0 => String::new(),
             port => format!(" --port {port}"),
         };
-        let range = other
-            .address
-            .map_or("0.0.0.0/0".to_owned(), |address| address.to_string());
+        let range = other.address.map_or(
+            if other.is_ipv6 { "::/0" } else { "0.0.0.0/0" }.to_owned(),
+            |address| address.to_string(),
+        );
         let advice = format!(
             "`cloudctl security-group add-rule {group} {side} --protocol {protocol}{port} \
              {peer} {range}` would let it pass"
@@ -266,20 +263,6 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Leaves the network. Returns the elastic address used as the source, if any.
-    fn leave(&mut self, from: &Instance, to: Option<Ipv4Addr>) -> Step<Option<Ipv4Addr>> {
-        let other = Other::internet(to.map(IpAddr::from));
-        self.egress(from, self.packet, &other)?;
-        self.gateway(from.network, from.address)?;
-        let elastic = convert::elastic_of(self.state, from.id);
-        let detail = match elastic {
-            Some(address) => format!("{} leaves as {address}", from.name),
-            None => format!("{} has none and leaves as its host", from.name),
-        };
-        self.yes("elastic address", detail);
-        Ok(elastic)
-    }
-
     fn gateway(&mut self, network: NetworkId, address: u32) -> Step {
         const STAGE: &str = "internet gateway";
         let name = self.network_name(network);
@@ -287,6 +270,13 @@ impl<'a> Walk<'a> {
         if isolated {
             let advice = format!("`cloudctl network attach-gateway {name}`");
             return self.no(STAGE, format!("network {name} has none"), advice);
+        }
+        if nube_state::uplink::external::is_revoked(self.state, network) {
+            return self.no(
+                STAGE,
+                format!("network {name} was revoked"),
+                "ask the operator",
+            );
         }
         self.yes(STAGE, format!("network {name} has one"));
         let state = self.state;
@@ -299,35 +289,6 @@ impl<'a> Walk<'a> {
             return self.no("route table", detail, advice);
         }
         Ok(())
-    }
-
-    /// Enters a network through an elastic address.
-    fn arrive(&mut self, held: &Address, source: Option<Ipv4Addr>) -> Step {
-        const STAGE: &str = "elastic address";
-        let address = Ipv4Addr::from_bits(held.address);
-        match held.target {
-            None => {
-                let detail = format!("{address} ({}) points at nothing", held.name);
-                let advice = format!("`cloudctl address associate {} INSTANCE`", held.name);
-                self.no(STAGE, detail, advice)
-            }
-            Some(AddressTarget::Instance(id)) => {
-                let to = self.target(id)?;
-                self.yes(STAGE, format!("{address} points at {}", to.name));
-                self.gateway(to.network, to.address)?;
-                self.ingress(to, &Other::internet(source.map(IpAddr::from)))?;
-                self.alive(to)
-            }
-            Some(AddressTarget::LoadBalancer(id)) => {
-                let Some(balancer) = self.state.load_balancers.get(&id) else {
-                    return self.no(STAGE, format!("{id} is gone"), "it points at nothing");
-                };
-                let name = &balancer.name;
-                self.yes(STAGE, format!("{address} points at load balancer {name}"));
-                self.gateway(balancer.network, balancer.address)?;
-                self.balancer(balancer).map(drop)
-            }
-        }
     }
 
     /// Returns a possible target of a new connection and the packet that it receives. Load balancer

@@ -154,6 +154,7 @@ impl TestCluster {
             security_groups: vec![],
             image_named: None,
             options: None,
+            expose: None,
         }));
     }
 

@@ -7,8 +7,8 @@ use nube_state::gateway::Gateway;
 use nube_state::route_table::RouteTable;
 use nube_state::security_group::{Direction, Only, Peer, Protocol};
 use nube_state::subnet::first_id;
+use nube_state::uplink::{self, external};
 use nube_state::{self as state, AddressTarget, Kind, State, address, load_balancer, network};
-use nube_types::limits::GUEST_MTU;
 use nube_types::{InstanceId, NetworkId, SubnetId, net};
 
 use super::{id_or_empty, labels};
@@ -32,7 +32,9 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         is_default: network.is_default(),
         instances,
         ipv6_cidr: format!("{}/64", net::network_prefix_v6(network.id)),
-        mtu: GUEST_MTU,
+        mtu: uplink::of(state).guest_mtu(),
+        external_lan: id_or_empty(external::of_network(state, network.id).map(|it| it.lan.whole)),
+        revoked: external::is_revoked(state, network.id),
         created_at_ms: network.created_at.0,
         revision: network.revision,
         labels: labels(state, Kind::Network, network.id.0),
@@ -55,6 +57,7 @@ pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -
         labels: labels(state, Kind::Subnet, subnet.id.0),
         zone: id_or_empty(subnet.zone.as_ref()),
         public_addresses: subnet.public_addresses,
+        public_ipv6: subnet.public_ipv6,
         route_table_id: id_or_empty(table.as_ref().map(|it| it.id)),
         has_internet: table.is_some_and(|it| it.has_internet(state)),
     }
@@ -226,6 +229,10 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
         private_ip: Ipv4Addr::from_bits(balancer.address).to_string(),
         elastic_address: elastic.unwrap_or_default(),
         listeners: listeners.collect(),
+        exposed_ports: super::uplink::exposed_ports(
+            state,
+            AddressTarget::LoadBalancer(balancer.id),
+        ),
         target_labels: balancer.target_labels.clone(),
         health_check: Some(v1::HealthCheck {
             port: check.port.into(),
@@ -254,7 +261,10 @@ fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {
 /// Fills in an instance's network fields.
 pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
     let groups = state::security_group::of_instance(state, instance);
-    message.ipv6 = net::address_v6(instance.network, instance.address.into()).to_string();
+    message.ipv6 = instance.ipv6().to_string();
+    (message.public_ipv6, message.mtu) = (instance.public_ipv6.is_some(), instance.mtu());
+    message.exposed_ports =
+        super::uplink::exposed_ports(state, AddressTarget::Instance(instance.id));
     if let Some(network) = state.networks.get(&instance.network) {
         network.name().clone_into(&mut message.network_name);
         message.subnet_id = subnet_of(state, network, instance.address).to_string();

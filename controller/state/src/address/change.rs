@@ -11,6 +11,7 @@ use crate::command::{AllocateAddress, AssociateAddress};
 use crate::instance::{self, Instance};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
+use crate::uplink::external;
 use crate::{network, project, resource, subnet, usage};
 
 fn in_use(address: &Address, why: impl Into<String>) -> Refusal {
@@ -101,6 +102,7 @@ pub(crate) fn allocate_at_launch(
     if !is_asked && !subnet.is_some_and(|it| it.public_addresses) {
         return Ok(());
     }
+    external::refuse(state, instance.network, "elastic addresses")?;
     let command = AllocateAddress {
         project: instance.project,
         id: AddressId(id.0),
@@ -127,6 +129,7 @@ fn check_elastic(address: &Address) -> Result<(), Refusal> {
 /// Returns the instance if the address may be associated with it.
 fn check_instance(state: &State, command: &AssociateAddress) -> Result<Instance, Refusal> {
     let instance = instance::living(state, command.project, command.instance)?.clone();
+    external::refuse(state, instance.network, "elastic addresses")?;
     let network = state.networks.get(&instance.network);
     if let Some(network) = network.filter(|network| network.isolated) {
         return Err(Refusal::WrongState {

@@ -9,6 +9,7 @@ use nube_types::net::{Ipv4Prefix, LINK_LOCAL, TRANSIT};
 use super::AddressPool;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
+use crate::uplink::{external, port_range};
 use crate::{network, resource};
 
 /// A shorter prefix cannot be a real allocation.
@@ -27,7 +28,7 @@ pub fn held(state: &State, range: Ipv4Prefix) -> u32 {
     u32::try_from(held).unwrap_or(u32::MAX)
 }
 
-fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
+pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
     let invalid = |rule| Refusal::Invalid {
         field: "cidr".to_owned(),
         rule,
@@ -73,6 +74,7 @@ pub(crate) fn add(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Refus
             rule: format!("{range} overlaps the pool {}", pool.range),
         });
     }
+    external::check_apart(state, range)?;
     resource::check_room(
         "address pools",
         state.address_pools.len(),
@@ -104,6 +106,7 @@ pub(crate) fn remove(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Re
             why,
         });
     }
+    external::check_apart(state, range)?;
     state.address_pools.remove(&key);
     Ok(Outcome::Done)
 }
@@ -113,6 +116,7 @@ pub(crate) fn remove(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Re
 pub(super) fn next_free(state: &State) -> Option<(u32, u32)> {
     let is_free = |number: &u32| {
         !state.derived.network.numbers.contains_key(number)
+            && port_range::on(state, *number).is_none()
             && network::waits_until(state, network::PUBLIC, *number).is_none()
     };
     state.address_pools.iter().find_map(|pool| {

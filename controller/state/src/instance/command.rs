@@ -55,6 +55,9 @@ pub struct LaunchInstances {
     /// `None` if all have their defaults, as in cluster version 0.
     #[n(15)]
     pub options: Option<LaunchOptions>,
+    /// The ports to expose on each instance.
+    #[n(16)]
+    pub expose: Option<Vec<crate::exposed_port::Service>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -72,6 +75,9 @@ pub struct LaunchOptions {
     /// `None` for the image's.
     #[n(4)]
     pub devices: Option<nube_types::hardware::Devices>,
+    /// Even if its subnet gives one.
+    #[cbor(n(5), skip_if = "std::ops::Not::not")]
+    pub without_public_ipv6: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

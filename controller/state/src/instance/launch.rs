@@ -18,8 +18,8 @@ use crate::node::NodeUse;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{
-    address, budget, eviction, hardware, kept, network, placement, project, resource,
-    security_group, subnet, traffic,
+    address, budget, eviction, exposed_port, hardware, kept, network, placement, project, resource,
+    security_group, subnet, traffic, uplink,
 };
 
 pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Outcome, Refusal> {
@@ -35,13 +35,18 @@ pub(crate) fn launch_into(
     let asked = command.options.and_then(|options| options.public_address);
     let network = find_network(state, command).ok();
     let by_subnet = || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
-    if !asked.unwrap_or_else(by_subnet) {
+    let is_public = asked.unwrap_or_else(by_subnet);
+    if !is_public && command.expose.is_none() {
         return create(state, command, group, has_root_volume);
     }
     state.atomically(|state| {
         let outcome = create(state, command, group, has_root_volume)?;
         for new in &command.instances {
-            address::allocate_at_launch(state, new.id, asked.is_some())?;
+            if is_public {
+                address::allocate_at_launch(state, new.id, asked.is_some())?;
+            }
+            let services = command.expose.as_deref().unwrap_or_default();
+            exposed_port::at_launch(state, command.project, new.id, services)?;
         }
         Ok(outcome)
     })
@@ -73,6 +78,18 @@ fn create(
     let (project, within) = (command.project, network.as_ref().ok().copied());
     let groups = security_group::chosen(state, project, within, &command.security_groups)?;
     let network = network?;
+    let mut hosts = command
+        .instances
+        .iter()
+        .filter_map(|it| state.nodes.get(&it.node));
+    if let Some(why) = hosts.find_map(|it| uplink::lack(state, it, network, &size.name)) {
+        let why = format!("cannot use the chosen host: {why}; ask the operator");
+        return Err(Refusal::conflict(
+            Kind::Instance,
+            &command.instances[0].name,
+            why,
+        ));
+    }
     let ask = network::Ask {
         network,
         subnet: command.subnet,
@@ -89,6 +106,8 @@ fn create(
         }
         instance.network = network;
         instance.address = address;
+        instance.public_ipv6 =
+            uplink::ipv6::at_launch(state, &instance).filter(|_| !options.without_public_ipv6);
         instance.authorized_keys.clone_from(&authorized_keys);
         instance.security_groups.clone_from(&groups);
         state.mac_count += 1;
@@ -327,5 +346,7 @@ fn record(
         pinned: pinned::size(state, command.image),
         media: None,
         disk_generation: None,
+        mtu: uplink::of(state).guest_mtu,
+        public_ipv6: None,
     }
 }

@@ -159,6 +159,7 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     instance.reason.clear();
     // The project keeps the address, unless it is ephemeral.
     address::forget_instance(state, instance.id);
+    crate::exposed_port::forget_target(state, crate::AddressTarget::Instance(instance.id));
     label::forget(state, Kind::RootDisk, instance.id.0);
     label::forget(state, Kind::Port, instance.id.0);
     load_balancer::forget_target(state, instance.network, instance.id);

@@ -41,6 +41,7 @@ impl Instance {
             // Callers use only the sizes.
             for_containers: false,
             disk_limits: None,
+            bandwidth_mbit: None,
         };
         match &self.next_type {
             None => own,

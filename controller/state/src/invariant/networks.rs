@@ -9,6 +9,7 @@ use crate::address::AddressTarget;
 use crate::load_balancer;
 use crate::network::{self, PUBLIC};
 use crate::state::State;
+use crate::uplink;
 
 pub(super) fn broken(state: &State, found: &mut Vec<String>) {
     holders(state, found);
@@ -16,6 +17,7 @@ pub(super) fn broken(state: &State, found: &mut Vec<String>) {
     routes(state, found);
     groups(state, found);
     elastic(state, found);
+    outside(state, found);
     balancers(state, found);
     traffic(state, found);
 }
@@ -154,6 +156,40 @@ fn elastic(state: &State, found: &mut Vec<String>) {
     pools.dedup_by(|next, one| next.overlaps(*one));
     if pools.len() != state.address_pools.len() {
         found.push("C3: pools overlap".to_owned());
+    }
+}
+
+/// C3, D2: a public port or LAN address has one holder, and comes from what the operator offers. An
+/// exposed port is metered.
+fn outside(state: &State, found: &mut Vec<String>) {
+    let (offered, mut ports) = (uplink::of(state), BTreeSet::new());
+    for it in state.exposed_ports.iter() {
+        let mut ranges = offered.port_ranges.iter().map(|range| range.ports);
+        if !ranges.any(|range| range.address == it.address && range.has(it.public_port))
+            || !ports.insert((it.public(), it.service.is_udp))
+            || crate::address::by_number(state, it.address).is_some()
+        {
+            found.push(format!("C3: {} is not offered, or held twice", it.public()));
+        }
+        let run = state
+            .usage
+            .get(&(nube_billing::Subject::ExposedPort(it.id), 1));
+        if !run.is_some_and(nube_billing::UsageInterval::is_open) {
+            found.push(format!("D2: {} is held and not metered", it.id));
+        }
+    }
+    for (entry, network) in state.derived.network.entries.keys() {
+        if matches!(entry, uplink::Entry::Prefix(it) if !offered.prefixes.contains_key(it)) {
+            found.push(format!("C3: {network} uses a prefix that is not offered"));
+        }
+    }
+    let mut addresses = BTreeSet::new();
+    for id in offered.external.values().flat_map(|it| it.networks.keys()) {
+        if state.networks.get(id).is_none()
+            || !network::holders(state, *id).all(|it| addresses.insert(it.0))
+        {
+            found.push(format!("C3: {id} is gone, or shares a LAN address"));
+        }
     }
 }
 

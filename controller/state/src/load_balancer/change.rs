@@ -177,6 +177,7 @@ pub(crate) fn delete(
     let deleted = Deleted::new(crate::Kind::LoadBalancer, id.0, project, &balancer.name);
     reference::check_unused(state, deleted)?;
     address::forget_balancer(state, id);
+    crate::exposed_port::forget_target(state, crate::AddressTarget::LoadBalancer(id));
     super::forget_verdicts(state, id);
     let place = (balancer.network, balancer.address);
     network::release(state, balancer.network, balancer.address);

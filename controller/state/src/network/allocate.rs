@@ -13,6 +13,7 @@ use crate::resource;
 use crate::state::State;
 use crate::subnet::{self, Subnet};
 use crate::table::Record;
+use crate::uplink::external;
 
 /// Offsets 0 (network), 1 (gateway), 2 and 3 (reserved for services) are never allocated, nor is
 /// the broadcast address.
@@ -47,6 +48,10 @@ pub(crate) fn allocate(state: &mut State, ask: &Ask) -> Result<Vec<u32>, Refusal
     let network = state.networks.get(&ask.network);
     let network = network.ok_or(Refusal::NoAddress)?.clone();
     check_ports(state, &network, ask.count)?;
+    if external::is_revoked(state, network.id) {
+        let why = "was revoked by the operator; choose another network";
+        return Err(Refusal::blocked(crate::Kind::Network, network.name(), why));
+    }
     let pools = pools(state, &network, ask.subnet)?;
     if let Some(address) = ask.address {
         check_static(state, &network, &pools, ask, address)?;
@@ -136,8 +141,31 @@ fn search(state: &State, network: NetworkId, pool: &Pool, count: usize) -> Vec<u
 }
 
 fn is_free(state: &State, id: NetworkId, address: u32) -> bool {
-    waits_until(state, id, address).is_none()
-        && !state.derived.addresses.contains_key(&(id, address))
+    let is_occupied = crate::uplink::of(state).survey.occupied.contains(&address)
+        && external::of_network(state, id).is_some();
+    !is_occupied
+        && external::siblings(state, id).chain([id]).all(|id| {
+            waits_until(state, id, address).is_none()
+                && !state.derived.addresses.contains_key(&(id, address))
+        })
+}
+
+/// The free addresses that a launch in a network's first subnet would get.
+pub fn upcoming(state: &State, network: &Network, asked: Option<u32>, count: usize) -> Vec<u32> {
+    let pool = Pool {
+        subnet: None,
+        range: network.range(),
+        next_offset: network.next_offset,
+    };
+    match asked {
+        Some(_) => Vec::from_iter(
+            asked.filter(|it| pool.range.has((*it).into()) && is_free(state, network.id, *it)),
+        ),
+        None => search(state, network.id, &pool, count)
+            .iter()
+            .map(|it| network.base + it)
+            .collect(),
+    }
 }
 
 /// A requested address must be allocatable and free.
@@ -183,6 +211,11 @@ fn check_static(
         let seconds = until.since_ms(state.time).div_ceil(1000);
         let why = format!("was released just now; it may be given again in {seconds} s");
         return Err(in_use(why));
+    }
+    if !is_free(state, network.id, address) {
+        return Err(in_use(
+            "is in use on the LAN; choose another one".to_owned(),
+        ));
     }
     Ok(())
 }

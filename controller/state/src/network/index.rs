@@ -3,17 +3,21 @@
 
 use imbl::{OrdMap, OrdSet};
 use nube_types::{
-    AddressId, InstanceId, LoadBalancerId, NetworkId, NodeId, ProjectId, SecurityGroupId, SubnetId,
+    AddressId, ExposedPortId, InstanceId, LoadBalancerId, NetworkId, NodeId, ProjectId,
+    SecurityGroupId, SubnetId,
 };
 
+use crate::Kind;
 use crate::address::{Address, AddressTarget};
 use crate::change_log::{Item, Scope};
+use crate::exposed_port::ExposedPort;
 use crate::instance::Instance;
 use crate::load_balancer::{self, LoadBalancer};
 use crate::network::Network;
-use crate::security_group::{self, SecurityGroup};
+use crate::security_group::{self, Protocol, SecurityGroup};
 use crate::state::State;
 use crate::subnet::Subnet;
+use crate::uplink::{self, Entry};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder {
@@ -53,6 +57,11 @@ pub struct NetworkIndex {
     pub network_balancers: OrdSet<(NetworkId, LoadBalancerId)>,
     /// The instances that each load balancer selects, by their addresses.
     pub targets: OrdSet<(LoadBalancerId, u32, InstanceId)>,
+    /// Exposed ports by project, by network and by target.
+    pub exposed: OrdSet<((Kind, u64), ExposedPortId)>,
+    pub public_ports: OrdMap<(u32, u16, Protocol), ExposedPortId>,
+    /// The number of exposed ports or instances with which a network uses an entry.
+    pub entries: OrdMap<(Entry, NetworkId), u32>,
 }
 
 fn add<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) -> u32 {
@@ -83,6 +92,9 @@ impl NetworkIndex {
     pub(crate) fn note_port(&mut self, instance: &Instance) {
         let (network, node) = (instance.network, instance.node);
         add(&mut self.ports, network);
+        if let Some(entry) = instance.entry() {
+            add(&mut self.entries, (entry, network));
+        }
         if add(&mut self.port_hosts, (network, node)) == 1 {
             self.host_networks.insert((node, network));
         }
@@ -96,6 +108,9 @@ impl NetworkIndex {
     pub(crate) fn forget_port(&mut self, instance: &Instance) {
         let (network, node) = (instance.network, instance.node);
         subtract(&mut self.ports, &network);
+        if let Some(entry) = instance.entry() {
+            subtract(&mut self.entries, &(entry, network));
+        }
         if subtract(&mut self.port_hosts, &(network, node)) == 0 {
             self.host_networks.remove(&(node, network));
         }
@@ -103,6 +118,25 @@ impl NetworkIndex {
             if subtract(&mut self.group_ports, &(group, network)) == 0 {
                 self.network_groups.remove(&(network, group));
             }
+        }
+    }
+
+    pub(crate) fn index_exposed(&mut self, it: &ExposedPort, is_present: bool) {
+        for owner in [
+            (Kind::Project, it.project.0),
+            (Kind::Network, it.network.0),
+            it.target.key(),
+        ] {
+            crate::volume::mark(&mut self.exposed, Some((owner, it.id)), is_present);
+        }
+        let entry = (Entry::Address(it.address), it.network);
+        let public = (it.address, it.public_port, it.service.protocol());
+        if is_present {
+            add(&mut self.entries, entry);
+            self.public_ports.insert(public, it.id);
+        } else {
+            subtract(&mut self.entries, &entry);
+            self.public_ports.remove(&public);
         }
     }
 
@@ -168,6 +202,9 @@ impl NetworkIndex {
         for address in state.addresses.iter() {
             self.note_address(address);
         }
+        for port in state.exposed_ports.iter() {
+            self.index_exposed(port, true);
+        }
         for balancer in state.load_balancers.iter() {
             self.note_balancer(balancer);
         }
@@ -202,7 +239,10 @@ fn note(state: &mut State, network: NetworkId, item: Item) {
 pub(crate) fn touch_host(state: &mut State, node: NodeId) {
     let ports = state.instances_on(node).map(|it| (it.network, Some(it.id)));
     let incoming = super::incoming(state).filter(|(_, to)| *to == node);
-    let all: Vec<_> = ports.chain(incoming.map(|(id, _)| (id, None))).collect();
+    let settings = incoming
+        .map(|it| it.0)
+        .chain(uplink::entering_at(state, node));
+    let all: Vec<_> = ports.chain(settings.map(|id| (id, None))).collect();
     for (network, item) in all {
         note(state, network, item);
     }

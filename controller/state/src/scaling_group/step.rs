@@ -68,6 +68,7 @@ pub(super) fn launch_of(
             disk: template.disk,
             ..LaunchOptions::default()
         }),
+        expose: None,
     }
 }
 

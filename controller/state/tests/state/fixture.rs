@@ -199,6 +199,7 @@ pub fn launch(instances: Vec<NewInstance>) -> LaunchInstances {
         security_groups: Vec::new(),
         image_named: None,
         options: None,
+        expose: None,
     }
 }
 

@@ -17,5 +17,6 @@ mod storage;
 mod tenancy;
 mod trust;
 mod upgrade;
+mod uplink;
 mod upload;
 mod version;

@@ -633,6 +633,7 @@ fn rows(state: &State) -> BTreeMap<String, String> {
             Subject::Snapshot(id) => ("snapshot ", id.0),
             Subject::Volume(id) => ("volume ", id.0),
             Subject::Backup(id) => ("backup ", id.0),
+            Subject::ExposedPort(id) => ("port ", id.0),
             Subject::Kept(id) => ("kept ", id.0),
         };
         let mut row = format!("{} to {end}", shown_time(usage.start));

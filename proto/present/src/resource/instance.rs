@@ -165,11 +165,12 @@ fn access(fields: Fields, it: &Instance) -> Fields {
     let traffic = Value::from(format!("{out} bytes out, {into} in"));
     let traffic = traffic.brief(format!("{} out, {} in", bytes(out), bytes(into)));
     let is_behind = ![SshKeyState::Unspecified, SshKeyState::Current].contains(&it.ssh_key_state());
-    fields
+    let fields = fields
         .with("address", Value::code(address).brief(&it.private_ip))
         .with_if(!it.network_name.is_empty(), "network", network)
         .with("ipv6|IPv6 address", Value::code(&it.ipv6))
-        .with("elastic|Elastic address", Value::code(&it.elastic_address))
+        .with("elastic|Elastic address", Value::code(&it.elastic_address));
+    super::exposed_port::describe(fields, &it.exposed_ports)
         .with("groups|Security groups", it.security_groups.join(", "))
         .with_if(out > 0 || into > 0, "internet|Internet traffic", traffic)
         .with("mac|MAC address", Value::code(&it.mac_address))

@@ -15,6 +15,7 @@ impl View for InstanceType {
         ];
         let limits = limits.iter().filter(|(limit, _)| *limit > 0);
         let limits = limits.map(|(limit, unit)| format!("{limit} {unit}"));
+        let bandwidth = Some(self.bandwidth_mbit_per_second).filter(|it| *it > 0);
         Fields::of("NAME", &self.name)
             .with("FOR", kind_word(self.kind()))
             .with(">VCPUS", self.vcpus)
@@ -26,5 +27,9 @@ impl View for InstanceType {
             .with("?ALIASES", self.aliases.join(" "))
             .with("", if self.retired { "retired" } else { "" })
             .with("+DISK LIMITS", Value::items(limits, ", "))
+            .with(
+                "?MBIT/S|Mbit/s",
+                bandwidth.map(|it| it.to_string()).unwrap_or_default(),
+            )
     }
 }

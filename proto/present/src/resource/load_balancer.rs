@@ -73,11 +73,12 @@ impl View for LoadBalancer {
         let (port, seconds, threshold) = (check.port, check.interval_seconds, check.threshold);
         let check = format!("tcp {port} every {seconds} s, {threshold} in a row");
         let network = Value::link(&self.network_id, "network", &self.network_id);
-        Fields::of("-name", &self.name)
+        let fields = Fields::of("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("network", network)
             .with("address|Private address", Value::code(&self.private_ip))
-            .with("elastic|Public address", Value::code(&self.elastic_address))
+            .with("elastic|Public address", Value::code(&self.elastic_address));
+        super::exposed_port::describe(fields, &self.exposed_ports)
             .with("listeners", listeners(self))
             .with("targets|Target labels", Value::labels(&self.target_labels))
             .with("health|Health check", check)

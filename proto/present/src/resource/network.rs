@@ -62,6 +62,16 @@ impl View for Network {
             .with("id", Value::code(&self.id))
             .with("range", Value::code(&self.cidr))
             .with("-gateway", gateway(self))
+            .with_if(
+                !self.external_lan.is_empty(),
+                "lan|LAN",
+                Value::code(&self.external_lan),
+            )
+            .with_if(
+                self.revoked,
+                "revoked",
+                "the operator has cut it off from the LAN",
+            )
             .with("instances", self.instances)
             .with("/DNS names", names)
             .with("ipv6|IPv6 range", Value::code(&self.ipv6_cidr))

@@ -27,6 +27,7 @@ impl View for Subnet {
             .with("+ROUTE TABLE", or_dash(&self.route_table_id))
             .with("+NETWORK", &self.network_id)
             .with("+CREATED", time(self.created_at_ms))
+            .with("?IPV6|IPv6", if self.public_ipv6 { "public" } else { "" })
     }
 
     fn summary(&self) -> Value {

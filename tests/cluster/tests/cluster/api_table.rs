@@ -39,6 +39,7 @@ ClusterService: RemoveMember a, RenewOperatorCertificate a, RevokeOperatorCertif
 ClusterService: SetNodeCeiling a
 ClusterService: AdoptDisk a, ConfirmClock a, DiscardDisk a, ListDifferences o, TransferLeadership o
 EventService: ListEvents v
+ExposedPortService: ExposePort m, ListExposedPorts v, UnexposePort m
 ImageService: CreateImage m, DeleteImage m, DownloadImage m, GetImage v, ListImages v
 ImageService: PreviewImage m, RegisterImage m, SetImagePublic a, SetImageShare p, UploadBlob m
 InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstance v
@@ -86,7 +87,9 @@ SnapshotService: RestoreSnapshot m
 SshKeyService: DeleteSshKey m, GetSshKey v, GenerateSshKey m, ImportSshKey m, ListSshKeys v
 SshKeyService: RevokeSshKey m
 SubnetService: CreateSubnet m, DeleteSubnet m, GetSubnet v, ListSubnets v, SetSubnetPublicAddresses m
+SubnetService: SetSubnetPublicIpv6 m
 TaskService: GetCatalog v, ImportImage m, StartCopy m, UploadImage m
+UplinkService: ChangeUplink o, CheckUplink o, GetUplink o
 VmService: BootFromCd m, EjectCd m, GetPassword m, GetScreenshot m, InsertCd m, OpenScreen m
 VmService: RescueInstance m, UnrescueInstance m
 VolumeService: AttachVolume m, CreateVolume m, DeleteVolume m, DetachVolume m, GetVolume v

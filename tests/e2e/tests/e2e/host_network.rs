@@ -89,10 +89,7 @@ fn assert_no_instance(cloud: &Cloud) -> anyhow::Result<()> {
 
 /// Runs a script in the node's network namespace.
 fn on_node(cloud: &Cloud, script: &str) -> anyhow::Result<String> {
-    let agent = cloud.process("node-1")?.pid;
-    let mut command = std::process::Command::new("nsenter");
-    command.arg(format!("--net=/proc/{agent}/ns/net"));
-    nube_harness::run(command.args(["sh", "-ec", script]))?.ok()
+    nube_harness::on_node(cloud, "node-1", script)
 }
 
 fn doctor_finds_dropped_forwarding(cloud: &Cloud, probe: &str) -> anyhow::Result<()> {

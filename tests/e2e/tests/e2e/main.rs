@@ -50,6 +50,7 @@ mod slow_link;
 mod snapshot;
 mod system_container;
 mod together;
+mod uplink;
 mod user_data;
 mod volumes;
 mod web;

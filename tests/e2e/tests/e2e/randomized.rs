@@ -22,7 +22,7 @@ use self::world::{Played, World};
 type Action = fn(&mut World) -> Result<Played>;
 
 /// Each with its weight.
-const ACTIONS: [(u32, Action); 24] = [
+const ACTIONS: [(u32, Action); 26] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -43,6 +43,8 @@ const ACTIONS: [(u32, Action); 24] = [
     (3, networks::toggle_rule),
     (4, networks::address),
     (3, networks::balancer),
+    (5, networks::expose),
+    (2, networks::change_uplink),
     (2, networks::delete_in_use),
     (8, hosts::relocate),
     (3, hosts::kill),

@@ -26,6 +26,8 @@ pub fn applied(state: &State, command: &Command, outcome: &Outcome, marks: &mut 
         Command::LaunchInstances(_) => return check_launch(state, command, marks),
         Command::SetSubnetPublicAddresses(..) => "a subnet's public addresses were switched",
         Command::ChangeSecurityRules(_) => "rules were changed in one step",
+        Command::ExposePort(_) => "a port was exposed",
+        Command::ChangeUplink(_) => "the uplink was changed",
         Command::CreateGateway(..) => "a gateway was created",
         Command::AttachGateway(_, _, Some(_)) => "a gateway was attached",
         Command::DeleteGateway(..) => "a gateway was deleted",

@@ -111,6 +111,7 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
                 disk: Mib(1_024),
                 for_containers: false,
                 disk_limits: None,
+                bandwidth_mbit: None,
             };
             Command::CreateInstanceType(size, CENT_PER_SECOND)
         }

@@ -93,6 +93,7 @@ pub fn draw(
             Command::SetInstanceTypeAlias("t3.micro".to_owned(), name)
         }
         46 => duplicate_key(random, state, project, fresh)?,
+        47..=58 => super::uplink::draw(random, state, network)?,
         _ => return None,
     };
     let kind = match command {

@@ -383,6 +383,7 @@ pub(super) fn launch(
         security_groups: Vec::new(),
         image_named: None,
         options,
+        expose: None,
     });
     Made::Command(Box::new(command))
 }

@@ -43,10 +43,19 @@ pub async fn show(visit: Visit) -> Result<Page> {
     }
     let mut details = instance.details();
     let network = [
-        "address", "network", "ipv6", "elastic", "groups", "internet", "mac",
+        "address",
+        "network",
+        "ipv6",
+        "elastic",
+        "exposed",
+        "depends on",
+        "groups",
+        "internet",
+        "mac",
     ];
     let mut network = Card::new("Network").half().with(details.take(&network));
     if instance.elastic_address.is_empty() {
+        network = network.button(super::super::exposed_port::button(&visit, &instance.name));
         network = network.button(Button::new("Associate an address", "/addresses"));
     }
     let access = details.take(&["login user", "host key", "key update"]);

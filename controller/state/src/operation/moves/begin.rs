@@ -255,8 +255,11 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 }
 
 /// Whether a host has the drivers for this load.
-pub fn can_hold(node: &Node, load: &Load<'_>) -> bool {
-    let lacks = |it: &Instance| crate::hardware::lack(node, it.hardware_needed()).is_some();
+pub fn can_hold(state: &State, node: &Node, load: &Load<'_>) -> bool {
+    let lacks = |it: &Instance| {
+        crate::hardware::lack(node, it.hardware_needed()).is_some()
+            || crate::uplink::lack(state, node, it.network, &it.instance_type).is_some()
+    };
     let mounts_a_root =
         |it: &&Volume| it.content == Some(crate::volume::Content::ContainerRoot) && !it.is_root();
     let is_too_old = load.instance.is_some()
@@ -279,7 +282,7 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
     let (load, target) = (load(state, &operation), resource::get::<Node>(state, &to)?);
     let is_wanted = to != queued.from && queued.to.is_none_or(|it| it == to);
     let is_exhausted = load.instance.is_some_and(|it| it.epoch.0 == u32::MAX);
-    if !is_wanted || is_exhausted || !can_hold(target, &load) {
+    if !is_wanted || is_exhausted || !can_hold(state, target, &load) {
         return Err(stale("it cannot take this move"));
     }
     let is_cut_off = super::obstacle(state, queued).is_some();

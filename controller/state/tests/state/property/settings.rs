@@ -144,6 +144,7 @@ pub fn options() -> impl Strategy<Value = Option<LaunchOptions>> {
             expires_at,
             public_address,
             devices: None,
+            without_public_ipv6: false,
         },
     );
     prop::option::weighted(0.2, options)

@@ -42,6 +42,8 @@ fn adopt_new(id: InstanceId, node: NodeId, mac: u64) -> Command {
             launch,
             mac: network::mac(mac),
             hardware: Hardware::default(),
+            mtu: None,
+            prefix: None,
         }),
         ..adopt(id, node, 3)
     }))

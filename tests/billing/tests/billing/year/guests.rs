@@ -150,6 +150,7 @@ impl Year {
             security_groups: Vec::new(),
             image_named: None,
             options: None,
+            expose: None,
         };
         self.apply(project, Command::LaunchInstances(launch))?;
         let guest = Guest {

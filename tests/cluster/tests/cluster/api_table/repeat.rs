@@ -115,6 +115,10 @@ const CALLS: &[(&str, &str)] = &[
         "SubnetService/SetSubnetPublicAddresses",
         r#"{"network": "lan", "subnet": "second", "public_addresses": true}"#,
     ),
+    (
+        "SubnetService/SetSubnetPublicIpv6",
+        r#"{"network": "lan", "subnet": "second"}"#,
+    ),
     // First, because its response has the id of the main table.
     (
         "RouteService/SetSubnetRouteTable",
@@ -171,6 +175,15 @@ const CALLS: &[(&str, &str)] = &[
     (
         "AddressService/AddAddressPool",
         r#"{"cidr": "198.51.100.0/28"}"#,
+    ),
+    ("UplinkService/ChangeUplink", r#"{"export_table": 100}"#),
+    (
+        "ExposedPortService/ExposePort",
+        r#"{"target": "once", "port": "80"}"#,
+    ),
+    (
+        "ExposedPortService/UnexposePort",
+        r#"{"target": "once", "port": "80"}"#,
     ),
     ("AddressService/AllocateAddress", r#"{"name": "front"}"#),
     (

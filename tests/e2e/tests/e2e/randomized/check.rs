@@ -1,6 +1,8 @@
 //! Compares the cluster with the model.
 
 use std::collections::BTreeSet;
+use std::io::Read;
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
 use nube_harness::{Leftovers, PATIENCE, eventually, run};
 
-use super::model::{Guest, KEYS, Model};
+use super::model::{Guest, KEYS, LAN, Model};
 use super::world::{HOSTS, World};
 
 /// Connections that are tried in one check of the paths.
@@ -139,11 +141,20 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
 /// The commands that show what a guest can connect to, each with the field of the address. An
 /// address of another network would be routed to the internet, and so off this machine.
 fn targets(model: &Model, from: &Guest) -> Vec<(String, &'static str)> {
-    let is_near = |it: &&Guest| it.id != from.id && (it.subnet == 0) == (from.subnet == 0);
+    let is_near = |it: &&Guest| it.id != from.id && it.network() == from.network();
     let guests = model.guests.iter().filter(is_near);
     let mut all: Vec<_> = guests
         .map(|it| (format!("show {}", it.name), "private_ip"))
         .collect();
+    let has_ipv6 =
+        |it: &&Guest| it.id != from.id && [it, from].iter().all(|it| [0, 2].contains(&it.subnet));
+    all.extend(
+        model
+            .guests
+            .iter()
+            .filter(has_ipv6)
+            .map(|it| (format!("show {}", it.name), "ipv6")),
+    );
     let associated = model.addresses.iter().filter(|(_, user)| user.is_some());
     all.extend(associated.map(|(it, _)| (format!("address show {it}"), "address")));
     if model.has_balancer && from.subnet == 0 {
@@ -152,8 +163,58 @@ fn targets(model: &Model, from: &Guest) -> Vec<(String, &'static str)> {
     all
 }
 
+pub fn public(port: &serde_json::Value) -> Result<String> {
+    Ok(format!(
+        "{}:{}",
+        text(port, "public_address")?,
+        port["public_port"]
+    ))
+}
+
+/// Exposed ports and LAN addresses stay as they are, and lead to their guests. The test is the
+/// hosts' router.
+fn outside(world: &World) -> Result<()> {
+    for guest in &world.model.guests {
+        let (shown, expected) = (
+            world.json(&format!("show {}", guest.name))?,
+            world.model.exposed.get(&guest.id),
+        );
+        let port = shown["exposed_ports"].get(0).map(public).transpose()?;
+        ensure!(
+            port.as_ref() == expected,
+            "{} has {port:?}, not {expected:?}",
+            guest.name
+        );
+        let in_lan = (guest.subnet == LAN).then_some(text(&shown, "private_ip")? + ":22");
+        let Some(to) = port.or(in_lan) else { continue };
+        let (router, to) = (
+            to.rsplit_once('.').context("IPv4")?.0,
+            to.parse::<SocketAddr>()?,
+        );
+        until(
+            &format!("packets to {} at {to} are explained", guest.name),
+            || {
+                let why = world.json(&format!(
+                    "explain-path {router}.1 {} --port {}",
+                    to.ip(),
+                    to.port()
+                ))?;
+                let patience = Duration::from_secs(2);
+                let greeted = TcpStream::connect_timeout(&to, patience).and_then(|mut it| {
+                    it.set_read_timeout(Some(patience))?;
+                    it.read_exact(&mut [0; 4])
+                });
+                ensure!(greeted.is_ok() == why["passes"], "{greeted:?}, but {why:#}");
+                Ok(())
+            },
+        )?;
+    }
+    Ok(())
+}
+
 /// Some connections to SSH servers succeed exactly where `explain-path` says that they do.
 pub fn paths(world: &mut World) -> Result<()> {
+    outside(world)?;
     for _ in 0..PATHS {
         let Some(from) = world.guest(|it| it.is_running) else {
             break;
@@ -264,6 +325,7 @@ pub fn nothing_is_left(world: &mut World) -> Result<()> {
     lines.push("security-group delete strict".to_owned());
     lines.push("subnet delete back --network lab".to_owned());
     lines.push("network delete lab".to_owned());
+    lines.push("network delete lan".to_owned());
     lines.iter().try_for_each(|line| world.ok(line).map(drop))?;
 
     let lines = world.bill_lines()?;

@@ -3,7 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Each with the options that launch an instance there. The ranges do not overlap.
-pub const SUBNETS: [&str; 3] = ["", "--network lab", "--network lab --subnet back"];
+pub const SUBNETS: [&str; 4] = [
+    "",
+    "--network lab",
+    "--network lab --subnet back",
+    "--network lan",
+];
+/// The index of the external network.
+pub const LAN: usize = 3;
 pub const KEYS: [&str; 2] = ["first", "second"];
 
 /// A root disk, or a copy of one.
@@ -60,12 +67,20 @@ pub struct Model {
     pub templates: BTreeMap<String, Disk>,
     /// With the id of their guest.
     pub addresses: BTreeMap<String, Option<String>>,
+    /// The public address and port of each guest's SSH server, by the guest's id.
+    pub exposed: BTreeMap<String, String>,
     pub has_group: bool,
     pub has_balancer: bool,
     /// The id of the rule that opens `strict`.
     pub rule: Option<String>,
     /// The ids of everything that has run or been stored.
     pub billed: BTreeSet<String>,
+}
+
+impl Guest {
+    pub fn network(&self) -> &'static str {
+        ["default", "lab", "lab", "lan"][self.subnet]
+    }
 }
 
 impl Model {
@@ -76,6 +91,7 @@ impl Model {
 
     pub fn forget(&mut self, id: &str) {
         self.guests.retain(|it| it.id != id);
+        self.exposed.remove(id);
         let volumes = self.volumes.values_mut().map(|it| &mut it.user);
         for user in volumes.chain(self.addresses.values_mut()) {
             user.take_if(|it| it == id);

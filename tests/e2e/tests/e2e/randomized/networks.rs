@@ -5,7 +5,57 @@ use nube_harness::storage::text;
 
 use super::check;
 use super::guests::is_own;
-use super::world::{Played, World, or_skip};
+use super::model::LAN;
+use super::world::{HOSTS, Played, World, or_skip};
+
+/// Offers a prefix on the hosts' link, and a part of their LAN.
+pub fn connect(world: &World) -> Result<()> {
+    for (host, number) in HOSTS.into_iter().zip(1..) {
+        nube_harness::on_node(
+            &world.cloud,
+            host,
+            &format!("ip address add 2001:db8::{number}/64 dev eth0 nodad"),
+        )?;
+    }
+    let first = text(&world.json("uplink show")?["port_ranges"][0], "address")?;
+    let lan = first.strip_suffix(".11").context("the first host")?;
+    world.admin(&format!(
+        "uplink add-network lan {lan}.128/25 --interface eth0 --router {lan}.1"
+    ))?;
+    world.admin("uplink grant lan tenant")?;
+    world.admin("uplink add-ipv6 2001:db8::/64")?;
+    world.ok("subnet update default --public-ipv6")?;
+    world.ok("subnet update back --network lab --public-ipv6")?;
+    for from in [&format!("{lan}.1"), "2001:db8::/64"] {
+        world.ok(&format!(
+            "security-group add-rule default --protocol tcp --port 22 --from {from}"
+        ))?;
+    }
+    Ok(())
+}
+
+pub fn change_uplink(world: &mut World) -> Result<Played> {
+    let change = or_skip!(world.any(["set-mtu 1420", "set-mtu 1500", "export 100", "export 0"]));
+    world.admin(&format!("uplink {change}"))?;
+    check::paths(world).map(Some)
+}
+
+/// Exposes a guest's SSH port, or gives it up.
+pub fn expose(world: &mut World) -> Result<Played> {
+    let guest = or_skip!(world.guest(is_own));
+    let line = format!("expose {} 22", guest.name);
+    if guest.subnet == LAN {
+        world.refused(&line, "no exposed ports")?;
+    } else if world.model.exposed.remove(&guest.id).is_some() {
+        world.ok(&format!("un{line}"))?;
+    } else {
+        world.ok(&line)?;
+        world.bill(&line)?;
+        let public = check::public(&world.json(&line)?)?;
+        world.model.exposed.insert(guest.id, public);
+    }
+    check::paths(world).map(Some)
+}
 
 /// Opens or closes SSH in the group `strict`.
 pub fn toggle_rule(world: &mut World) -> Result<Played> {
@@ -38,7 +88,8 @@ pub fn address(world: &mut World) -> Result<Played> {
         return Ok(Some(()));
     }
     let taken: Vec<String> = world.model.addresses.values().flatten().cloned().collect();
-    let guest = or_skip!(world.guest(|it| is_own(it) && !taken.contains(&it.id)));
+    let guest =
+        or_skip!(world.guest(|it| is_own(it) && it.subnet != LAN && !taken.contains(&it.id)));
     let name = world.fresh("address-");
     world.ok(&format!("address allocate {name}"))?;
     world.bill(&format!("address show {name}"))?;
@@ -63,7 +114,7 @@ pub fn delete_in_use(world: &mut World) -> Result<Played> {
         users.map(|it| it.name.clone()).min()
     };
     let cases = [
-        ("network delete lab", first(|it| it.subnet > 0)),
+        ("network delete lab", first(|it| it.network() == "lab")),
         ("security-group delete strict", first(|it| it.is_strict)),
         (
             "subnet delete back --network lab",

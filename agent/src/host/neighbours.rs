@@ -1,0 +1,146 @@
+//! ARP and neighbour discovery messages that the kernel does not send for proxied addresses.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use socket2::{Domain, Socket, Type};
+
+const ARP: u16 = 0x0806;
+/// Each round of probes waits this long.
+const ANSWER_WAIT: Duration = Duration::from_millis(150);
+const ROUNDS: usize = 3;
+
+/// An Ethernet interface.
+#[derive(Debug, Clone, Copy)]
+pub struct Wire {
+    pub index: u32,
+    pub mac: [u8; 6],
+}
+
+impl Wire {
+    /// Receives ARP, and sends any frame.
+    fn open(self) -> io::Result<Socket> {
+        let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
+        // SAFETY: all bytes zero is a value of this plain struct.
+        let mut at: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
+        at.sll_family = libc::AF_PACKET as u16;
+        at.sll_protocol = ARP.to_be();
+        at.sll_ifindex = i32::try_from(self.index).map_err(io::Error::other)?;
+        let length = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
+        // SAFETY: the address outlives the call and has this length.
+        match unsafe { libc::bind(socket.as_raw_fd(), (&raw const at).cast(), length) } {
+            0 => Ok(socket),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
+    fn arp(self, operation: u8, from: Ipv4Addr, about: Ipv4Addr) -> Vec<u8> {
+        let head = [0x08, 0x06, 0, 1, 8, 0, 6, 4, 0, operation];
+        [
+            &[0xff; 6][..],
+            &self.mac,
+            &head,
+            &self.mac,
+            &from.octets(),
+            &[0xff; 6],
+            &about.octets(),
+        ]
+        .concat()
+    }
+
+    /// An unsolicited advertisement to all nodes, with the override flag.
+    fn advertisement(self, address: Ipv6Addr) -> Vec<u8> {
+        let ends = [address, Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1)]
+            .map(|it| it.octets())
+            .concat();
+        let mut body = [
+            &[136, 0, 0, 0, 0x20, 0, 0, 0][..],
+            &address.octets(),
+            &[2, 1],
+            &self.mac,
+        ]
+        .concat();
+        let sum = checksum(&[&ends[..], &[0, 32, 0, 58], &body].concat());
+        body[2..4].copy_from_slice(&sum);
+        let head = [0x86, 0xdd, 0x60, 0, 0, 0, 0, 32, 58, 255];
+        [
+            &[0x33, 0x33, 0, 0, 0, 1][..],
+            &self.mac,
+            &head,
+            &ends,
+            &body,
+        ]
+        .concat()
+    }
+
+    /// Tells the neighbours that these addresses are here now.
+    pub fn announce(self, addresses: &[IpAddr]) -> io::Result<()> {
+        let socket = self.open()?;
+        let mut frames = addresses.iter().flat_map(|address| match *address {
+            // Some hosts accept only a request, and some only a reply.
+            IpAddr::V4(it) => vec![self.arp(1, it, it), self.arp(2, it, it)],
+            IpAddr::V6(it) => vec![self.advertisement(it)],
+        });
+        match frames.try_for_each(|it| socket.send(&it).map(drop)) {
+            // A device that is down has no neighbours to update.
+            Err(error) if error.raw_os_error() == Some(libc::ENETDOWN) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Who has these addresses (RFC 5227). Blocks for half a second.
+    pub fn probe(self, addresses: &[u32]) -> io::Result<BTreeMap<u32, [u8; 6]>> {
+        let (socket, mut owners) = (self.open()?, BTreeMap::new());
+        for _ in 0..ROUNDS {
+            for address in addresses {
+                socket.send(&self.arp(1, Ipv4Addr::UNSPECIFIED, (*address).into()))?;
+            }
+            receive(&socket, ANSWER_WAIT, |frame| {
+                if let Some(&[a, b, c, d, e, f, w, x, y, z]) = frame.get(22..32) {
+                    owners.insert(u32::from_be_bytes([w, x, y, z]), [a, b, c, d, e, f]);
+                }
+                false
+            })?;
+        }
+        owners.retain(|address, _| addresses.contains(address));
+        Ok(owners)
+    }
+}
+
+/// Passes on the start of each packet, until `is_last` says so or the time is up. Returns which.
+pub fn receive(
+    mut socket: &Socket,
+    wait: Duration,
+    mut is_last: impl FnMut(&[u8]) -> bool,
+) -> io::Result<bool> {
+    let (begun, mut buffer) = (Instant::now(), [0; 128]);
+    while let Some(left) = wait.checked_sub(begun.elapsed()) {
+        socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+        match socket.read(&mut buffer) {
+            Ok(count) if is_last(&buffer[..count]) => return Ok(true),
+            Err(error)
+                if !matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) =>
+            {
+                return Err(error);
+            }
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+/// The internet checksum (RFC 1071) of an even number of bytes.
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let words = bytes.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it));
+    let sum = words.fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    (!sum).to_be_bytes()
+}

@@ -1,0 +1,51 @@
+//! Bandwidth limits. They have a table of their own, because replacing one refills its buckets.
+
+use serde_json::json;
+
+use super::Policy;
+use crate::host::nft::word::{drop, goto, meta};
+use crate::host::nft::{Rules, Standing, Table};
+
+const TABLE: &str = "nube_limits";
+
+/// The limited taps of a network on this host, with their Mbit/s.
+pub struct Limits(Vec<(String, u32)>);
+
+impl Limits {
+    pub fn of(policy: &Policy<'_>) -> Self {
+        let all = policy
+            .local()
+            .into_iter()
+            .map(|(tap, port)| (tap, port.bandwidth_mbit));
+        Self(all.filter(|it| it.1 > 0).collect())
+    }
+
+    /// `None` if the network has never had a limit.
+    pub fn table(&self, standing: &Standing) -> Option<Table> {
+        if self.0.is_empty() && !standing.has("inet", TABLE) {
+            return None;
+        }
+        let mut rules = Rules::replacing("inet", TABLE);
+        // After the filter and before the meter, so that what either drops costs nothing.
+        for (link, priority) in [("iifname", 5), ("oifname", 6)] {
+            let mut taps = Vec::new();
+            for (tap, mbit) in &self.0 {
+                let chain = format!("{link}_{tap}");
+                // The kernel's bucket holds one second of traffic.
+                let kib = u64::from(*mbit) * 125_000 / 1024;
+                let over = json!({ "limit": { "rate": kib, "rate_unit": "kbytes", "per": "second", "inv": true } });
+                rules.chain(&chain);
+                rules.rule(&chain, vec![over, drop()]);
+                taps.push(json!([tap, goto(&chain)]));
+            }
+            let name = format!("by_{link}");
+            rules.verdicts(&name, &["ifname"], taps);
+            rules.base_chain(&name, "filter", "forward", priority, "accept");
+            rules.rule(
+                &name,
+                vec![json!({ "vmap": { "key": meta(link), "data": format!("@{name}") } })],
+            );
+        }
+        Some(rules.finish())
+    }
+}

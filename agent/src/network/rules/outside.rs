@@ -1,0 +1,282 @@
+//! Rules for exposed ports, public IPv6 addresses and external networks.
+//!
+//! ```text
+//!  client ─► edge: DNAT to the uplink ─► up0: DNAT to the guest ─► vx0 ─► guest's host ─► tap
+//!  reply  ─► marked with the edge's address, which selects a routing table ─► vx0 ─► edge
+//! ```
+
+use std::net::Ipv4Addr;
+
+use nube_types::net::{IpPrefix, TRANSIT, network_prefix_v6};
+use serde_json::{Value, json};
+
+use super::{OVERLAY, Policy, TAP_PATTERN, UPLINK, balance};
+use crate::host::nft::Rules;
+use crate::host::nft::word::{
+    accept, any_of, assign, back, concat, differs, direction, drop, first_destination, from_link,
+    goto, lookup, matches, meta, payload, prefix, text, to_link, within,
+};
+use crate::network::firewall::UPLINK_PREFIX;
+use crate::network::spec::LoadBalancerSpec;
+use crate::network::spec::outside::Forwarded;
+
+/// The mark of a packet that an edge has forwarded to this host.
+pub const FROM_EDGE: u32 = 1;
+
+pub(super) fn is_used(policy: &Policy<'_>) -> bool {
+    let ways = &policy.spec.outside.ways;
+    !ways.edges.is_empty() || !ways.prefixes.is_empty() || ways.lan.is_some()
+}
+
+pub(super) fn marked(mark: u32) -> Value {
+    matches(meta("mark"), json!(mark))
+}
+
+/// The balancer that a port leads to, with its targets' port.
+fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalancerSpec, u16)> {
+    let found = policy
+        .spec
+        .load_balancers
+        .values()
+        .find(|it| it.address == *port.target.ip())?;
+    let mut listeners = found.listeners.iter();
+    let listener =
+        listeners.find(|it| (balance::word(it), it.port) == (port.protocol, port.target.port()))?;
+    Some((found, listener.target_port))
+}
+
+/// Matches a port's flows at its edge, in both directions.
+fn flows(port: &Forwarded, then: impl IntoIterator<Item = Value>) -> Vec<Value> {
+    let first_port = json!({ "ct": { "key": "proto-dst", "dir": "original" } });
+    let own = [
+        matches(
+            first_destination(),
+            prefix(UPLINK_PREFIX.address(), UPLINK_PREFIX.length()),
+        ),
+        matches(meta("l4proto"), json!(port.protocol)),
+        matches(first_port, json!(port.public.port())),
+    ];
+    own.into_iter().chain(then).collect()
+}
+
+/// Adds to the NAT chains.
+pub(super) fn translate(rules: &mut Rules, policy: &Policy<'_>) {
+    for port in policy
+        .spec
+        .outside
+        .ports
+        .iter()
+        .filter(|it| Some(it.edge) == policy.overlay)
+    {
+        let (target, number) = match balancer(policy, port) {
+            Some((balancer, number)) => {
+                rules.rule("to_postrouting", flows(port, [goto(balance::HIDE)]));
+                (balance::pick(policy, balancer), number)
+            }
+            None => (Some(text(port.target.ip())), port.target.port()),
+        };
+        if let Some(target) = target {
+            let dnat = json!({ "dnat": { "family": "ip", "addr": target, "port": number } });
+            rules.rule("to_prerouting", flows(port, [from_link(UPLINK), dnat]));
+        }
+    }
+}
+
+/// Matches packets that enter or leave through an edge. `None` is this host's own link.
+fn crosses(policy: &Policy<'_>, edge: Option<Ipv4Addr>, enters: bool) -> Value {
+    match (edge.filter(|_| edge != policy.overlay), enters) {
+        (None, true) => from_link(UPLINK),
+        (None, false) => to_link(UPLINK),
+        (Some(_), true) => marked(FROM_EDGE),
+        (Some(edge), false) => marked(edge.to_bits()),
+    }
+}
+
+fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Value) {
+    let (spec, chain, is_first) = (policy.spec, &format!("outside_{way}"), way == "first");
+    let groups = || goto(&format!("groups_{way}"));
+    let (address, number) = if is_first {
+        ("daddr", "dport")
+    } else {
+        ("saddr", "sport")
+    };
+    for port in &spec.outside.ports {
+        let to = |targets, target_port: u16| {
+            vec![
+                crosses(policy, Some(port.edge), is_first),
+                matches(payload("ip", address), targets),
+                matches(payload(port.protocol, number), json!(target_port)),
+            ]
+        };
+        let direct = || {
+            [
+                to(text(port.target.ip()), port.target.port()),
+                vec![groups()],
+            ]
+            .concat()
+        };
+        match (balancer(policy, port), Some(port.edge) == policy.overlay) {
+            (None, false) => rules.rule(chain, direct()),
+            (None, true) => rules.rule(chain, flows(port, direct())),
+            (Some((balancer, target_port)), true) if !balancer.targets.is_empty() => {
+                let targets = balancer.targets.keys().filter_map(|id| spec.ports.get(id));
+                let targets = any_of(targets.map(|it| text(it.address)).collect());
+                let then = [to(targets, target_port), vec![remember.clone(), accept()]];
+                rules.rule(&format!("balanced_{way}"), flows(port, then.concat()));
+            }
+            (Some(_), _) => {}
+        }
+    }
+}
+
+/// The chain `outside_first` or `outside_answer`. `remember` marks an accepted flow.
+pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Value) {
+    let (spec, chain) = (policy.spec, &format!("outside_{way}"));
+    let groups = || goto(&format!("groups_{way}"));
+    rules.chain(chain);
+    // With a guest's address, a client would count as a member of its groups.
+    let way_back = json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } });
+    rules.rule(
+        chain,
+        vec![from_link(UPLINK), matches(way_back, json!(false)), drop()],
+    );
+    admit_ports(rules, policy, way, remember);
+    for subnet in spec
+        .subnets
+        .iter()
+        .filter(|it| spec.internet_gateway && !it.private)
+    {
+        for (public, edge) in &spec.outside.ways.prefixes {
+            let range = public.subnet(spec.number, subnet.range);
+            for (field, enters) in [("daddr", true), ("saddr", false)] {
+                rules.rule(
+                    chain,
+                    vec![
+                        crosses(policy, *edge, enters),
+                        within(field, range),
+                        groups(),
+                    ],
+                );
+            }
+        }
+        if spec.outside.ways.lan.is_some() {
+            let (from, to, field) = match way {
+                "first" => (UPLINK, TAP_PATTERN, "daddr"),
+                _ => (TAP_PATTERN, UPLINK, "saddr"),
+            };
+            rules.rule(
+                chain,
+                vec![
+                    from_link(from),
+                    to_link(to),
+                    within(field, subnet.range),
+                    groups(),
+                ],
+            );
+        }
+    }
+    // A guest without a public address falls back to IPv4 at once.
+    let no_route = json!({ "reject": { "type": "icmpv6", "expr": "no-route" } });
+    rules.rule(
+        chain,
+        vec![
+            to_link(UPLINK),
+            matches(meta("nfproto"), json!("ipv6")),
+            no_route,
+        ],
+    );
+    rules.rule(
+        chain,
+        vec![
+            from_link(UPLINK),
+            matches(meta("nfproto"), json!("ipv6")),
+            direction("reply"),
+            drop(),
+        ],
+    );
+    rules.rule(chain, vec![differs(meta("mark"), json!(0)), drop()]);
+}
+
+/// Marks what must leave through another host, and checks what such a host has forwarded.
+pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
+    let (spec, ways, chain) = (policy.spec, &policy.spec.outside.ways, "to_edge");
+    if ways.remote_edges(policy.overlay).next().is_none() {
+        return;
+    }
+    rules.base_chain(chain, "filter", "prerouting", -80, "accept");
+    let mut inside = vec![
+        TRANSIT.into(),
+        IpPrefix::around(network_prefix_v6(spec.id), 48),
+    ];
+    inside.extend(spec.subnets.iter().map(|it| IpPrefix::from(it.range)));
+    inside.extend(ways.prefixes.keys().map(|it| it.network(spec.number)));
+    for range in &inside {
+        // A fenced edge must not go on sending as a guest that it has lost.
+        rules.rule(
+            chain,
+            vec![marked(FROM_EDGE), within("saddr", *range), drop()],
+        );
+    }
+    rules.rule(
+        chain,
+        vec![differs(meta("iifname"), json!(TAP_PATTERN)), back()],
+    );
+    for range in inside {
+        rules.rule(chain, vec![within("daddr", range), back()]);
+    }
+    for (public, edge) in ways.prefixes.iter().filter(|it| *it.1 != policy.overlay) {
+        if let Some(edge) = edge {
+            let mark = assign(meta("mark"), json!(edge.to_bits()));
+            rules.rule(
+                chain,
+                vec![within("saddr", public.network(spec.number)), mark],
+            );
+        }
+    }
+    let remote = spec
+        .outside
+        .ports
+        .iter()
+        .filter(|it| Some(it.edge) != policy.overlay && balancer(policy, it).is_none());
+    let pairs = Vec::from_iter(remote.map(|it| {
+        json!([
+            concat(vec![
+                text(it.target.ip()),
+                json!(it.protocol),
+                json!(it.target.port())
+            ]),
+            it.edge.to_bits()
+        ])
+    }));
+    if !pairs.is_empty() {
+        // A flow to an elastic address has another first destination, and leaves here.
+        let key = concat(vec![
+            first_destination(),
+            meta("l4proto"),
+            payload("th", "sport"),
+        ]);
+        rules.rule(
+            chain,
+            vec![direction("reply"), assign(meta("mark"), lookup(key, pairs))],
+        );
+    }
+}
+
+/// Guests keep the MTU of their launch, so TCP is told what its path carries.
+pub(super) fn clamp(rules: &mut Rules) {
+    rules.base_chain("clamp", "filter", "forward", 1, "accept");
+    let syn = json!({ "match": { "op": "in", "left": payload("tcp", "flags"), "right": "syn" } });
+    let size = json!({ "tcp option": { "name": "maxseg", "field": "size" } });
+    rules.rule(
+        "clamp",
+        vec![syn, assign(size, json!({ "rt": { "key": "mtu" } }))],
+    );
+}
+
+/// Matches, in each direction, the internet traffic of a guest that passes another host.
+pub(super) fn relayed() -> [[Value; 2]; 2] {
+    [
+        [to_link(OVERLAY), differs(meta("mark"), json!(0))],
+        [from_link(OVERLAY), marked(FROM_EDGE)],
+    ]
+}

@@ -1,0 +1,158 @@
+//! Exposed ports: list, expose and unexpose.
+
+use nube_client::error::Result;
+use nube_present::resource::exposed_port::{port, public};
+use nube_proto::v1::{
+    ExposePortRequest, ExposedPort, ListExposedPortsRequest, UnexposePortRequest,
+};
+
+use super::{label, price};
+use crate::action::Done;
+use crate::route::Route;
+use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone};
+use crate::visit::{Role, Visit};
+
+const TITLE: &str = "Exposed ports";
+const LIST: &str = "/exposed-ports";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::page(LIST, list),
+        Route::action("/exposed-ports/create", expose_form, expose),
+        Route::action("/exposed-ports/{id}/unexpose", unexpose_form, unexpose),
+    ]
+}
+
+pub fn button(visit: &Visit, target: &str) -> Button {
+    visit.button(
+        Role::Member,
+        "Expose a port",
+        format!("{LIST}/create?target={target}"),
+    )
+}
+
+async fn list(visit: Visit) -> Result<Page> {
+    let list = visit
+        .list("list exposed ports", ListExposedPortsRequest::default())
+        .await?;
+    let actions = |it: &ExposedPort| {
+        vec![
+            visit.button(
+                Role::Member,
+                "Unexpose",
+                format!("{LIST}/{}/unexpose", it.id),
+            ),
+            label::button(&visit, "exposed_port", &it.id),
+        ]
+    };
+    let (add, next) = (
+        button(&visit, "").primary(),
+        "Expose a port, so that the internet reaches a server without an address of its own.",
+    );
+    let table = Table::with_actions(TITLE, &list.exposed_ports, actions)
+        .paged(&visit, &list.next_page_token)
+        .or(Part::empty("No exposed ports yet", next, Some(add.clone())));
+    Ok(Page::new(TITLE)
+        .summary("Ports on a shared public address. The firewall must allow their traffic.")
+        .button(add)
+        .card(Card::untitled().with(table))
+        .command(Command::new("expose"))
+        .watch(&["exposed_port", "instance"]))
+}
+
+async fn expose_form(visit: Visit) -> Result<Form> {
+    let price = price::current(&visit, "exposed-port").await?;
+    Ok(
+        Form::new("Expose a port", "Expose port", Command::new("expose"))
+            .summary("It is billed until you unexpose it or delete its target.")
+            .parent(TITLE, LIST)
+            .field(
+                Field::text("target", "Instance or load balancer")
+                    .required()
+                    .example("web")
+                    .argument(),
+            )
+            .field(
+                Field::text("port", "Port")
+                    .required()
+                    .example("80")
+                    .help("For UDP, write `53/udp`.")
+                    .argument(),
+            )
+            .field(
+                Field::text("public_port", "Public port")
+                    .help("Leave it empty for any free one.")
+                    .flag("--public-port"),
+            )
+            .preview(Part::facts([("Price", price)])),
+    )
+}
+
+async fn expose(visit: Visit) -> Result<Done> {
+    let request = ExposePortRequest {
+        request_id: visit.request_id(),
+        target: visit.get("target"),
+        port: visit.get("port"),
+        public_port: visit
+            .parse("public_port", nube_types::port::parse)?
+            .unwrap_or_default()
+            .into(),
+        ..Default::default()
+    };
+    let made = visit.client.call("expose", request).await?;
+    Ok(Done::go(
+        LIST,
+        format!(
+            "`{}` leads to port {} of `{}`.",
+            public(&made),
+            port(&made),
+            made.target_name
+        ),
+    ))
+}
+
+async fn get(visit: &Visit) -> Result<ExposedPort> {
+    let all = visit
+        .client
+        .all("list exposed ports", ListExposedPortsRequest::default())
+        .await?;
+    let found = all
+        .exposed_ports
+        .into_iter()
+        .find(|it| it.id == visit.parameter("id"));
+    found.ok_or_else(|| {
+        nube_client::error::Error::new(
+            nube_client::error::Exit::NotFound,
+            "this port is not exposed",
+        )
+    })
+}
+
+async fn unexpose_form(visit: Visit) -> Result<Form> {
+    let it = get(&visit).await?;
+    let command = Command::new("unexpose")
+        .argument(&it.target_id)
+        .argument(port(&it));
+    Ok(Form::new(
+        format!("Unexpose {}", public(&it)),
+        "Unexpose port",
+        command,
+    )
+    .parent(TITLE, LIST)
+    .note(Part::note(
+        Tone::Warning,
+        "Its connections are cut, and another project may get the public port.",
+    ))
+    .danger())
+}
+
+async fn unexpose(visit: Visit) -> Result<Done> {
+    let it = get(&visit).await?;
+    let request = UnexposePortRequest {
+        request_id: visit.request_id(),
+        port: port(&it),
+        target: it.target_id,
+    };
+    visit.client.call("unexpose", request).await?;
+    Ok(Done::go(LIST, "The port is no longer exposed or billed."))
+}

@@ -1,0 +1,142 @@
+//! Asks hosts about their links.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use futures::StreamExt;
+use nube_proto::agent::v1::open_stream::Kind;
+use nube_proto::agent::v1::{HostLink, LinkReport, LinksTarget};
+use nube_state::hardware::has_current_agent;
+use nube_state::uplink::{self, external::Lan};
+use nube_state::{Node, State};
+use nube_types::{InstanceId, ProjectId};
+use tonic::Status;
+
+use crate::context::Context;
+use crate::wire::status;
+
+/// Measuring a path that drops large packets takes longest.
+const DEADLINE: Duration = Duration::from_secs(16);
+const AT_ONCE: usize = 32;
+
+pub struct Seen<'a> {
+    pub node: &'a Node,
+    /// The host to which the path was measured.
+    pub peer: Option<&'a Node>,
+    pub report: LinkReport,
+}
+
+/// With their prefix lengths.
+pub fn addresses(link: &HostLink) -> impl Iterator<Item = (IpAddr, u8)> {
+    let parts = link.addresses.iter().filter_map(|it| it.split_once('/'));
+    parts.filter_map(|(address, length)| address.parse().ok().zip(length.parse().ok()))
+}
+
+impl Seen<'_> {
+    pub fn addresses(&self) -> impl Iterator<Item = (IpAddr, u8)> {
+        self.report.links.iter().flat_map(addresses)
+    }
+
+    pub fn has_link(&self, name: &str) -> bool {
+        self.report.links.iter().any(|it| it.name == name)
+    }
+
+    /// The link with its overlay address.
+    pub fn main_link(&self) -> Option<&HostLink> {
+        let own = Ipv4Addr::from(self.node.facts.overlay_address?);
+        self.report
+            .links
+            .iter()
+            .find(|it| addresses(it).any(|it| it.0 == own))
+    }
+
+    /// As measured, or else that of its own link.
+    pub fn mtu(&self) -> Option<u32> {
+        Some(self.report.path_mtu)
+            .filter(|it| *it > 0)
+            .or(self.main_link().map(|it| it.mtu))
+    }
+}
+
+fn can_answer(node: &Node) -> bool {
+    node.reachable && has_current_agent(node)
+}
+
+async fn ask(context: &Context, node: &Node, asked: LinksTarget) -> Result<LinkReport, Status> {
+    // No project has this id, so the stream counts against no tenant's limit.
+    let place = (node.facts.id, ProjectId(0), InstanceId(0));
+    context
+        .agents
+        .ask(place, Kind::Links(asked), DEADLINE)
+        .await
+        .map_err(|error| {
+            let text = format!(
+                "host `{}` does not report its links: {}",
+                node.facts.name,
+                error.message()
+            );
+            status::precondition("HOST_SILENT", text)
+        })
+}
+
+/// Of every host that can answer. With `measure`, each measures its path to the next.
+pub async fn all<'a>(
+    context: &Context,
+    state: &'a State,
+    measure: bool,
+) -> Vec<Result<Seen<'a>, Status>> {
+    let hosts = Vec::from_iter(state.hosts().filter(|it| can_answer(it)));
+    let mut asking = Vec::new();
+    for (&node, &next) in hosts.iter().zip(hosts.iter().cycle().skip(1)) {
+        let peer = Some(next).filter(|_| measure && hosts.len() > 1);
+        let address = peer
+            .and_then(|it| it.facts.overlay_address)
+            .map(|it| Ipv4Addr::from(it).to_string());
+        let asked = LinksTarget {
+            peer: address.unwrap_or_default(),
+            ..Default::default()
+        };
+        asking.push(async move {
+            Ok(Seen {
+                node,
+                peer,
+                report: ask(context, node, asked).await?,
+            })
+        });
+    }
+    futures::stream::iter(asking)
+        .buffered(AT_ONCE)
+        .collect()
+        .await
+}
+
+/// Those of these addresses for which another machine in the LAN answers, with its MAC address.
+pub async fn probe(
+    context: &Context,
+    state: &State,
+    lan: &Lan,
+    probed: Vec<u32>,
+) -> Result<BTreeMap<u32, String>, Status> {
+    let unfit = Vec::from_iter(uplink::unfit(state));
+    let hosts = state
+        .hosts()
+        .filter(|it| can_answer(it) && lan.includes(it));
+    let host = hosts.min_by_key(|it| unfit.contains(&it.facts.id));
+    let host = host.ok_or_else(|| {
+        status::precondition(
+            "HOST_SILENT",
+            "no host in the LAN's zone answers".to_owned(),
+        )
+    })?;
+    let asked = LinksTarget {
+        interface: lan.interface.clone(),
+        probed: probed.clone(),
+        ..Default::default()
+    };
+    let mut answers = ask(context, host, asked).await?.answers;
+    Ok(probed
+        .iter()
+        .filter_map(|it| answers.remove_entry(it))
+        .collect())
+}

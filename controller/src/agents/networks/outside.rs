@@ -1,0 +1,84 @@
+//! The part of a network's settings that connects it to the operator's networks.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use nube_proto::agent::v1::public_prefix::Way;
+use nube_proto::agent::v1::{ForwardedPort, Lan, OpenRange, Outside, PublicPrefix};
+use nube_state::exposed_port::{self, ExposedPort};
+use nube_state::uplink::{self, Entry, external, ipv6, port_range};
+use nube_state::{Kind, State, subnet};
+use nube_types::{NetworkId, NodeId};
+
+fn text(address: u32) -> String {
+    Ipv4Addr::from(address).to_string()
+}
+
+fn edge(state: &State, node: NodeId) -> Option<String> {
+    state.nodes.get(&node)?.facts.overlay_address.map(text)
+}
+
+pub(super) fn of(state: &State, id: NetworkId) -> Option<Outside> {
+    let (uplink, has_ipv6) = (uplink::of(state), ipv6::is_used(state, id));
+    let lan = external::of_network(state, id).map(|it| &it.lan);
+    let ranges = uplink.port_ranges.iter().map(|it| OpenRange {
+        address: text(it.ports.address),
+        first: it.ports.first.into(),
+        last: it.ports.last.into(),
+    });
+    let prefixes = uplink
+        .prefixes
+        .iter()
+        .filter(|_| has_ipv6)
+        .map(|(prefix, node)| PublicPrefix {
+            bits: prefix.0,
+            way: match node {
+                _ if !uplink::uses(state, id, Entry::Prefix(*prefix)) => None,
+                Some(node) => edge(state, *node).map(Way::Edge),
+                None => Some(Way::OnLink(true)),
+            },
+        });
+    let mut closed = BTreeSet::<IpAddr>::new();
+    if has_ipv6 || lan.is_some() {
+        let hosts = uplink.survey.hosts.values().flat_map(|it| &it.addresses);
+        closed.extend(hosts.chain(&uplink.survey.controllers).filter(|it| {
+            if it.is_ipv6() {
+                has_ipv6
+            } else {
+                lan.is_some()
+            }
+        }));
+    }
+    let outside = Outside {
+        ports: exposed_port::of(state, (Kind::Network, id.0))
+            .filter_map(|it| port(state, it))
+            .collect(),
+        open_ranges: ranges.collect(),
+        prefixes: prefixes.collect(),
+        lan: lan.map(|it| Lan {
+            interface: it.interface.clone(),
+            cidr: it.whole.to_string(),
+            router: it.router.to_string(),
+        }),
+        closed: closed.iter().map(IpAddr::to_string).collect(),
+        export_table: uplink.export_table,
+    };
+    (outside != Outside::default()).then_some(outside)
+}
+
+fn port(state: &State, it: &ExposedPort) -> Option<ForwardedPort> {
+    let (range, target) = (
+        port_range::on(state, it.address)?,
+        exposed_port::place(state, it.target)?,
+    );
+    let port = ForwardedPort {
+        address: text(it.address),
+        protocol: it.service.word().to_owned(),
+        port: it.public_port.into(),
+        edge: edge(state, range.node)?,
+        is_pooled: range.is_pooled,
+        target: text(target.address),
+        target_port: it.service.port.into(),
+    };
+    subnet::has_internet(state, it.network, target.address).then_some(port)
+}

@@ -1,0 +1,116 @@
+//! The service for exposed ports.
+
+use nube_proto::v1;
+use nube_proto::v1::exposed_port_service_server::ExposedPortService;
+use nube_state::exposed_port::{self, ExposePort};
+use nube_state::{AddressTarget, Command, Kind, State, label};
+use nube_types::limits::EXPOSED_PORTS_PER_LAUNCH_MAX;
+use nube_types::{ExposedPortId, ProjectId};
+use tonic::{Request, Response, Status};
+
+use super::mutate::{self, mutate};
+use super::resolve;
+use crate::auth;
+use crate::context::SharedContext;
+use crate::wire::convert::uplink::exposed_port as show;
+use crate::wire::{Reply, field, page, status};
+
+pub struct Service(pub SharedContext);
+
+/// Takes the protocol on either side, as Docker and `--listener` write it.
+fn service(field: &str, text: &str) -> Result<exposed_port::Service, Status> {
+    let text = field::printable(field, text.trim(), 20)?.to_lowercase();
+    let (port, is_udp) = match text.split_once(['/', ':']) {
+        Some(("udp", port) | (port, "udp")) => (port, true),
+        Some(("tcp", port) | (port, "tcp")) => (port, false),
+        _ => (text.as_str(), false),
+    };
+    let invalid = |rule| status::invalid(field, format!("`{text}`: {rule}; write 80 or 53/udp"));
+    Ok(exposed_port::Service {
+        port: nube_types::port::parse(port).map_err(invalid)?,
+        is_udp,
+    })
+}
+
+pub(super) fn of_launch(ports: &[String]) -> Result<Option<Vec<exposed_port::Service>>, Status> {
+    match ports.len() {
+        0 => Ok(None),
+        1..=EXPOSED_PORTS_PER_LAUNCH_MAX => ports
+            .iter()
+            .map(|it| service("expose", it).map(Some))
+            .collect(),
+        _ => Err(status::invalid(
+            "expose",
+            format!("at most {EXPOSED_PORTS_PER_LAUNCH_MAX}; add others with `cloudctl expose`"),
+        )),
+    }
+}
+
+fn target(state: &State, project: ProjectId, name: &str) -> Result<AddressTarget, Status> {
+    match (
+        resolve::instance(state, project, name),
+        resolve::load_balancer(state, project, name),
+    ) {
+        (Ok(it), _) => Ok(AddressTarget::Instance(it.id)),
+        (_, Ok(it)) => Ok(AddressTarget::LoadBalancer(it.id)),
+        (Err(absent), _) => Err(absent),
+    }
+}
+
+#[tonic::async_trait]
+impl ExposedPortService for Service {
+    async fn expose_port(&self, request: Request<v1::ExposePortRequest>) -> Reply<v1::ExposedPort> {
+        let (permit, change) = mutate::take(request)?;
+        let (project, service) = (permit.project, service("port", &change.port)?);
+        let public_port = (change.public_port > 0)
+            .then(|| field::port("public_port", change.public_port))
+            .transpose()?;
+        let expose = |state: &State| {
+            let (id, target) = (
+                ExposedPortId(rand::random()),
+                target(state, project, &change.target)?,
+            );
+            Ok(Command::ExposePort(ExposePort {
+                project,
+                id,
+                target,
+                service,
+                public_port,
+            }))
+        };
+        let done = mutate(&self.0, &change, &permit, expose).await?;
+        Ok(Response::new(show(&done.state, done.made(ExposedPortId)?)))
+    }
+
+    async fn list_exposed_ports(
+        &self,
+        request: Request<v1::ListExposedPortsRequest>,
+    ) -> Reply<v1::ListExposedPortsResponse> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        let all = exposed_port::of(&state, (Kind::Project, caller.project.0));
+        let all =
+            all.filter(|it| label::selects(&state, Kind::ExposedPort, it.id.0, &message.labels));
+        page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
+    }
+
+    async fn unexpose_port(
+        &self,
+        request: Request<v1::UnexposePortRequest>,
+    ) -> Reply<v1::UnexposePortResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let service = service("port", &change.port)?;
+        let unexpose = |state: &State| {
+            let found = exposed_port::find(
+                state,
+                target(state, permit.project, &change.target)?,
+                service,
+            );
+            let found =
+                found.ok_or_else(|| status::not_found(Kind::ExposedPort, &service.to_string()))?;
+            Ok(Command::UnexposePort(permit.project, found.id))
+        };
+        mutate(&self.0, &change, &permit, unexpose).await?;
+        Ok(Response::new(v1::UnexposePortResponse {}))
+    }
+}

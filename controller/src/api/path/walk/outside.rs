@@ -1,0 +1,205 @@
+//! The stages between a network and the outside: elastic addresses, exposed ports, public IPv6 and
+//! LAN addresses.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use nube_state::exposed_port::{self, ExposedPort};
+use nube_state::uplink::{self, external, port_range};
+use nube_state::{Address, AddressTarget, Instance, Kind, address};
+use nube_types::NodeId;
+use nube_types::net::PublicPrefix;
+
+use super::super::end::{To, own_address};
+use super::super::rules::Other;
+use super::{Step, Walk, convert};
+
+const ELASTIC: &str = "elastic address";
+const EXPOSED: &str = "exposed port";
+const IPV6: &str = "public IPv6";
+
+impl Walk<'_> {
+    /// Leaves the network. Returns the source address, if that is the guest's own.
+    pub(super) fn leave(&mut self, from: &Instance, to: Option<IpAddr>) -> Step<Option<IpAddr>> {
+        self.egress(from, self.packet, &Other::internet(to))?;
+        self.gateway(from.network, from.address)?;
+        if to.is_some_and(|it| it.is_ipv6()) {
+            return self.public_ipv6(from).map(|()| Some(from.ipv6().into()));
+        }
+        let in_lan = external::of_network(self.state, from.network).map(|_| own_address(from));
+        let own = convert::elastic_of(self.state, from.id).or(in_lan);
+        let detail = match own {
+            Some(address) => format!("{} leaves as {address}", from.name),
+            None => format!("{} has none and leaves as its host", from.name),
+        };
+        self.yes(if in_lan.is_some() { "LAN" } else { ELASTIC }, detail);
+        Ok(own.map(IpAddr::from))
+    }
+
+    pub(super) fn enter(&mut self, source: Option<IpAddr>, to: To<'_>) -> Step {
+        let (state, packet) = (self.state, self.packet);
+        match to {
+            To::Outside(to, _) if source.is_some_and(|it| it.is_ipv6()) => {
+                self.enter_ipv6(source, to)
+            }
+            To::Port(to, _) => self.enter_ipv6(source, to),
+            To::Elastic(held) | To::Outside(_, Some(held)) => self.arrive(held, source),
+            To::Outside(to, None) => self.enter_otherwise(source, AddressTarget::Instance(to.id)),
+            To::Balancer(to) => match address::of_load_balancer(state, to.id) {
+                Some(held) => self.arrive(held, source),
+                None => self.enter_otherwise(source, AddressTarget::LoadBalancer(to.id)),
+            },
+            To::Shared(project, address) => {
+                let mut own = exposed_port::of(state, (Kind::Project, project.0));
+                let wanted = (address.to_bits(), packet.protocol, packet.port);
+                match own.find(|it| (it.address, it.service.protocol(), it.public_port) == wanted) {
+                    Some(port) => self.exposed(source, port),
+                    None => self.no(
+                        EXPOSED,
+                        format!("{} of {address} is not this project's", packet.words()),
+                        "see `cloudctl expose`",
+                    ),
+                }
+            }
+            To::Internet(_) => Ok(()),
+            To::Service(address) | To::Nobody(address) => {
+                let detail = format!("{address} is not an elastic address of this project");
+                self.no(ELASTIC, detail, "that address is not in use here")
+            }
+        }
+    }
+
+    /// Enters a network through an elastic address.
+    pub(super) fn arrive(&mut self, held: &Address, source: Option<IpAddr>) -> Step {
+        let address = Ipv4Addr::from_bits(held.address);
+        let Some((target, place)) = held
+            .target
+            .and_then(|it| Some((it, exposed_port::place(self.state, it)?)))
+        else {
+            let detail = format!("{address} ({}) points at nothing", held.name);
+            return self.no(
+                ELASTIC,
+                detail,
+                format!("`cloudctl address associate {} INSTANCE`", held.name),
+            );
+        };
+        let kind = if place.node.is_none() {
+            "load balancer "
+        } else {
+            ""
+        };
+        self.yes(ELASTIC, format!("{address} points at {kind}{}", place.name));
+        self.deliver(target, &Other::internet(source))
+    }
+
+    fn enter_otherwise(&mut self, source: Option<IpAddr>, target: AddressTarget) -> Step {
+        let (state, packet) = (self.state, self.packet);
+        let Some(place) = exposed_port::place(state, target) else {
+            return self.deliver(target, &Other::internet(source));
+        };
+        let (name, mut ports) = (place.name, exposed_port::of(state, target.key()));
+        if let Some(it) = external::of_network(state, place.network) {
+            self.yes("LAN", format!("{name} has an address in {}", it.lan.whole));
+            self.deliver(target, &Other::internet(source))
+        } else if let Some(port) = ports
+            .find(|it| (it.service.protocol(), it.service.port) == (packet.protocol, packet.port))
+        {
+            self.exposed(source, port)
+        } else {
+            let mut advice = match place.node {
+                Some(_) => format!(
+                    "`cloudctl address allocate`, then `cloudctl address associate ADDRESS {name}`"
+                ),
+                None => "make it with an elastic address".to_owned(),
+            };
+            if packet.port > 0 && !uplink::of(state).port_ranges.is_empty() {
+                advice += &format!(
+                    ", or `cloudctl expose {name} {}/{}`",
+                    packet.port,
+                    convert::protocol_word(packet.protocol)
+                );
+            }
+            self.no(
+                ELASTIC,
+                format!("{name} has none: nothing from outside finds it"),
+                advice,
+            )
+        }
+    }
+
+    fn exposed(&mut self, source: Option<IpAddr>, port: &ExposedPort) -> Step {
+        self.edge(
+            EXPOSED,
+            port_range::on(self.state, port.address).map(|it| it.node),
+        )?;
+        self.yes(
+            EXPOSED,
+            format!("{} leads to {}", port.public(), port.service),
+        );
+        self.packet = self.packet.to_port(port.service.port);
+        self.deliver(port.target, &Other::internet(source))
+    }
+
+    fn enter_ipv6(&mut self, source: Option<IpAddr>, to: &Instance) -> Step {
+        self.public_ipv6(to)?;
+        let other = Other {
+            is_ipv6: true,
+            ..Other::internet(source.filter(IpAddr::is_ipv6))
+        };
+        self.deliver(AddressTarget::Instance(to.id), &other)
+    }
+
+    fn public_ipv6(&mut self, instance: &Instance) -> Step {
+        let Some(address) = instance.public_ipv6 else {
+            let advice =
+                "`cloudctl subnet update SUBNET --public-ipv6`, then launch a new instance";
+            return self.no(
+                IPV6,
+                format!("{} has only a private address", instance.name),
+                advice,
+            );
+        };
+        self.edge(
+            IPV6,
+            uplink::of(self.state)
+                .prefixes
+                .get(&PublicPrefix::of(address))
+                .copied()
+                .flatten(),
+        )?;
+        self.yes(IPV6, format!("{} has {address}", instance.name));
+        Ok(())
+    }
+
+    fn edge(&mut self, stage: &str, node: Option<NodeId>) -> Step {
+        match node.and_then(|id| self.state.nodes.get(&id)) {
+            Some(it) if !it.reachable || it.trust.gone => self.no(
+                stage,
+                "the host that owns the public address is silent",
+                "ask the operator",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    fn deliver(&mut self, target: AddressTarget, source: &Other) -> Step {
+        match target {
+            AddressTarget::Instance(id) => {
+                let to = self.target(id)?;
+                self.gateway(to.network, to.address)?;
+                self.ingress(to, source)?;
+                self.alive(to)
+            }
+            AddressTarget::LoadBalancer(id) => {
+                let Some(balancer) = self.state.load_balancers.get(&id) else {
+                    return self.no(
+                        "state",
+                        format!("{id} is gone"),
+                        "it does not exist any more",
+                    );
+                };
+                self.gateway(balancer.network, balancer.address)?;
+                self.balancer(balancer).map(drop)
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The `uplink` commands that fit a host's addresses. No I/O.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use nube_state::uplink::port_range::Ports;
+use nube_types::limits::LINK_MTU_MIN;
+use nube_types::net::{Ipv4Prefix, PublicPrefix, is_interface_name, is_public};
+
+use super::check::port_user;
+use crate::agents::links::{Seen, addresses};
+
+/// Each is a comment and its commands.
+pub fn commands(host: &Seen<'_>) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut add = |why: &str, commands: &[String]| {
+        all.push(format!(
+            "# {why}\ncloudctl {}",
+            commands.join("\ncloudctl ")
+        ))
+    };
+    let outward = host
+        .report
+        .links
+        .iter()
+        .find(|it| !it.router.is_empty())
+        .or(host.main_link());
+    let Some(link) = outward.filter(|it| is_interface_name(&it.name)) else {
+        return all;
+    };
+    if let Some(mtu @ LINK_MTU_MIN..1500) = host.mtu() {
+        add(
+            "The links are smaller than usual. Set this before the first launch.",
+            &[format!("uplink set-mtu {mtu}")],
+        );
+    }
+    if let Some((IpAddr::V4(own), length)) = addresses(link).find(|it| it.0.is_ipv4()) {
+        let ranges = [20_000, 10_000].map(|first| Ports {
+            address: own.to_bits(),
+            first,
+            last: first + 9_999,
+        });
+        if let Some(free) = ranges.into_iter().find(|it| port_user(host, *it).is_none()) {
+            add(
+                "Let tenants expose ports on this host's address.",
+                &[format!("uplink add-ports {own} {}", free.numbers())],
+            );
+        }
+        if let Ok(router) = link.router.parse()
+            && let Some(range) = spare_range(own, length, router)
+        {
+            let network = format!(
+                "uplink add-network lan {range} --interface {} --router {router}",
+                link.name
+            );
+            add(
+                "Give guests addresses in the LAN. Take the range out of DHCP first.",
+                &[network, "uplink grant lan default".to_owned()],
+            );
+        }
+    }
+    if let Some((IpAddr::V6(own), _)) =
+        addresses(link).find(|it| it.0.is_ipv6() && it.1 <= 64 && is_public(it.0))
+    {
+        let why = format!(
+            "Public IPv6. If the prefix is routed to this host, add --node {}.",
+            host.node.facts.name
+        );
+        add(
+            &why,
+            &[
+                format!("uplink add-ipv6 {}", PublicPrefix::of(own).whole()),
+                "subnet update default --public-ipv6".to_owned(),
+            ],
+        );
+    }
+    all
+}
+
+/// A /27 near the end of a private LAN.
+fn spare_range(own: Ipv4Addr, length: u8, router: Ipv4Addr) -> Option<Ipv4Prefix> {
+    let lan = (own.is_private() && length <= 25).then(|| Ipv4Prefix::around(own, length))?;
+    let ranges =
+        [0, 32, 64].map(|back| Ipv4Prefix::around((lan.last().to_bits() - back).into(), 27));
+    ranges
+        .into_iter()
+        .find(|it| !it.has(own) && !it.has(router))
+}

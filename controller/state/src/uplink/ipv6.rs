@@ -1,0 +1,81 @@
+//! The operator's IPv6 prefixes, and the addresses that instances get from them.
+
+use std::net::Ipv6Addr;
+
+use nube_types::limits::UPLINK_ENTRIES_MAX;
+use nube_types::net::PublicPrefix;
+use nube_types::{NetworkId, NodeId};
+
+use super::{Entry, Uplink};
+use crate::{Instance, Refusal, State, resource, subnet};
+
+pub fn instance_count(state: &State, prefix: PublicPrefix) -> u32 {
+    super::users(state, Entry::Prefix(prefix))
+        .map(|it| it.1)
+        .sum()
+}
+
+/// Whether an instance of the network has a public address.
+pub fn is_used(state: &State, network: NetworkId) -> bool {
+    let mut prefixes = super::of(state).prefixes.keys();
+    prefixes.any(|it| super::uses(state, network, Entry::Prefix(*it)))
+}
+
+/// Prefers a prefix whose traffic needs no second host.
+pub(crate) fn at_launch(state: &State, instance: &Instance) -> Option<Ipv6Addr> {
+    let usable = super::of(state)
+        .prefixes
+        .iter()
+        .filter_map(|(prefix, edge)| {
+            let distance = match edge.and_then(|id| state.nodes.get(&id)) {
+                None => 0,
+                Some(it) if it.trust.gone => return None,
+                Some(it) if it.facts.id == instance.node => 1,
+                Some(it) if it.reachable => 2,
+                Some(_) => 3,
+            };
+            Some((distance, prefix))
+        });
+    let (_, prefix) = usable.min()?;
+    let network = state.networks.get(&instance.network)?;
+    let is_public = subnet::around(state, network, instance.address)?.public_ipv6;
+    is_public.then(|| prefix.address(network.number, instance.address.into()))
+}
+
+pub(super) fn add(
+    state: &State,
+    uplink: &mut Uplink,
+    prefix: PublicPrefix,
+    node: Option<NodeId>,
+) -> Result<(), Refusal> {
+    if prefix.0 >> 61 != 1 {
+        let rule = format!(
+            "{} is not global; choose a prefix in 2000::/3",
+            prefix.whole()
+        );
+        return Err(Refusal::invalid("cidr", rule));
+    }
+    node.map_or(Ok(()), |id| super::check_edge(state, id))?;
+    uplink.prefixes.insert(prefix, node);
+    resource::check_room(
+        "IPv6 prefixes",
+        uplink.prefixes.len() - 1,
+        UPLINK_ENTRIES_MAX,
+    )
+}
+
+pub(super) fn remove(
+    state: &State,
+    uplink: &mut Uplink,
+    prefix: PublicPrefix,
+) -> Result<(), Refusal> {
+    let absent = || Refusal::not_found(crate::Kind::Uplink, prefix.whole());
+    uplink.prefixes.remove(&prefix).ok_or_else(absent)?;
+    match instance_count(state, prefix) {
+        0 => Ok(()),
+        count => Err(super::in_use(
+            prefix.whole(),
+            format!("is used by instances ({count}); have them deleted first"),
+        )),
+    }
+}

@@ -1,0 +1,168 @@
+//! The public ports that the operator offers.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use minicbor::{Decode, Encode};
+use nube_billing::{ADDRESS, EXPOSED_PORT};
+use nube_types::limits::UPLINK_ENTRIES_MAX;
+use nube_types::{ExposedPortId, NodeId};
+
+use super::{Uplink, in_use};
+use crate::hardware::has_current_agent;
+use crate::security_group::Protocol;
+use crate::{Kind, Node, Refusal, State, address, exposed_port, price, resource};
+
+/// So many ports cost as much as an address, until the operator sets a price.
+const PORTS_PER_ADDRESS: u64 = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Ports {
+    #[n(0)]
+    pub address: u32,
+    #[n(1)]
+    pub first: u16,
+    #[n(2)]
+    pub last: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct PortRange {
+    #[n(0)]
+    pub ports: Ports,
+    /// The edge.
+    #[n(1)]
+    pub node: NodeId,
+    /// The address is from a pool, so any host can be its edge.
+    #[n(2)]
+    pub is_pooled: bool,
+}
+
+impl Ports {
+    pub fn has(self, port: u16) -> bool {
+        (self.first..=self.last).contains(&port)
+    }
+
+    pub fn numbers(self) -> String {
+        match self.first == self.last {
+            true => self.first.to_string(),
+            false => format!("{}-{}", self.first, self.last),
+        }
+    }
+
+    pub fn exposed(self, state: &State) -> impl Iterator<Item = ExposedPortId> {
+        let all =
+            (self.address, self.first, Protocol::Tcp)..=(self.address, self.last, Protocol::Udp);
+        state
+            .derived
+            .network
+            .public_ports
+            .range(all)
+            .map(|it| *it.1)
+    }
+}
+
+impl fmt::Display for Ports {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", Ipv4Addr::from(self.address), self.numbers())
+    }
+}
+
+/// The first range on an address.
+pub fn on(state: &State, address: u32) -> Option<&PortRange> {
+    super::of(state)
+        .port_ranges
+        .iter()
+        .find(|it| it.ports.address == address)
+}
+
+pub(super) fn add(
+    state: &mut State,
+    uplink: &mut Uplink,
+    ports: Ports,
+    node: NodeId,
+) -> Result<(), Refusal> {
+    if ports.first == 0 || ports.first > ports.last {
+        let rule = format!("{} is not a range within 1-65535", ports.numbers());
+        return Err(Refusal::invalid("ports", rule));
+    }
+    super::check_edge(state, node)?;
+    if address::by_number(state, ports.address).is_some() {
+        return Err(in_use(
+            Ipv4Addr::from(ports.address),
+            "belongs to a project; choose a free one",
+        ));
+    }
+    let ranges = &mut uplink.port_ranges;
+    ranges.retain(|it| it.ports != ports);
+    for other in ranges
+        .iter_mut()
+        .filter(|it| it.ports.address == ports.address)
+    {
+        if other.ports.has(ports.first) || ports.has(other.ports.first) {
+            return Err(in_use(
+                ports,
+                format!("overlaps {}; choose other ports", other.ports),
+            ));
+        }
+        other.node = node;
+    }
+    resource::check_room("port ranges", ranges.len(), UPLINK_ENTRIES_MAX)?;
+    let is_pooled = address::pool_of(state, ports.address.into()).is_some();
+    ranges.push(PortRange {
+        ports,
+        node,
+        is_pooled,
+    });
+    ranges.sort_by_key(|it| (it.ports.address, it.ports.first));
+    let (_, of_address) = state
+        .prices
+        .price_at(ADDRESS, state.time)
+        .unwrap_or_default();
+    price::add_resource(state, EXPOSED_PORT, of_address / PORTS_PER_ADDRESS)
+}
+
+pub(super) fn remove(state: &State, uplink: &mut Uplink, ports: Ports) -> Result<(), Refusal> {
+    let at = uplink.port_ranges.iter().position(|it| it.ports == ports);
+    uplink
+        .port_ranges
+        .remove(at.ok_or_else(|| Refusal::not_found(Kind::Uplink, ports))?);
+    match ports.exposed(state).count() {
+        0 => Ok(()),
+        count => Err(in_use(
+            ports,
+            format!("has exposed ports ({count}); have them unexposed first"),
+        )),
+    }
+}
+
+/// Call after a host has come or gone. A pool address moves from a silent edge to another host.
+/// A removed host's own address is gone, and its ports are no longer billed.
+pub(crate) fn follow_hosts(state: &mut State) {
+    let is_up = |it: &Node| it.reachable && !it.trust.gone;
+    for range in super::of(state).port_ranges.clone() {
+        let Some(old) = state.nodes.get(&range.node).filter(|it| !is_up(it)) else {
+            continue;
+        };
+        let fits =
+            |it: &&Node| is_up(it) && has_current_agent(it) && it.facts.overlay_address.is_some();
+        let new = range.is_pooled.then(|| state.hosts().find(fits)).flatten();
+        if let Some(new) = new {
+            let mut uplink = super::of(state).clone();
+            uplink
+                .port_ranges
+                .iter_mut()
+                .filter(|it| **it == range)
+                .for_each(|it| it.node = new.facts.id);
+            let networks = super::entering_at(state, range.node).collect();
+            super::store_for(state, uplink, networks);
+        } else if !range.is_pooled && old.trust.gone {
+            for id in Vec::from_iter(range.ports.exposed(state)) {
+                exposed_port::remove(state, id);
+            }
+            let mut uplink = super::of(state).clone();
+            uplink.port_ranges.retain(|it| *it != range);
+            super::store(state, uplink);
+        }
+    }
+}

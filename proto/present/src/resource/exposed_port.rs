@@ -1,0 +1,71 @@
+//! Exposed ports.
+
+use nube_proto::v1::ExposedPort;
+use nube_types::InstanceId;
+
+use crate::text::{money, time};
+use crate::view::{Fields, Tone, Value, View};
+
+pub fn port(it: &ExposedPort) -> String {
+    format!("{}/{}", it.port, it.protocol)
+}
+
+pub fn public(it: &ExposedPort) -> String {
+    format!("{}:{}", it.public_address, it.public_port)
+}
+
+/// Adds a target's ports to its details, and the other hosts that they depend on.
+pub(super) fn describe(fields: Fields, all: &[ExposedPort]) -> Fields {
+    let ports = all
+        .iter()
+        .map(|it| format!("{} at {}", port(it), public(it)));
+    let hosts =
+        std::collections::BTreeSet::from_iter(all.iter().filter(|it| it.forwarded).map(|it| {
+            let state = if it.host_unreachable {
+                "is unreachable"
+            } else {
+                "forwards to it"
+            };
+            format!("the host of {}, which {state}", it.public_address)
+        }));
+    fields
+        .with_if(
+            !all.is_empty(),
+            "exposed|Exposed ports",
+            Value::items(ports, ", "),
+        )
+        .with_if(!hosts.is_empty(), "depends on", Value::items(hosts, "; "))
+}
+
+impl View for ExposedPort {
+    const NONE: &str = "no exposed ports; `cloudctl expose NAME PORT` adds one";
+
+    fn columns(&self, _: u64) -> Fields {
+        let kind = if self.target_id.starts_with(InstanceId::PREFIX) {
+            "instance"
+        } else {
+            "load_balancer"
+        };
+        let path = match (self.host_unreachable, self.forwarded) {
+            (true, _) => Value::new("host unreachable", Tone::Bad),
+            (_, true) => "forwarded".into(),
+            _ => "direct".into(),
+        };
+        let price = Value::from(money(self.price_nanos_per_hour, 4));
+        Fields::of(
+            "TARGET",
+            Value::link(&self.target_name, kind, &self.target_id),
+        )
+        .with("PORT", port(self))
+        .with("PUBLIC|Public address", Value::code(public(self)))
+        .with("PATH", path)
+        .with(">PRICE/H|Per hour", price.of_currency(&self.currency))
+        .with("+ID", &self.id)
+        .with("+CREATED", time(self.created_at_ms))
+        .with("/LABELS", Value::labels(&self.labels))
+    }
+
+    fn summary(&self) -> Value {
+        format!("{} at {}", port(self), public(self)).into()
+    }
+}

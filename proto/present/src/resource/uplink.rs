@@ -1,0 +1,58 @@
+//! The uplink's settings, port ranges, IPv6 prefixes and external networks.
+
+use nube_proto::v1::{ExternalNetwork, Ipv6Prefix, PortRange, Uplink};
+
+use crate::text::or_dash;
+use crate::view::{Fields, Value, View};
+
+pub fn settings(it: &Uplink) -> Fields {
+    let table = match it.export_table {
+        0 => "none".to_owned(),
+        table => table.to_string(),
+    };
+    Fields::of("link mtu|Link MTU", it.link_mtu)
+        .with(
+            "guest mtu|Guest MTU",
+            format!("{}, for new instances", it.guest_mtu),
+        )
+        .with("export table", table)
+}
+
+impl View for PortRange {
+    const NONE: &str = "no port ranges";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::of("ADDRESS", Value::code(&self.address))
+            .with("PORTS", &self.ports)
+            .with("NODE|Host", &self.node)
+            .with(">EXPOSED", self.exposed)
+    }
+}
+
+impl View for Ipv6Prefix {
+    const NONE: &str = "no IPv6 prefixes";
+
+    fn columns(&self, _: u64) -> Fields {
+        let place = if self.node.is_empty() {
+            "the hosts' link"
+        } else {
+            &self.node
+        };
+        Fields::of("PREFIX", Value::code(&self.cidr))
+            .with("ROUTED TO", place)
+            .with(">INSTANCES", self.instances)
+    }
+}
+
+impl View for ExternalNetwork {
+    const NONE: &str = "no external networks";
+
+    fn columns(&self, _: u64) -> Fields {
+        Fields::of("NETWORK", &self.name)
+            .with("RANGE", Value::code(&self.cidr))
+            .with("INTERFACE", &self.interface)
+            .with("ROUTER", Value::code(&self.router))
+            .with("?ZONE", &self.zone)
+            .with("PROJECTS", or_dash(&self.projects.join(", ")))
+    }
+}

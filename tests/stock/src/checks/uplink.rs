@@ -1,0 +1,51 @@
+//! Guests reached from a client in a namespace of the host, which is also their router.
+
+use anyhow::{Context, Result};
+
+use crate::host::{ADDRESS, Host};
+
+fn greets(host: &Host, address: &serde_json::Value, port: impl std::fmt::Display) -> Result<()> {
+    let address = address.as_str().context("an address")?;
+    let read = format!("ssh-keyscan -T 30 -t ed25519 -p {port} {address} 2>&1");
+    host.wait_for(&format!("ip netns exec office {read} | grep dropbear"))
+        .map(drop)
+}
+
+pub fn client_reaches_guest_in_vlan(host: &mut Host) -> Result<()> {
+    host.run(
+        "ip netns add office
+         ip link add trunk up type veth peer name wire netns office
+         ip link add link trunk name trunk.30 up type vlan id 30
+         ip -n office link set wire up
+         ip -n office link add link wire name vlan up type vlan id 30
+         ip -n office address add 192.168.30.1/24 dev vlan
+         cloudctl uplink add-network office 192.168.30.64/26 --interface trunk.30 --router 192.168.30.1/24
+         cloudctl uplink grant office default
+         cloudctl security-group add-rule default --protocol tcp --port 22 --from 0.0.0.0/0
+         cloudctl launch micro-container --name desk --network office",
+    )?;
+    greets(host, &host.json("show desk")?["private_ip"], 22)
+}
+
+/// Over the untagged link, with the command that `init` has suggested.
+pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
+    host.run(&format!(
+        "ip address add 198.51.100.1/24 dev trunk
+         ip address add 2001:db8::2/64 dev trunk nodad
+         ip -n office address add 198.51.100.2/24 dev wire
+         ip -n office address add 2001:db8::1/64 dev wire nodad
+         ip -n office route add {ADDRESS} via 198.51.100.1
+         $(cloudctl uplink suggest | grep 'add-ports {ADDRESS}')
+         cloudctl uplink add-ipv6 2001:db8::/64
+         cloudctl subnet update default --public-ipv6
+         cloudctl security-group add-rule default --protocol tcp --port 22 --from ::/0
+         cloudctl launch micro-container --name shop --expose 22"
+    ))?;
+    let shown = host.json("show shop")?;
+    greets(
+        host,
+        &ADDRESS.into(),
+        &shown["exposed_ports"][0]["public_port"],
+    )?;
+    greets(host, &shown["ipv6"], 22)
+}
