@@ -20,6 +20,7 @@ class Compute(Case):
         alias = self.one("instance_types", InstanceTypes=["t3.micro"])
         native = self.one("instance_types", InstanceTypes=["n1.micro"])
         self.has(alias, InstanceType="t3.micro", MemoryInfo=native["MemoryInfo"])
+        self.assertLessEqual({"EbsInfo", "PlacementGroupInfo"}, set(alias))
         offered = where({"instance-type": "t3.small"})
         self.has(
             self.one("instance_type_offerings", Filters=offered), Location="us-east-1"
@@ -29,6 +30,31 @@ class Compute(Case):
             self.ec2.describe_instance_types,
             InstanceTypes=["x9.huge"],
         )
+
+    def test_launch_options_read_back(self) -> None:
+        options = {
+            "EnclaveOptions": {"Enabled": False},
+            "HibernationOptions": {"Configured": False},
+            "CapacityReservationSpecification": {
+                "CapacityReservationPreference": "none"
+            },
+        }
+        self.has(self.instance(self.launch(**options)[0]), **options)
+        self.refused(
+            "InvalidParameterValue",
+            self.ec2.run_instances,
+            MinCount=1,
+            MaxCount=1,
+            Placement={"AvailabilityZone": "nowhere"},
+        )
+
+    def test_a_group_name_means_the_default_vpc(self) -> None:
+        self.ec2.create_vpc(CidrBlock="10.9.0.0/16")
+        self.ec2.authorize_security_group_ingress(
+            GroupName="default", IpProtocol="-1", CidrIp="192.0.2.7/24"
+        )
+        group = self.one("security_groups", GroupNames=["default"])
+        self.has(group["IpPermissions"][0], IpRanges=[{"CidrIp": "192.0.2.0/24"}])
 
     def test_instance_lifecycle(self) -> None:
         ec2, script = self.ec2, "#!/bin/sh\necho 'a & b'\n"

@@ -6,7 +6,7 @@ use crate::call::Call;
 use crate::fault::{Fault, Result};
 use crate::id::VPC;
 use crate::listing::Listing;
-use crate::xml::{Xml, list};
+use crate::xml::{EMPTY, Xml, list};
 
 pub const TYPES: Listing = Listing {
     names: Some(("InstanceType", "instanceType", "InvalidInstanceType")),
@@ -92,6 +92,11 @@ pub async fn types(call: &Call<'_>) -> Result<Vec<Xml>> {
                 defaultVCpus: size.vcpus, defaultCores: size.vcpus, defaultThreadsPerCore: 1,
             },
             memoryInfo: xml! { sizeInMiB: size.memory_mib },
+            ebsInfo: xml! {
+                ebsOptimizedSupport: "unsupported", encryptionSupport: "unsupported",
+                nvmeSupport: "unsupported",
+            },
+            placementGroupInfo: xml! { supportedStrategies: EMPTY },
             networkInfo: xml! { maximumNetworkInterfaces: 1, ipv4AddressesPerInterface: 1 },
         }
     };

@@ -90,7 +90,14 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
             tagSet: tags::show(&group.labels),
         }
     };
-    Ok(groups(call).await?.iter().map(show).collect())
+    let (mut groups, ids) = (groups(call).await?, call.params.list("GroupId"));
+    // A name means a group of the default VPC.
+    if !call.params.list("GroupName").is_empty() {
+        groups.retain(|it| {
+            ["", &default].contains(&it.network_id.as_str()) || ids.contains(&it.id.as_str())
+        });
+    }
+    Ok(groups.iter().map(show).collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {

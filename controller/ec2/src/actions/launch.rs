@@ -12,6 +12,7 @@ use crate::id::{GROUP, IMAGE, INSTANCE, INTERFACE, SUBNET, VOLUME};
 use crate::tags;
 use crate::xml::Xml;
 
+const PREFERENCE: &str = "CapacityReservationSpecification.CapacityReservationPreference";
 /// The values of EC2's options that describe every instance here.
 const FIXED: &[(&str, &str)] = &[
     ("EbsOptimized", "false"),
@@ -25,10 +26,7 @@ const FIXED: &[(&str, &str)] = &[
     ("CreditSpecification.CpuCredits", "standard|unlimited"),
     ("HibernationOptions.Configured", "false"),
     ("EnclaveOptions.Enabled", "false"),
-    (
-        "CapacityReservationSpecification.CapacityReservationPreference",
-        "none|open",
-    ),
+    (PREFERENCE, "none|open"),
     ("MetadataOptions.HttpEndpoint", "enabled"),
     // Packer sends `optional` by default.
     ("MetadataOptions.HttpTokens", "required|optional"),
@@ -132,6 +130,12 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
         without_default_key: true,
         ..Default::default()
     };
+    if !request.zone.is_empty() && !catalog::offered(call).await?.zones.contains(&request.zone) {
+        return Err(params.invalid(
+            "Placement.AvailabilityZone",
+            "DescribeAvailabilityZones lists the zones",
+        ));
+    }
     let mut alias = None;
     if let Some(size) = size {
         alias = Some(catalog::alias(call, size).await?);
@@ -146,6 +150,7 @@ async fn request(call: &Call<'_>) -> Result<LaunchInstancesRequest> {
     let attributes = [
         (catalog::ALIAS, alias.as_deref()),
         (instance::KEY_NAME, key),
+        (instance::PREFERENCE, params.text(PREFERENCE)),
         (instance::CLIENT_TOKEN, params.text("ClientToken")),
         (instance::RESERVATION, Some(&reservation)),
     ];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use nube_proto::v1;
 use nube_proto::v1::{SecurityGroup, SecurityRule, TrafficDirection};
-use nube_types::net::IpPrefix;
+use nube_types::net::{InvalidPrefix, IpPrefix};
 
 use super::group;
 use crate::call::Call;
@@ -151,13 +151,16 @@ fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
     let Some(text) = params.text(name) else {
         return Ok(None);
     };
-    let range = text
-        .parse::<IpPrefix>()
-        .map_err(|it| params.invalid(name, &it.to_string()))?;
+    let range = match text.parse::<IpPrefix>() {
+        Ok(range) => range.to_string(),
+        // EC2 clears them.
+        Err(InvalidPrefix::HostBits { meant, .. }) => meant,
+        Err(error) => return Err(params.invalid(name, &error.to_string())),
+    };
     described(
         params,
         v1::SecurityRule {
-            cidr: range.to_string(),
+            cidr: range,
             ..Default::default()
         },
     )
