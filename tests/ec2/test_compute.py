@@ -1,6 +1,7 @@
 """Instances, key pairs, volumes, images and snapshots."""
 
 import base64
+from typing import Any
 
 from tenant import REAL, SIMULATED, Case, client, tagged, tags_of, where
 
@@ -32,7 +33,7 @@ class Compute(Case):
         )
 
     def test_launch_options_read_back(self) -> None:
-        options = {
+        options: dict[str, Any] = {
             "EnclaveOptions": {"Enabled": False},
             "HibernationOptions": {"Configured": False},
             "CapacityReservationSpecification": {
