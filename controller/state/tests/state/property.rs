@@ -277,6 +277,7 @@ fn is_internal(command: &Command) -> bool {
             | Command::LogIn(_)
             | Command::RefuseLogin(_)
             | Command::ReportTask(..)
+            | Command::SurveyLinks(_)
     ) || storage::is_internal(command)
 }
 
