@@ -75,7 +75,7 @@ pub enum Uplink {
     },
     /// Remove an external network. Fails while a project has it.
     RemoveNetwork {
-        /// Its name.
+        /// Name of the external network.
         name: String,
     },
     /// Create an external network in a project, under its name.
@@ -98,7 +98,7 @@ pub enum Uplink {
 pub struct Grant {
     /// Name of the external network.
     network: String,
-    /// Name or id.
+    /// Name or id of the project.
     #[arg(value_name = "PROJECT", add = complete::names("project"))]
     holder: String,
 }

@@ -30,7 +30,7 @@ pub struct Ports {
 pub struct PortRange {
     #[n(0)]
     pub ports: Ports,
-    /// The edge.
+    /// The host that owns the address, and forwards its ports to guests on other hosts.
     #[n(1)]
     pub node: NodeId,
     /// The address is from a pool, so any host can be its edge.

@@ -1,4 +1,4 @@
-//! Exposed ports.
+//! How exposed ports are shown: as a list, and in the details of their targets.
 
 use nube_proto::v1::ExposedPort;
 use nube_types::InstanceId;
