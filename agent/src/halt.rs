@@ -30,6 +30,7 @@ pub async fn halt(
         instances_dir: config.data_dir.join("instances"),
         qemu: config.qemu.clone(),
         // Nothing is started here.
+        qemu_version: String::new(),
         accelerator: tokio::sync::watch::channel(Accelerator::Tcg).1,
         uid_base: config.uid_base,
         host_namespace: netns,

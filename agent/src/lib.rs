@@ -26,6 +26,7 @@ mod keys;
 pub mod log;
 pub mod metrics;
 pub mod network;
+pub mod program;
 pub mod reconciler;
 pub mod run;
 pub mod runtime;

@@ -80,7 +80,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             let probe = probe(&config, &facts)?;
             let answer = choose_accelerator(&config, probe.as_ref()).await?;
             let accelerator = watch::Sender::new(answer.accelerator);
-            let driver = LocalDriver::open(settings(&config, &accelerator, &deadline).await?)?;
+            let settings = settings(&config, &facts, &accelerator, &deadline).await?;
+            let driver = LocalDriver::open(settings)?;
             let store =
                 Store::open(&config.data_dir).context("cannot open the stored network state")?;
             let overlay = store.overlay(overlay_address(&config).await)?;
@@ -118,6 +119,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 
 async fn settings(
     config: &Config,
+    facts: &Fingerprint,
     accelerator: &watch::Sender<Accelerator>,
     deadline: &Deadline,
 ) -> anyhow::Result<Settings> {
@@ -125,6 +127,7 @@ async fn settings(
         node: clean::local_id(config.node_id, &config.data_dir),
         instances_dir: config.data_dir.join("instances"),
         qemu: config.qemu.clone(),
+        qemu_version: facts.hypervisor_version.clone(),
         accelerator: accelerator.subscribe(),
         uid_base: config.uid_base,
         // This process has entered it already, if there is one.

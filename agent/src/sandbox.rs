@@ -70,6 +70,8 @@ pub struct Settings {
     pub instances_dir: PathBuf,
     /// Path of the program, for example `/usr/bin/qemu-system-x86_64`.
     pub qemu: PathBuf,
+    /// For example `QEMU 7.2.22`. Empty if it is unknown.
+    pub qemu_version: String,
     /// Changes from emulation to KVM when a repeated probe succeeds.
     pub accelerator: tokio::sync::watch::Receiver<Accelerator>,
     /// First of `uid::UIDS_PER_HOST` uids that belong to this agent alone.

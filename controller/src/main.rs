@@ -106,7 +106,7 @@ fn execute(args: Args) -> anyhow::Result<()> {
                 let _entered = runtime.enter();
                 log::start(args.log_format, FILTER, exporter(&config)?)
             };
-            runtime.block_on(server::run(config))
+            server::run(&runtime, config)
         }
     }
 }

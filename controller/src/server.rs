@@ -66,8 +66,13 @@ const RESETS_MAX: usize = 64;
 const SHUTDOWN: Duration = Duration::from_secs(3);
 const TRANSFER: Duration = Duration::from_secs(2);
 
-/// Runs until SIGTERM or SIGINT.
-pub async fn run(config: Config) -> anyhow::Result<()> {
+/// Runs until SIGTERM or SIGINT. A future is compiled in the crate that polls it, so an async
+/// function would make `main.rs` compile this library's generic functions a second time.
+pub fn run(runtime: &tokio::runtime::Runtime, config: Config) -> anyhow::Result<()> {
+    runtime.block_on(until_signal(config))
+}
+
+async fn until_signal(config: Config) -> anyhow::Result<()> {
     crate::setup::migrate::run(&config).await?;
     let listeners = listen(&config).await?;
     let (tls, issuer, secret) = own_files(&config)?;

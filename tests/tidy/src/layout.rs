@@ -18,7 +18,8 @@ const TOP_LEVEL: [&str; 8] = [
 
 /// The agent's modules from the top down. None imports from a line above its own.
 const AGENT_LAYERS: &[&[&str]] = &[
-    &["lib", "main", "args", "run", "halt", "health", "exporter"],
+    &["lib", "main", "program"],
+    &["args", "run", "halt", "health", "exporter"],
     &[
         "session",
         "reconciler",

@@ -47,6 +47,7 @@ impl Bench {
             node: scratch.node,
             instances_dir: directory.path().join("instances"),
             qemu: PathBuf::from(QEMU),
+            qemu_version: String::new(),
             accelerator: tokio::sync::watch::channel(Accelerator::Tcg).1,
             uid_base: scratch.uid_base,
             host_namespace: Some(scratch.host.namespace.clone()),

@@ -291,6 +291,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         unplugged: Vec::new(),
         local_time: None,
         cpu: StartMode::Boot.cpu(config),
+        qemu_version: config.qemu_version.clone(),
         has_snapshot_memory: true,
     };
     let spec = anonymous(spec, InstanceId(0));

@@ -13,6 +13,7 @@ mod peripherals;
 use std::ffi::OsString;
 use std::os::fd::RawFd;
 
+use nube_proto::host::is_older_qemu;
 use nube_proto::machine;
 use nube_types::VolumeId;
 use nube_types::hardware::{Clock, MachineType};
@@ -83,6 +84,7 @@ pub struct Descriptors {
     pub local_time: Option<jiff::civil::DateTime>,
     /// The value of `-cpu`, unless it is [`default_cpu`].
     pub cpu: Option<String>,
+    pub qemu_version: String,
     /// The VM's memory is, or once was, mapped from a boot snapshot.
     pub has_snapshot_memory: bool,
     /// The disc of each CD drive.
@@ -141,7 +143,7 @@ pub fn arguments(
     descriptors: &Descriptors,
 ) -> Result<Vec<OsString>, Error> {
     let mut line = Line::default();
-    machine(&mut line, spec, accelerator, descriptors.cpu.as_deref());
+    machine(&mut line, spec, accelerator, descriptors);
     clock(&mut line, spec, descriptors);
     firmware(&mut line, descriptors.uefi);
     nodes(&mut line, descriptors.own_disk, &descriptors.volumes);
@@ -171,7 +173,17 @@ fn uuid_of(spec: &GuestSpec) -> String {
     machine::uuid(&spec.instance.to_string(), spec.metadata_only)
 }
 
-fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, cpu: Option<&str>) {
+/// In older versions of QEMU, an emulated vCPU can write to the wrong device while another changes
+/// the memory map, as in every boot. That crashes QEMU (fixed by its commit 0d58c660).
+fn emulation_threads(vcpus: u32, qemu_version: &str) -> &'static str {
+    match vcpus > 1 && is_older_qemu(qemu_version, "8.2") {
+        true => "single",
+        false => "multi",
+    }
+}
+
+fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, descriptors: &Descriptors) {
+    let cpu = descriptors.cpu.as_deref();
     let cpu = cpu.unwrap_or(default_cpu(accelerator));
     let uuid = uuid_of(spec);
     line.pair("-name", format!("guest={},debug-threads=on", spec.instance));
@@ -191,7 +203,8 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, cpu: Opt
         }
         Accelerator::Tcg => {
             let mib = translation_mib(spec.memory_mib);
-            line.pair("-accel", format!("tcg,thread=multi,tb-size={mib}"));
+            let threads = emulation_threads(spec.vcpus, &descriptors.qemu_version);
+            line.pair("-accel", format!("tcg,thread={threads},tb-size={mib}"));
             line.pair("-cpu", cpu);
         }
     }

@@ -311,6 +311,7 @@ fn descriptors(
         unplugged: mode.unplugged().to_vec(),
         local_time: local_time(spec),
         cpu: mode.cpu(config),
+        qemu_version: config.qemu_version.clone(),
         has_snapshot_memory: mode.has_snapshot_memory(),
         discs: inherited.discs(record).map_err(fault("open CD"))?,
         rescue: inherited.rescue(record, &directory.rescue_overlay())?,

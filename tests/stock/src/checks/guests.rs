@@ -74,6 +74,8 @@ pub fn clock_is_correct(host: &Host, instance: &str) -> Result<()> {
 }
 
 pub fn resumed_vm_has_correct_clock(host: &Host) -> Result<()> {
+    // The builder gets only idle CPU time, which frequent searches would take.
+    host.run("until find /var/lib/nube* -name '*.moment' | grep .; do sleep 10; done")?;
     host.run("cloudctl launch micro --name resumed")?;
     let stage = cluster::field(host, "resumed", "stage")?;
     ensure!(

@@ -95,6 +95,7 @@ fn descriptors(spec: &GuestSpec) -> Descriptors {
         local_time: None,
         unplugged: Vec::new(),
         cpu: None,
+        qemu_version: "QEMU 10.0.2".to_owned(),
         has_snapshot_memory: false,
     }
 }
@@ -121,6 +122,25 @@ fn check(name: &str, line: &[OsString]) {
 #[test]
 fn direct_boot_under_emulation() {
     check("direct_boot_tcg", &line(&spec(), Accelerator::Tcg));
+}
+
+#[test]
+fn an_old_qemu_emulates_all_vcpus_in_one_thread() {
+    for (version, vcpus, threads) in [
+        ("QEMU 7.2.22", 2, "single"),
+        ("", 2, "single"),
+        ("QEMU 7.2.22", 1, "multi"),
+        ("QEMU 8.2.0", 2, "multi"),
+    ] {
+        let spec = GuestSpec { vcpus, ..spec() };
+        let descriptors = Descriptors {
+            qemu_version: version.to_owned(),
+            ..descriptors(&spec)
+        };
+        let line = arguments(&spec, Accelerator::Tcg, &descriptors).expect("arguments");
+        let expected = format!("tcg,thread={threads},tb-size=128");
+        assert!(line.contains(&expected.into()), "{version}: {line:?}");
+    }
 }
 
 #[test]

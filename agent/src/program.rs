@@ -1,0 +1,153 @@
+//! Parses the arguments, enters the network namespace if one is given, and starts the async runtime.
+//!
+//! A future is compiled in the crate that polls it. In `main.rs`, this code would compile the
+//! library's generic functions a second time.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Parser;
+use nube_telemetry::log::{Format, start};
+use nube_telemetry::trace::Exporter;
+
+use crate::args::{Args, Command, Testbed};
+use crate::config::Config;
+use crate::health::check;
+use crate::log::FILTER;
+use crate::runtime::container;
+use crate::runtime::container::fork_server;
+use crate::runtime::qemu::guest_agent;
+use crate::sandbox::fencer;
+use crate::{host, log, run};
+
+pub fn main() -> ExitCode {
+    let args = Args::parse();
+    if matches!(args.command, Command::KvmProbe) {
+        // Before anything else: this process may hang and be killed.
+        return host::accelerator::probe_child();
+    }
+    match args.command {
+        Command::Fencer { pid } => return fencer::run(pid),
+        Command::Containers => return fork_server::run(),
+        Command::Exec { order } => return container::exec_helper::run(order),
+        Command::Files { order } => return container::files_helper::run(order),
+        Command::Unpack => return container::base::run(),
+        Command::Pack {
+            ref image,
+            first_uid,
+        } => return container::pack::run(image, first_uid),
+        Command::Thaw => return container::freeze::run(),
+        Command::ThawMachine => return guest_agent::freeze::run(),
+        _ => {}
+    }
+    // Logs, disks and records are private to root, whatever the inherited umask. Files for guest
+    // uids get an explicit mode.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    match execute(args.command, args.log_format) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{}", log::chain(error.as_ref()));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn execute(command: Command, format: Format) -> anyhow::Result<()> {
+    let lines = || start(format, FILTER, None);
+    match command {
+        Command::Run { config, netns } => {
+            // Logging depends on the configuration; if that fails to load, use the defaults.
+            let config = Config::load(&config).inspect_err(|_| drop(lines()))?;
+            if let Some(name) = &netns {
+                // Before the runtime starts its threads: they inherit it.
+                host::namespace::enter(name)
+                    .with_context(|| format!("cannot enter network namespace `{name}`"))?;
+            }
+            // rustls needs its crypto provider before the first connection.
+            if rustls::crypto::ring::default_provider()
+                .install_default()
+                .is_err()
+            {
+                anyhow::bail!("a TLS implementation was chosen already");
+            }
+            run_logged(config, format)
+        }
+        Command::Clean {
+            config,
+            netns,
+            keep_disks,
+            grace,
+        } => {
+            let keep_disks = keep_disks.then_some(Duration::from_secs(grace.into()));
+            drop(lines());
+            let config = Config::load(&config)?;
+            for line in block_on(run::clean(&config, netns, keep_disks))? {
+                println!("{line}");
+            }
+            Ok(())
+        }
+        Command::Check { qemu } => {
+            drop(lines());
+            let problems = block_on(async { Ok(check::host(&qemu, false).await) })?;
+            println!("{}", serde_json::to_string_pretty(&problems)?);
+            Ok(())
+        }
+        Command::Testbed(command) => {
+            drop(lines());
+            testbed(command)
+        }
+        // Handled in `main`.
+        Command::KvmProbe
+        | Command::Fencer { .. }
+        | Command::Containers
+        | Command::Exec { .. }
+        | Command::Files { .. }
+        | Command::Unpack
+        | Command::Pack { .. }
+        | Command::Thaw
+        | Command::ThawMachine => Ok(()),
+    }
+}
+
+/// Runs the agent with logging and, if configured, trace export.
+fn run_logged(config: Config, format: Format) -> anyhow::Result<()> {
+    block_on(async {
+        let endpoint = config.otlp_endpoint.as_deref();
+        let instance = || config.node_id.to_string();
+        let exporter = endpoint.map(|to| Exporter::start(to, "cloud-agent", instance()));
+        let (exporter, failed) = match exporter.transpose() {
+            Ok(exporter) => (exporter, None),
+            Err(error) => (None, Some(error)),
+        };
+        // Dropping it flushes the last spans.
+        let _exporter = start(format, FILTER, exporter);
+        match failed {
+            Some(error) => Err(error),
+            None => run::run(config).await,
+        }
+    })
+}
+
+fn testbed(command: Testbed) -> anyhow::Result<()> {
+    let hosts = match command {
+        Testbed::Create {
+            cluster,
+            subnet,
+            nodes,
+        } => crate::network::testbed::create(&cluster, &nodes, subnet)?,
+        Testbed::Show { cluster } => crate::network::testbed::hosts(&cluster)?,
+        Testbed::Delete { cluster } => return Ok(crate::network::testbed::delete(&cluster)?),
+    };
+    println!("{}", serde_json::to_string_pretty(&hosts)?);
+    Ok(())
+}
+
+fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
+    let done = runtime.block_on(work);
+    runtime.shutdown_timeout(run::SHUTDOWN);
+    done
+}
