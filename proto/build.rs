@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use protox::Compiler;
+use protox::prost_reflect::{ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 
 /// The API's packages. New files in these directories are picked up automatically.
 const PACKAGES: [&str; 3] = ["nube/v1", "nube/agent/v1", "nube/peer/v1"];
@@ -17,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = compiler.open_files(files()?)?.file_descriptor_set();
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("mutations.rs"), mutations(&compiler)?)?;
+    std::fs::write(out.join("added.rs"), added(&compiler)?)?;
     std::fs::write(out.join("rpc.rs"), rpcs(&compiler))?;
     std::fs::write(out.join("messages.rs"), messages(&descriptors))?;
     std::fs::write(out.join("callers.rs"), callers(&compiler)?)?;
@@ -174,6 +176,43 @@ fn mutations(compiler: &Compiler) -> Result<String, String> {
         );
     }
     Ok(code)
+}
+
+/// Generates the search of a request for fields with the option `since`.
+fn added(compiler: &Compiler) -> Result<String, String> {
+    let pool = compiler.descriptor_pool();
+    let option = pool.get_extension_by_name("nube.v1.since");
+    let option = option.ok_or("caller.proto has no option `since`")?;
+    let services = pool.services().filter(|it| it.package_name() == "nube.v1");
+    let mut arms = String::new();
+    for method in services.flat_map(|it| it.methods().collect::<Vec<_>>()) {
+        let (name, input) = (method.name(), method.input());
+        if let Some(search) = search(&input, &option) {
+            let decode = format!("v1::{}::decode(request).ok()", input.name());
+            arms += &format!("{name:?} => {decode}.and_then(|it| {search}),\n");
+        }
+    }
+    Ok(format!("match method {{ {arms} _ => None }}"))
+}
+
+/// An expression for the first such field that is set in the message `it`, if it can have any.
+fn search(message: &MessageDescriptor, option: &ExtensionDescriptor) -> Option<String> {
+    let is_plain = |it: &FieldDescriptor| it.containing_oneof().is_none_or(|it| it.is_synthetic());
+    let each = message.fields().filter(is_plain).filter_map(|field| {
+        let (name, since) = (
+            field.name(),
+            field.options().get_extension(option).as_u32()?,
+        );
+        Some(match field.kind() {
+            _ if since > 0 => format!("is_set(&it.{name}).then_some(({name:?}, {since}))"),
+            Kind::Message(inner) => format!(
+                "it.{name}.iter().find_map(|it| {})",
+                search(&inner, option)?
+            ),
+            _ => return None,
+        })
+    });
+    each.reduce(|first, next| format!("{first}.or({next})"))
 }
 
 /// Implements `Rpc` for each unary method of the public API, and `Paged` for those with pages.

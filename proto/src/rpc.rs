@@ -39,5 +39,13 @@ pub trait Mutation: Message {
     fn labels(&mut self) -> Vec<(&'static str, &mut Labels)>;
 }
 
+/// The first field with the option `since` that is set in an encoded request, and that version.
+pub fn added_field(method: &str, request: &[u8]) -> Option<(&'static str, u32)> {
+    fn is_set<T: Default + PartialEq>(value: &T) -> bool {
+        *value != T::default()
+    }
+    include!(concat!(env!("OUT_DIR"), "/added.rs"))
+}
+
 include!(concat!(env!("OUT_DIR"), "/mutations.rs"));
 include!(concat!(env!("OUT_DIR"), "/rpc.rs"));

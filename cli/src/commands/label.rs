@@ -1,9 +1,12 @@
 //! `label`: shows and changes the labels of any resource.
 
-use clap::{Args, ValueEnum};
+use std::sync::LazyLock;
+
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use nube_client::error::{Error, Result};
 use nube_proto::v1::{GetLabelsRequest, SetLabelsRequest};
-use nube_types::{Labels, label};
+use nube_types::{Kind, Labels, label};
 
 use super::App;
 use crate::output::table::Table;
@@ -19,8 +22,8 @@ use crate::output::table::Table;
   cloudctl label image debian-12")]
 pub struct Label {
     /// Kind of the resource.
-    #[arg(value_enum)]
-    pub kind: Kind,
+    #[arg(value_parser = kinds())]
+    pub kind: String,
     /// Name or id. A subnet outside the default network is NETWORK/NAME. For root-disk and
     /// port, name the instance.
     #[arg(value_name = "NAME")]
@@ -33,50 +36,20 @@ pub struct Label {
     pub if_revision: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Kind {
-    Instance,
-    Image,
-    Snapshot,
-    #[value(alias = "ssh_key")]
-    SshKey,
-    Network,
-    Subnet,
-    #[value(alias = "security_group")]
-    SecurityGroup,
-    Address,
-    #[value(alias = "load_balancer")]
-    LoadBalancer,
-    #[value(alias = "scaling_group")]
-    ScalingGroup,
-    Project,
-    Volume,
-    Backup,
-    #[value(alias = "security_rule")]
-    SecurityRule,
-    Gateway,
-    #[value(alias = "route_table")]
-    RouteTable,
-    #[value(alias = "exposed_port")]
-    ExposedPort,
-    #[value(alias = "root_disk")]
-    RootDisk,
-    Port,
-    #[value(alias = "nat_gateway")]
-    NatGateway,
-    #[value(alias = "prefix_list")]
-    PrefixList,
-    #[value(alias = "launch_template")]
-    LaunchTemplate,
-    #[value(alias = "network_acl")]
-    NetworkAcl,
+/// The API's spelling, as in `ssh_key`, is accepted too.
+fn kinds() -> PossibleValuesParser {
+    static NAMES: LazyLock<[String; Kind::LABELED.len()]> =
+        LazyLock::new(|| Kind::LABELED.map(|kind| kind.word().replace('_', "-")));
+    let kinds = NAMES.iter().zip(Kind::LABELED);
+    PossibleValuesParser::new(
+        kinds.map(|(name, kind)| PossibleValue::new(name.as_str()).alias(kind.word())),
+    )
 }
 
 pub async fn run(app: &App, args: Label) -> Result<()> {
     app.output.refuse_csv()?;
     let client = app.client()?;
-    let kind = args.kind.to_possible_value().unwrap_or_default();
-    let (kind, resource) = (kind.get_name().replace('-', "_"), args.resource);
+    let (kind, resource) = (args.kind.replace('-', "_"), args.resource);
     let now = if args.edits.is_empty() {
         let request = GetLabelsRequest { kind, resource };
         client.call("label", request).await?

@@ -61,10 +61,10 @@ fn zones_are_in_use(state: &State) -> bool {
             .instances
             .iter()
             .any(|it| it.holds_place() && is_from_tool(&it.labels))
-        || state.labels.iter().any(|it| {
-            [nube_state::Kind::Volume, nube_state::Kind::ScalingGroup].contains(&it.kind)
-                && is_from_tool(&it.labels)
-        })
+        || state
+            .labels
+            .iter()
+            .any(|it| it.kind.takes_zone() && is_from_tool(&it.labels))
 }
 
 fn command(state: &State, project: ProjectId, asked: &v1::AwsSettings) -> Result<Command, Status> {

@@ -3,12 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::label_service_server::LabelService;
 use nube_state::command::SetLabels;
-use nube_state::launch_template::LaunchTemplate;
-use nube_state::nat_gateway::NatGateway;
-use nube_state::prefix_list::PrefixList;
-use nube_state::{
-    AccessRole, Backup, Command, Kind, Outcome, ScalingGroup, Snapshot, State, Volume, label,
-};
+use nube_state::{AccessRole, Command, Kind, Outcome, State, label};
 use nube_types::limits::{LABEL_KEY_CHARS_MAX, LABELS_MAX};
 use nube_types::{BackupId, GatewayId, RouteTableId, SecurityRuleId};
 use tonic::{Request, Response, Status};
@@ -21,38 +16,12 @@ use crate::wire::{Reply, field, status};
 
 pub struct Service(pub SharedContext);
 
-const KINDS: [Kind; 23] = [
-    Kind::Instance,
-    Kind::Image,
-    Kind::Snapshot,
-    Kind::SshKey,
-    Kind::Network,
-    Kind::Subnet,
-    Kind::SecurityGroup,
-    Kind::Address,
-    Kind::LoadBalancer,
-    Kind::ScalingGroup,
-    Kind::Project,
-    Kind::Volume,
-    Kind::Backup,
-    Kind::SecurityRule,
-    Kind::Gateway,
-    Kind::RouteTable,
-    Kind::RootDisk,
-    Kind::Port,
-    Kind::ExposedPort,
-    Kind::NatGateway,
-    Kind::PrefixList,
-    Kind::LaunchTemplate,
-    Kind::NetworkAcl,
-];
-
 pub(super) fn kind(word: &str) -> Result<Kind, Status> {
-    let found = KINDS.into_iter().find(|kind| kind.word() == word);
+    let found = Kind::LABELED.into_iter().find(|kind| kind.word() == word);
     found.ok_or_else(|| {
         status::invalid(
             "kind",
-            format!("one of {}", KINDS.map(Kind::word).join(", ")),
+            format!("one of {}", Kind::LABELED.map(Kind::word).join(", ")),
         )
     })
 }
@@ -71,25 +40,6 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         // It may not be finished yet.
         Kind::Backup if let Ok(id) = reference.parse::<BackupId>() => id.0,
         Kind::Image => resolve::own_image(state, project, reference)?.id.0,
-        Kind::Snapshot => resolve::owned::<Snapshot>(state, project, reference)?.id.0,
-        Kind::Volume => resolve::owned::<Volume>(state, project, reference)?.id.0,
-        Kind::Backup => resolve::owned::<Backup>(state, project, reference)?.id.0,
-        Kind::SshKey => resolve::ssh_key(state, project, reference)?.id.0,
-        Kind::NatGateway => {
-            resolve::owned::<NatGateway>(state, project, reference)?
-                .id
-                .0
-        }
-        Kind::PrefixList => {
-            resolve::owned::<PrefixList>(state, project, reference)?
-                .id
-                .0
-        }
-        Kind::LaunchTemplate => {
-            resolve::owned::<LaunchTemplate>(state, project, reference)?
-                .id
-                .0
-        }
         Kind::Network | Kind::NetworkAcl => resolve::named_network(state, project, reference)?.id.0,
         Kind::Subnet => {
             let (network, subnet) = reference.split_once('/').unwrap_or(("", reference));
@@ -105,13 +55,13 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
                 .id
                 .0
         }
-        Kind::LoadBalancer => resolve::load_balancer(state, project, reference)?.id.0,
-        Kind::ScalingGroup => {
-            resolve::owned::<ScalingGroup>(state, project, reference)?
-                .id
-                .0
+        Kind::Project => resolve::project_of(state, caller, reference)?.id.0,
+        _ => {
+            resolve::required(kind.word(), reference)?;
+            let access = label::Access::of(kind);
+            let found = access.and_then(|it| (it.resolve)(state, project, reference));
+            found.ok_or_else(|| status::not_found(kind, reference))?
         }
-        _ => resolve::project_of(state, caller, reference)?.id.0,
     })
 }
 

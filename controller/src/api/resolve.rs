@@ -15,7 +15,7 @@ use crate::auth;
 use crate::auth::Caller;
 use crate::wire::status::{invalid, not_found, precondition};
 
-fn required(field: &str, reference: &str) -> Result<(), Status> {
+pub fn required(field: &str, reference: &str) -> Result<(), Status> {
     if reference.is_empty() {
         return Err(invalid(field, "required: a name or an id"));
     }
@@ -54,13 +54,7 @@ fn find<'a, N: Resource<Key: FromStr>>(
     reference: &str,
 ) -> Result<&'a N, Status> {
     required(N::KIND.word(), reference)?;
-    let found = match reference.parse::<N::Key>() {
-        Ok(id) => N::table(state)
-            .get(&id)
-            .filter(|one| one.project() == owner),
-        Err(_) => N::by_name(state, owner, reference),
-    };
-    found.ok_or_else(|| not_found(N::KIND, reference))
+    N::resolve(state, owner, reference).ok_or_else(|| not_found(N::KIND, reference))
 }
 
 pub fn instance<'a>(

@@ -100,12 +100,11 @@ fn choose(
         };
         avoid.extend(state.hosts().filter(is_older).map(|it| it.facts.id));
     }
-    let group = load.instance.and_then(|it| it.scaling_group);
-    let chosen = match group.and_then(|id| state.scaling_groups.get(&id)) {
-        Some(group) => {
-            let others = scaling::members_by_host(state, group, load.instance.map(|it| it.id));
-            scaling::spread(state, hosts, (request, 1), others, &avoid).pop()
-        }
+    let peers = load
+        .instance
+        .and_then(|it| scaling::peers_by_host(state, it));
+    let chosen = match peers {
+        Some(peers) => scaling::spread(state, hosts, (request, 1), peers, &avoid).pop(),
         None => placement::choose(state, hosts, request, &avoid, false),
     };
     chosen.map(|(node, _)| node)

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use nube_proto::v1::ScalingGroupState;
 use nube_scheduler::{Fleet, Request};
 use nube_state::command::{NewInstance, StepScalingGroup};
 use nube_state::operation::moves;
 use nube_state::scaling_group::autoscale::{Load, Window};
 use nube_state::scaling_group::{GroupMember, Phase, members, plan, step};
-use nube_state::{Command, Explanation, InstanceType, ScalingGroup, State};
+use nube_state::{Command, Explanation, Instance, InstanceType, ScalingGroup, State};
+use nube_telemetry::writer::MetricsWriter;
 use nube_types::limits::TICK_MS;
 use nube_types::{InstanceId, NodeId, ScalingGroupId};
 
@@ -21,6 +23,7 @@ use crate::auth::secret;
 use crate::context::{Context, SharedContext};
 use crate::placement;
 use crate::placement::fleet::Hosts;
+use crate::wire::convert;
 
 const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
@@ -30,8 +33,35 @@ const AT_ONCE: usize = 16;
 /// Generates a new instance's id and its public SSH host key.
 pub type Identify<'a> = &'a mut dyn FnMut() -> (InstanceId, String);
 
+pub fn write_metrics(writer: &mut MetricsWriter<'_>, state: &State) {
+    let groups = state.scaling_groups.iter();
+    let groups: Vec<_> = groups
+        .map(|it| convert::group_condition(state, it).0)
+        .collect();
+    let counts = [
+        ("steady", ScalingGroupState::Steady),
+        ("changing", ScalingGroupState::Changing),
+        ("blocked", ScalingGroupState::Blocked),
+        ("gave_up", ScalingGroupState::GaveUp),
+    ];
+    let counts =
+        counts.map(|(word, wanted)| (word, groups.iter().filter(|it| **it == wanted).count()));
+    writer.gauges(
+        "nube_scaling_groups",
+        "Scaling groups by state",
+        "state",
+        counts,
+    );
+}
+
+/// The other members of the instance's group by host, if it is in one.
+pub(super) fn peers_by_host(state: &State, instance: &Instance) -> Option<BTreeMap<NodeId, u32>> {
+    let group = state.scaling_groups.get(&instance.scaling_group?)?;
+    Some(members_by_host(state, group, Some(instance.id)))
+}
+
 /// The members that count for the spread, by the host that they are on or are moving to.
-pub(super) fn members_by_host(
+fn members_by_host(
     state: &State,
     group: &ScalingGroup,
     except: Option<InstanceId>,

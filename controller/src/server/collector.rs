@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use nube_consensus::{Role, Status};
-use nube_proto::v1::ScalingGroupState;
 use nube_state::{InstanceState, State, operation};
 use nube_telemetry::endpoint::{self, Source};
 use nube_telemetry::prometheus_client::registry::Registry;
@@ -12,8 +11,8 @@ use nube_telemetry::writer::{MetricsWriter, collect};
 
 use crate::context::SharedContext;
 use crate::metrics::events;
+use crate::reconcile::scaling;
 use crate::replica::clock::Comparison;
-use crate::wire::convert;
 
 /// Starts the metrics endpoint, if one is configured.
 pub fn start(context: &SharedContext) {
@@ -295,24 +294,7 @@ fn background(writer: &mut MetricsWriter<'_>, state: &State) {
     ] {
         writer.gauge(name, help, count);
     }
-    let groups = state.scaling_groups.iter();
-    let groups: Vec<_> = groups
-        .map(|it| convert::group_condition(state, it).0)
-        .collect();
-    let counts = [
-        ("steady", ScalingGroupState::Steady),
-        ("changing", ScalingGroupState::Changing),
-        ("blocked", ScalingGroupState::Blocked),
-        ("gave_up", ScalingGroupState::GaveUp),
-    ];
-    let counts =
-        counts.map(|(word, wanted)| (word, groups.iter().filter(|it| **it == wanted).count()));
-    writer.gauges(
-        "nube_scaling_groups",
-        "Scaling groups by state",
-        "state",
-        counts,
-    );
+    scaling::write_metrics(writer, state);
 }
 
 fn site(writer: &mut MetricsWriter<'_>, state: &State) {

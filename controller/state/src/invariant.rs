@@ -4,6 +4,7 @@
 
 mod accounting;
 mod networks;
+mod scaling;
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,7 @@ pub fn broken_in_place(state: &State) -> Vec<String> {
     membership(state, &mut found);
     snapshots(state, &mut found);
     settings(state, &mut found);
-    groups(state, &mut found);
+    scaling::broken(state, &mut found);
     sessions(state, &mut found);
     reference::broken(state, &mut found);
     networks::broken(state, &mut found);
@@ -70,27 +71,6 @@ fn settings(state: &State, found: &mut Vec<String>) {
         let has_login = keys::state_of(state, instance).is_some();
         if has_login && (!is_paired || instance.authorized_keys.iter().any(is_revoked)) {
             found.push(format!("C13: {} has a revoked or unknown key", instance.id));
-        }
-    }
-}
-
-/// C14: a group's members are exactly its undeleted instances, and its size is within its range.
-fn groups(state: &State, found: &mut Vec<String>) {
-    let living = state
-        .instances
-        .iter()
-        .filter(|it| it.desired != DesiredState::Deleted);
-    let mut owned: Vec<_> = living
-        .filter_map(|it| Some((it.scaling_group?, it.id)))
-        .collect();
-    owned.sort_unstable();
-    let listed = state.group_members.iter().map(|it| (it.group, it.instance));
-    if !listed.eq(owned) {
-        found.push("C14: the members of groups differ from their instances".to_owned());
-    }
-    for group in state.scaling_groups.iter() {
-        if !(group.policy.min..=group.policy.max).contains(&group.desired) {
-            found.push(format!("C14: the size of {} is out of range", group.id));
         }
     }
 }

@@ -8,22 +8,18 @@ use minicbor::{Decode, Encode};
 use nube_billing::Subject;
 use nube_types::limits::RULE_LABELS_BYTES_MAX;
 use nube_types::{
-    AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId, Labels, LaunchTemplateId,
-    LoadBalancerId, NatGatewayId, NetworkId, OperationId, PrefixListId, ProjectId, RouteTableId,
-    ScalingGroupId, SecurityGroupId, SecurityRuleId, SnapshotId, SshKeyId, SubnetId, VolumeId,
-    label,
+    AddressId, BackupId, ExposedPortId, GatewayId, ImageId, InstanceId, Labels, NetworkId,
+    OperationId, ProjectId, RouteTableId, SecurityGroupId, SecurityRuleId, SnapshotId, SubnetId,
+    VolumeId, label,
 };
 
 use crate::event::Note;
-use crate::exposed_port::ExposedPort;
-use crate::launch_template::LaunchTemplate;
-use crate::nat_gateway::NatGateway;
 use crate::outcome::{Kind, Outcome, Refusal};
-use crate::prefix_list::PrefixList;
 use crate::resource::{self, Resource};
 use crate::state::State;
 use crate::table::Record;
-use crate::{Address, Backup, Image, LoadBalancer, ScalingGroup, Snapshot, SshKey, Subnet, Volume};
+use crate::tables::Watched;
+use crate::{Backup, Image, Subnet};
 use crate::{Operation, gateway, instance, network, project, route_table, security_group, subnet};
 
 /// The labels of one resource; never empty.
@@ -80,6 +76,22 @@ impl SetLabels {
     }
 }
 
+/// How labels reach the records of one kind, by the digits of their ids. `owned_resource!` declares
+/// it, so this module names only the kinds that are stored in another way.
+pub struct Access {
+    /// Finds a project's record by its id or name.
+    pub resolve: fn(&State, ProjectId, &str) -> Option<u64>,
+    pub(crate) find: fn(&State, ProjectId, u64) -> Result<Target, Refusal>,
+    /// Gives it a new revision, and returns whether it exists.
+    pub(crate) touch: fn(&mut State, u64) -> bool,
+}
+
+impl Access {
+    pub fn of(kind: Kind) -> Option<Self> {
+        Watched::label_access(kind).filter(|_| Kind::LABELED.contains(&kind))
+    }
+}
+
 /// A resource that can have labels.
 pub struct Target {
     pub id: String,
@@ -88,7 +100,7 @@ pub struct Target {
 }
 
 impl Target {
-    fn of(record: &impl Resource) -> Self {
+    pub(crate) fn of(record: &impl Resource) -> Self {
         Self {
             id: record.key().to_string(),
             name: record.name().to_owned(),
@@ -123,16 +135,7 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             let group = security_group::with_rule(state, project, SecurityRuleId(id))?;
             Target::unnamed(SecurityRuleId(id), group.revision)
         }
-        Kind::NatGateway => Target::of(owned::<NatGateway>(state, project, &NatGatewayId(id))?),
-        Kind::PrefixList => Target::of(owned::<PrefixList>(state, project, &PrefixListId(id))?),
-        Kind::LaunchTemplate => Target::of(owned::<LaunchTemplate>(
-            state,
-            project,
-            &LaunchTemplateId(id),
-        )?),
         Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
-        Kind::Snapshot => Target::of(owned::<Snapshot>(state, project, &SnapshotId(id))?),
-        Kind::Volume => Target::of(owned::<Volume>(state, project, &VolumeId(id))?),
         // A backup can have labels while its operation is running.
         Kind::Backup => match owned::<Operation>(state, project, &OperationId(id)) {
             Ok(it) if it.is_running() && it.as_backup().is_some() => {
@@ -140,17 +143,8 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             }
             _ => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
         },
-        Kind::SshKey => Target::of(owned::<SshKey>(state, project, &SshKeyId(id))?),
-        Kind::ExposedPort => Target::of(owned::<ExposedPort>(state, project, &ExposedPortId(id))?),
-        Kind::Address => Target::of(owned::<Address>(state, project, &AddressId(id))?),
         Kind::Network | Kind::NetworkAcl => {
             Target::of(network::find(state, project, NetworkId(id))?)
-        }
-        Kind::LoadBalancer => {
-            Target::of(owned::<LoadBalancer>(state, project, &LoadBalancerId(id))?)
-        }
-        Kind::ScalingGroup => {
-            Target::of(owned::<ScalingGroup>(state, project, &ScalingGroupId(id))?)
         }
         Kind::Subnet => match network::find(state, project, NetworkId(id)) {
             Ok(network) if !network.without_subnet => Target {
@@ -167,6 +161,7 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         }
         Kind::Project if id == project.0 => Target::of(project::find(state, project)?),
         Kind::Project => return Err(resource::absent::<crate::Project>(&ProjectId(id))),
+        _ if let Some(access) = Access::of(kind) => (access.find)(state, project, id)?,
         _ => return Err(Refusal::invalid("kind", format!("a {kind} has no labels"))),
     })
 }
@@ -255,24 +250,12 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
         };
     }
     let is_touched = match kind {
-        Kind::NatGateway => touch!(nat_gateways, NatGatewayId),
-        Kind::PrefixList => touch!(prefix_lists, PrefixListId),
-        Kind::LaunchTemplate => touch!(launch_templates, LaunchTemplateId),
         Kind::Image => touch!(images, ImageId),
-        Kind::Snapshot => touch!(snapshots, SnapshotId),
-        Kind::Volume => touch!(volumes, VolumeId),
-        Kind::Backup => touch!(backups, BackupId),
-        Kind::SshKey => touch!(ssh_keys, SshKeyId),
-        Kind::ExposedPort => touch!(exposed_ports, ExposedPortId),
-        Kind::Address => touch!(addresses, AddressId),
         Kind::Network | Kind::NetworkAcl => touch!(networks, NetworkId),
-        Kind::LoadBalancer => touch!(load_balancers, LoadBalancerId),
-        Kind::ScalingGroup => touch!(scaling_groups, ScalingGroupId),
         Kind::Subnet => touch!(subnets, SubnetId) || touch!(networks, NetworkId),
-        Kind::SecurityGroup => touch!(security_groups, SecurityGroupId),
         Kind::RootDisk | Kind::Port => touch!(instances, InstanceId),
         Kind::Project => touch!(projects, ProjectId),
-        _ => false,
+        _ => Access::of(kind).is_some_and(|access| (access.touch)(state, id)),
     };
     // These may have no record until they are first changed.
     match kind {

@@ -1,8 +1,6 @@
 //! The results of commands. A refusal is a normal result: `apply` decides it, it is the same on
 //! every replica, and it has no effect.
 
-use std::fmt;
-
 use minicbor::{Decode, Encode};
 use nube_types::{
     AccessKeyId, AddressId, ImageId, InstanceId, LoadBalancerId, Name, NetworkId, NodeId,
@@ -11,7 +9,7 @@ use nube_types::{
 
 use crate::join_token::Joined;
 
-pub use crate::tables::Kind;
+pub use nube_types::Kind;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
@@ -52,12 +50,6 @@ pub enum Outcome {
     /// The digits of a new resource's id, so that new resources need no variant of their own.
     #[n(17)]
     Made(#[n(0)] u64),
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.word().replace('_', " "))
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]

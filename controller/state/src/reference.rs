@@ -7,12 +7,11 @@ use nube_types::{ImageId, Name, PrincipalId, ProjectId};
 
 use crate::outcome::{Kind, Refusal};
 use crate::state::State;
+use crate::tables::USERS_FIRST;
 use crate::{Instance, Volume, label, version};
 
 /// A refusal names this many users, and counts the rest.
 const NAMED_MAX: usize = 5;
-/// Tables of users, in the order in which a refusal mentions them. Any others follow.
-const FIRST: [&str; 4] = ["scaling_groups", "instances", "volumes", "backups"];
 
 /// A resource's kind and the digits of its id.
 pub type Target = (Kind, u64);
@@ -108,7 +107,12 @@ pub(crate) fn check_unused<'a>(
     // Other projects that use an image pay for it from then on.
     let counts_others = version::of(state) < version::ACCOUNTING;
     let mut tables: Vec<_> = state.tables().collect();
-    tables.sort_by_key(|(name, _)| FIRST.iter().position(|it| it == name).unwrap_or(usize::MAX));
+    tables.sort_by_key(|(name, _)| {
+        USERS_FIRST
+            .iter()
+            .position(|it| it == name)
+            .unwrap_or(usize::MAX)
+    });
     for (users, table) in tables {
         let (mut own, mut foreign) = (Vec::new(), 0);
         for (referrer, on_delete) in table.users(deleted.target) {

@@ -2,6 +2,7 @@
 //! built here, so that they are worded the same for every resource.
 
 use std::fmt;
+use std::str::FromStr;
 
 use nube_types::{Name, ProjectId};
 
@@ -23,6 +24,18 @@ pub trait Resource: Record<Key: fmt::Display> {
         let mut all = Self::table(state).iter();
         all.find(|one| one.project() == owner && one.name() == name)
     }
+    /// An id also matches a recently deleted record, but a name matches only live ones.
+    fn resolve<'a>(state: &'a State, owner: Option<ProjectId>, reference: &str) -> Option<&'a Self>
+    where
+        Self::Key: FromStr,
+    {
+        match reference.parse::<Self::Key>() {
+            Ok(id) => Self::table(state)
+                .get(&id)
+                .filter(|it| it.project() == owner),
+            Err(_) => Self::by_name(state, owner, reference),
+        }
+    }
 }
 
 /// Implements [`Record`] and [`Resource`] for a project's resource with the fields `id`, `project`,
@@ -38,6 +51,21 @@ macro_rules! owned_resource {
     ) => {
         impl $crate::table::Record for $record {
             type Key = $id;
+            const LABELS: Option<$crate::label::Access> = Some($crate::label::Access {
+                resolve: |state, project, reference| {
+                    let found = <Self as $crate::Resource>::resolve(state, Some(project), reference);
+                    found.map(|it| it.id.0)
+                },
+                find: |state, project, id| {
+                    let found = $crate::resource::owned::<Self>(state, project, &$id(id));
+                    found.map($crate::label::Target::of)
+                },
+                touch: |state, id| {
+                    let index = state.index;
+                    let table = <Self as $crate::table::Listed>::table_mut(state);
+                    table.update(&$id(id), |it| it.revision = index)
+                },
+            });
             fn key(&self) -> $id {
                 self.id
             }

@@ -9,6 +9,7 @@
 
 pub mod autoscale;
 pub mod change;
+mod member;
 pub mod plan;
 pub mod step;
 
@@ -24,7 +25,6 @@ use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
 use crate::state::State;
 use crate::table::Record;
-use crate::version;
 
 /// After this many failed attempts in a row, a group launches nothing until its owner changes it.
 pub const FAILURES_MAX: u32 = 6;
@@ -342,17 +342,6 @@ pub fn count(state: &State, group: &ScalingGroup) -> Counts {
         } += 1;
     }
     counts
-}
-
-/// Called when a move has decided on which host the instance goes on.
-pub(crate) fn note_moved(state: &mut State, id: InstanceId) {
-    let group = state.instances.get(&id).and_then(|it| it.scaling_group);
-    if let Some(group) = group.filter(|_| version::of(state) >= version::CONTINUITY) {
-        let now = Some(state.time);
-        state
-            .group_members
-            .update(&(group, id), |member| member.moved_at = now);
-    }
 }
 
 /// Also counts the members again.

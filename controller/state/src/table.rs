@@ -22,6 +22,9 @@ pub trait Listed: Sized {
     fn table(state: &State) -> &Table<Self>
     where
         Self: Record;
+    fn table_mut(state: &mut State) -> &mut Table<Self>
+    where
+        Self: Record;
     /// The project that may watch it.
     fn owner(&self) -> Option<ProjectId> {
         None
@@ -30,6 +33,7 @@ pub trait Listed: Sized {
 
 pub trait Record: Listed + Clone + Encode<()> + for<'b> Decode<'b, ()> {
     type Key: Ord + Clone + KeyBytes;
+    const LABELS: Option<crate::label::Access> = None;
     /// Must not change while the record exists.
     fn key(&self) -> Self::Key;
     /// The record's quota usage. Any `Some`, even an empty one, prevents the project's deletion.

@@ -1,11 +1,9 @@
-//! The lists of all kinds and all tables. One line defines a table's field in [`State`] and
-//! includes it in snapshots, the store, hashes and metrics. `watched` also makes its records
-//! available to watches.
+//! The list of all tables. One line defines a table's field in [`State`] and includes it in
+//! snapshots, the store, hashes and metrics. `watched` also makes its records available to watches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use minicbor::{Decode, Encode};
 use nube_billing::{PriceBook, PriceVersion, Transition, UsageInterval};
 use nube_types::{ProjectId, TimestampMs};
 
@@ -65,73 +63,8 @@ use crate::volume::{Remnant, Volume};
 use crate::watched::watched;
 use crate::webhook::{Delivery, Webhook};
 
-macro_rules! kinds {
-    ($($number:tt: $kind:ident $word:literal;)*) => {
-        /// The kind of resource that a refusal, an event or a change is about.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-        #[cbor(index_only)]
-        pub enum Kind {
-            $(#[doc = concat!("As `", $word, "`.")] #[n($number)] $kind,)*
-        }
-
-        impl Kind {
-            /// As it is stored.
-            pub fn number(self) -> u32 {
-                match self {
-                    $(Self::$kind => $number,)*
-                }
-            }
-
-            /// Its name in the API.
-            pub fn word(self) -> &'static str {
-                match self {
-                    $(Self::$kind => $word,)*
-                }
-            }
-        }
-    };
-}
-
-// Numbers are never reused.
-kinds! {
-    0: Instance "instance";
-    1: Image "image";
-    2: InstanceType "instance_type";
-    3: SshKey "ssh_key";
-    4: Node "node";
-    5: Project "project";
-    6: Principal "principal";
-    7: AccessKey "access_key";
-    8: Network "network";
-    9: Subnet "subnet";
-    10: SecurityGroup "security_group";
-    11: SecurityRule "security_rule";
-    12: Address "address";
-    13: AddressPool "address_pool";
-    14: LoadBalancer "load_balancer";
-    15: Event "event";
-    16: Member "member";
-    17: Snapshot "snapshot";
-    18: Price "price";
-    19: Invoice "invoice";
-    20: Webhook "webhook";
-    21: ScalingGroup "scaling_group";
-    22: Volume "volume";
-    23: Backup "backup";
-    24: Operation "operation";
-    25: Gateway "gateway";
-    26: RouteTable "route_table";
-    27: RootDisk "root_disk";
-    28: Port "port";
-    29: Site "site";
-    30: Mail "mail";
-    31: ExposedPort "exposed_port";
-    32: Uplink "uplink";
-    33: NatGateway "nat_gateway";
-    34: PrefixList "prefix_list";
-    35: LaunchTemplate "launch_template";
-    36: NetworkAcl "network_acl";
-}
+/// Tables of a resource's users, in the order in which a refusal mentions them. Any others follow.
+pub(crate) const USERS_FIRST: [&str; 4] = ["scaling_groups", "instances", "volumes", "backups"];
 
 /// Watched records report their owner.
 macro_rules! owner {
@@ -179,6 +112,9 @@ macro_rules! tables {
             const TABLE: u8 = $number;
             fn table(state: &State) -> &Table<Self> {
                 &state.$field
+            }
+            fn table_mut(state: &mut State) -> &mut Table<Self> {
+                &mut state.$field
             }
             $(owner! { $watched })?
         })*

@@ -49,6 +49,13 @@ macro_rules! watched {
         impl Watched {
             pub const KINDS: &[$crate::Kind] = &[$($crate::Kind::$record),*];
 
+            pub(crate) fn label_access(kind: $crate::Kind) -> Option<$crate::label::Access> {
+                match kind {
+                    $($crate::Kind::$record => <$record as $crate::table::Record>::LABELS,)*
+                    _ => None,
+                }
+            }
+
             pub(crate) fn decode(table: u8, bytes: &[u8]) -> Option<Self> {
                 match table {
                     $(<$record as Listed>::TABLE => {

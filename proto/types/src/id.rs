@@ -1,10 +1,118 @@
-//! Typed ids. An id has 64 random bits and is printed with a prefix for its kind, as in
-//! `i-00c0ffee00c0ffee`. The controller that proposes a new object generates the id.
+//! The kinds of resources, and their typed ids. An id has 64 random bits and is printed with a prefix
+//! for its kind, as in `i-00c0ffee00c0ffee`. The controller that proposes a new object generates it.
 
 use std::fmt;
 use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
+
+macro_rules! kinds {
+    ($($number:tt: $kind:ident $word:literal;)*) => {
+        /// The kind of resource that a refusal, an event or a change is about.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+        #[cbor(index_only)]
+        pub enum Kind {
+            $(#[doc = concat!("As `", $word, "`.")] #[n($number)] $kind,)*
+        }
+
+        impl Kind {
+            /// As it is stored.
+            pub fn number(self) -> u32 {
+                match self {
+                    $(Self::$kind => $number,)*
+                }
+            }
+
+            /// Its name in the API.
+            pub fn word(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $word,)*
+                }
+            }
+        }
+    };
+}
+
+// Numbers are never reused.
+kinds! {
+    0: Instance "instance";
+    1: Image "image";
+    2: InstanceType "instance_type";
+    3: SshKey "ssh_key";
+    4: Node "node";
+    5: Project "project";
+    6: Principal "principal";
+    7: AccessKey "access_key";
+    8: Network "network";
+    9: Subnet "subnet";
+    10: SecurityGroup "security_group";
+    11: SecurityRule "security_rule";
+    12: Address "address";
+    13: AddressPool "address_pool";
+    14: LoadBalancer "load_balancer";
+    15: Event "event";
+    16: Member "member";
+    17: Snapshot "snapshot";
+    18: Price "price";
+    19: Invoice "invoice";
+    20: Webhook "webhook";
+    21: ScalingGroup "scaling_group";
+    22: Volume "volume";
+    23: Backup "backup";
+    24: Operation "operation";
+    25: Gateway "gateway";
+    26: RouteTable "route_table";
+    27: RootDisk "root_disk";
+    28: Port "port";
+    29: Site "site";
+    30: Mail "mail";
+    31: ExposedPort "exposed_port";
+    32: Uplink "uplink";
+    33: NatGateway "nat_gateway";
+    34: PrefixList "prefix_list";
+    35: LaunchTemplate "launch_template";
+    36: NetworkAcl "network_acl";
+}
+
+impl Kind {
+    /// The kinds that can have labels.
+    pub const LABELED: [Self; 23] = [
+        Self::Instance,
+        Self::Image,
+        Self::Snapshot,
+        Self::SshKey,
+        Self::Network,
+        Self::Subnet,
+        Self::SecurityGroup,
+        Self::Address,
+        Self::LoadBalancer,
+        Self::ScalingGroup,
+        Self::Project,
+        Self::Volume,
+        Self::Backup,
+        Self::SecurityRule,
+        Self::Gateway,
+        Self::RouteTable,
+        Self::ExposedPort,
+        Self::RootDisk,
+        Self::Port,
+        Self::NatGateway,
+        Self::PrefixList,
+        Self::LaunchTemplate,
+        Self::NetworkAcl,
+    ];
+
+    /// Whether an AWS tool may have named a zone when it created such a resource with labels.
+    pub fn takes_zone(self) -> bool {
+        matches!(self, Self::Volume | Self::ScalingGroup)
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.word().replace('_', " "))
+    }
+}
 
 /// Why a text is not an id of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -236,6 +236,14 @@ mod test {
             cgroup: None,
         };
         let config = config(&order, First::Systemd).expect("a system");
+        // A runtime would ignore a misspelled key.
+        let spec: oci_spec::runtime::Spec = serde_json::from_value(config.clone()).expect("valid");
+        let mut known = json!(spec);
+        for set in ["bounding", "effective", "permitted"] {
+            let names = known["process"]["capabilities"][set].as_array_mut();
+            names.expect("a list").sort_by_key(Value::to_string);
+        }
+        assert_eq!(known, config);
         assert_eq!(config["process"]["noNewPrivileges"], true);
         assert_eq!(config["linux"]["uidMappings"][0]["hostID"], 300_000_000);
         let kinds: Vec<&str> = config["linux"]["namespaces"]

@@ -185,7 +185,7 @@ fn changed(
                     "is on a host that is too old for rescue; move it first",
                 ));
             }
-            if instance.scaling_group.is_some() {
+            if instance.is_replaceable() {
                 return Err(conflict(
                     instance,
                     "may be replaced by its group; rescue a clone of it",

@@ -161,9 +161,7 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
     instance.desired = DesiredState::Deleted;
     instance.expires_at = None;
     instance.key_changes = None;
-    if let Some(group) = instance.scaling_group {
-        state.group_members.remove(&(group, instance.id));
-    }
+    state.end_membership(&instance);
     instance.generation += 1;
     instance.stage = InstanceStage::None;
     instance.reason.clear();

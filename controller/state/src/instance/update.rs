@@ -66,10 +66,7 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
         instance.expires_at = (at.0 > 0).then_some(at);
     }
     check_lifetime(instance.protected, instance.expires_at)?;
-    if instance.protected && instance.scaling_group.is_some() {
-        let rule = "a scaling group must be able to delete its members; clone this one to keep it";
-        return Err(Refusal::invalid("delete_protection", rule));
-    }
+    instance.check_protection()?;
     if let Some(sealed) = &command.user_data_sealed {
         if !matches!(
             instance.state,

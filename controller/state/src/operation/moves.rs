@@ -220,7 +220,7 @@ pub(super) fn obstacle(state: &State, it: &Move) -> Option<&'static str> {
 fn restart(state: &mut State, operation: &Operation) {
     let wanted = operation.as_move().is_some_and(|it| it.restart);
     if let Some(id) = operation.instance() {
-        crate::scaling_group::note_moved(state, id);
+        state.renew_grace(id);
     }
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
     if let Some(instance) = instance.filter(|it| wanted && it.desired == DesiredState::Stopped) {

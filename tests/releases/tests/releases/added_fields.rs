@@ -91,7 +91,7 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         assert_eq!(added::field(&path, &[]), None, "{path}");
         for (name, request) in requests(&facts, &method.input()) {
-            match added::field(&path, &request.encode_to_vec()) == Some(&name) {
+            match added::field(&path, &request.encode_to_vec()) == Some((name.as_str(), 2)) {
                 true => known += 1,
                 false => unknown.push(format!("{path} {name}")),
             }
@@ -99,7 +99,7 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
     }
     assert!(
         unknown.is_empty(),
-        "add to nube_client::added: {unknown:#?}"
+        "these need the option `since`: {unknown:#?}"
     );
     assert!(known > 30, "{known} fields");
     Ok(())

@@ -1,0 +1,25 @@
+//! The invariant that ties scaling groups to their instances.
+
+use crate::instance::DesiredState;
+use crate::state::State;
+
+/// C14: a group's members are exactly its undeleted instances, and its size is within its range.
+pub(super) fn broken(state: &State, found: &mut Vec<String>) {
+    let living = state
+        .instances
+        .iter()
+        .filter(|it| it.desired != DesiredState::Deleted);
+    let mut owned: Vec<_> = living
+        .filter_map(|it| Some((it.scaling_group?, it.id)))
+        .collect();
+    owned.sort_unstable();
+    let listed = state.group_members.iter().map(|it| (it.group, it.instance));
+    if !listed.eq(owned) {
+        found.push("C14: the members of groups differ from their instances".to_owned());
+    }
+    for group in state.scaling_groups.iter() {
+        if !(group.policy.min..=group.policy.max).contains(&group.desired) {
+            found.push(format!("C14: the size of {} is out of range", group.id));
+        }
+    }
+}
