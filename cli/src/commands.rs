@@ -13,6 +13,7 @@ mod cluster;
 mod console;
 mod context;
 mod cp;
+mod csv;
 mod customer;
 mod doctor;
 mod event;
@@ -346,6 +347,9 @@ pub async fn run(cli: Cli) -> Result<u8> {
         output: Output::new(App::format(&cli.global)),
         global: cli.global,
     };
+    if !csv::is_exempt(&cli.command) {
+        app.output.refuse_csv()?;
+    }
     match dispatch(&app, cli.command).await {
         Err(error) if error.exit() == Exit::NotFound => Err(suggest(&app, error).await),
         other => other,
@@ -467,7 +471,6 @@ async fn dispatch_disks(app: &App, command: Disks) -> Result<()> {
 }
 
 async fn dispatch_people(app: &App, command: People) -> Result<()> {
-    app.output.refuse_csv()?;
     match command {
         People::Login(args) => login::run(app, args).await,
         People::Logout => login::log_out(app, &app.client()?).await,

@@ -7,6 +7,7 @@ pub mod table;
 use std::io::{IsTerminal, Write};
 
 use nube_client::error::{Context, Error, Result};
+use nube_present::text::escape;
 use nube_present::view::View;
 use prost::{Message, Name};
 
@@ -57,6 +58,11 @@ impl Output {
         }
     }
 
+    /// Like `message`, with one line of text, which is escaped here.
+    pub fn line<M: Message + Name>(&self, message: &M, text: &str) -> Result<()> {
+        self.message(message, |_| escape(text))
+    }
+
     /// Prints a response that has these resources.
     pub fn list<M: Message + Name>(&self, message: &M, all: &[impl View]) -> Result<()> {
         self.message(message, |style| table::list(style, all))
@@ -103,7 +109,7 @@ impl Output {
         matches!(self.format, Format::Table | Format::Wide)
     }
 
-    /// Rejects `-o csv`. Mutating commands call this before they change anything.
+    /// Called before a command changes anything.
     pub fn refuse_csv(&self) -> Result<()> {
         if self.format == Format::Csv {
             return Err(Error::usage(CSV_ONLY));

@@ -14,15 +14,15 @@ use nube_state::{Blob, State, codec};
 use nube_types::{ProjectId, TimestampMs};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use crate::auth::Caller;
 use crate::context::{Context, SharedContext};
 use crate::images::blob::Blobs;
 use crate::replica::view::View;
 use crate::replication;
-use crate::wire::status;
 use crate::wire::stream::{BoxStream, chunks};
+use crate::wire::{Reply, status};
 
 /// Decoded files that a reader keeps beyond those of its current project. Each takes about 256 KiB.
 const CACHED_FILES: usize = 128;
@@ -105,7 +105,7 @@ pub async fn with_reader<T: Send + 'static>(
     caller: &Caller,
     state: View,
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
+) -> Reply<T> {
     let turn = context.reading.take(caller.actor.clone()).await;
     let (context, runtime) = (Arc::clone(context), Handle::current());
     let done = tokio::task::spawn_blocking(move || {
@@ -119,7 +119,8 @@ pub async fn with_reader<T: Send + 'static>(
         })
     });
     let done = done.await;
-    done.map_err(|error| status::fault("reading the ledger", &error))?
+    let answer = done.map_err(|error| status::fault("reading the ledger", &error))?;
+    answer.map(Response::new)
 }
 
 impl Reader<'_> {

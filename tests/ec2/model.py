@@ -49,7 +49,8 @@ def setUpModule() -> None:
 
 
 def actions() -> Iterator[str]:
-    text = (SOURCE / "controller/ec2/src/actions.rs").read_text()
+    tables = ["actions.rs", "actions/scaling/table.rs"]
+    text = "".join((SOURCE / "controller/ec2/src" / it).read_text() for it in tables)
     prefix = ""
     for service, name in re.findall(
         r'^    (?:"(\w+)":|([A-Z]\w+) \w+::)', text, re.MULTILINE

@@ -19,7 +19,6 @@ use crate::files::Reserved;
 use crate::output::table::lines;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create(args) => create(app, &client, args).await,
@@ -55,10 +54,10 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 access_key: access_key.clone(),
             };
             let done = client.call("delete access key", request).await?;
-            let key = escape(&access_key);
-            app.output.message(&done, |_| {
-                format!("deleted {key}: refused from now on, its open streams end within 5 s\n")
-            })
+            let text = format!(
+                "deleted {access_key}: refused from now on, its open streams end within 5 s"
+            );
+            app.output.line(&done, &text)
         }
     }
 }

@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{
     AddAddressPoolRequest, AddressPool, AllocateAddressRequest, AssociateAddressRequest,
     DisassociateAddressRequest, GetAddressRequest, ListAddressPoolsRequest, ListAddressesRequest,
@@ -15,7 +14,6 @@ use self::args::{Address as Verb, Pool};
 use super::App;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     let held = match verb {
@@ -67,13 +65,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 async fn release(app: &App, client: &Client, address: String) -> Result<()> {
-    let say = format!("released {}; its billing has ended\n", escape(&address));
+    let text = format!("released {address}; its billing has ended");
     let request = ReleaseAddressRequest {
         request_id: client.request_id(),
         address,
     };
     let done = client.call("release address", request).await?;
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &text)
 }
 
 async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
@@ -88,13 +86,13 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
             app.output.list(&all, &all.pools)
         }
         Pool::Remove { cidr } => {
-            let say = format!("removed address pool {}\n", escape(&cidr));
+            let text = format!("removed address pool {cidr}");
             let request = RemoveAddressPoolRequest {
                 request_id: client.request_id(),
                 cidr,
             };
             let done = client.call("remove address pool", request).await?;
-            app.output.message(&done, |_| say)
+            app.output.line(&done, &text)
         }
     }
 }

@@ -27,7 +27,6 @@ use crate::output::progress::Progress;
 const VERIFY_MAX: Duration = Duration::from_secs(3600);
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create {
@@ -176,8 +175,8 @@ async fn verify(app: &App, client: &Client, backup: String) -> Result<()> {
         .call("verify backup", rpc::VerifyBackup(request))
         .await?;
     drop(track);
-    let say = format!("backup {} is intact\n", escape(&backup.name));
-    app.output.message(&backup, |_| say)
+    let text = format!("backup {} is intact", backup.name);
+    app.output.line(&backup, &text)
 }
 
 async fn schedule(

@@ -12,10 +12,9 @@ use nube_proto::v1::{
 
 use self::args::{Amount, Budget as Verb, Credit, Set};
 use super::App;
-use crate::output::table::{Fields, Style, Table};
+use crate::output::table::{Fields, Style, lines, render_rows};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let budget = match verb {
         Verb::Show => get(&client).await?,
@@ -60,7 +59,6 @@ fn merged(mut all: Vec<BudgetThreshold>, args: &Set) -> Vec<BudgetThreshold> {
 }
 
 pub async fn credit(app: &App, verb: Credit) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     let add = async |args: Amount, sign: i64, deleted: Option<String>| {
@@ -106,11 +104,7 @@ async fn set(client: &Client, mut request: SetBudgetRequest) -> Result<Budget> {
 }
 
 fn table(style: Style, all: &ListAccountsResponse) -> String {
-    let header = [
-        "PROJECT", "+ID", ">PAID", ">GRANTED", ">BALANCE", "", "NOTE",
-    ];
-    let mut table = Table::new(style, &header);
-    for account in &all.accounts {
+    let rows = all.accounts.iter().map(|account| {
         let note = match account {
             it if it.deleted => format!("deleted, {}", it.project_id),
             it if !it.pending_buyer.is_empty() => "details await approval".to_owned(),
@@ -118,46 +112,42 @@ fn table(style: Style, all: &ListAccountsResponse) -> String {
             it if it.prepaid => "prepaid".to_owned(),
             _ => String::new(),
         };
-        table.row([
-            account.project_name.as_str().into(),
-            account.project_id.as_str().into(),
-            style.money(account.paid_credit_nanos).into(),
-            style.money(account.granted_credit_nanos).into(),
-            style.money(account.balance_nanos).into(),
-            all.currency.as_str().into(),
-            note.into(),
-        ]);
-    }
-    table.render_or("no project has credit or billing details")
+        Fields::of("PROJECT", &account.project_name)
+            .with("+ID", &account.project_id)
+            .with(">PAID", style.money(account.paid_credit_nanos))
+            .with(">GRANTED", style.money(account.granted_credit_nanos))
+            .with(">BALANCE", style.money(account.balance_nanos))
+            .with("", &all.currency)
+            .with("NOTE", note)
+    });
+    let nothing = "no project has credit or billing details";
+    render_rows(style, rows.collect(), nothing)
 }
 
 fn view(style: Style, budget: &Budget) -> String {
     let money = |nanos| format!("{} {}", style.money(nanos), budget.currency);
-    let mut fields = Fields::default();
-    fields.add("month", &budget.month);
-    fields.add("spent", money(budget.spent_nanos));
-    fields.add("forecast", money(budget.forecast_nanos));
-    fields.add("per hour", money(budget.cost_nanos_per_hour));
-    match budget.monthly_nanos {
-        0 => fields.add("budget", "none"),
-        monthly => fields.add("budget", money(monthly)),
-    }
+    let monthly = match budget.monthly_nanos {
+        0 => "none".to_owned(),
+        nanos => money(nanos),
+    };
+    let mut fields = Fields::of("month", &budget.month)
+        .with("spent", money(budget.spent_nanos))
+        .with("forecast", money(budget.forecast_nanos))
+        .with("per hour", money(budget.cost_nanos_per_hour))
+        .with("budget", monthly);
     for one in &budget.thresholds {
-        fields.add("", threshold(one));
+        fields = fields.with("", threshold(one));
     }
     let (paid, granted) = (budget.paid_credit_nanos, budget.granted_credit_nanos);
     if budget.prepaid || (paid, granted) != (0, 0) {
         let mode = if budget.prepaid { ", prepaid" } else { "" };
         let credit = format!("{} paid, {} granted{mode}", money(paid), money(granted));
-        fields.add("credit", credit);
-        fields.add("balance", money(budget.balance_nanos));
+        fields = fields
+            .with("credit", credit)
+            .with("balance", money(budget.balance_nanos));
     }
-    fields.add(
-        "funds",
-        budget.runway.as_ref().map(runway).unwrap_or_default(),
-    );
-    fields.add("limit", in_force(budget));
-    fields.render()
+    let funds = budget.runway.as_ref().map(runway).unwrap_or_default();
+    lines(fields.with("funds", funds).with("limit", in_force(budget)))
 }
 
 #[cfg(test)]

@@ -67,7 +67,6 @@ fn drives() -> clap::builder::RangedI64ValueParser<u32> {
 }
 
 pub async fn run(app: &App, command: Cd) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     let (now, timeout) = match command {

@@ -10,7 +10,6 @@ use super::{App, identity, image, launch};
 use crate::commands::instance::args::{Clone, Wait};
 
 pub async fn run(app: &App, args: Clone) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = CloneInstanceRequest {
         request_id: client.request_id(),

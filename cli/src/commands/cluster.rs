@@ -16,10 +16,9 @@ use nube_proto::v1::{
 use self::args::Cluster as Verb;
 use super::{App, member};
 use crate::args::Confirm;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::table::{Fields, Style, Tone, Value, lines, render_rows};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     match verb {
         Verb::Status { stale } => {
             let client = app.client()?;
@@ -133,29 +132,19 @@ pub async fn get_from_all(client: &Client) -> Result<Cluster> {
 }
 
 pub fn members(style: Style, cluster: &Cluster) -> String {
-    let header = [
-        "CONTROLLER",
-        "ADDRESS",
-        "ROLE",
-        "STATE",
-        "NAME",
-        "+>MATCHED",
-    ];
-    let mut table = Table::new(style, &header);
-    for member in &cluster.members {
-        table.row([
-            member.id.to_string().into(),
-            member.address.as_str().into(),
-            role(cluster, member),
-            match member.reachable {
-                true => Value::new("up", Tone::Good),
-                false => Value::new("silent", Tone::Bad),
-            },
-            or_dash(&member.name).into(),
-            member.matched_index.to_string().into(),
-        ]);
-    }
-    table.render_or("no controllers are known")
+    let rows = cluster.members.iter().map(|member| {
+        let state = match member.reachable {
+            true => Value::new("up", Tone::Good),
+            false => Value::new("silent", Tone::Bad),
+        };
+        Fields::of("CONTROLLER", member.id)
+            .with("ADDRESS", &member.address)
+            .with("ROLE", role(cluster, member))
+            .with("STATE", state)
+            .with("NAME", or_dash(&member.name))
+            .with("+>MATCHED", member.matched_index)
+    });
+    render_rows(style, rows.collect(), "no controllers are known")
 }
 
 fn role(cluster: &Cluster, member: &Member) -> Value {
@@ -168,31 +157,23 @@ fn role(cluster: &Cluster, member: &Member) -> Value {
 }
 
 fn view(style: Style, cluster: &Cluster) -> String {
-    let mut fields = Fields::default();
-    fields.add("cluster", &cluster.id);
-    fields.add(
-        "leader",
-        match cluster.leader_id {
-            0 => "none".to_owned(),
-            id => format!("{id}, term {}", cluster.term),
-        },
-    );
+    let leader = match cluster.leader_id {
+        0 => "none".to_owned(),
+        id => format!("{id}, term {}", cluster.term),
+    };
     let (commit, applied) = (cluster.commit_index, cluster.applied_index);
-    fields.add("log", format!("committed {commit}, applied {applied}"));
-    fields.add("state hash", &cluster.state_hash);
-    fields.add("time", time(cluster.time_ms));
-    fields.add(
-        "nodes",
-        format!("{} of {} ready", cluster.nodes_ready, cluster.nodes),
-    );
-    let running = cluster.instances_running;
-    fields.add(
-        "instances",
-        format!("{} ({running} running)", cluster.instances),
-    );
-    fields.add("answered by", cluster.answered_by.to_string());
-    fields.add("version", &cluster.version);
-    format!("{}\n{}", fields.render(), members(style, cluster))
+    let (ready, nodes) = (cluster.nodes_ready, cluster.nodes);
+    let (running, instances) = (cluster.instances_running, cluster.instances);
+    let fields = Fields::of("cluster", &cluster.id)
+        .with("leader", leader)
+        .with("log", format!("committed {commit}, applied {applied}"))
+        .with("state hash", &cluster.state_hash)
+        .with("time", time(cluster.time_ms))
+        .with("nodes", format!("{ready} of {nodes} ready"))
+        .with("instances", format!("{instances} ({running} running)"))
+        .with("answered by", cluster.answered_by)
+        .with("version", &cluster.version);
+    format!("{}\n{}", lines(fields), members(style, cluster))
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@ use nube_client::guest::{self, Console as Open, KEYS_BYTES_MAX};
 use nube_present::serial_log::Plain;
 use nube_present::text::escape;
 use nube_proto::v1::{ConsoleRequest, ConsoleResponse, console_request, console_response};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::App;
+use super::exec::write;
 use super::terminal::{Raw, Signals};
 use crate::commands::instance::args::Console;
 
@@ -50,8 +51,7 @@ async fn talk(open: Open) -> Result<()> {
             _ = &mut left => return Ok(()),
             () = signals.next() => return Err(Error::failed("console: ended by a signal")),
             printed = next(&mut from_guest) => {
-                stdout.write_all(&printed?).await.context("standard output")?;
-                stdout.flush().await.context("standard output")?;
+                write(&mut stdout, &printed?).await.context("standard output")?;
             }
         }
     }
@@ -82,8 +82,7 @@ async fn script(open: Open, linger: Duration) -> Result<()> {
                 let printed = printed?;
                 let text = filter.as_mut().map(|filter| filter.feed(&printed));
                 let bytes = text.as_ref().map_or(printed.as_ref(), |text| text.as_bytes());
-                stdout.write_all(bytes).await.context("standard output")?;
-                stdout.flush().await.context("standard output")?;
+                write(&mut stdout, bytes).await.context("standard output")?;
                 quiet_at = quiet_at.map(|_| Instant::now() + linger);
             }
         }
@@ -110,11 +109,7 @@ async fn type_in(
 ) {
     let mut stdin = tokio::io::stdin();
     let mut buffer = [0; KEYS_BYTES_MAX];
-    loop {
-        let count = match stdin.read(&mut buffer).await {
-            Ok(0) | Err(_) => break,
-            Ok(count) => count,
-        };
+    while let Ok(count @ 1..) = stdin.read(&mut buffer).await {
         let keys = &buffer[..count];
         let leaving = leave.and_then(|leave| keys.iter().position(|key| *key == leave));
         let keys = &keys[..leaving.unwrap_or(count)];

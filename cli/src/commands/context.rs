@@ -14,10 +14,9 @@ use crate::args::Global;
 use crate::config::{
     Contexts, LOCAL, Locations, Profile, check_context_name, check_endpoint, named, read_token,
 };
-use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::table::{Fields, Style, Table, Tone, Value, lines};
 
 pub fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let path = Contexts::path(&|name| std::env::var_os(name))?;
     let contexts = Contexts::read(&path)?;
     match verb {
@@ -170,19 +169,16 @@ fn show(app: &App, name: Option<String>) -> Result<()> {
 }
 
 fn details(name: &str, file: &str, profile: &Profile) -> String {
-    let mut fields = Fields::default();
-    fields.add("context", name);
-    fields.add("file", file);
-    fields.add("controllers", profile.endpoints.join(", "));
-    fields.add("ca", profile.ca.display().to_string());
-    fields.add("proof", profile.proof());
-    fields.add(
-        "project",
-        named(&profile.project).unwrap_or("the caller's own"),
-    );
     let output = profile.output.unwrap_or_default();
-    fields.add("output", format!("{output:?}").to_lowercase());
-    fields.render()
+    let project = named(&profile.project).unwrap_or("the caller's own");
+    let fields = Fields::of("context", name)
+        .with("file", file)
+        .with("controllers", profile.endpoints.join(", "))
+        .with("ca", profile.ca.display())
+        .with("proof", profile.proof())
+        .with("project", project)
+        .with("output", format!("{output:?}").to_lowercase());
+    lines(fields)
 }
 
 fn known(contexts: &Contexts, name: &str) -> Result<()> {

@@ -39,15 +39,11 @@ pub async fn run(app: &App, client: &Client, verb: Customer) -> Result<()> {
         Customer::Suspend { name, reason } => (name, Some(reason), "suspended"),
         Customer::Resume { name } => (name, None, "resumed"),
         Customer::List { search } => {
-            let mut all = client
-                .all(
-                    "list customers",
-                    ListAccountsRequest {
-                        all_projects: true,
-                        ..Default::default()
-                    },
-                )
-                .await?;
+            let request = ListAccountsRequest {
+                all_projects: true,
+                ..Default::default()
+            };
+            let mut all = client.all("list customers", request).await?;
             select(&mut all.accounts, &search.unwrap_or_default());
             return app.output.list(&all, &all.accounts);
         }

@@ -75,7 +75,6 @@ use crate::output::table::{Style, Table, Tone, Value};
 
 /// Returns the exit code.
 pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
-    app.output.refuse_csv()?;
     let locations = Locations::of(&app.global)?;
     let mut checks = credentials::check(&locations, now_ms() / 1_000);
     let dir = cloud_dir(&app.global)?;

@@ -14,11 +14,10 @@ use self::args::Events;
 use super::App;
 use crate::args::Format;
 use crate::output::progress::warn;
-use crate::output::table::{Style, Table};
+use crate::output::table::{Fields, Style, render_rows};
 use crate::output::{Output, print};
 
 pub async fn run(app: &App, args: Events) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let query = ListEventsRequest {
         resource: args.resource.clone().unwrap_or_default(),
@@ -103,24 +102,18 @@ fn name(event: &Event) -> &str {
 }
 
 fn table(style: Style, known: &ListEventsResponse) -> String {
-    let header = [
-        "TIME", "ACTOR", "ACTION", "ABOUT", "DETAIL", "+ID", "+SOURCE", "+PROJECT", "+REQUEST",
-    ];
-    let mut table = Table::new(style, &header);
-    for event in &known.events {
-        table.row([
-            time(event.time_ms).into(),
-            event.actor.as_str().into(),
-            event.action.as_str().into(),
-            or_dash(name(event)).into(),
-            event.detail.as_str().into(),
-            event.id.as_str().into(),
-            or_dash(&event.source).into(),
-            or_dash(&event.project_id).into(),
-            or_dash(&event.request_id).into(),
-        ]);
-    }
-    let mut text = table.render_or("no events");
+    let rows = known.events.iter().map(|event| {
+        Fields::of("TIME", time(event.time_ms))
+            .with("ACTOR", &event.actor)
+            .with("ACTION", &event.action)
+            .with("ABOUT", or_dash(name(event)))
+            .with("DETAIL", &event.detail)
+            .with("+ID", &event.id)
+            .with("+SOURCE", or_dash(&event.source))
+            .with("+PROJECT", or_dash(&event.project_id))
+            .with("+REQUEST", or_dash(&event.request_id))
+    });
+    let mut text = render_rows(style, rows.collect(), "no events");
     if known.oldest_revision > 0 {
         let oldest = known.oldest_revision;
         text.push_str(&format!(

@@ -189,7 +189,7 @@ async fn print(from_guest: &mut Streaming<ExecResponse>) -> Result<ExecExit> {
     }
 }
 
-async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()> {
+pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io::Result<()> {
     to.write_all(data).await?;
     to.flush().await
 }

@@ -13,7 +13,6 @@ use crate::commands::event::args::Explain;
 use crate::output::table::{Style, Table, Tone, Value};
 
 pub async fn run(app: &App, args: Explain) -> Result<()> {
-    app.output.refuse_csv()?;
     let placement = get(&app.client()?, args.instance).await?;
     app.output
         .message(&placement, |style| view(style, &placement))
@@ -23,9 +22,7 @@ pub async fn run(app: &App, args: Explain) -> Result<()> {
 pub async fn get(client: &Client, instance: String) -> Result<PlacementExplanation> {
     let request = GetInstanceRequest {
         instance,
-        with_user_data_state: false,
-        with_boot_state: false,
-        with_sleep_state: false,
+        ..Default::default()
     };
     client.call("explain", rpc::ExplainInstance(request)).await
 }

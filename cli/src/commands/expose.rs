@@ -41,7 +41,6 @@ pub struct Unexpose {
 }
 
 pub async fn expose(app: &App, args: Expose) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let Some((target, port)) = args.target.zip(args.port) else {
         let all = client
@@ -80,18 +79,13 @@ pub async fn warn_if_closed(client: &Client, port: &ExposedPort) {
 }
 
 pub async fn unexpose(app: &App, Unexpose { target, port }: Unexpose) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
-    let say = format!(
-        "port {} of {} is no longer exposed or billed\n",
-        escape(&port),
-        escape(&target)
-    );
+    let text = format!("port {port} of {target} is no longer exposed or billed");
     let request = UnexposePortRequest {
         request_id: client.request_id(),
         target,
         port,
     };
-    app.output
-        .message(&client.call("unexpose", request).await?, |_| say)
+    let done = client.call("unexpose", request).await?;
+    app.output.line(&done, &text)
 }

@@ -7,7 +7,7 @@ use nube_proto::v1::{Datasource, Image, Instance, InstanceKind};
 
 use super::{App, exec, image, instance};
 use crate::commands::instance::args::Identity;
-use crate::output::table::Fields;
+use crate::output::table::{Fields, lines};
 
 /// Prints the guest's identity as `name=value` lines. Containers skip the SMBIOS UUID, because they
 /// see the host's. Uses only shell builtins: each process is expensive in an emulated guest.
@@ -22,7 +22,6 @@ show 'MAC address' /sys/class/net/*/address
 [ -n "$container" ] || show 'SMBIOS UUID' /sys/class/dmi/id/product_uuid"#;
 
 pub async fn run(app: &App, args: Identity) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let now = instance::get(&client, &args.instance).await?;
     // Access to the instance implies access to its image, unless the image was deleted.
@@ -36,20 +35,19 @@ pub async fn run(app: &App, args: Identity) -> Result<()> {
 }
 
 fn details(i: &Instance, image: Option<&Image>) -> String {
-    let mut fields = Fields::default();
-    fields.add("instance id", &i.id);
-    fields.add("host name", &i.name);
-    fields.add("MAC address", &i.mac_address);
-    fields.add("address", &i.private_ip);
-    fields.add("IPv6 address", &i.ipv6);
-    fields.add("SMBIOS UUID", &i.machine_uuid);
-    fields.add("machine-id", i.machine_uuid.replace('-', ""));
-    fields.add("  set by", who_sets(i, image));
-    // The default of DHCP clients: hardware type 1 (Ethernet) and the MAC address.
-    fields.add("DHCP client id", format!("01:{}", i.mac_address));
-    fields.add("SSH host key", &i.ssh_host_key_fingerprint);
-    fields.add("random seed", "new at each start");
-    fields.render()
+    let fields = Fields::of("instance id", &i.id)
+        .with("host name", &i.name)
+        .with("MAC address", &i.mac_address)
+        .with("address", &i.private_ip)
+        .with("IPv6 address", &i.ipv6)
+        .with("SMBIOS UUID", &i.machine_uuid)
+        .with("machine-id", i.machine_uuid.replace('-', ""))
+        .with("  set by", who_sets(i, image))
+        // The default of DHCP clients: hardware type 1 (Ethernet) and the MAC address.
+        .with("DHCP client id", format!("01:{}", i.mac_address))
+        .with("SSH host key", &i.ssh_host_key_fingerprint)
+        .with("random seed", "new at each start");
+    lines(fields)
 }
 
 /// The host sets the machine-id of containers and of VMs with direct kernel boot. A self-booting

@@ -8,11 +8,9 @@ mod import;
 mod manifest;
 mod offer;
 
-use std::time::Duration;
-
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
+use nube_client::instance::COPY_ATTEMPT_MAX;
 use nube_proto::v1::{
     CreateImageRequest, DeleteImageRequest, GetImageRequest, Image, ListImagesRequest,
     ListImagesResponse,
@@ -23,7 +21,6 @@ use self::args::{Image as Verb, ImportOptions};
 use super::{App, snapshot};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     // The catalog and the dry run of an import need no cluster.
     let verb = match verb {
         Verb::Import { source, options } => return import_all(app, source, options).await,
@@ -92,9 +89,6 @@ async fn import_all(app: &App, source: String, options: ImportOptions) -> Result
     app.output.details(&image)
 }
 
-/// Copying a large disk on a slow host takes a long time.
-const CREATE_MAX: Duration = Duration::from_secs(3600);
-
 /// Creates an image from an instance's disk.
 pub async fn create(
     client: &Client,
@@ -109,7 +103,8 @@ pub async fn create(
         version,
         ..Default::default()
     };
-    client.slow(CREATE_MAX).call("create image", request).await
+    let client = client.slow(COPY_ATTEMPT_MAX);
+    client.call("create image", request).await
 }
 
 pub async fn get(client: &Client, image: String) -> Result<Image> {
@@ -132,8 +127,7 @@ async fn delete(app: &App, client: &Client, image: String, all_versions: bool) -
         all_versions,
     };
     let done = client.call("delete image", request).await?;
-    let say = |_| format!("deleted {}\n", escape(&image));
-    app.output.message(&done, say)
+    app.output.line(&done, &format!("deleted {image}"))
 }
 
 #[cfg(test)]

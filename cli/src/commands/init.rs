@@ -48,7 +48,6 @@ fn home(name: &str) -> PathBuf {
 }
 
 pub async fn run(app: &App, args: Init) -> Result<()> {
-    app.output.refuse_csv()?;
     if app
         .global
         .dir

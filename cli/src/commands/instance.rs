@@ -35,13 +35,8 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     if !args.all_projects {
         return app.output.list(&all, &all.instances);
     }
-    let projects = client
-        .all(
-            "list projects",
-            nube_proto::v1::ListProjectsRequest::default(),
-        )
-        .await?
-        .projects;
+    let request = nube_proto::v1::ListProjectsRequest::default();
+    let projects = client.all("list projects", request).await?.projects;
     let names = std::collections::BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
     let mut list = nube_present::view::List::of(&all.instances, crate::output::now_ms());
     for (row, it) in list.rows.iter_mut().zip(&all.instances) {
@@ -123,16 +118,13 @@ async fn volumes_of(client: &Client, instance: &Instance) -> Result<Vec<Volume>>
 pub async fn get(client: &Client, name: &str) -> Result<Instance> {
     let request = GetInstanceRequest {
         instance: name.to_owned(),
-        with_user_data_state: false,
-        with_boot_state: false,
-        with_sleep_state: false,
+        ..Default::default()
     };
     client.call("show", request).await
 }
 
 /// `start`, `stop`, `reboot`, `delete`: one mutation per name.
 pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     client.allow_mutations(args.instances.len())?;
     let mut changed = ListInstancesResponse::default();
@@ -149,9 +141,14 @@ pub async fn change(app: &App, action: PowerAction, args: Change, force: bool) -
     if args.wait {
         settle(&client, action, &mut changed.instances, args.wait_timeout).await?;
     }
+    print_changed(app, &changed)
+}
+
+/// JSON has a single instance without a list around it.
+pub fn print_changed(app: &App, changed: &ListInstancesResponse) -> Result<()> {
     match changed.instances.as_slice() {
         [one] => app.output.row(one),
-        all => app.output.list(&changed, all),
+        all => app.output.list(changed, all),
     }
 }
 

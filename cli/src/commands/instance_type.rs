@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{
     CreateInstanceTypeRequest, InstanceKind, ListInstanceTypesRequest, SetInstanceTypeAliasRequest,
     SetInstanceTypeRetiredRequest,
@@ -14,7 +13,6 @@ use self::args::Type as Verb;
 use super::App;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let retired = matches!(verb, Verb::Retire { .. });
     let size = match verb {
@@ -70,7 +68,7 @@ async fn set_alias(app: &App, client: &Client, alias: String, name: String) -> R
         name,
     };
     let done = client.call("alias", request).await?;
-    app.output.message(&done, |_| escape(&text))
+    app.output.line(&done, &text)
 }
 
 #[cfg(test)]

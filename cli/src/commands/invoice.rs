@@ -22,9 +22,6 @@ use crate::args::Confirm;
 use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    if !matches!(verb, Verb::List { .. }) {
-        app.output.refuse_csv()?;
-    }
     let client = app.client()?;
     let request_id = client.request_id();
     match verb {
@@ -62,12 +59,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Close { month } => {
             let text = format!(
-                "the months up to {} are closing; see `cloudctl invoice list --all-projects`",
-                escape(&month)
+                "the months up to {month} are closing; see `cloudctl invoice list --all-projects`"
             );
             let request = CloseMonthRequest { request_id, month };
             let details = client.call("invoice", request).await?;
-            app.output.message(&details, |_| text)
+            app.output.line(&details, &text)
         }
         Verb::Seller(args) => details::seller(app, &client, args).await,
         Verb::Buyer(args) => details::buyer(app, &client, args).await,
@@ -199,16 +195,12 @@ fn print_list(app: &App, all: &ListInvoicesResponse) -> Result<()> {
 }
 
 async fn charge(app: &App, client: &Client, amount_nanos: i64, description: String) -> Result<()> {
-    client
-        .call(
-            "charge",
-            SetChargeRequest {
-                request_id: client.request_id(),
-                description,
-                amount_nanos,
-            },
-        )
-        .await?;
+    let request = SetChargeRequest {
+        request_id: client.request_id(),
+        description,
+        amount_nanos,
+    };
+    client.call("charge", request).await?;
     let draft = get(client, "draft".to_owned()).await?;
     app.output.message(&draft, |_| show(&draft))
 }

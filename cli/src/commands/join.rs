@@ -29,7 +29,6 @@ const ATTEMPT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 
 pub async fn run(app: &App, mut args: Join) -> Result<()> {
-    app.output.refuse_csv()?;
     let token = Token::read(&args.token)?;
     if args.as_controller && args.address.is_none() {
         let own = system::address_towards(&args.controllers)?;

@@ -30,7 +30,6 @@ use crate::commands::instance::args::{
 use crate::output::progress::{Progress, Track, warn};
 
 pub async fn run(app: &App, args: Launch) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let (goal, timeout) = (args.wait, args.wait_timeout);
     let name = args.template.image.clone().unwrap_or_default();

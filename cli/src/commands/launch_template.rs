@@ -2,7 +2,6 @@
 
 use clap::Subcommand;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{
     DeleteLaunchTemplateRequest, ListLaunchTemplateVersionsRequest, ListLaunchTemplatesRequest,
 };
@@ -31,42 +30,29 @@ pub enum Verb {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::List => {
-            let all = client
-                .all(
-                    "list launch templates",
-                    ListLaunchTemplatesRequest::default(),
-                )
-                .await?;
+            let request = ListLaunchTemplatesRequest::default();
+            let all = client.all("list launch templates", request).await?;
             app.output.list(&all, &all.launch_templates)
         }
         Verb::Show { launch_template } => {
-            let all = client
-                .all(
-                    "show launch template",
-                    ListLaunchTemplateVersionsRequest {
-                        launch_template,
-                        ..Default::default()
-                    },
-                )
-                .await?;
+            let request = ListLaunchTemplateVersionsRequest {
+                launch_template,
+                ..Default::default()
+            };
+            let all = client.all("show launch template", request).await?;
             app.output.list(&all, &all.versions)
         }
         Verb::Delete { launch_template } => {
-            let text = format!("deleted launch template {}\n", escape(&launch_template));
-            let done = client
-                .call(
-                    "delete launch template",
-                    DeleteLaunchTemplateRequest {
-                        request_id: client.request_id(),
-                        launch_template,
-                    },
-                )
-                .await?;
-            app.output.message(&done, |_| text)
+            let text = format!("deleted launch template {launch_template}");
+            let request = DeleteLaunchTemplateRequest {
+                request_id: client.request_id(),
+                launch_template,
+            };
+            let done = client.call("delete launch template", request).await?;
+            app.output.line(&done, &text)
         }
     }
 }

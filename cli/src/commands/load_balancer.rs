@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{
     CreateLoadBalancerRequest, DeleteLoadBalancerRequest, GetLoadBalancerRequest, HealthCheck,
     ListLoadBalancersRequest, LoadBalancer, SetTargetDrainingRequest,
@@ -14,7 +13,6 @@ use self::args::{Create, LoadBalancer as Verb, Target};
 use super::App;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let balancer = match verb {
         Verb::Create(args) => {
@@ -36,13 +34,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Drain(target) => drain(&client, target, true).await?,
         Verb::Undrain(target) => drain(&client, target, false).await?,
         Verb::Delete { load_balancer } => {
-            let say = format!("deleted load balancer {}\n", escape(&load_balancer));
+            let text = format!("deleted load balancer {load_balancer}");
             let request = DeleteLoadBalancerRequest {
                 request_id: client.request_id(),
                 load_balancer,
             };
             let done = client.call("delete load balancer", request).await?;
-            return app.output.message(&done, |_| say);
+            return app.output.line(&done, &text);
         }
     };
     app.output.details(&balancer)

@@ -63,7 +63,6 @@ fn context_name(project: &str) -> String {
 }
 
 pub async fn run(app: &App, args: Login) -> Result<()> {
-    app.output.refuse_csv()?;
     let file = match args
         .file
         .to_str()
@@ -113,13 +112,9 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
 }
 
 pub async fn log_out(app: &App, client: &nube_client::Client) -> Result<()> {
-    let done = client
-        .call(
-            "log out",
-            nube_proto::v1::EndSessionRequest {
-                request_id: client.request_id(),
-            },
-        )
-        .await?;
+    let request = nube_proto::v1::EndSessionRequest {
+        request_id: client.request_id(),
+    };
+    let done = client.call("log out", request).await?;
     app.output.message(&done, |_| "logged out".to_owned())
 }

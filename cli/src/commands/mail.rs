@@ -31,29 +31,23 @@ pub enum Mail {
 
 pub async fn run(app: &App, client: &Client, verb: Mail) -> Result<()> {
     let (out, request_id) = (&app.output, client.request_id());
-    let queued = |_| "queued; `cloudctl mail list` shows it until it is delivered".to_owned();
+    let queued = "queued; `cloudctl mail list` shows it until it is delivered";
     match verb {
         Mail::List => {
             let all = client.all("list mail", ListMailRequest::default()).await?;
             out.list(&all, &all.mail)
         }
-        Mail::Test { email } => out.message(
-            &client
-                .call("mail", TestMailRequest { request_id, email })
-                .await?,
-            queued,
-        ),
-        Mail::Retry { mail } => out.message(
-            &client
-                .call("mail", RetryMailRequest { request_id, mail })
-                .await?,
-            queued,
-        ),
-        Mail::Discard { mail } => out.message(
-            &client
-                .call("mail", DiscardMailRequest { request_id, mail })
-                .await?,
-            |_| "discarded".to_owned(),
-        ),
+        Mail::Test { email } => {
+            let request = TestMailRequest { request_id, email };
+            out.line(&client.call("mail", request).await?, queued)
+        }
+        Mail::Retry { mail } => {
+            let request = RetryMailRequest { request_id, mail };
+            out.line(&client.call("mail", request).await?, queued)
+        }
+        Mail::Discard { mail } => {
+            let request = DiscardMailRequest { request_id, mail };
+            out.line(&client.call("mail", request).await?, "discarded")
+        }
     }
 }

@@ -36,7 +36,6 @@ pub struct MoveArgs {
 }
 
 pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = MoveInstanceRequest {
         request_id: client.request_id(),

@@ -2,7 +2,6 @@
 
 use clap::Subcommand;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{CreateNatGatewayRequest, DeleteNatGatewayRequest, ListNatGatewaysRequest};
 
 use super::App;
@@ -40,7 +39,6 @@ pub enum Verb {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     match verb {
@@ -69,19 +67,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::Delete { nat_gateway } => {
             let text = format!(
-                "deleted NAT gateway {}; its address is billed until you release it\n",
-                escape(&nat_gateway)
+                "deleted NAT gateway {nat_gateway}; its address is billed until you release it"
             );
-            let done = client
-                .call(
-                    "delete NAT gateway",
-                    DeleteNatGatewayRequest {
-                        request_id,
-                        nat_gateway,
-                    },
-                )
-                .await?;
-            app.output.message(&done, |_| text)
+            let request = DeleteNatGatewayRequest {
+                request_id,
+                nat_gateway,
+            };
+            let done = client.call("delete NAT gateway", request).await?;
+            app.output.line(&done, &text)
         }
     }
 }

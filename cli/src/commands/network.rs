@@ -17,7 +17,6 @@ use super::App;
 use crate::output::print;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create {
@@ -60,8 +59,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 network: network.clone(),
             };
             let done = client.call("delete network", request).await?;
-            let say = |_| format!("deleted network {}\n", escape(&network));
-            app.output.message(&done, say)
+            app.output
+                .line(&done, &format!("deleted network {network}"))
         }
     }
 }

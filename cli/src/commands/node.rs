@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::text::escape;
 use nube_proto::rpc;
 use nube_proto::v1::{
     ChangeNodeRequest, GetNodeRequest, JoinRole, ListNodesRequest, ListNodesResponse, Node,
@@ -19,7 +18,6 @@ use crate::args::Confirm;
 use crate::confirm;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let node = match verb {
         Verb::List => {
@@ -83,14 +81,14 @@ async fn set_ceiling(app: &App, client: &Client, node: String, to: args::Ceiling
     if ceiling == NodeCeiling::default() {
         return Err(Error::usage("no limit was given").hint("add one, such as --accelerator kvm"));
     }
-    let say = format!("changed the ceiling of {}\n", escape(&node));
+    let text = format!("changed the ceiling of {node}");
     let request = SetNodeCeilingRequest {
         request_id: client.request_id(),
         node,
         ceiling: Some(ceiling),
     };
     let done = client.call("change ceiling", request).await?;
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &text)
 }
 
 pub async fn list_all(client: &Client) -> Result<ListNodesResponse> {
@@ -129,9 +127,8 @@ async fn remove(
         force,
     };
     let done = client.call("remove node", request).await?;
-    let name = escape(&node.name);
-    let say = |_| format!("removed host {name}; its key is revoked\n");
-    app.output.message(&done, say)
+    let text = format!("removed host {}; its key is revoked", node.name);
+    app.output.line(&done, &text)
 }
 
 async fn label(client: &Client, node: String, edits: Vec<LabelEdit>) -> Result<Node> {

@@ -62,7 +62,6 @@ pub struct Wait {
 }
 
 pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let operation = match verb {
         OperationCommand::List { all_projects } => {

@@ -11,7 +11,6 @@ use crate::output::table::{Style, Tone, paint};
 const WIDTH: usize = 80;
 
 pub async fn run(app: &App, args: ExplainPath) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = ExplainPathRequest {
         from: args.from,

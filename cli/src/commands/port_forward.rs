@@ -51,7 +51,6 @@ fn parse_ports(text: &str) -> std::result::Result<(u16, u16), String> {
 }
 
 pub async fn run(app: &App, args: PortForward) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = Arc::new(app.client()?);
     let now = instance::get(&client, &args.instance).await?;
     tunnel::waiting::check_state(&now)?;

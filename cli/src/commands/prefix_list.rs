@@ -3,7 +3,6 @@
 use clap::Subcommand;
 use nube_client::error::Result;
 use nube_present::resource::prefix_list::entries;
-use nube_present::text::escape;
 use nube_proto::v1::{
     CreatePrefixListRequest, DeletePrefixListRequest, ListPrefixListsRequest,
     UpdatePrefixListRequest,
@@ -50,7 +49,6 @@ pub enum Verb {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     match verb {
@@ -86,17 +84,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 .row(&client.call("change prefix list", request).await?)
         }
         Verb::Delete { prefix_list } => {
-            let text = format!("deleted prefix list {}\n", escape(&prefix_list));
-            let done = client
-                .call(
-                    "delete prefix list",
-                    DeletePrefixListRequest {
-                        request_id,
-                        prefix_list,
-                    },
-                )
-                .await?;
-            app.output.message(&done, |_| text)
+            let text = format!("deleted prefix list {prefix_list}");
+            let request = DeletePrefixListRequest {
+                request_id,
+                prefix_list,
+            };
+            let done = client.call("delete prefix list", request).await?;
+            app.output.line(&done, &text)
         }
     }
 }

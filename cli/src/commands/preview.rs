@@ -9,14 +9,13 @@ use nube_proto::v1::{HostFailurePolicy, LaunchPreview, QuotaLeft};
 use super::{App, explain, launch};
 use crate::commands::instance::args::Launch;
 use crate::commands::project::args::UNLIMITED;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::table::{Fields, Style, Table, Tone, Value, lines};
 
 /// Further placements are summarized in one line each.
 const PLACEMENTS_SHOWN_MAX: usize = 3;
 
 /// Returns the exit code that the launch would have.
 pub async fn run(app: &App, args: Launch) -> Result<u8> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = launch::checked_request(&client, args).await?;
     let policy = request.on_host_failure();
@@ -62,30 +61,25 @@ fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@%+".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
         true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
+        false => super::ssh::quote(word),
     }
 }
 
 fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again: &str) -> String {
-    let mut fields = Fields::default();
     let hour = money(preview.price_nanos_per_hour, 4);
     let month = money(preview.price_nanos_per_month, 2);
     let currency = &preview.currency;
-    fields.add("type", &preview.instance_type);
-    fields.add(
-        "price",
-        format!("{hour} {currency} per hour, while running"),
-    );
-    fields.add("", format!("{month} {currency} per month of 730 hours"));
+    let price = format!("{hour} {currency} per hour, while running");
     let runway = preview.runway.as_ref().map(nube_present::budget::runway);
-    fields.add("funds", runway.unwrap_or_default());
     let at = format!("{}, {}", preview.revision, time(preview.time_ms));
-    fields.add("revision", at);
-    if policy == HostFailurePolicy::Replace {
-        let what = "replaced on another host, with a new disk from the image";
-        fields.add("if lost", what);
-    }
-    let mut text = fields.render();
+    let replaced = "replaced on another host, with a new disk from the image";
+    let fields = Fields::of("type", &preview.instance_type)
+        .with("price", price)
+        .with("", format!("{month} {currency} per month of 730 hours"))
+        .with("funds", runway.unwrap_or_default())
+        .with("revision", at)
+        .with_if(policy == HostFailurePolicy::Replace, "if lost", replaced);
+    let mut text = lines(fields);
     if !preview.quota.is_empty() {
         text.push_str(&format!("\n{}", quota(style, &preview.quota)));
     }
@@ -109,10 +103,10 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
         let line = "Nothing was launched. To launch exactly this:";
         text.push_str(&format!("\n{line}\n  {}\n", escape(again)));
     } else {
-        let mut lines = preview.refusal.trim_end().lines().map(escape);
-        let first = lines.next().unwrap_or_default();
+        let mut refusal = preview.refusal.trim_end().lines().map(escape);
+        let first = refusal.next().unwrap_or_default();
         text.push_str(&format!("\nThis would be refused: {first}\n"));
-        text.extend(lines.map(|line| format!("  {line}\n")));
+        text.extend(refusal.map(|line| format!("  {line}\n")));
     }
     text
 }

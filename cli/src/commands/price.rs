@@ -21,7 +21,6 @@ use crate::files;
 use crate::output::table::{Style, Table};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let book = match verb {
         Verb::Show => {

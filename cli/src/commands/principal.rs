@@ -4,10 +4,9 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Result};
-use nube_present::text::escape;
 use nube_proto::v1::{
     AccessRole, CreatePrincipalRequest, DeletePrincipalRequest, GetPrincipalRequest,
-    ListPrincipalsRequest, PrincipalKind, SetRoleRequest, WhoAmIRequest,
+    ListPrincipalsRequest, PrincipalKind, SetRoleRequest,
 };
 
 use self::args::{Principal as Verb, Role};
@@ -15,7 +14,6 @@ use super::App;
 use crate::config::named;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let principal = match verb {
         Verb::Create { name, service } => {
@@ -58,9 +56,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 principal: name.clone(),
             };
             let done = client.call("delete principal", request).await?;
-            let name = escape(&name);
-            let say = |_| format!("deleted {name}; its access keys are refused from now on\n");
-            return app.output.message(&done, say);
+            let text = format!("deleted {name}; its access keys are refused from now on");
+            return app.output.line(&done, &text);
         }
     };
     app.output.details(&principal)
@@ -76,8 +73,7 @@ pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> 
     if let Some(project) = named(&app.global.project).or(named(&configured)) {
         return Ok(project.to_owned());
     }
-    let request = WhoAmIRequest {};
-    let me = client.call("whoami", request).await?;
+    let me = super::whoami::get(client).await?;
     match me.project_id.as_str() {
         "" => Err(Error::usage("you have no default project").hint("--project NAME, or --cluster")),
         project => Ok(project.to_owned()),

@@ -18,7 +18,6 @@ use crate::config::credentials_file::CredentialsFile;
 use crate::{confirm, files};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create { name, quota } => {

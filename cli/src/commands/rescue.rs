@@ -78,7 +78,6 @@ impl Boot {
 }
 
 pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = RescueInstanceRequest {
         request_id: client.request_id(),
@@ -102,7 +101,6 @@ pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
 }
 
 pub async fn end(app: &App, Unrescue { boot }: Unrescue) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = ChangeInstanceRequest {
         request_id: client.request_id(),

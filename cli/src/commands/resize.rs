@@ -8,7 +8,6 @@ use super::App;
 use crate::commands::instance::args::Resize;
 
 pub async fn run(app: &App, args: Resize) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = ResizeInstanceRequest {
         keep_disk: args.keep_disk,

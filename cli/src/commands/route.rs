@@ -4,7 +4,6 @@ pub mod args;
 
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
-use nube_present::text::escape;
 use nube_proto::v1::{
     AttachGatewayRequest, CreateGatewayRequest, CreateRouteTableRequest, DeleteGatewayRequest,
     DeleteRouteTableRequest, ListGatewaysRequest, ListGatewaysResponse, ListRouteTablesRequest,
@@ -15,7 +14,6 @@ use self::args::{Gateway as GatewayVerb, RouteTable as TableVerb};
 use super::App;
 
 pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     let now = match verb {
@@ -47,20 +45,19 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
             client.call("detach gateway", request).await?
         }
         GatewayVerb::Delete { gateway } => {
-            let text = format!("deleted gateway {}\n", escape(&gateway));
+            let text = format!("deleted gateway {gateway}");
             let request = DeleteGatewayRequest {
                 request_id,
                 gateway,
             };
             let done = client.call("delete gateway", request).await?;
-            return app.output.message(&done, |_| text);
+            return app.output.line(&done, &text);
         }
     };
     app.output.row(&now)
 }
 
 pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let now = match verb {
         TableVerb::Create(place) => {
@@ -92,13 +89,13 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
             associate(&client, network, subnet, String::new()).await?
         }
         TableVerb::Delete { table } => {
-            let text = format!("deleted route table {}\n", escape(&table));
+            let text = format!("deleted route table {table}");
             let request = DeleteRouteTableRequest {
                 request_id: client.request_id(),
                 route_table: table,
             };
             let done = client.call("delete route table", request).await?;
-            return app.output.message(&done, |_| text);
+            return app.output.line(&done, &text);
         }
     };
     app.output.row(&now)

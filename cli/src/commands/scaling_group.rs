@@ -26,7 +26,6 @@ use crate::output::progress::Progress;
 const BLOCKED_MAX: Duration = Duration::from_secs(12);
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create(args) => create(app, &client, *args).await,
@@ -109,7 +108,6 @@ async fn update(app: &App, client: &Client, args: Update) -> Result<()> {
 }
 
 pub async fn scale(app: &App, args: Scale) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request = UpdateScalingGroupRequest {
         request_id: client.request_id(),
@@ -137,8 +135,8 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
         scaling_group: group.id,
     };
     let done = client.call("delete scaling group", request).await?;
-    let say = format!("deleted {} and its {members}\n", escape(&group.name));
-    app.output.message(&done, |_| say)
+    let text = format!("deleted {} and its {members}", group.name);
+    app.output.line(&done, &text)
 }
 
 /// Waits until the group is steady, and prints it.

@@ -57,7 +57,6 @@ pub struct Screenshot {
 }
 
 pub async fn screenshot(app: &App, Screenshot { instance, file }: Screenshot) -> Result<()> {
-    app.output.refuse_csv()?;
     let file = file.unwrap_or_else(|| format!("{instance}.png").into());
     let request = GetScreenshotRequest {
         instance,
@@ -76,7 +75,6 @@ pub async fn screenshot(app: &App, Screenshot { instance, file }: Screenshot) ->
 }
 
 pub async fn run(app: &App, args: Screen) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let id = instance::get(&client, &args.instance).await?.id;
     match guest::screen(&client, &id).await {

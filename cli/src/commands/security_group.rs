@@ -6,7 +6,6 @@ use nube_client::Client;
 use nube_client::error::Result;
 use nube_client::security_group::{add_rules, get, remove_rule};
 use nube_present::resource::security_group::rules;
-use nube_present::text::escape;
 use nube_proto::v1::{
     CreateSecurityGroupRequest, DeleteSecurityGroupRequest, ListSecurityGroupsRequest,
     SecurityGroup, SetInstanceSecurityGroupsRequest, TrafficDirection,
@@ -16,7 +15,6 @@ use self::args::{AddRule, Members, SecurityGroup as Verb};
 use super::{App, instance};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let group = match verb {
         Verb::Create {
@@ -54,8 +52,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 security_group: group.clone(),
             };
             let done = client.call("delete security group", request).await?;
-            let say = |_| format!("deleted security group {}\n", escape(&group));
-            return app.output.message(&done, say);
+            let text = format!("deleted security group {group}");
+            return app.output.line(&done, &text);
         }
     };
     app.output.details(&group)
@@ -94,11 +92,8 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
         security_groups: groups,
     };
     let now = client.call("set security groups", request).await?;
-    let say = |_| {
-        let line = format!("{} has {}", now.name, now.security_groups.join(", "));
-        format!("{}\n", escape(&line))
-    };
-    app.output.message(&now, say)
+    let text = format!("{} has {}", now.name, now.security_groups.join(", "));
+    app.output.line(&now, &text)
 }
 
 #[cfg(test)]

@@ -89,7 +89,6 @@ pub enum Verb {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let (names, sleep) = match verb {
         Verb::Sleep { names, until_woken } => (names, Some(until_woken)),
         Verb::Wake(names) => (names, None),
@@ -100,44 +99,29 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         let request_id = client.request_id();
         changed.instances.push(match sleep {
             Some(until_woken) => {
-                client
-                    .call(
-                        "sleep",
-                        SleepInstanceRequest {
-                            request_id,
-                            instance,
-                            until_woken,
-                        },
-                    )
-                    .await?
+                let request = SleepInstanceRequest {
+                    request_id,
+                    instance,
+                    until_woken,
+                };
+                client.call("sleep", request).await?
             }
             None => {
-                client
-                    .call(
-                        "wake",
-                        rpc::WakeInstance(ChangeInstanceRequest {
-                            request_id,
-                            instance,
-                            force: false,
-                        }),
-                    )
-                    .await?
+                let request = ChangeInstanceRequest {
+                    request_id,
+                    instance,
+                    force: false,
+                };
+                client.call("wake", rpc::WakeInstance(request)).await?
             }
         });
     }
     for it in &mut changed.instances {
-        *it = wait::limited(
-            names.wait_timeout,
-            it.name.clone(),
-            outcome(&client, it, sleep.is_some()),
-        )
-        .await?;
+        let settled = outcome(&client, it, sleep.is_some());
+        *it = wait::limited(names.wait_timeout, it.name.clone(), settled).await?;
         changed.revision = changed.revision.max(it.revision);
     }
-    match changed.instances.as_slice() {
-        [one] => app.output.row(one),
-        all => app.output.list(&changed, all),
-    }
+    super::instance::print_changed(app, &changed)
 }
 
 async fn outcome(client: &Client, asked: &Instance, sleeps: bool) -> Result<Instance> {

@@ -17,7 +17,6 @@ use self::args::Snapshot as Verb;
 use super::App;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let snapshot = match verb {
         Verb::Create { name, from } => {
@@ -101,13 +100,13 @@ async fn report_restore(
 }
 
 async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
-    let say = format!("deleted {}\n", escape(&snapshot));
+    let text = format!("deleted {snapshot}");
     let request = DeleteSnapshotRequest {
         request_id: client.request_id(),
         snapshot,
     };
     let done = client.call("delete snapshot", request).await?;
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &text)
 }
 
 pub fn warn_if_crash_consistent(of: DiskUse) {

@@ -238,7 +238,7 @@ fn proxy_command(program: &Path, id: InstanceId, boot_wait_s: u32) -> Result<Str
 }
 
 /// Quotes one word for a POSIX shell.
-fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 

@@ -23,7 +23,6 @@ use crate::output::print;
 use crate::output::table::{lines, list};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     match verb {
         Verb::Import {
             name,
@@ -180,13 +179,8 @@ async fn remove(client: &Client, ssh_key: String) -> Result<DeleteSshKeyResponse
 
 async fn delete(app: &App, ssh_key: String) -> Result<()> {
     let done = remove(&app.client()?, ssh_key.clone()).await?;
-    let say = |_| {
-        format!(
-            "deleted {}; guests that have it keep it\n",
-            escape(&ssh_key)
-        )
-    };
-    app.output.message(&done, say)
+    let text = format!("deleted {ssh_key}; guests that have it keep it");
+    app.output.line(&done, &text)
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use super::{App, bill, cluster, instance, node};
 use crate::output::table::Style;
 
 pub async fn run(app: &App) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let cluster = match cluster::get_from_all(&client).await {
         // A tenant sees only its project. Invalid credentials fail in the next call.

@@ -2,7 +2,6 @@
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::escape;
 use nube_proto::v1::{
     CreateSubnetRequest, DeleteSubnetRequest, GetSubnetRequest, ListSubnetsRequest,
     SetSubnetPublicAddressesRequest, SetSubnetPublicIpv6Request,
@@ -12,7 +11,6 @@ use super::App;
 use crate::commands::network::args::{Place, Subnet as Verb};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     match verb {
         Verb::Create {
@@ -84,8 +82,7 @@ async fn delete(app: &App, client: &Client, subnet: String, place: Place) -> Res
         network: place.network.unwrap_or_default(),
     };
     let done = client.call("delete subnet", request).await?;
-    let say = |_| format!("deleted subnet {}\n", escape(&subnet));
-    app.output.message(&done, say)
+    app.output.line(&done, &format!("deleted subnet {subnet}"))
 }
 
 async fn set_ipv6(

@@ -56,7 +56,6 @@ pub enum Order {
 }
 
 pub async fn run(app: &App, args: Top) -> Result<()> {
-    app.output.refuse_csv()?;
     let (client, labels) = (app.client()?, args.filter.labels());
     let redraws = args.watch && app.output.for_people() && app.output.style().terminal;
     let clear = || {

@@ -119,15 +119,10 @@ pub async fn splice<W: AsyncWrite + Unpin>(
     } = tunnel;
     let up = tokio::spawn(async move {
         let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            match input.read(&mut buffer).await {
-                Ok(0) | Err(_) => return,
-                Ok(len) => {
-                    let data = Bytes::copy_from_slice(&buffer[..len]);
-                    if to_guest.send(data_message(data)).await.is_err() {
-                        return;
-                    }
-                }
+        while let Ok(len @ 1..) = input.read(&mut buffer).await {
+            let data = Bytes::copy_from_slice(&buffer[..len]);
+            if to_guest.send(data_message(data)).await.is_err() {
+                return;
             }
         }
     });

@@ -42,7 +42,6 @@ const SHARE_NUMERATOR: u64 = 2;
 const SHARE_DENOMINATOR: u64 = 3;
 
 pub async fn run(app: &App, args: Up) -> Result<()> {
-    app.output.refuse_csv()?;
     layout::keep_private();
     let dir = app.cloud_dir()?;
     let turn = LocalCluster::read(&dir)?
@@ -392,11 +391,7 @@ async fn not_ready(client: &Client, cluster: &LocalCluster) -> Result<Option<Str
 
 /// Fails early, with the end of its log, if a process has exited.
 fn all_alive(dir: &Path, cluster: &LocalCluster) -> Result<()> {
-    for name in cluster
-        .controller_names(dir)
-        .into_iter()
-        .chain(cluster.node_names())
-    {
+    for name in cluster.process_names(dir) {
         let process = Process::of(&dir.join(&name));
         if !process.is_running() {
             let log = dir.join(&name).join("log");

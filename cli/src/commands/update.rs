@@ -166,7 +166,6 @@ async fn send(
 }
 
 pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let user_data = args
         .user_data

@@ -104,7 +104,6 @@ pub struct Grant {
 }
 
 pub async fn run(app: &App, verb: Uplink) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let grant = |it: Grant| ExternalGrant {
         network: it.network,
@@ -187,17 +186,10 @@ pub async fn check(client: &Client) -> Result<UplinkCheck> {
 
 /// For a trial cluster, unless it offers ports already.
 pub async fn offer_ports(client: &Client, address: String) -> Result<()> {
-    if client
-        .call("show uplink", GetUplinkRequest {})
-        .await?
-        .port_ranges
-        .is_empty()
-    {
-        change(
-            client,
-            Change::AddPortRange(range(address, "20000-29999".to_owned(), None)),
-        )
-        .await?;
+    let now = client.call("show uplink", GetUplinkRequest {}).await?;
+    if now.port_ranges.is_empty() {
+        let ports = range(address, "20000-29999".to_owned(), None);
+        change(client, Change::AddPortRange(ports)).await?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::principal::Member;
-use nube_present::text::{escape, minute};
+use nube_present::text::{escape, minute, plural};
 use nube_proto::v1::{
     AccessRole, CancelInvitationRequest, ConfirmPersonRequest, CreateProjectRequest,
     CreateResetLinkRequest, Invitation, InviteRequest, ListInvitationsRequest,
@@ -87,16 +87,12 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
     let mut next = None;
     if let Some(name) = args.new_project {
         client.allow_mutations(2)?;
-        let project = client
-            .call(
-                "create project",
-                CreateProjectRequest {
-                    request_id: client.request_id(),
-                    name,
-                    ..Default::default()
-                },
-            )
-            .await?;
+        let request = CreateProjectRequest {
+            request_id: client.request_id(),
+            name,
+            ..Default::default()
+        };
+        let project = client.call("create project", request).await?;
         (client, role) = (client.in_project(Some(&project.id))?, AccessRole::Admin);
         next = Some(format!(
             "the project was created; continue with `--project {} --role admin`",
@@ -161,24 +157,16 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
                     || nube_types::email::parse(&user).is_ok_and(|email| email == it.email)
             });
             remove(client, project, find(known, &user), open).await?;
-            app.output
-                .value(&serde_json::json!({ "removed": user }), |_| {
-                    format!(
-                        "removed {}; SSH keys stay until you revoke them",
-                        escape(&user)
-                    )
-                })
+            let text = format!("removed {user}; SSH keys stay until you revoke them");
+            let answer = serde_json::json!({ "removed": user });
+            app.output.value(&answer, |_| escape(&text))
         }
         User::Reset { user } => {
-            let made = client
-                .call(
-                    "reset",
-                    CreateResetLinkRequest {
-                        request_id: client.request_id(),
-                        principal: find(known, &user)?,
-                    },
-                )
-                .await?;
+            let request = CreateResetLinkRequest {
+                request_id: client.request_id(),
+                principal: find(known, &user)?,
+            };
+            let made = client.call("reset", request).await?;
             app.output
                 .message(&made, |_| link(&made.url, made.expires_at_ms))
         }
@@ -187,16 +175,8 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
                 .iter()
                 .filter(|it| all && it.asleep)
                 .map(|it| Ok(it.id.clone()));
-            confirm(
-                app,
-                client,
-                users
-                    .iter()
-                    .map(|it| find(known, it))
-                    .chain(waiting)
-                    .collect::<Result<_>>()?,
-            )
-            .await
+            let named = users.iter().map(|it| find(known, it));
+            confirm(app, client, named.chain(waiting).collect::<Result<_>>()?).await
         }
     }
 }
@@ -231,22 +211,12 @@ async fn confirm(app: &App, client: &Client, ids: Vec<String>) -> Result<()> {
     client.allow_mutations(ids.len())?;
     let mut done = ListPrincipalsResponse::default();
     for principal in ids {
-        done.principals.push(
-            client
-                .call(
-                    "confirm",
-                    ConfirmPersonRequest {
-                        request_id: client.request_id(),
-                        principal,
-                    },
-                )
-                .await?,
-        );
+        let request = ConfirmPersonRequest {
+            request_id: client.request_id(),
+            principal,
+        };
+        done.principals.push(client.call("confirm", request).await?);
     }
-    app.output.message(&done, |_| {
-        format!(
-            "confirmed {}",
-            nube_present::text::plural(done.principals.len(), "user")
-        )
-    })
+    let users = plural(done.principals.len(), "user");
+    app.output.line(&done, &format!("confirmed {users}"))
 }

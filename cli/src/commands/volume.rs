@@ -10,7 +10,6 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_client::wait::Waiter;
 use nube_present::resource::volume::state;
-use nube_present::text::escape;
 use nube_proto::v1::{
     AttachVolumeRequest, BackupSource, CreateVolumeRequest, DeleteVolumeRequest,
     DetachVolumeRequest, GetVolumeRequest, ListVolumesRequest, ListVolumesResponse,
@@ -42,7 +41,6 @@ enum Verdict {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let (volume, goal, wait) = match verb {
         Verb::Create(args) => return create(app, &client, args).await,
@@ -243,8 +241,7 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
         volume: volume.id,
     };
     let done = client.call("delete volume", request).await?;
-    let say = format!("deleted {}\n", escape(&volume.name));
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &format!("deleted {}", volume.name))
 }
 
 /// `instance` is the id that the volume had in the answer to the request. Another user may attach

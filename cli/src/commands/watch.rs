@@ -17,7 +17,6 @@ use crate::output::table::{Style, Tone, paint};
 use difference::Known;
 
 pub async fn run(app: &App, args: Watch) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let mut kinds = args.kinds;
     kinds.dedup();

@@ -37,7 +37,6 @@ pub struct Web {
 }
 
 pub async fn run(app: &App, args: Web) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = crate::client::open(&Global {
         timeout: app.global.timeout.or(Some(CALL_MAX)),
         // One id for all changes would make each of them a repetition of the first.

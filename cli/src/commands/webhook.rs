@@ -14,7 +14,6 @@ use super::App;
 use crate::output::table::{details, list};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let request_id = client.request_id();
     let all = match verb {
@@ -46,13 +45,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             return app.output.message(&done, |_| text.to_owned());
         }
         Verb::Delete { webhook } => {
-            let text = format!("deleted webhook {}", escape(&webhook));
+            let text = format!("deleted webhook {webhook}");
             let request = DeleteWebhookRequest {
                 request_id,
                 webhook,
             };
             let done = client.call("delete webhook", request).await?;
-            return app.output.message(&done, |_| text);
+            return app.output.line(&done, &text);
         }
         Verb::List => client.call("list webhooks", ListWebhooksRequest {}).await?,
         Verb::Allow { networks, .. } => {

@@ -6,10 +6,9 @@ use nube_present::text::role;
 use nube_proto::v1::{AccessRole, WhoAmIRequest, WhoAmIResponse};
 
 use super::App;
-use crate::output::table::Fields;
+use crate::output::table::{Fields, lines};
 
 pub async fn run(app: &App) -> Result<()> {
-    app.output.refuse_csv()?;
     let me = get(&app.client()?).await?;
     let locations = app.locations()?;
     let context = locations.context.as_deref().unwrap_or(crate::config::LOCAL);
@@ -21,20 +20,19 @@ pub async fn get(client: &Client) -> Result<WhoAmIResponse> {
 }
 
 fn details(me: &WhoAmIResponse, context: &str) -> String {
-    let mut fields = Fields::default();
-    fields.add("you are", &me.actor);
-    fields.add("e-mail", me.person.as_ref().map_or("", |it| &it.email));
-    fields.add("context", context);
-    fields.add("access key", &me.access_key_id);
     let project = match (me.project_name.as_str(), me.project_id.as_str()) {
         ("", "") => "none".to_owned(),
         ("", id) => id.to_owned(),
         (name, id) => format!("{name} ({id})"),
     };
-    fields.add("project", project);
-    fields.add("project role", words(me.project_role(), false));
-    fields.add("cluster role", words(me.cell_role(), true));
-    fields.render()
+    let fields = Fields::of("you are", &me.actor)
+        .with("e-mail", me.person.as_ref().map_or("", |it| &it.email))
+        .with("context", context)
+        .with("access key", &me.access_key_id)
+        .with("project", project)
+        .with("project role", words(me.project_role(), false))
+        .with("cluster role", words(me.cell_role(), true));
+    lines(fields)
 }
 
 fn words(given: AccessRole, cluster: bool) -> String {

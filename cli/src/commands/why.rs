@@ -17,7 +17,6 @@ const EVENTS_MAX: usize = 10_000;
 /// Number of recent events searched for a deleted instance's name.
 const SEARCH_MAX: usize = 5_000;
 pub async fn run(app: &App, args: Why) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let timeline = find(&client, &args.instance).await?;
     let events: Result<Vec<_>, _> = timeline.events.iter().map(value).collect();

@@ -3,8 +3,8 @@
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table as Comfy};
 use nube_present::text::{amount, escape, money};
-use nube_present::view::{self, Heading, List, View};
-pub use nube_present::view::{Tone, Value};
+pub use nube_present::view::{Fields, Tone, Value};
+use nube_present::view::{Heading, List, View};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Style {
@@ -62,13 +62,9 @@ impl Table {
         self.rows.push(values.into());
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
     /// The table as text, or `nothing` if it has no rows.
     pub fn render_or(&self, nothing: &str) -> String {
-        if self.is_empty() {
+        if self.rows.is_empty() {
             format!("{nothing}\n")
         } else {
             self.render()
@@ -127,43 +123,24 @@ impl Table {
     }
 }
 
-/// Prints one resource as name and value lines.
-#[derive(Debug, Default)]
-pub struct Fields {
-    lines: Vec<(&'static str, String)>,
-}
-
-impl Fields {
-    /// Adds a line. Empty values are left out.
-    pub fn add(&mut self, name: &'static str, value: impl Into<String>) {
-        let value = value.into();
-        if !value.is_empty() {
-            self.lines.push((name, value));
-        }
-    }
-
-    /// The lines as text, with all values in one column.
-    pub fn render(&self) -> String {
-        let width = self.lines.iter().map(|line| line.0.len()).max();
-        let width = width.unwrap_or(0);
-        let line = |(name, value): &(&str, String)| format!("{name:width$}  {}\n", escape(value));
-        self.lines.iter().map(line).collect()
-    }
-}
-
 pub fn list<V: View>(style: Style, all: &[V]) -> String {
     render(style, List::of(all, super::now_ms()))
 }
 
 pub fn render(style: Style, list: List) -> String {
+    let footnotes = list.footnotes.iter().map(|it| escape(it) + "\n");
+    render_rows(style, list.rows, list.none) + &footnotes.collect::<String>()
+}
+
+/// A table of rows that name their columns, or `nothing` if there are none.
+pub fn render_rows(style: Style, rows: Vec<Fields>, nothing: &str) -> String {
     let mut table = Table::new(style, &[]);
-    for row in list.rows {
+    for row in rows {
         let (columns, values) = row.0.into_iter().unzip();
         table.columns = columns;
         table.rows.push(values);
     }
-    let footnotes = list.footnotes.iter().map(|it| escape(it) + "\n");
-    table.render_or(list.none) + &footnotes.collect::<String>()
+    table.render_or(nothing)
 }
 
 /// One resource, and its parts below.
@@ -172,12 +149,14 @@ pub fn details(style: Style, one: &impl View) -> String {
     lines(one.details()) + &parts.unwrap_or_default()
 }
 
-pub fn lines(details: view::Fields) -> String {
-    let mut fields = Fields::default();
-    for (heading, value) in details.0.into_iter().filter(|it| !it.0.has("/")) {
-        fields.add(heading.name(), value.text);
-    }
-    fields.render()
+/// Name and value lines, with all values in one column. Empty values are left out.
+pub fn lines(Fields(mut all): Fields) -> String {
+    all.retain(|(heading, value)| !heading.has("/") && !value.text.is_empty());
+    let width = all.iter().map(|it| it.0.name().len()).max().unwrap_or(0);
+    let line = |(heading, value): &(Heading, Value)| {
+        format!("{:width$}  {}\n", heading.name(), escape(&value.text))
+    };
+    all.iter().map(line).collect()
 }
 
 fn pick<T>(keep: &[bool], all: impl Iterator<Item = T>) -> Vec<T> {
@@ -231,10 +210,9 @@ mod test {
 
     #[test]
     fn fields_align() {
-        let mut fields = Fields::default();
-        fields.add("id", "i-1");
-        fields.add("reason", "");
-        fields.add("address", "10.0.0.2");
-        assert_eq!(fields.render(), "id       i-1\naddress  10.0.0.2\n");
+        let fields = Fields::of("id", "i-1")
+            .with("reason", "")
+            .with("address", "10.0.0.2");
+        assert_eq!(lines(fields), "id       i-1\naddress  10.0.0.2\n");
     }
 }

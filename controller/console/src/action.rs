@@ -27,6 +27,10 @@ impl Done {
         Self::Go(path.to_string(), notice.to_string())
     }
 
+    pub fn created(path: impl Display, name: &str) -> Self {
+        Self::go(path, format!("Created `{name}`."))
+    }
+
     pub fn show(page: Page) -> Self {
         Self::Show(Box::new(page.fixed()))
     }

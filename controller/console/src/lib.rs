@@ -20,6 +20,7 @@ mod guard;
 mod login;
 mod pages;
 mod route;
+mod sitemap;
 mod terminal;
 mod values;
 mod view;

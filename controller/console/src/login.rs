@@ -125,20 +125,16 @@ async fn page(
     )
 }
 
+/// The login page before anything is typed.
+async fn blank(access: &Access, request: &Parts, asked: &Asked) -> Response {
+    let values = Values::default();
+    page((access, request), Step::Password, (asked, &values), None).await
+}
+
 pub async fn ask(access: &Access, request: &Parts, asked: &Asked) -> Response {
     let status = StatusCode::UNAUTHORIZED;
     match access {
-        Access::Sessions => (
-            status,
-            page(
-                (access, request),
-                Step::Password,
-                (asked, &Values::default()),
-                None,
-            )
-            .await,
-        )
-            .into_response(),
+        Access::Sessions => (status, blank(access, request, asked).await).into_response(),
         Access::Loopback(_) => {
             let text = "The link of `cloudctl web` works once, and only while its credentials are valid. Run `cloudctl web` again for a new one.";
             view::plain(status, "Not logged in", text)
@@ -149,13 +145,7 @@ pub async fn ask(access: &Access, request: &Parts, asked: &Asked) -> Response {
 pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response {
     let asked = Asked::with("/", &Values::default());
     let Access::Loopback(own) = &*access else {
-        return page(
-            (&access, &request),
-            Step::Password,
-            (&asked, &Values::default()),
-            None,
-        )
-        .await;
+        return blank(&access, &request, &asked).await;
     };
     let query = Values::parse(request.uri.query().unwrap_or_default().as_bytes());
     match own.redeem(query.get("token")) {

@@ -16,6 +16,7 @@ use nube_client::error::{Error, Exit, Result};
 use nube_proto::v1::WhoAmIRequest;
 
 use crate::action::{self, Done};
+use crate::sitemap::{Entry, Menu};
 use crate::values::Values;
 use crate::view::{self, Form, Page};
 use crate::visit::{Context, Visit, base_of};
@@ -29,6 +30,10 @@ pub struct Route {
     path: &'static str,
     methods: MethodFilter,
     handler: Handler,
+    /// With its section and its position there.
+    pub menu_entry: Option<(Menu, u16, Entry)>,
+    /// Kinds of resources, and the path of a link to one. `{id}` stands for its id.
+    pub places: Vec<(&'static str, String)>,
 }
 
 /// A file that the browser saves.
@@ -46,6 +51,16 @@ where
 }
 
 impl Route {
+    fn new(path: &'static str, methods: MethodFilter, handler: Handler) -> Self {
+        Self {
+            path,
+            methods,
+            handler,
+            menu_entry: None,
+            places: Vec::new(),
+        }
+    }
+
     /// Answers GET with any response.
     pub fn raw<F>(
         path: &'static str,
@@ -56,12 +71,7 @@ impl Route {
     {
         let handler: Handler =
             Arc::new(move |visit, request| handler(visit, request.into_parts().0).boxed());
-        let methods = MethodFilter::GET;
-        Self {
-            path,
-            methods,
-            handler,
-        }
+        Self::new(path, MethodFilter::GET, handler)
     }
 
     /// Takes a file by PUT, with the other fields in the query.
@@ -71,11 +81,7 @@ impl Route {
     {
         let handler: Handler =
             Arc::new(move |visit, request| receive(visit, request.into_body()).boxed());
-        Self {
-            path,
-            methods: MethodFilter::PUT,
-            handler,
-        }
+        Self::new(path, MethodFilter::PUT, handler)
     }
 
     pub fn page<F>(path: &'static str, page: fn(Visit) -> F) -> Self
@@ -133,6 +139,25 @@ impl Route {
         Self::raw(path, move |visit, _| {
             file(visit).map(|it| it.map(attachment))
         })
+    }
+
+    /// Lists the page in the menu. Lower positions come first in their section.
+    pub fn menu(mut self, section: Menu, position: u16, label: &'static str) -> Self {
+        self.menu_entry = Some((section, position, (label, self.path)));
+        self
+    }
+
+    /// Links to resources of this kind lead here.
+    pub fn shows(mut self, kind: &'static str) -> Self {
+        self.places.push((kind, self.path.to_owned()));
+        self
+    }
+
+    /// The same for a kind whose id names a project: links lead to this page in that project.
+    pub fn shows_project(mut self, kind: &'static str) -> Self {
+        let path = format!("/p/{{id}}{}", self.path.trim_end_matches('/'));
+        self.places.push((kind, path));
+        self
     }
 
     pub fn add_to(self, router: Router<Arc<Access>>) -> Router<Arc<Access>> {

@@ -15,7 +15,7 @@ use nube_client::error::{Error, Exit};
 
 pub use self::field::{Choice, Control, Field};
 pub use self::form::{Command, Filled, Form};
-pub use self::frame::{place_of, respond};
+pub use self::frame::respond;
 pub use self::page::{Button, Card, Page};
 pub use self::part::{Meter, Part, Table, Tile, Tone, Value, class};
 use crate::login::Asked;
@@ -88,15 +88,17 @@ pub fn html(status: StatusCode, template: &impl Template) -> Response {
 }
 
 pub fn plain(status: StatusCode, title: &str, text: &str) -> Response {
-    let (problem, asked) = (Problem::of(&Error::failed(text)), &Asked::default());
-    html(
-        status,
-        &Plain {
-            title,
-            problem,
-            asked,
-        },
-    )
+    let problem = Problem::of(&Error::failed(text));
+    without_frame(status, title, problem, &Asked::default())
+}
+
+fn without_frame(status: StatusCode, title: &str, problem: Problem, asked: &Asked) -> Response {
+    let page = Plain {
+        title,
+        problem,
+        asked,
+    };
+    html(status, &page)
 }
 
 pub fn status_of(error: &Error) -> StatusCode {
@@ -133,13 +135,6 @@ pub fn failure(visit: Option<&Visit>, error: &Error, asked: &Asked) -> Response 
                 },
             )
         }
-        None => html(
-            status,
-            &Plain {
-                title,
-                problem,
-                asked,
-            },
-        ),
+        None => without_frame(status, title, problem, asked),
     }
 }

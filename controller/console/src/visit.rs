@@ -8,6 +8,7 @@ use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_proto::rpc::Paged;
 use nube_proto::v1::{AccessRole, WhoAmIResponse};
+use nube_types::Mib;
 
 use crate::Access;
 use crate::values::{Values, segment, with_query};
@@ -99,6 +100,12 @@ impl Context {
         self.parse(name, |text| {
             text.parse().or(Err("not a whole number in range"))
         })
+    }
+
+    /// A bare number is GiB. 0 if the field is empty.
+    pub fn size_mib(&self, name: &str) -> Result<u64> {
+        let size = self.parse(name, |text| Mib::parse(text, Mib::GIB))?;
+        Ok(size.map_or(0, |it| it.0))
     }
 
     /// Generated when the form was rendered, so that a repeated submission has one effect.

@@ -1,4 +1,4 @@
-//! The list of all actions, with how each differs from EC2's.
+//! The list of actions, with how each differs from EC2's. Auto Scaling has a list of its own.
 
 mod acl;
 mod address;
@@ -68,6 +68,7 @@ macro_rules! actions {
         Work::List(&$module::$listing, |call| Box::pin($module::$handler(call)))
     };
 }
+pub(crate) use actions;
 
 actions! {
     "ec2":
@@ -206,20 +207,11 @@ actions! {
     "ssm":
     GetParameter parameter::one "Only images: the operator's aliases, and `/nube/image/NAME`.";
     GetParameters parameter::several;
-    "autoscaling":
-    CreateAutoScalingGroup scaling::create "From a launch template, with the health check `EC2`. \
-        Only the first subnet of each zone is used.";
-    UpdateAutoScalingGroup scaling::update;
-    SetDesiredCapacity scaling::update;
-    DescribeAutoScalingGroups scaling::describe "Includes the groups of `cloudctl`.";
-    DescribeScalingActivities scaling::activities "Only why a group cannot launch now.";
-    DeleteAutoScalingGroup scaling::delete;
-    CreateOrUpdateTags scaling::tag "Of one group.";
-    DeleteTags scaling::tag;
-    PutScalingPolicy scaling_policy::put "One for each group, which tracks \
-        `ASGAverageCPUUtilization` at a whole number from 1 to 90.";
-    DescribePolicies scaling_policy::describe;
-    DeletePolicy scaling_policy::delete;
+}
+
+/// The actions of every service, in the manual's order.
+pub fn all() -> impl Iterator<Item = &'static Action> {
+    ACTIONS.iter().chain(scaling::ACTIONS)
 }
 
 pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
@@ -241,9 +233,7 @@ pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
 }
 
 async fn perform<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
-    let found = ACTIONS
-        .iter()
-        .find(|it| it.name == call.action && it.service == service);
+    let found = all().find(|it| it.name == call.action && it.service == service);
     let Some(action) = found else {
         // An expired key learns nothing, not even this.
         catalog::who_am_i(call).await?;

@@ -45,7 +45,7 @@ impl<'a> Call<'a> {
         Ok(Self {
             form,
             action: params.required("Action")?,
-            is_dry_run: params.flag("DryRun")? == Some(true),
+            is_dry_run: params.is_true("DryRun")?,
             params,
             // The services carry the caller's identity, so the client needs no token.
             client: Client::in_process(signer.services, "signed", CALL_MAX)?,

@@ -40,6 +40,11 @@ impl Fault {
         Self::new("MissingParameter", message)
     }
 
+    /// For parameters that exclude each other.
+    pub fn combination(message: &str) -> Self {
+        Self::new("InvalidParameterCombination", message)
+    }
+
     pub fn unsupported(message: impl Into<String>) -> Self {
         Self::new("UnsupportedOperation", message)
     }

@@ -79,6 +79,17 @@ impl Kind {
         }
     }
 
+    /// The item with this id, or the error that EC2 has for an absent one of this kind.
+    pub fn find<T>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        id: &str,
+        id_of: fn(&T) -> &String,
+    ) -> Result<T> {
+        let found = items.into_iter().find(|it| id_of(it) == id);
+        found.ok_or_else(|| self.absent(id))
+    }
+
     pub fn absent(&self, id: &str) -> Fault {
         let message = format!("The {} '{}' does not exist", self.name, shown(id));
         Fault::new(self.absent, message)

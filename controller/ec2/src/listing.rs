@@ -49,11 +49,25 @@ impl Listing {
         self
     }
 
+    pub const fn with_ids(mut self, parameter: &'static str, kind: &'static Kind) -> Self {
+        self.ids = Some((parameter, kind));
+        self
+    }
+
+    pub const fn with_names(
+        mut self,
+        parameter: &'static str,
+        field: &'static str,
+        unknown: &'static str,
+    ) -> Self {
+        self.names = Some((parameter, field, unknown));
+        self
+    }
+
     /// For resources with ids and tags.
     pub const fn of(mut self, parameter: &'static str, kind: &'static Kind) -> Self {
-        self.ids = Some((parameter, kind));
         self.has_tags = true;
-        self
+        self.with_ids(parameter, kind)
     }
 
     fn path(&self, filter: &str) -> Option<Vec<String>> {
@@ -198,7 +212,7 @@ impl<'a> Query<'a> {
         }
         if size.is_some() && !ids.is_empty() {
             let text = "A list of ids cannot be used with the parameter MaxResults";
-            return Err(Fault::new("InvalidParameterCombination", text));
+            return Err(Fault::combination(text));
         }
         let after = params.text("NextToken").map(|token| {
             let text = URL_SAFE_NO_PAD

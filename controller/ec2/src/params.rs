@@ -213,9 +213,18 @@ impl<'a> Params<'a> {
         parsed.map_err(|_| self.invalid(name, "true or false"))
     }
 
+    /// A flag that is false if it is absent.
+    pub fn is_true(&self, name: &str) -> Result<bool> {
+        Ok(self.flag(name)? == Some(true))
+    }
+
     pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
         let parsed = self.text(name).map(str::parse).transpose();
         parsed.map_err(|_| self.invalid(name, "not a whole number in the allowed range"))
+    }
+
+    pub fn required_number(&self, name: &str) -> Result<u32> {
+        self.number(name)?.ok_or_else(|| self.missing(name))
     }
 
     /// Base64, with or without padding and line breaks.
@@ -236,6 +245,14 @@ impl<'a> Params<'a> {
             }
             text => Ok(text),
         }
+    }
+
+    pub fn required_line(&self, name: &str) -> Result<&'a str> {
+        self.line(name)?.ok_or_else(|| self.missing(name))
+    }
+
+    pub fn line_or_empty(&self, name: &str) -> Result<String> {
+        Ok(self.line(name)?.unwrap_or_default().to_owned())
     }
 
     /// Accepts each parameter only with the values, separated by `|`, that describe what Nube does.

@@ -2,13 +2,13 @@
 
 use std::fmt::Write;
 
-use crate::actions::{ACTIONS, Work};
+use crate::actions::{self, Work};
 
 const MARK: &str = "<!-- The rest of this page is generated. -->\n";
 
 fn tables() -> Result<String, std::fmt::Error> {
     let mut text = String::from("\n## Actions\n\n| Action | Differences |\n|---|---|\n");
-    for action in ACTIONS {
+    for action in actions::all() {
         let service = match action.service {
             "ec2" => String::new(),
             other => format!("{other}:"),
@@ -16,7 +16,7 @@ fn tables() -> Result<String, std::fmt::Error> {
         writeln!(text, "| `{service}{}` | {} |", action.name, action.note)?;
     }
     text += "\n## Filters\n\n| Action | Filters |\n|---|---|\n";
-    for action in ACTIONS {
+    for action in actions::all() {
         let Work::List(listing, _) = action.work else {
             continue;
         };

@@ -116,10 +116,7 @@ async fn answer(
     let body = read(body, request.extensions.get().copied()).await?;
     let signature = Signature::read(request, jiff::Timestamp::now())?;
     envelope.protocol = Protocol::of(signature.service, request);
-    if actions::ACTIONS
-        .iter()
-        .all(|it| it.service != signature.service)
-    {
+    if !actions::all().any(|it| it.service == signature.service) {
         let service = shown(signature.service);
         return Err(Fault::unsupported(format!(
             "Nube has no service {service}; `cloudctl aws env --per-service` redirects only those that it has"

@@ -78,6 +78,11 @@ pub fn attributes(all: &[(&str, Option<&str>)]) -> Labels {
     given.collect()
 }
 
+/// The attribute that keeps EC2's name, if the API's differs.
+pub fn given_name<'a>(given: &'a str, native: &str) -> (&'static str, Option<&'a str>) {
+    (NAME, (given != native).then_some(given))
+}
+
 /// An attribute, or what stands in for it on a resource that was not made here.
 pub fn attribute(labels: &Labels, key: &str, otherwise: &str) -> String {
     labels.get(key).map_or(otherwise, String::as_str).to_owned()

@@ -78,6 +78,12 @@ impl Zones {
             .ok_or_else(|| Fault::invalid(parameter, name, &rule()))
     }
 
+    /// The name under which a resource shows its zone.
+    pub fn name(&self, labels: &Labels, zone: &str) -> String {
+        let fields = self.show(labels, zone);
+        fields.get("availabilityZone").text().to_owned()
+    }
+
     /// The fields of a resource. The first zone stands in for none.
     pub fn show(&self, labels: &Labels, zone: &str) -> Xml {
         let given = labels.get(GIVEN);

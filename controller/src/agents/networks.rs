@@ -122,9 +122,7 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
         ipv6_address: instance.ipv6().to_string(),
         bandwidth_mbit_per_second: size.and_then(|it| it.bandwidth_mbit).unwrap_or_default(),
         mac_address: convert::mac_text(instance.mac),
-        host_address: overlay
-            .map(|host| Ipv4Addr::from_bits(host).to_string())
-            .unwrap_or_default(),
+        host_address: convert::id_or_empty(overlay.map(Ipv4Addr::from_bits)),
         placement_epoch: instance.epoch.0,
         local: false,
         metadata_without_token: behavior.metadata_without_token == Some(true),

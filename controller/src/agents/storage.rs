@@ -130,9 +130,7 @@ pub fn moves(
             live: it.is_live,
             instance,
             volumes: it.volumes.iter().map(volume).collect(),
-            target_address: target
-                .map(|it| Ipv4Addr::from_bits(it).to_string())
-                .unwrap_or_default(),
+            target_address: convert::id_or_empty(target.map(Ipv4Addr::from_bits)),
             key: secret.move_key(operation.id).to_vec().into(),
         }
     };

@@ -84,16 +84,16 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Option<&'a Ac
     KeyPermissions::of(caller).sees(key).then_some(key)
 }
 
+fn require<'a>(state: &'a State, caller: &Caller, id: &str) -> Result<&'a AccessKey, Status> {
+    find(state, caller, id).ok_or_else(|| status::not_found(Kind::AccessKey, id))
+}
+
 /// The key that a change created.
 pub fn made(done: &mutate::Done) -> Result<&AccessKey, Status> {
     let Outcome::AccessKey(id) = done.outcome else {
-        return Err(status::fault(
-            "making a key",
-            &format!("{:?}", done.outcome),
-        ));
+        return Err(done.unexpected("making a key"));
     };
-    let key = done.state.access_keys.get(&id);
-    key.ok_or_else(|| status::not_found(Kind::AccessKey, &id.to_string()))
+    resolve::by_id(&done.state, id)
 }
 
 #[tonic::async_trait]
@@ -153,8 +153,7 @@ impl AccessKeyService for Service {
         let delete = |state: &State| {
             // Check again: the key may have appeared since the check above.
             KeyPermissions::of(&caller).ends(find(state, &caller, reference))?;
-            let key = find(state, &caller, reference);
-            let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, reference))?;
+            let key = require(state, &caller, reference)?;
             Ok(Command::DeleteAccessKey(key.id))
         };
         mutate(&self.0, &change, &permit, delete).await?;
@@ -179,7 +178,7 @@ impl AccessKeyService for Service {
         let absent = || status::not_found(Kind::AccessKey, &change.access_key);
         let rotate = |state: &State| {
             may_rotate(state)?;
-            let old = find(state, &caller, &change.access_key).ok_or_else(absent)?;
+            let old = require(state, &caller, &change.access_key)?;
             let id = AccessKeyId(rand::random());
             if nube_state::access_key::is_asleep(state, old) {
                 return Err(status::precondition(
@@ -221,13 +220,11 @@ impl AccessKeyService for Service {
         let (permit, change) = mutate::take(request)?;
         let reference = &change.access_key;
         let confirm = |state: &State| {
-            let key = find(state, &permit, reference);
-            let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, reference))?;
+            let key = require(state, &permit, reference)?;
             Ok(Command::ConfirmAccessKey(key.id))
         };
         let done = mutate(&self.0, &change, &permit, confirm).await?;
-        let key = find(&done.state, &permit, reference);
-        let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, reference))?;
+        let key = require(&done.state, &permit, reference)?;
         Ok(Response::new(convert::access_key(&done.state, key)))
     }
 
@@ -284,8 +281,7 @@ impl AccessKeyService for Service {
             ));
         }
         let state = self.0.read().await?;
-        let key = find(&state, &permit, &reference);
-        let key = key.ok_or_else(|| status::not_found(Kind::AccessKey, &reference))?;
+        let key = require(&state, &permit, &reference)?;
         let text = "this controller serves no EC2 endpoint; the operator can set `console_listen`";
         let endpoint = self.0.config.console_url();
         let endpoint_url =
@@ -321,10 +317,7 @@ impl AccessKeyService for Service {
             project_role: number(caller.project_role),
             cell_role: number(caller.cell_role),
             actor: caller.actor,
-            access_key_id: caller
-                .access_key
-                .map(|id| id.to_string())
-                .unwrap_or_default(),
+            access_key_id: convert::id_or_empty(caller.access_key),
             project_id: caller.project.to_string(),
             project_name: project.map(|p| p.name.to_string()).unwrap_or_default(),
             revision: state.index,

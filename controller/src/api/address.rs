@@ -18,12 +18,6 @@ pub struct Service(pub SharedContext);
 
 const FIELD: &str = "address";
 
-fn show(state: &State, id: AddressId) -> Result<v1::Address, Status> {
-    let held = state.addresses.get(&id);
-    let held = held.ok_or_else(|| status::not_found("address", &id.to_string()))?;
-    Ok(convert::address(state, held))
-}
-
 fn pool(state: &State, range: Ipv4Prefix) -> Result<v1::AddressPool, Status> {
     let found = state.address_pools.get(&range.address().to_bits());
     let found = found.filter(|pool| pool.range == range);
@@ -32,9 +26,9 @@ fn pool(state: &State, range: Ipv4Prefix) -> Result<v1::AddressPool, Status> {
 }
 
 fn made(done: &Done) -> Reply<v1::Address> {
-    match &done.outcome {
-        Outcome::Address(id) => show(&done.state, *id).map(Response::new),
-        other => Err(status::fault("changing an address", &format!("{other:?}"))),
+    match done.outcome {
+        Outcome::Address(id) => done.show(id, convert::address),
+        _ => Err(done.unexpected("changing an address")),
     }
 }
 

@@ -81,8 +81,7 @@ impl Service {
         let scope = caller.scope(all_projects(&message))?;
         let state = self.0.read().await?;
         let work = move |reader: &mut Reader<'_>| work(reader, scope, &message);
-        let answer = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(answer))
+        with_reader(&self.0, &caller, state, work).await
     }
 }
 
@@ -96,8 +95,7 @@ impl BillingService for Service {
         let work = move |reader: &mut Reader<'_>| {
             reader.ledger(project, range.start, |ledger| bill(ledger, range, only))
         };
-        let bill = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(bill))
+        with_reader(&self.0, &caller, state, work).await
     }
 
     async fn explain_bill_line(
@@ -116,8 +114,7 @@ impl BillingService for Service {
             convert::explanation(ledger, found)
         };
         let work = move |reader: &mut Reader<'_>| reader.ledger(project, day.start(), explain)?;
-        let explanation = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(explanation))
+        with_reader(&self.0, &caller, state, work).await
     }
 
     async fn verify_bill(
@@ -132,8 +129,7 @@ impl BillingService for Service {
                 .await?;
         let state = proof.state.clone();
         let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only);
-        let verified = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(verified))
+        with_reader(&self.0, &caller, state, work).await
     }
 
     async fn list_usage(
@@ -143,8 +139,7 @@ impl BillingService for Service {
         let (caller, message) = auth::take(request)?;
         let (state, project) = (self.0.read().await?, caller.project);
         let work = move |reader: &mut Reader<'_>| usage::page(reader, project, &message);
-        let page = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(page))
+        with_reader(&self.0, &caller, state, work).await
     }
 
     async fn check_storage(&self, _: Request<v1::CheckStorageRequest>) -> Reply<v1::StorageCheck> {

@@ -9,7 +9,7 @@ use nube_state::ledger::Ledger;
 use nube_state::{Account, Command, Kind, State, account, invoice};
 use nube_types::limits::THRESHOLDS_PER_BUDGET_MAX;
 use nube_types::{Nanos, ProjectId};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use super::mutate::{self, Change, mutate};
 use crate::archive::{Reader, with_reader};
@@ -24,10 +24,7 @@ const ETAG_BYTES: usize = 8;
 pub struct Service(pub SharedContext);
 
 fn thresholds(given: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
-    if given.len() > THRESHOLDS_PER_BUDGET_MAX {
-        let rule = format!("at most {THRESHOLDS_PER_BUDGET_MAX}");
-        return Err(status::invalid("thresholds", rule));
-    }
+    field::at_most("thresholds", given.len(), THRESHOLDS_PER_BUDGET_MAX)?;
     let threshold = |given: &v1::BudgetThreshold| {
         let all = [Action::Warn, Action::Refuse, Action::Stop];
         let found = all.into_iter().find(|it| action(*it) == given.action());
@@ -216,9 +213,7 @@ fn project_id(field: &str, text: &str) -> Result<Option<ProjectId>, Status> {
 impl Service {
     async fn show(&self, caller: &Caller, project: ProjectId, state: View) -> Reply<v1::Budget> {
         let work = move |reader: &mut Reader<'_>| Ok(show(reader.state, project));
-        with_reader(&self.0, caller, state, work)
-            .await
-            .map(Response::new)
+        with_reader(&self.0, caller, state, work).await
     }
 
     async fn change<T: Sync>(
@@ -258,8 +253,7 @@ impl BudgetService for Service {
     ) -> Reply<v1::ListAccountsResponse> {
         let (caller, message) = auth::take(request)?;
         let work = move |reader: &mut Reader<'_>| accounts(reader.state, &message);
-        let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
-        Ok(Response::new(page))
+        with_reader(&self.0, &caller, self.0.read().await?, work).await
     }
 
     async fn add_credit(&self, request: Request<v1::AddCreditRequest>) -> Reply<v1::Budget> {

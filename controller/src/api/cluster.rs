@@ -23,6 +23,7 @@ use super::{adoption, backup, resolve};
 use crate::config::{self, Config};
 use crate::context::SharedContext;
 use crate::replica::propose::MEMBER_SILENT_MS;
+use crate::wire::convert::id_or_empty;
 use crate::wire::{Reply, field, status};
 
 /// How long a request waits for a removal or promotion to take effect.
@@ -72,16 +73,20 @@ fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
             || raft.leader == Some(row.id)
             || silent.is_some_and(|ms| ms < MEMBER_SILENT_MS),
         matched_index: member.and_then(|member| member.matched).unwrap_or_default(),
-        name: row
-            .name
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        name: id_or_empty(row.name.as_ref()),
         joining: row.removed_at.is_none() && member.is_none(),
         leaving: row.removed_at.is_some(),
         agent_address: row.agent_address.clone().unwrap_or_default(),
         ..v1::Member::default()
     }
+}
+
+fn is_voter(raft: &nube_consensus::Status, id: u64) -> bool {
+    raft.members.iter().any(|it| it.id == id && it.voter)
+}
+
+fn not_leader(leader: Option<u64>) -> Status {
+    status::unavailable(&nube_consensus::ProposeError::NotLeader { leader })
 }
 
 impl Service {
@@ -251,18 +256,10 @@ impl ClusterService for Service {
         if is_dry_run {
             return Err(mutate::dry_run_passed());
         }
-        let votes = |raft: &nube_consensus::Status| {
-            raft.members
-                .iter()
-                .any(|member| member.id == id && member.voter)
-        };
+        let votes = |raft: &nube_consensus::Status| is_voter(raft, id);
         let raft = self.0.raft.status();
         if !votes(&raft) && !raft.is_leader() {
-            return Err(status::unavailable(
-                &nube_consensus::ProposeError::NotLeader {
-                    leader: raft.leader,
-                },
-            ));
+            return Err(not_leader(raft.leader));
         }
         // The leader's reconciler promotes learners. This call only waits for it.
         let done = self.wait(votes).await;
@@ -362,11 +359,7 @@ impl ClusterService for Service {
             dry_run
         };
         let raft = self.0.raft.status();
-        if !raft
-            .members
-            .iter()
-            .any(|member| member.id == to && member.voter)
-        {
+        if !is_voter(&raft, to) {
             return Err(status::invalid("member_id", "a voter of this cluster"));
         }
         if dry_run != 0 {
@@ -377,11 +370,7 @@ impl ClusterService for Service {
         }
         if !raft.is_leader() {
             // The client tries the other endpoints until it reaches the leader.
-            return Err(status::unavailable(
-                &nube_consensus::ProposeError::NotLeader {
-                    leader: raft.leader,
-                },
-            ));
+            return Err(not_leader(raft.leader));
         }
         match self.0.raft.transfer_leader(Some(to)).await {
             Ok(_) => Ok(Response::new(v1::TransferLeadershipResponse {})),

@@ -58,8 +58,7 @@ impl BackupService for Service {
         request: Request<v1::CreateBackupRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let name = (!change.name.is_empty()).then(|| field::name("name", &change.name));
-        let name = name.transpose()?;
+        let name = field::optional(&change.name, |it| field::name("name", it))?;
         let start = |state: &State| {
             Ok(Command::StartBackup(StartBackup {
                 operation: OperationId(rand::random()),

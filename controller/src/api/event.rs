@@ -4,7 +4,7 @@ use nube_proto::v1;
 use nube_proto::v1::event_service_server::EventService;
 use nube_state::{Event, State, archive};
 use nube_types::ProjectId;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 use crate::archive::{Reader, with_reader};
 use crate::auth;
@@ -111,8 +111,6 @@ impl EventService for Service {
         let own = caller.clone();
         let work =
             move |reader: &mut Reader<'_>| page(reader, &own, whose, &message, (size, before));
-        with_reader(&self.0, &caller, state, work)
-            .await
-            .map(Response::new)
+        with_reader(&self.0, &caller, state, work).await
     }
 }

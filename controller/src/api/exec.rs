@@ -10,7 +10,6 @@ mod command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::agent::v1::{ExecTarget, StreamDown};
@@ -18,14 +17,14 @@ use nube_proto::v1;
 use nube_proto::v1::exec_request::Message as Asked;
 use nube_proto::v1::exec_response::Message as Answer;
 use nube_state::exec::NoteExec;
-use nube_state::{Command, Instance, InstanceState, Outcome, Request};
-use nube_types::limits::CHUNK_BYTES;
-use nube_types::{InstanceId, RequestId};
+use nube_state::{Command, Instance, InstanceState};
+use nube_types::InstanceId;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
+use super::mutate;
 use super::serial::deleted;
 use super::stream::{find, open};
 use crate::auth::Caller;
@@ -159,17 +158,7 @@ impl Session {
             instance: self.instance,
             program: program.chars().take(PROGRAM_CHARS_MAX).collect(),
         });
-        let by = (self.caller.actor.clone(), self.caller.source.clone());
-        let request = Request {
-            project: self.caller.project,
-            id: RequestId(rand::random()),
-            parameters: [0; 16],
-        };
-        let committed = self.context.proposer.submit(by, Some(request), note).await;
-        match committed.map_err(|e| e.status())?.outcome {
-            Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),
-            _ => Ok(()),
-        }
+        mutate::submit(&self.context, &self.caller, note, true).await
     }
 }
 
@@ -189,7 +178,7 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
             Err(broken) => return broken,
         };
         let is_there = match message {
-            Some(Asked::Input(data)) => send_input(&down, data).await,
+            Some(Asked::Input(data)) => down.send_in_chunks(data).await,
             Some(Asked::TerminalSize(size)) => {
                 if let Err(refused) = command::check_size(&size) {
                     return refused;
@@ -211,15 +200,6 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
     }
     drop(down);
     std::future::pending().await
-}
-
-async fn send_input(down: &Down, mut data: Bytes) -> bool {
-    while !data.is_empty() {
-        if !down.send(data.split_to(data.len().min(CHUNK_BYTES))).await {
-            return false;
-        }
-    }
-    true
 }
 
 /// Forwards the command's output until it exits.

@@ -79,7 +79,7 @@ impl ExposedPortService for Service {
             }))
         };
         let done = mutate(&self.0, &change, &permit, expose).await?;
-        Ok(Response::new(show(&done.state, done.made(ExposedPortId)?)))
+        done.show(ExposedPortId(done.digits()?), show)
     }
 
     async fn list_exposed_ports(

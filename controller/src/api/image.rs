@@ -29,13 +29,9 @@ use crate::wire::{Reply, convert, field, page, status};
 pub struct Service(pub SharedContext);
 
 fn registered(done: &Done) -> Reply<v1::Image> {
-    match &done.outcome {
-        Outcome::Image(id) => {
-            let image = done.state.images.get(id);
-            let image = image.ok_or_else(|| status::not_found(Kind::Image, &id.to_string()))?;
-            Ok(Response::new(convert::priced_image(&done.state, image)))
-        }
-        other => Err(status::fault("registering an image", &format!("{other:?}"))),
+    match done.outcome {
+        Outcome::Image(id) => done.show(id, convert::priced_image),
+        _ => Err(done.unexpected("registering an image")),
     }
 }
 
@@ -264,11 +260,11 @@ impl ImageService for Service {
     }
 
     async fn get_image(&self, request: Request<v1::GetImageRequest>) -> Reply<v1::Image> {
-        let caller = auth::caller(&request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        let image = resolve::image(&state, project, &request.get_ref().image)?;
-        Ok(Response::new(convert::image_for(&state, image, project)))
+        let image = resolve::image(&state, caller.project, &message.image)?;
+        let image = convert::image_for(&state, image, caller.project);
+        Ok(Response::new(image))
     }
 
     async fn list_images(
@@ -292,9 +288,8 @@ impl ImageService for Service {
         &self,
         request: Request<v1::DownloadImageRequest>,
     ) -> Reply<Self::DownloadImageStream> {
-        let caller = auth::caller(&request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let message = request.get_ref();
         let image = resolve::own_image(&state, caller.project, &message.image)?;
         let disk = match (&image.spec.layer, message.base, message.layer) {
             (None, _, false) | (Some(_), true, false) => &image.spec.disk,

@@ -3,10 +3,8 @@
 mod filter;
 mod sleep;
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::Stream;
 use nube_proto::v1;
 use nube_proto::v1::instance_service_server::InstanceService;
 use nube_state::command::{ChangeInstance, PowerAction};
@@ -19,11 +17,10 @@ use super::mutate::{self, Done, mutate};
 use super::{clone, exec, launch, preview, resize, resolve, serial, stream, update};
 use crate::auth;
 use crate::context::SharedContext;
+use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, convert, page, status};
 
 pub struct Service(pub SharedContext);
-
-type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Service {
     async fn change(
@@ -44,13 +41,13 @@ impl Service {
             }))
         };
         let done = mutate(&self.0, &change, &permit, command).await?;
-        changed(&done, permit.sees_hosts())
+        changed(&done, &permit)
     }
 }
 
 fn launched(done: &Done, caller: &auth::Caller) -> Reply<v1::LaunchInstancesResponse> {
     let Outcome::Instances(ids) = &done.outcome else {
-        return Err(status::fault("launching", &format!("{:?}", done.outcome)));
+        return Err(done.unexpected("launching"));
     };
     let instances = ids
         .iter()
@@ -64,18 +61,17 @@ fn launched(done: &Done, caller: &auth::Caller) -> Reply<v1::LaunchInstancesResp
 
 /// The instance that a change affected. It is looked up by id, because on a retry its name may be
 /// unused or belong to another instance.
-pub fn changed(done: &Done, sees_hosts: bool) -> Reply<v1::Instance> {
+pub fn changed(done: &Done, caller: &auth::Caller) -> Reply<v1::Instance> {
     match &done.outcome {
         Outcome::Instances(ids) if let [id] = ids.as_slice() => {
-            show(&done.state, *id, sees_hosts).map(Response::new)
+            show(&done.state, *id, caller.sees_hosts()).map(Response::new)
         }
-        other => Err(status::fault("changing an instance", &format!("{other:?}"))),
+        _ => Err(done.unexpected("changing an instance")),
     }
 }
 
 fn show(state: &State, id: InstanceId, sees_hosts: bool) -> Result<v1::Instance, Status> {
-    let instance = state.instances.get(&id);
-    let instance = instance.ok_or_else(|| status::not_found("instance", &id.to_string()))?;
+    let instance = resolve::by_id(state, id)?;
     Ok(convert::instance(state, instance, sees_hosts))
 }
 
@@ -172,25 +168,20 @@ impl InstanceService for Service {
     }
 
     async fn get_instance(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::Instance> {
-        let caller = auth::caller(&request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        let instance = resolve::instance(&state, project, &request.get_ref().instance)?;
+        let instance = resolve::instance(&state, caller.project, &message.instance)?;
         let mut found = convert::instance(&state, instance, caller.sees_hosts());
-        if request.get_ref().with_user_data_state && found.has_user_data {
-            let (state, detail) = super::user_data::state(&self.0, project, &found.id).await;
+        if message.with_user_data_state && found.has_user_data {
+            let (state, detail) = super::user_data::state(&self.0, caller.project, &found.id).await;
             found.set_user_data_state(state);
             found.user_data_detail = detail;
         }
         let is_running_vm = found.hardware.is_some() && found.state() == v1::InstanceState::Running;
-        if let Some(it) = found
-            .sleep
-            .as_mut()
-            .filter(|_| request.get_ref().with_sleep_state)
-        {
+        if let Some(it) = found.sleep.as_mut().filter(|_| message.with_sleep_state) {
             it.awake_because = sleep::awake_because(&self.0, &state, instance).await;
         }
-        if request.get_ref().with_boot_state && is_running_vm {
+        if message.with_boot_state && is_running_vm {
             super::boot::fill(&self.0, &state, instance, &mut found).await;
         }
         Ok(Response::new(found))
@@ -220,10 +211,9 @@ impl InstanceService for Service {
         &self,
         request: Request<v1::GetInstanceRequest>,
     ) -> Reply<Self::WatchInstanceStream> {
-        let caller = auth::caller(&request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        let id = resolve::instance(&state, project, &request.get_ref().instance)?.id;
+        let id = resolve::instance(&state, caller.project, &message.instance)?.id;
         let stream = follow(Arc::clone(&self.0), id, caller.sees_hosts());
         Ok(Response::new(stream))
     }
@@ -240,10 +230,7 @@ impl InstanceService for Service {
         };
         let command =
             |state: &State| sleep::command(state, permit.project, &change.instance, asked);
-        changed(
-            &mutate(&self.0, &change, &permit, command).await?,
-            permit.sees_hosts(),
-        )
+        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
     }
 
     async fn wake_instance(
@@ -252,10 +239,7 @@ impl InstanceService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| sleep::command(state, permit.project, &change.instance, Wake);
-        changed(
-            &mutate(&self.0, &change, &permit, command).await?,
-            permit.sees_hosts(),
-        )
+        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
     }
 
     async fn start_instance(
@@ -285,7 +269,7 @@ impl InstanceService for Service {
     ) -> Reply<v1::ResizeInstanceResponse> {
         let (permit, change) = mutate::take(request)?;
         let (done, disk_grown) = resize::resize(&self.0, &permit, &change).await?;
-        let instance = changed(&done, permit.sees_hosts())?.into_inner();
+        let instance = changed(&done, &permit)?.into_inner();
         Ok(Response::new(v1::ResizeInstanceResponse {
             instance: Some(instance),
             disk_grown,
@@ -298,10 +282,7 @@ impl InstanceService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| update::command(&self.0, state, permit.project, &change);
-        changed(
-            &mutate(&self.0, &change, &permit, command).await?,
-            permit.sees_hosts(),
-        )
+        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
     }
 
     async fn get_user_data(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::UserData> {
@@ -324,10 +305,7 @@ impl InstanceService for Service {
         // A stale view could resolve a name to another instance or an older image.
         self.0.read().await?;
         let command = |state: &State| update::rebuild(&self.0, state, permit.project, &change);
-        changed(
-            &mutate(&self.0, &change, &permit, command).await?,
-            permit.sees_hosts(),
-        )
+        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
     }
 
     async fn delete_instance(

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Change, mutate};
 use crate::archive::{Reader, with_reader};
-use crate::auth::{self, Permit};
+use crate::auth::{self, Caller, Permit};
 use crate::context::SharedContext;
 use crate::wire::convert::invoice as convert;
 use crate::wire::{Reply, field, status};
@@ -78,6 +78,11 @@ pub(super) fn broken((field, rule): party::Broken) -> Status {
     status::invalid(field, rule)
 }
 
+fn details(state: &State, caller: &Caller) -> Reply<v1::BillingDetails> {
+    let details = convert::details(state, caller.project, caller.is_operator());
+    Ok(Response::new(details))
+}
+
 impl Service {
     async fn set<T: Sync>(
         &self,
@@ -85,11 +90,7 @@ impl Service {
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Reply<v1::BillingDetails> {
         let done = mutate(&self.0, change, permit, command).await?;
-        Ok(Response::new(convert::details(
-            &done.state,
-            permit.project,
-            permit.is_operator(),
-        )))
+        details(&done.state, permit)
     }
 }
 
@@ -102,16 +103,14 @@ impl InvoiceService for Service {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
         let work = move |reader: &mut Reader<'_>| read::list(reader, only, &message);
-        let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
-        Ok(Response::new(page))
+        with_reader(&self.0, &caller, self.0.read().await?, work).await
     }
 
     async fn get_invoice(&self, request: Request<v1::GetInvoiceRequest>) -> Reply<v1::Invoice> {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::get(reader, &own, &message.invoice);
-        let invoice = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
-        Ok(Response::new(invoice))
+        with_reader(&self.0, &caller, self.0.read().await?, work).await
     }
 
     async fn export_invoice_usage(
@@ -121,8 +120,7 @@ impl InvoiceService for Service {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::export(reader, &own, &message);
-        let page = with_reader(&self.0, &caller, self.0.read().await?, work).await?;
-        Ok(Response::new(page))
+        with_reader(&self.0, &caller, self.0.read().await?, work).await
     }
 
     async fn credit_invoice(
@@ -140,7 +138,7 @@ impl InvoiceService for Service {
         let credit = |_: &State| Ok(Command::CreditInvoice(command.clone()));
         let done = mutate(&self.0, &change, &permit, credit).await?;
         let Outcome::Made(first) = done.outcome else {
-            return Err(status::fault("crediting", &format!("{:?}", done.outcome)));
+            return Err(done.unexpected("crediting"));
         };
         let note = done.state.invoices.get(&first);
         let has_both = change.reissue && note.is_some_and(|it| it.document.is_credit_note());
@@ -181,11 +179,7 @@ impl InvoiceService for Service {
     ) -> Reply<v1::BillingDetails> {
         let caller = auth::caller(&request)?;
         let state = self.0.read().await?;
-        Ok(Response::new(convert::details(
-            &state,
-            caller.project,
-            caller.is_operator(),
-        )))
+        details(&state, &caller)
     }
 
     async fn set_seller(

@@ -13,7 +13,8 @@ use tonic::{Request, Response, Status};
 
 use crate::auth::identity;
 use crate::auth::identity::{Identity, Role};
-use crate::context::SharedContext;
+use crate::auth::pki::CsrError;
+use crate::context::{Context, SharedContext};
 use crate::wire::{Reply, status};
 
 /// Small, because unauthenticated callers can reach this service.
@@ -42,22 +43,24 @@ impl JoinService for Service {
             return Err(Status::permission_denied(text));
         }
         let name = identity::agent_name(&caller.name, caller.installation);
-        let certificate = self
-            .0
-            .issuer
-            .issue(
-                &self.0.config.cluster_id,
-                caller.role,
-                &name,
-                &request.certificate_signing_request,
-            )
-            .map_err(|error| status::invalid("certificate_signing_request", error.to_string()))?;
+        let csr = &request.certificate_signing_request;
+        let certificate = issue(&self.0, caller.role, &name, csr)?;
         tracing::info!(actor = caller.actor(), "certificate renewed");
         Ok(Response::new(v1::RenewCertificateResponse {
             certificate,
             ca: self.0.issuer.ca_pem().to_owned(),
         }))
     }
+}
+
+pub fn issue(context: &Context, role: Role, name: &str, csr: &[u8]) -> Result<String, Status> {
+    let cluster = &context.config.cluster_id;
+    let issued = context.issuer.issue(cluster, role, name, csr);
+    issued.map_err(|error| unfit(&error))
+}
+
+fn unfit(error: &CsrError) -> Status {
+    status::invalid("certificate_signing_request", error.to_string())
 }
 
 /// Allows the current installation of each host, and cluster members. Operators renew their

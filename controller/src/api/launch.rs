@@ -313,17 +313,14 @@ fn wanted_placement(
         "tcg" => Some(Accelerator::Tcg),
         _ => return Err(status::invalid("accelerator", "kvm, tcg, or empty for any")),
     };
-    let zone = match request.zone.as_str() {
-        "" => None,
-        zone => Some(field::host_name("zone", zone)?.to_string()),
-    };
+    let zone = field::optional(&request.zone, |it| field::host_name("zone", it))?;
     Ok(nube_scheduler::Request {
         vcpus: size.vcpus,
         memory: size.memory,
         disk: size.disk,
         accelerator,
         isolation,
-        zone,
+        zone: zone.as_ref().map(Name::to_string),
         driver,
         strategy,
     })
@@ -341,12 +338,7 @@ fn host_failure(request: &v1::LaunchInstancesRequest) -> Result<HostFailurePolic
 
 /// The named keys. If none is named and the project has exactly one key, that key.
 pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<SshKeyId>, Status> {
-    if names.len() > SSH_KEYS_PER_INSTANCE_MAX {
-        return Err(status::invalid(
-            "ssh_keys",
-            format!("at most {SSH_KEYS_PER_INSTANCE_MAX}"),
-        ));
-    }
+    field::at_most("ssh_keys", names.len(), SSH_KEYS_PER_INSTANCE_MAX)?;
     let mut ids = Vec::with_capacity(names.len());
     for name in names {
         let id = resolve::ssh_key(state, project, name)?.id;

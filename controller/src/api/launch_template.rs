@@ -73,10 +73,7 @@ impl LaunchTemplateService for Service {
             ))
         };
         let done = mutate(&self.0, &change, &permit, create).await?;
-        Ok(Response::new(show(
-            &done.state,
-            done.made(LaunchTemplateId)?,
-        )))
+        done.show(LaunchTemplateId(done.digits()?), show)
     }
 
     async fn list_launch_templates(
@@ -107,12 +104,11 @@ impl LaunchTemplateService for Service {
         request: Request<v1::UpdateLaunchTemplateRequest>,
     ) -> Reply<v1::LaunchTemplate> {
         let (permit, change) = mutate::take(request)?;
-        if change.remove.len() > TEMPLATE_VERSIONS_PER_PROJECT_MAX {
-            return Err(status::invalid(
-                "remove",
-                format!("at most {TEMPLATE_VERSIONS_PER_PROJECT_MAX}"),
-            ));
-        }
+        field::at_most(
+            "remove",
+            change.remove.len(),
+            TEMPLATE_VERSIONS_PER_PROJECT_MAX,
+        )?;
         let new = Change::Update {
             add: change
                 .add
@@ -125,10 +121,7 @@ impl LaunchTemplateService for Service {
         let update =
             |state: &State| command(state, permit.project, &change.launch_template, new.clone());
         let done = mutate(&self.0, &change, &permit, update).await?;
-        Ok(Response::new(show(
-            &done.state,
-            done.made(LaunchTemplateId)?,
-        )))
+        done.show(LaunchTemplateId(done.digits()?), show)
     }
 
     async fn delete_launch_template(

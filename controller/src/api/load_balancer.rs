@@ -22,12 +22,6 @@ const INTERVAL_SECONDS_MAX: u32 = 300;
 const THRESHOLD_MAX: u32 = 10;
 const THRESHOLD: u32 = 2;
 
-fn show(state: &State, id: LoadBalancerId) -> Result<v1::LoadBalancer, Status> {
-    let found = state.load_balancers.get(&id);
-    let found = found.ok_or_else(|| status::not_found("load balancer", &id.to_string()))?;
-    Ok(convert::load_balancer(state, found))
-}
-
 fn listener(message: &v1::Listener) -> Result<Listener, Status> {
     let protocol = match message.protocol.as_str() {
         "tcp" => Protocol::Tcp,
@@ -100,12 +94,9 @@ fn health_check(
 }
 
 fn made(done: &Done) -> Reply<v1::LoadBalancer> {
-    match &done.outcome {
-        Outcome::LoadBalancer(id) => show(&done.state, *id).map(Response::new),
-        other => {
-            let seen = format!("{other:?}");
-            Err(status::fault("changing a load balancer", &seen))
-        }
+    match done.outcome {
+        Outcome::LoadBalancer(id) => done.show(id, convert::load_balancer),
+        _ => Err(done.unexpected("changing a load balancer")),
     }
 }
 

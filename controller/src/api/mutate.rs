@@ -20,14 +20,15 @@ use nube_state::{
 };
 use nube_types::{Labels, RequestId};
 use prost::Message;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
+use super::resolve;
 use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
 use crate::replica::propose;
 use crate::replica::view::View;
-use crate::wire::{field, status};
+use crate::wire::{Reply, field, status};
 
 /// Attempts at a contended placement before the error is returned.
 const ATTEMPTS: usize = 20;
@@ -108,15 +109,24 @@ impl Done {
     pub fn digits(&self) -> Result<u64, Status> {
         match &self.outcome {
             Outcome::Made(id) => Ok(*id),
-            other => Err(status::fault("reading a result", &format!("{other:?}"))),
+            _ => Err(self.unexpected("reading a result")),
         }
     }
 
     /// The record that a command has created or changed. A retry may come after its deletion.
     pub fn made<N: Resource>(&self, key: fn(u64) -> N::Key) -> Result<&N, Status> {
-        let id = self.digits()?;
-        let found = N::table(&self.state).get(&key(id));
-        found.ok_or_else(|| status::not_found(N::KIND, &key(id).to_string()))
+        resolve::by_id(&self.state, key(self.digits()?))
+    }
+
+    /// Answers with a record as it is after the change.
+    pub fn show<N: Resource, M>(&self, id: N::Key, convert: fn(&State, &N) -> M) -> Reply<M> {
+        let record = resolve::by_id::<N>(&self.state, id)?;
+        Ok(Response::new(convert(&self.state, record)))
+    }
+
+    /// The fault for an outcome that does not belong to the command.
+    pub fn unexpected(&self, step: &str) -> Status {
+        status::fault(step, &format!("{:?}", self.outcome))
     }
 }
 

@@ -34,7 +34,7 @@ impl NatGatewayService for Service {
             ))
         };
         let done = mutate(&self.0, &change, &permit, create).await?;
-        Ok(Response::new(show(&done.state, done.made(NatGatewayId)?)))
+        done.show(NatGatewayId(done.digits()?), show)
     }
 
     async fn list_nat_gateways(

@@ -9,29 +9,23 @@ use nube_state::{Command, Kind, Outcome, State, label, network};
 use nube_types::NetworkId;
 use nube_types::net::Ipv4Prefix;
 use rand::random;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::mutate::{self, Done, mutate};
 use super::{path, resolve};
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{Reply, convert, field, page, status};
+use crate::wire::{Reply, convert, field, page};
 
 pub struct Service(pub SharedContext);
 
 /// Default range of a network's first subnet.
 const CIDR: &str = "10.0.0.0/16";
 
-fn show(state: &State, id: NetworkId) -> Result<v1::Network, Status> {
-    let network = state.networks.get(&id);
-    let network = network.ok_or_else(|| status::not_found("network", &id.to_string()))?;
-    Ok(convert::network(state, network))
-}
-
 pub(super) fn made(done: &Done) -> Reply<v1::Network> {
-    match &done.outcome {
-        Outcome::Network(id) => show(&done.state, *id).map(Response::new),
-        other => Err(status::fault("changing a network", &format!("{other:?}"))),
+    match done.outcome {
+        Outcome::Network(id) => done.show(id, convert::network),
+        _ => Err(done.unexpected("changing a network")),
     }
 }
 

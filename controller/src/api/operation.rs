@@ -19,22 +19,17 @@ use crate::wire::{Reply, page, status};
 pub struct Service(pub SharedContext);
 
 pub(super) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
-    let operation = done.made(OperationId)?;
-    Ok(Response::new(storage::operation(
-        &done.state,
-        operation,
-        caller.sees_hosts(),
-    )))
+    show(&done.state, done.made(OperationId)?, caller)
+}
+
+fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Operation> {
+    let message = storage::operation(state, operation, caller.sees_hosts());
+    Ok(Response::new(message))
 }
 
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Operation, Status> {
-    if reference.is_empty() {
-        return Err(status::invalid("operation", "required: an id"));
-    }
-    let found = reference
-        .parse()
-        .ok()
-        .and_then(|id| state.operations.get(&id));
+    let id: OperationId = resolve::id(Kind::Operation, reference)?;
+    let found = state.operations.get(&id);
     let found = found.filter(|it| it.project == caller.project || caller.sees_all_projects());
     found.ok_or_else(|| status::not_found(Kind::Operation, reference))
 }
@@ -119,11 +114,7 @@ impl OperationService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let found = find(&state, &caller, &message.operation)?;
-        Ok(Response::new(storage::operation(
-            &state,
-            found,
-            caller.sees_hosts(),
-        )))
+        show(&state, found, &caller)
     }
 
     async fn list_operations(
@@ -131,14 +122,10 @@ impl OperationService for Service {
         request: Request<v1::ListOperationsRequest>,
     ) -> Reply<v1::ListOperationsResponse> {
         let (caller, message) = auth::take(request)?;
-        if message.all_projects && !caller.sees_all_projects() {
-            return Err(status::forbidden(
-                "all_projects needs role `operator` in the cluster",
-            ));
-        }
+        let only = caller.scope(message.all_projects)?;
         let state = self.0.read().await?;
         let all = state.operations.iter();
-        let all = all.filter(|it| message.all_projects || it.project == caller.project);
+        let all = all.filter(|it| only.is_none_or(|project| project == it.project));
         let show = |it: &_| storage::operation(&state, it, caller.sees_hosts());
         page::list(&message, &state, all, |it| it.id, show)
     }

@@ -30,13 +30,8 @@ pub async fn renew(
         return Err(status::unauthenticated(auth::REVOKED));
     }
     let name = identity::operator_name(operator::next_number(&state, rand::random()));
-    let (cluster, csr) = (
-        &context.config.cluster_id,
-        &request.certificate_signing_request,
-    );
-    let certificate = context.issuer.issue(cluster, Role::Operator, &name, csr);
-    let certificate = certificate
-        .map_err(|error| status::invalid("certificate_signing_request", error.to_string()))?;
+    let csr = &request.certificate_signing_request;
+    let certificate = super::join::issue(context, Role::Operator, &name, csr)?;
     tracing::info!(name, source = caller.source, "operator certificate issued");
     Ok(v1::RenewOperatorCertificateResponse { certificate })
 }

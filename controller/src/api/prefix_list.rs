@@ -67,7 +67,7 @@ impl PrefixListService for Service {
             ))
         };
         let done = mutate(&self.0, &change, &permit, create).await?;
-        Ok(Response::new(show(&done.state, done.made(PrefixListId)?)))
+        done.show(PrefixListId(done.digits()?), show)
     }
 
     async fn list_prefix_lists(
@@ -95,7 +95,7 @@ impl PrefixListService for Service {
         let update =
             |state: &State| command(state, permit.project, &change.prefix_list, new.clone());
         let done = mutate(&self.0, &change, &permit, update).await?;
-        Ok(Response::new(show(&done.state, done.made(PrefixListId)?)))
+        done.show(PrefixListId(done.digits()?), show)
     }
 
     async fn delete_prefix_list(

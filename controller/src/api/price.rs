@@ -45,9 +45,7 @@ fn command(
     version: Option<&v1::PriceVersion>,
 ) -> Result<ApplyPrices, Status> {
     let version = version.ok_or_else(|| status::invalid("version", "required"))?;
-    if version.prices.len() > ENTRIES_MAX {
-        return Err(status::invalid("prices", format!("at most {ENTRIES_MAX}")));
-    }
+    field::at_most("prices", version.prices.len(), ENTRIES_MAX)?;
     let twice = |field, name: &str| {
         let name: String = name.chars().take(70).collect();
         status::invalid(field, format!("`{}` is listed twice", name.escape_debug()))
@@ -151,8 +149,7 @@ impl PriceService for Service {
         let state = self.0.read().await?;
         let command = command(&state, &message.currency, message.version.as_ref())?;
         let work = move |reader: &mut Reader<'_>| preview(reader.state, &command);
-        let preview = with_reader(&self.0, &caller, state, work).await?;
-        Ok(Response::new(preview))
+        with_reader(&self.0, &caller, state, work).await
     }
 
     async fn cancel_prices(

@@ -43,13 +43,10 @@ fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Prin
 }
 
 pub(super) fn made(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
-    let id = match &done.outcome {
-        Outcome::Principal(id) => *id,
-        other => return Err(status::fault("changing a principal", &format!("{other:?}"))),
+    let Outcome::Principal(id) = done.outcome else {
+        return Err(done.unexpected("changing a principal"));
     };
-    let principal = done.state.principals.get(&id);
-    let absent = || status::not_found(Kind::Principal, &id.to_string());
-    show(&done.state, caller, principal.ok_or_else(absent)?)
+    show(&done.state, caller, resolve::by_id(&done.state, id)?)
 }
 
 #[tonic::async_trait]

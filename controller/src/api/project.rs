@@ -3,10 +3,11 @@
 use nube_proto::v1;
 use nube_proto::v1::project_service_server::ProjectService;
 use nube_state::command::{CreatePrincipal, CreateProject, OnboardProject, SetProjectIsolation};
-use nube_state::{Command, Isolation, Kind, Outcome, PrincipalKind, Quota, State, label, member};
+use nube_state::{Command, Isolation, Kind, Outcome, PrincipalKind, Quota, State, label};
 use nube_types::{AccessKeyId, Name, NetworkId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
 
+use super::join::redeem;
 use super::mutate::{self, Done, mutate};
 use super::{access_key, resolve};
 use crate::auth;
@@ -56,9 +57,7 @@ fn isolation(number: i32) -> Result<Isolation, Status> {
 }
 
 fn show(state: &State, id: ProjectId) -> Result<v1::Project, Status> {
-    let project = state.projects.get(&id);
-    let project = project.ok_or_else(|| status::not_found("project", &id.to_string()))?;
-    Ok(convert::project(state, project))
+    Ok(convert::project(state, resolve::by_id(state, id)?))
 }
 
 /// Tenants see their own project. A cluster role sees all of them.
@@ -67,9 +66,9 @@ fn visible(caller: &Caller, project: ProjectId) -> bool {
 }
 
 fn made(done: &Done) -> Reply<v1::Project> {
-    match &done.outcome {
-        Outcome::Project(id) => show(&done.state, *id).map(Response::new),
-        other => Err(status::fault("changing a project", &format!("{other:?}"))),
+    match done.outcome {
+        Outcome::Project(id) => done.show(id, convert::project),
+        _ => Err(done.unexpected("changing a project")),
     }
 }
 
@@ -117,9 +116,7 @@ impl ProjectService for Service {
             project: key.project.map(|id| show(&done.state, id)).transpose()?,
             access_key: Some(convert::access_key(&done.state, key)),
             token: format!("{}{}.{}", auth::TOKEN_PREFIX, key.id, secret(key.id)),
-            controllers: member::present(&done.state)
-                .map(|it| it.address.clone())
-                .collect(),
+            controllers: redeem::addresses(&done.state, v1::JoinRole::Controller),
         }))
     }
 
@@ -129,10 +126,7 @@ impl ProjectService for Service {
         if message.project.is_empty() {
             return show(&state, caller.project).map(Response::new);
         }
-        let project = resolve::project(&state, &message.project)?;
-        if !visible(&caller, project.id) {
-            return Err(status::not_found("project", &message.project));
-        }
+        let project = resolve::project_of(&state, &caller, &message.project)?;
         Ok(Response::new(convert::project(&state, project)))
     }
 

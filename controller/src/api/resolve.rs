@@ -40,14 +40,13 @@ pub fn id<I: FromStr>(kind: Kind, reference: &str) -> Result<I, Status> {
     reference.parse().map_err(|_| not_found(kind, reference))
 }
 
-/// Finds a record that belongs to no project, such as a node.
-fn of_cluster<'a, N: Resource<Key: FromStr>>(
-    state: &'a State,
-    reference: &str,
-) -> Result<&'a N, Status> {
-    find(state, None, reference)
+/// Does not check the owner, so the id must not come from a request.
+pub fn by_id<N: Resource>(state: &State, id: N::Key) -> Result<&N, Status> {
+    let found = N::table(state).get(&id);
+    found.ok_or_else(|| not_found(N::KIND, &id.to_string()))
 }
 
+/// `owner` is `None` for a record that belongs to no project, such as a node.
 fn find<'a, N: Resource<Key: FromStr>>(
     state: &'a State,
     owner: Option<ProjectId>,
@@ -120,7 +119,7 @@ pub fn load_balancer<'a>(
 }
 
 pub fn node<'a>(state: &'a State, reference: &str) -> Result<&'a Node, Status> {
-    of_cluster(state, reference)
+    find(state, None, reference)
 }
 
 pub fn project<'a>(state: &'a State, reference: &str) -> Result<&'a Project, Status> {
@@ -142,7 +141,7 @@ pub fn project_of<'a>(
 }
 
 pub fn principal<'a>(state: &'a State, reference: &str) -> Result<&'a Principal, Status> {
-    of_cluster(state, reference)
+    find(state, None, reference)
 }
 
 /// An empty reference means the default network.

@@ -13,7 +13,7 @@ use super::mutate::{self, Done, mutate};
 use super::resolve;
 use crate::auth;
 use crate::context::SharedContext;
-use crate::wire::{Reply, convert, page, status};
+use crate::wire::{Reply, convert, field, page, status};
 
 pub struct Service(pub SharedContext);
 
@@ -31,9 +31,7 @@ fn made_table(project: ProjectId, done: &Done) -> Reply<v1::RouteTable> {
 
 /// `None` for an empty reference.
 fn optional<I: std::str::FromStr>(kind: Kind, reference: &str) -> Result<Option<I>, Status> {
-    (!reference.is_empty())
-        .then(|| resolve::id(kind, reference))
-        .transpose()
+    field::optional(reference, |it| resolve::id(kind, it))
 }
 
 #[tonic::async_trait]
@@ -66,11 +64,9 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let (project, id) = (permit.project, resolve::id(Kind::Gateway, &change.gateway)?);
         let attach = |state: &State| {
-            let network = match change.network.as_str() {
-                "" => None,
-                named => Some(resolve::network(state, project, named)?.id),
-            };
-            Ok(Command::AttachGateway(project, id, network))
+            let network =
+                field::optional(&change.network, |it| resolve::network(state, project, it))?;
+            Ok(Command::AttachGateway(project, id, network.map(|it| it.id)))
         };
         made_gateway(project, &mutate(&self.0, &change, &permit, attach).await?)
     }

@@ -18,8 +18,7 @@ use crate::wire::{Reply, convert, field, page, status};
 pub struct Service(pub SharedContext);
 
 fn shown(done: &Done) -> Reply<v1::ScalingGroup> {
-    let group = done.made(ScalingGroupId)?;
-    Ok(Response::new(convert::scaling_group(&done.state, group)))
+    done.show(ScalingGroupId(done.digits()?), convert::scaling_group)
 }
 
 fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {

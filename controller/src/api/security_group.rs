@@ -36,10 +36,7 @@ pub fn groups(
     references: &[String],
 ) -> Result<Vec<SecurityGroupId>, Status> {
     const FIELD: &str = "security_groups";
-    if references.len() > SECURITY_GROUPS_PER_INSTANCE_MAX {
-        let rule = format!("at most {SECURITY_GROUPS_PER_INSTANCE_MAX}");
-        return Err(status::invalid(FIELD, rule));
-    }
+    field::at_most(FIELD, references.len(), SECURITY_GROUPS_PER_INSTANCE_MAX)?;
     let found = references
         .iter()
         .map(|one| resolve::security_group(state, project, FIELD, one).map(|group| group.id));
@@ -202,8 +199,7 @@ fn group(state: &State, project: ProjectId, reference: &str) -> Result<SecurityG
 
 fn made(project: ProjectId, done: &Done) -> Reply<v1::SecurityGroup> {
     let Outcome::SecurityGroup(id) = done.outcome else {
-        let seen = format!("{:?}", done.outcome);
-        return Err(status::fault("changing a security group", &seen));
+        return Err(done.unexpected("changing a security group"));
     };
     let group = security_group::find(&done.state, project, id)
         .ok_or_else(|| status::not_found("security group", &id.to_string()))?;
@@ -326,7 +322,7 @@ impl SecurityGroupService for Service {
             Ok(Command::SetInstanceSecurityGroups(project, id, groups))
         };
         let done = mutate(&self.0, &change, &permit, set).await?;
-        instance::changed(&done, permit.sees_hosts())
+        instance::changed(&done, &permit)
     }
 
     async fn delete_security_group(

@@ -34,10 +34,7 @@ fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a
 }
 
 fn made(done: &Done) -> Reply<v1::Snapshot> {
-    Ok(Response::new(convert::snapshot(
-        &done.state,
-        done.made(SnapshotId)?,
-    )))
+    done.show(SnapshotId(done.digits()?), convert::snapshot)
 }
 
 /// The instance to restore, and the image that holds the snapshot's disk.
@@ -151,7 +148,7 @@ impl SnapshotService for Service {
         let (permit, change) = mutate::take(request)?;
         // A retry must not wait for the host, or fetch a blob that has since been deleted.
         if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
-            return instance::changed(&done, permit.sees_hosts());
+            return instance::changed(&done, &permit);
         }
         let project = permit.project;
         let (whose, image) = {
@@ -172,7 +169,7 @@ impl SnapshotService for Service {
             .await
             .ok_or_else(create::lost)??;
         let done = mutate(&self.0, &change, &permit, restore).await?;
-        instance::changed(&done, permit.sees_hosts())
+        instance::changed(&done, &permit)
     }
 
     async fn delete_snapshot(

@@ -102,16 +102,8 @@ fn import(
 fn made(done: &Done) -> Result<SshKeyId, Status> {
     match done.outcome {
         Outcome::SshKey(id) => Ok(id),
-        ref other => Err(status::fault("registering a key", &format!("{other:?}"))),
+        _ => Err(done.unexpected("registering a key")),
     }
-}
-
-fn find(state: &State, id: SshKeyId) -> Result<SshKey, Status> {
-    let key = state
-        .ssh_keys
-        .get(&id)
-        .map(|key| convert::ssh_key(state, key));
-    key.ok_or_else(|| status::not_found("ssh key", &id.to_string()))
 }
 
 /// A registered key by name, id or fingerprint.
@@ -172,7 +164,7 @@ impl SshKeyService for Service {
             )
         };
         let done = mutate(&self.0, &change, &permit, import).await?;
-        find(&done.state, made(&done)?).map(Response::new)
+        done.show(made(&done)?, convert::ssh_key)
     }
 
     async fn generate_ssh_key(
@@ -195,16 +187,15 @@ impl SshKeyService for Service {
         // On a retry, this is the id that the first attempt registered.
         let id = made(&done)?;
         Ok(Response::new(GenerateSshKeyResponse {
-            ssh_key: Some(find(&done.state, id)?),
+            ssh_key: Some(done.show(id, convert::ssh_key)?.into_inner()),
             private_key: secret::private_text(&pair(id)),
         }))
     }
 
     async fn get_ssh_key(&self, request: Request<GetSshKeyRequest>) -> Reply<SshKey> {
-        let caller = auth::caller(&request)?;
+        let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
-        let project = caller.project;
-        let key = resolve::ssh_key(&state, project, &request.get_ref().ssh_key)?;
+        let key = resolve::ssh_key(&state, caller.project, &message.ssh_key)?;
         Ok(Response::new(convert::ssh_key(&state, key)))
     }
 

@@ -4,14 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use nube_proto::agent::v1::TunnelTarget;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::v1;
 use nube_state::{Instance, InstanceState};
 use nube_types::ProjectId;
-use nube_types::limits::CHUNK_BYTES;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
@@ -147,14 +145,11 @@ async fn interruption(context: SharedContext, instance: Instance, port: u32) -> 
 async fn send_down(mut client: Streaming<v1::TunnelRequest>, down: Down) {
     use v1::tunnel_request::Message;
     while let Ok(Some(request)) = client.message().await {
-        let Some(Message::Data(mut data)) = request.message else {
+        let Some(Message::Data(data)) = request.message else {
             return;
         };
-        while !data.is_empty() {
-            let chunk: Bytes = data.split_to(data.len().min(CHUNK_BYTES));
-            if !down.send(chunk).await {
-                return;
-            }
+        if !down.send_in_chunks(data).await {
+            return;
         }
     }
 }
@@ -166,7 +161,6 @@ pub fn guarded<T: Send + 'static>(
     caller: crate::auth::Caller,
     mut stream: futures::stream::BoxStream<'static, Result<T, Status>>,
 ) -> futures::stream::BoxStream<'static, Result<T, Status>> {
-    use futures::StreamExt;
     const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
     Box::pin(async_stream::try_stream! {
         let mut look = tokio::time::interval(EVERY);

@@ -26,8 +26,7 @@ fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
 
 fn made(project: ProjectId, done: &Done) -> Reply<v1::Subnet> {
     let Outcome::Subnet(id) = done.outcome else {
-        let seen = format!("{:?}", done.outcome);
-        return Err(status::fault("changing a subnet", &seen));
+        return Err(done.unexpected("changing a subnet"));
     };
     let (network, made) = resolve::subnet(&done.state, project, "", &id.to_string())?;
     Ok(Response::new(convert::subnet(&done.state, network, &made)))
@@ -39,8 +38,8 @@ impl SubnetService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let range: Ipv4Prefix = field::prefix("cidr", &change.cidr)?;
-        let zone = (!change.zone.is_empty()).then(|| field::host_name("zone", &change.zone));
-        let (project, zone) = (permit.project, zone.transpose()?);
+        let zone = field::optional(&change.zone, |it| field::host_name("zone", it))?;
+        let project = permit.project;
         let create = |state: &State| {
             let zones = super::instance_type::zones(state);
             if let Some(zone) = zone.as_ref().filter(|it| !zones.contains(&it.to_string())) {

@@ -55,15 +55,9 @@ pub fn command(
 ) -> Result<Command, Status> {
     let (add, remove) = (&request.add_ssh_keys, &request.remove_ssh_keys);
     for (field, keys) in [("add_ssh_keys", add), ("remove_ssh_keys", remove)] {
-        if keys.len() > SSH_KEYS_PER_INSTANCE_MAX {
-            return Err(status::invalid(
-                field,
-                format!("at most {SSH_KEYS_PER_INSTANCE_MAX}"),
-            ));
-        }
+        field::at_most(field, keys.len(), SSH_KEYS_PER_INSTANCE_MAX)?;
     }
-    let name = (!request.name.is_empty()).then(|| field::host_name("name", &request.name));
-    let name = name.transpose()?;
+    let name = field::optional(&request.name, |it| field::host_name("name", it))?;
     let expires_at = expiry(state, request.expires_at_ms(), request.expires_in_seconds)?;
     let instance = resolve::instance(state, project, &request.instance)?;
     let user_data = request.user_data.as_ref().map(|data| {

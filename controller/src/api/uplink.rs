@@ -57,9 +57,7 @@ fn prefix(text: &str) -> Result<PublicPrefix, Status> {
 }
 
 fn node(state: &State, name: &str) -> Result<Option<NodeId>, Status> {
-    (!name.is_empty())
-        .then(|| Ok(resolve::node(state, name)?.facts.id))
-        .transpose()
+    field::optional(name, |it| Ok(resolve::node(state, it)?.facts.id))
 }
 
 /// The host that has the address, or any for a pool address.
@@ -110,9 +108,7 @@ fn lan(hosts: &[Seen<'_>], it: &v1::ExternalNetwork) -> Result<Lan, Status> {
         whole: Ipv4Prefix::around(router, length),
         router,
         interface: it.interface.trim().to_owned(),
-        zone: (!it.zone.is_empty())
-            .then(|| field::host_name("zone", &it.zone))
-            .transpose()?,
+        zone: field::optional(&it.zone, |zone| field::host_name("zone", zone))?,
     })
 }
 

@@ -50,7 +50,7 @@ impl Service {
             }))
         };
         let done = mutate(&self.0, &message, &permit, command).await?;
-        instance::changed(&done, permit.sees_hosts())
+        instance::changed(&done, &permit)
     }
 
     fn check_screen(&self, instance: &Instance) -> Result<(), Status> {

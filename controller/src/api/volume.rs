@@ -28,12 +28,12 @@ const MOUNTS_DEADLINE: Duration = Duration::from_secs(8);
 pub struct Service(pub SharedContext);
 
 fn shown(done: &Done, caller: &Caller) -> Reply<v1::Volume> {
-    let volume = done.made(VolumeId)?;
-    Ok(Response::new(storage::volume(
-        &done.state,
-        volume,
-        caller.sees_hosts(),
-    )))
+    show(&done.state, done.made(VolumeId)?, caller)
+}
+
+fn show(state: &State, volume: &Volume, caller: &Caller) -> Reply<v1::Volume> {
+    let message = storage::volume(state, volume, caller.sees_hosts());
+    Ok(Response::new(message))
 }
 
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Volume, Status> {
@@ -154,11 +154,7 @@ impl VolumeService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let volume = find(&state, &caller, &message.volume)?;
-        Ok(Response::new(storage::volume(
-            &state,
-            volume,
-            caller.sees_hosts(),
-        )))
+        show(&state, volume, &caller)
     }
 
     async fn list_volumes(

@@ -102,10 +102,7 @@ impl Filter {
             let rule = format!("some of {}", known.join(", "));
             return Err(status::invalid("kinds", rule));
         }
-        if message.all_projects && !caller.sees_all_projects() {
-            let text = "all_projects needs role `operator` in the cluster";
-            return Err(status::forbidden(text));
-        }
+        caller.scope(message.all_projects)?;
         Ok(Self {
             caller,
             all_projects: message.all_projects,

@@ -11,7 +11,7 @@ use futures::Stream;
 use nube_proto::agent::v1::stream_closed::Cause;
 use nube_proto::agent::v1::{BackupMade, DiskCopied, StreamDown, StreamUp, stream_up};
 use nube_proto::v1::ExecExit;
-use nube_types::limits::TUNNELS_MAX;
+use nube_types::limits::{CHUNK_BYTES, TUNNELS_MAX};
 use nube_types::{NodeId, ProjectId, Share, Shares};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
@@ -59,6 +59,16 @@ impl Down {
             ..StreamDown::default()
         })
         .await
+    }
+
+    /// For data of any size. False when the agent is gone.
+    pub async fn send_in_chunks(&self, mut data: Bytes) -> bool {
+        while !data.is_empty() {
+            if !self.send(data.split_to(data.len().min(CHUNK_BYTES))).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Sends a full message. Returns false when the agent is gone.

@@ -202,10 +202,7 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         // Not in the state: the node service adds them.
         problems: Vec::new(),
         capabilities: Vec::new(),
-        overlay_address: facts
-            .overlay_address
-            .map(|address| std::net::Ipv4Addr::from(address).to_string())
-            .unwrap_or_default(),
+        overlay_address: id_or_empty(facts.overlay_address.map(std::net::Ipv4Addr::from)),
     }
 }
 
@@ -287,7 +284,7 @@ pub fn principal(
     let bound = principal.roles.iter();
     let bound = bound.filter(|binding| only.is_none() || binding.project == only);
     let roles = bound.map(|binding| v1::RoleBinding {
-        project_id: binding.project.map(|id| id.to_string()).unwrap_or_default(),
+        project_id: id_or_empty(binding.project),
         project_name: project_name(state, binding.project),
         role: role(binding.role).into(),
     });
@@ -313,7 +310,7 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
         id: key.id.to_string(),
         principal_id: key.principal.to_string(),
         principal_name: principal.map(|p| p.name.to_string()).unwrap_or_default(),
-        project_id: key.project.map(|id| id.to_string()).unwrap_or_default(),
+        project_id: id_or_empty(key.project),
         project_name: project_name(state, key.project),
         role: role(key.role).into(),
         created_at_ms: key.created_at.0,
@@ -346,12 +343,9 @@ pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
         revision: event.index,
         time_ms: event.at.0,
         actor,
-        request_id: event
-            .request
-            .map(|id| hex::encode(id.0))
-            .unwrap_or_default(),
+        request_id: id_or_empty(event.request.map(|id| hex::encode(id.0))),
         source,
-        project_id: event.project.map(|id| id.to_string()).unwrap_or_default(),
+        project_id: id_or_empty(event.project),
         action: event.action.clone(),
         resource_kind: event.kind.to_string().replace(' ', "_"),
         resource_id: event.id.clone(),

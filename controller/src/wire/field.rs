@@ -13,6 +13,22 @@ use tonic::Status;
 
 use super::status::invalid;
 
+/// `None` for an empty text.
+pub fn optional<T>(
+    text: &str,
+    read: impl FnOnce(&str) -> Result<T, Status>,
+) -> Result<Option<T>, Status> {
+    (!text.is_empty()).then(|| read(text)).transpose()
+}
+
+/// Limits the number of entries in a list.
+pub fn at_most(field: &str, count: usize, max: usize) -> Result<(), Status> {
+    if count > max {
+        return Err(invalid(field, format!("at most {max}")));
+    }
+    Ok(())
+}
+
 /// The name of something that appears neither in DNS nor in a certificate.
 pub fn name(field: &str, text: &str) -> Result<Name, Status> {
     Name::general(text).map_err(|error| invalid(field, error.to_string()))

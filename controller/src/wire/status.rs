@@ -19,6 +19,10 @@ pub fn with_reason(code: Code, reason: &str, text: String, mut details: ErrorDet
     Status::with_error_details(code, text, details)
 }
 
+fn plain(code: Code, reason: &str, text: String) -> Status {
+    with_reason(code, reason, text, ErrorDetails::new())
+}
+
 /// A field that breaks a rule.
 pub fn invalid(field: &str, rule: impl Into<String>) -> Status {
     let rule = rule.into();
@@ -39,44 +43,28 @@ pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
 
 /// Missing or invalid credentials.
 pub fn unauthenticated(text: &str) -> Status {
-    with_reason(
-        Code::Unauthenticated,
-        "UNAUTHENTICATED",
-        text.to_owned(),
-        ErrorDetails::new(),
-    )
+    plain(Code::Unauthenticated, "UNAUTHENTICATED", text.to_owned())
 }
 
 /// Authenticated but not allowed. The text names the required permission.
 pub fn forbidden(text: &str) -> Status {
-    with_reason(
-        Code::PermissionDenied,
-        "PERMISSION_DENIED",
-        text.to_owned(),
-        ErrorDetails::new(),
-    )
+    plain(Code::PermissionDenied, "PERMISSION_DENIED", text.to_owned())
 }
 
 /// Changes since that revision are no longer kept here.
 pub fn compacted(text: String) -> Status {
-    with_reason(Code::OutOfRange, "COMPACTED", text, ErrorDetails::new())
+    plain(Code::OutOfRange, "COMPACTED", text)
 }
 
 /// No host fits.
 pub fn no_capacity(text: String) -> Status {
-    with_reason(
-        Code::ResourceExhausted,
-        "NO_CAPACITY",
-        text,
-        ErrorDetails::new(),
-    )
+    plain(Code::ResourceExhausted, "NO_CAPACITY", text)
 }
 
 /// The caller has reached a per-caller limit.
 pub fn too_many(what: &str) -> Status {
     let text = format!("you hold as many {what} here as one caller may; close some first");
-    let details = ErrorDetails::new();
-    with_reason(Code::ResourceExhausted, "SHARE_USED_UP", text, details)
+    plain(Code::ResourceExhausted, "SHARE_USED_UP", text)
 }
 
 /// The caller has exceeded its rate limit. The details carry the retry delay.
@@ -92,50 +80,37 @@ pub fn too_fast(wait: Duration) -> Status {
 /// It carries no retry delay, so that clients do not wait and guess again by themselves.
 pub fn too_many_attempts(wait: Duration) -> Status {
     let text = format!("too many attempts; try again in {} s", wait.as_secs() + 1);
-    with_reason(
-        Code::ResourceExhausted,
-        "TOO_MANY_ATTEMPTS",
-        text,
-        ErrorDetails::new(),
-    )
+    plain(Code::ResourceExhausted, "TOO_MANY_ATTEMPTS", text)
 }
 
 /// Storage is full.
 pub fn full(text: String) -> Status {
-    with_reason(
-        Code::ResourceExhausted,
-        "STORAGE_FULL",
-        text,
-        ErrorDetails::new(),
-    )
+    plain(Code::ResourceExhausted, "STORAGE_FULL", text)
 }
 
 /// The resource's state does not allow the operation.
 pub fn precondition(reason: &str, text: String) -> Status {
-    with_reason(Code::FailedPrecondition, reason, text, ErrorDetails::new())
+    plain(Code::FailedPrecondition, reason, text)
 }
 
 /// The resource has changed since the caller read it.
 pub fn changed(text: &str) -> Status {
-    let details = ErrorDetails::new();
-    with_reason(Code::Aborted, "RESOURCE_CHANGED", text.to_owned(), details)
+    plain(Code::Aborted, "RESOURCE_CHANGED", text.to_owned())
 }
 
 /// Another client has taken over the stream.
 pub fn taken_over(text: &str) -> Status {
-    let details = ErrorDetails::new();
-    with_reason(Code::Aborted, "TAKEN_OVER", text.to_owned(), details)
+    plain(Code::Aborted, "TAKEN_OVER", text.to_owned())
 }
 
 const MEMBER_REMOVED: &str = "MEMBER_REMOVED";
 
 /// The response to a controller that was removed.
 pub fn member_removed(member: u64) -> Status {
-    with_reason(
+    plain(
         Code::PermissionDenied,
         MEMBER_REMOVED,
         format!("member {member} was removed from this cluster"),
-        ErrorDetails::new(),
     )
 }
 
@@ -147,35 +122,25 @@ pub fn is_member_removed(status: &Status) -> bool {
 
 /// A temporary failure. Retrying is safe.
 pub fn unavailable(cause: &dyn std::error::Error) -> Status {
-    with_reason(
-        Code::Unavailable,
-        "UNAVAILABLE",
-        cause.to_string(),
-        ErrorDetails::new(),
-    )
+    plain(Code::Unavailable, "UNAVAILABLE", cause.to_string())
 }
 
 /// The host could not open a stream to the guest, for the reason that it gave.
 pub fn guest_unreachable(text: String) -> Status {
-    with_reason(
-        Code::Unavailable,
-        "GUEST_UNREACHABLE",
-        text,
-        ErrorDetails::new(),
-    )
+    plain(Code::Unavailable, "GUEST_UNREACHABLE", text)
 }
 
 /// An internal error. The cause is logged and not returned.
 pub fn fault(step: &str, cause: &dyn std::fmt::Display) -> Status {
     tracing::error!("{step}: {cause}");
     let text = format!("{step} failed; the controller's log says why");
-    with_reason(Code::Internal, "FAULT", text, ErrorDetails::new())
+    plain(Code::Internal, "FAULT", text)
 }
 
 /// Why a committed command changed nothing.
 pub fn from_refusal(refusal: &Refusal) -> Status {
     let text = refusal.to_string();
-    let plain = |code, reason| with_reason(code, reason, text.clone(), ErrorDetails::new());
+    let plain = |code, reason| plain(code, reason, text.clone());
     match refusal {
         Refusal::NotFound { kind, reference } => not_found(kind, reference),
         Refusal::Invalid { field, rule } => invalid(field, rule.clone()),

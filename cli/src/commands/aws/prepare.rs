@@ -6,7 +6,7 @@ use nube_present::text::escape;
 use nube_proto::v1::{self, AwsSettings, InstanceKind};
 
 use super::args::{AliasKind, Prepare};
-use crate::commands::App;
+use crate::commands::{App, whoami};
 
 /// Each with the GiB of its size `large`, and the sizes that it has.
 const FAMILIES: [(&str, u64, &[&str]); 7] = [
@@ -35,15 +35,11 @@ async fn current(client: &Client) -> Result<AwsSettings> {
 }
 
 async fn update(client: &Client, settings: AwsSettings) -> Result<AwsSettings> {
-    client
-        .call(
-            "change AWS settings",
-            v1::UpdateAwsSettingsRequest {
-                request_id: client.request_id(),
-                settings: Some(settings),
-            },
-        )
-        .await
+    let request = v1::UpdateAwsSettingsRequest {
+        request_id: client.request_id(),
+        settings: Some(settings),
+    };
+    client.call("change AWS settings", request).await
 }
 
 fn show(app: &App, it: &AwsSettings) -> Result<()> {
@@ -88,16 +84,12 @@ async fn alias_types(client: &Client, types: &[v1::InstanceType]) -> Result<()> 
                 left.push(alias);
                 continue;
             };
-            client
-                .call(
-                    "set alias",
-                    v1::SetInstanceTypeAliasRequest {
-                        request_id: client.request_id(),
-                        alias,
-                        name: found.name.clone(),
-                    },
-                )
-                .await?;
+            let request = v1::SetInstanceTypeAliasRequest {
+                request_id: client.request_id(),
+                alias,
+                name: found.name.clone(),
+            };
+            client.call("set alias", request).await?;
             added += 1;
         }
     }
@@ -129,7 +121,6 @@ async fn newest_image(client: &Client) -> Result<Option<String>> {
 }
 
 pub async fn run(app: &App, args: Prepare) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     client.allow_mutations(2)?;
     let (old, offered) = (
@@ -138,10 +129,7 @@ pub async fn run(app: &App, args: Prepare) -> Result<()> {
             .call("list types", v1::ListInstanceTypesRequest::default())
             .await?,
     );
-    let project = client
-        .call("whoami", v1::WhoAmIRequest {})
-        .await?
-        .project_name;
+    let project = whoami::get(&client).await?.project_name;
     let has_pool = !client
         .call("list pools", v1::ListAddressPoolsRequest::default())
         .await?
@@ -205,7 +193,6 @@ pub async fn alias(
     named: Option<(AliasKind, String)>,
     target: Option<String>,
 ) -> Result<()> {
-    app.output.refuse_csv()?;
     let (client, mut new) = (app.client()?, AwsSettings::default());
     let Some((kind, alias)) = named else {
         return show(app, &current(&client).await?);

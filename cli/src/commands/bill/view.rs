@@ -8,7 +8,7 @@ use nube_proto::v1::{
 };
 
 use crate::commands::bill::args::By;
-use crate::output::table::{Fields, Style, Table, Tone, Value};
+use crate::output::table::{Fields, Style, Tone, Value, lines, render_rows};
 
 pub fn bill(style: Style, bill: &Bill, by: By) -> String {
     let rows = match by {
@@ -46,73 +46,43 @@ pub fn adjusted(total_nanos: i64, adjustment_nanos: i64, currency: &str) -> Stri
 const NOTHING: &str = "nothing was used in this time";
 
 fn by_instance(style: Style, bill: &Bill) -> String {
-    let header = [
-        "NAME",
-        "RESOURCE",
-        ">PRICE",
-        ">USED",
-        "+>MINIMUM",
-        ">AMOUNT",
-        "",
-        "ID",
-        "+KIND",
-    ];
-    let mut table = Table::new(style, &header);
-    for sum in sums(bill, thing) {
-        table.row([
-            sum.last.resource_name.as_str().into(),
-            sum.last.resource.as_str().into(),
-            price(sum.last).into(),
-            used(&sum).into(),
-            minimum(sum.minimum_seconds),
-            style.money(sum.amount_nanos).into(),
-            open(sum.open),
-            sum.last.resource_id.as_str().into(),
-            or_dash(&kind_word(sum.last.kind())).into(),
-        ]);
-    }
-    table.render_or(NOTHING)
+    let rows = sums(bill, thing).into_iter().map(|sum| {
+        Fields::of("NAME", &sum.last.resource_name)
+            .with("RESOURCE", &sum.last.resource)
+            .with(">PRICE", price(sum.last))
+            .with(">USED", used(&sum))
+            .with("+>MINIMUM", minimum(sum.minimum_seconds))
+            .with(">AMOUNT", style.money(sum.amount_nanos))
+            .with("", open(sum.open))
+            .with("ID", &sum.last.resource_id)
+            .with("+KIND", or_dash(&kind_word(sum.last.kind())))
+    });
+    render_rows(style, rows.collect(), NOTHING)
 }
 
 fn by_day(style: Style, bill: &Bill) -> String {
-    let header = ["DAY", ">LINES", ">RUNNING", ">MINIMUM", ">AMOUNT", ""];
-    let mut table = Table::new(style, &header);
-    for sum in sums(bill, |line| line.day.clone()) {
-        table.row([
-            sum.last.day.as_str().into(),
-            sum.lines.to_string().into(),
-            hms(sum.seconds).into(),
-            minimum(sum.minimum_seconds),
-            style.money(sum.amount_nanos).into(),
-            open(sum.open),
-        ]);
-    }
-    table.render_or(NOTHING)
+    let rows = sums(bill, |line| line.day.clone()).into_iter().map(|sum| {
+        Fields::of("DAY", &sum.last.day)
+            .with(">LINES", sum.lines)
+            .with(">RUNNING", hms(sum.seconds))
+            .with(">MINIMUM", minimum(sum.minimum_seconds))
+            .with(">AMOUNT", style.money(sum.amount_nanos))
+            .with("", open(sum.open))
+    });
+    render_rows(style, rows.collect(), NOTHING)
 }
 
 fn by_line(style: Style, bill: &Bill) -> String {
-    let header = [
-        "LINE",
-        "NAME",
-        "+>PRICE",
-        ">USED",
-        "+>MINIMUM",
-        ">AMOUNT",
-        "+",
-    ];
-    let mut table = Table::new(style, &header);
-    for sum in sums(bill, |line| line.id.clone()) {
-        table.row([
-            sum.last.id.as_str().into(),
-            sum.last.resource_name.as_str().into(),
-            price(sum.last).into(),
-            used(&sum).into(),
-            minimum(sum.minimum_seconds),
-            style.money(sum.amount_nanos).into(),
-            open(sum.open),
-        ]);
-    }
-    table.render_or(NOTHING)
+    let rows = sums(bill, |line| line.id.clone()).into_iter().map(|sum| {
+        Fields::of("LINE", &sum.last.id)
+            .with("NAME", &sum.last.resource_name)
+            .with("+>PRICE", price(sum.last))
+            .with(">USED", used(&sum))
+            .with("+>MINIMUM", minimum(sum.minimum_seconds))
+            .with(">AMOUNT", style.money(sum.amount_nanos))
+            .with("+", open(sum.open))
+    });
+    render_rows(style, rows.collect(), NOTHING)
 }
 
 /// Time added by the minimum charge per run.
@@ -213,34 +183,26 @@ fn subject(sum: &Sum<'_>, by: By) -> Vec<String> {
 pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
     let mut text = String::new();
     if let Some(line) = &explanation.line {
-        let mut fields = Fields::default();
-        for (name, value) in explained(line, explanation.price_effective_from_ms) {
-            fields.add(name, value);
-        }
-        text.push_str(&fields.render());
+        let pairs = explained(line, explanation.price_effective_from_ms);
+        text.push_str(&named_lines(&pairs));
         text.push('\n');
     }
-    let header = [
-        ">RUN", "FROM", "TO", ">SECONDS", ">MINIMUM", ">OPENED", ">CLOSED",
-    ];
-    let mut table = Table::new(style, &header);
-    for part in &explanation.parts {
-        table.row([
-            part.run.to_string().into(),
-            time(part.from_ms).into(),
-            time(part.to_ms).into(),
-            part.seconds.to_string().into(),
-            part.minimum_seconds.to_string().into(),
-            format!("#{}", part.start_index).into(),
-            match part.end_index {
-                0 => Value::new("open", Tone::Good),
-                index => format!("#{index}").into(),
-            },
-        ]);
-    }
+    let rows = explanation.parts.iter().map(|part| {
+        let closed = match part.end_index {
+            0 => open(true),
+            index => format!("#{index}").into(),
+        };
+        Fields::of(">RUN", part.run)
+            .with("FROM", time(part.from_ms))
+            .with("TO", time(part.to_ms))
+            .with(">SECONDS", part.seconds)
+            .with(">MINIMUM", part.minimum_seconds)
+            .with(">OPENED", format!("#{}", part.start_index))
+            .with(">CLOSED", closed)
+    });
     let traffic = explanation.line.as_ref().is_some_and(is_traffic);
     if !traffic {
-        text.push_str(&table.render_or("no usage fell on this line"));
+        text += &render_rows(style, rows.collect(), "no usage fell on this line");
         text.push('\n');
     }
     for (n, step) in (1..).zip(&explanation.steps) {
@@ -250,11 +212,7 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
 }
 
 pub fn verification(v: &BillVerification) -> String {
-    let mut fields = Fields::default();
-    for (name, value) in compared(v) {
-        fields.add(name, value);
-    }
-    let mut text = fields.render();
+    let mut text = named_lines(&compared(v));
     for finding in &v.findings {
         text.push_str(&format!("differs: {}\n", escape(finding)));
     }
@@ -262,65 +220,54 @@ pub fn verification(v: &BillVerification) -> String {
     text
 }
 
-pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
-    let header = [
-        "ID", ">RUN", "RESOURCE", "FROM", ">SECONDS", "END", "+TO", "+>OPENED", "+>CLOSED",
-    ];
-    let mut table = Table::new(style, &header);
-    for interval in &usage.intervals {
-        let open = interval.end_index == 0;
-        table.row([
-            interval.resource_id.as_str().into(),
-            interval.run.to_string().into(),
-            interval.resource.as_str().into(),
-            time(interval.started_at_ms).into(),
-            interval.seconds.to_string().into(),
-            match open {
-                true => Value::new("open", Tone::Good),
-                false => or_dash(&interval.end_reason).into(),
-            },
-            time(interval.ended_at_ms).into(),
-            interval.start_index.to_string().into(),
-            interval.end_index.to_string().into(),
-        ]);
+fn named_lines(pairs: &[(&'static str, String)]) -> String {
+    let mut fields = Fields::default();
+    for (name, value) in pairs {
+        fields = fields.with(name, value);
     }
-    let rows = table.render_or("nothing was used yet");
+    lines(fields)
+}
+
+pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
+    let rows = usage.intervals.iter().map(|interval| {
+        let end = match interval.end_index {
+            0 => open(true),
+            _ => or_dash(&interval.end_reason).into(),
+        };
+        Fields::of("ID", &interval.resource_id)
+            .with(">RUN", interval.run)
+            .with("RESOURCE", &interval.resource)
+            .with("FROM", time(interval.started_at_ms))
+            .with(">SECONDS", interval.seconds)
+            .with("END", end)
+            .with("+TO", time(interval.ended_at_ms))
+            .with("+>OPENED", interval.start_index)
+            .with("+>CLOSED", interval.end_index)
+    });
+    let rows = render_rows(style, rows.collect(), "nothing was used yet");
     format!("{rows}\nas of {}\n", time(usage.as_of_ms))
 }
 
 pub fn usage_csv(usage: &ListUsageResponse) -> Vec<Vec<String>> {
-    let header = [
-        "resource_id",
-        "project_id",
-        "run",
-        "resource",
-        "started_at_ms",
-        "start_index",
-        "ended_at_ms",
-        "end_index",
-        "end_reason",
-        "seconds",
-        "size_mib",
-    ];
-    let row = |i: &UsageInterval| {
-        vec![
-            i.resource_id.clone(),
-            i.project_id.clone(),
-            i.run.to_string(),
-            i.resource.clone(),
-            i.started_at_ms.to_string(),
-            i.start_index.to_string(),
-            i.ended_at_ms.to_string(),
-            i.end_index.to_string(),
-            i.end_reason.clone(),
-            i.seconds.to_string(),
-            i.size_mib.to_string(),
+    let columns = |it: &UsageInterval| {
+        [
+            ("resource_id", it.resource_id.clone()),
+            ("project_id", it.project_id.clone()),
+            ("run", it.run.to_string()),
+            ("resource", it.resource.clone()),
+            ("started_at_ms", it.started_at_ms.to_string()),
+            ("start_index", it.start_index.to_string()),
+            ("ended_at_ms", it.ended_at_ms.to_string()),
+            ("end_index", it.end_index.to_string()),
+            ("end_reason", it.end_reason.clone()),
+            ("seconds", it.seconds.to_string()),
+            ("size_mib", it.size_mib.to_string()),
         ]
     };
-    let header = header.map(str::to_owned).to_vec();
-    std::iter::once(header)
-        .chain(usage.intervals.iter().map(row))
-        .collect()
+    let header = columns(&UsageInterval::default()).map(|(name, _)| name.to_owned());
+    let row = |it: &UsageInterval| columns(it).map(|(_, value)| value);
+    let rows = std::iter::once(header).chain(usage.intervals.iter().map(row));
+    rows.map(Vec::from).collect()
 }
 
 #[cfg(test)]

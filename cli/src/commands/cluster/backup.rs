@@ -13,7 +13,7 @@ use tonic::Streaming;
 
 use super::App;
 use crate::commands::cluster::args::Backup;
-use crate::output::table::Fields;
+use crate::output::table::{Fields, lines};
 
 type Fresh = Writer<BufWriter<tempfile::NamedTempFile>>;
 
@@ -110,17 +110,16 @@ fn exists(path: &Path) -> Error {
 }
 
 fn view(path: &Path, header: &BackupHeader) -> String {
-    let mut fields = Fields::default();
-    fields.add("file", path.display().to_string());
-    fields.add("cluster", &header.cluster_id);
-    fields.add("index", header.index.to_string());
-    fields.add("time", time(header.time_ms));
-    fields.add("state hash", &header.state_hash);
-    fields.add("size", format!("{} bytes", header.size_bytes));
-    fields.add("sha256", &header.sha256);
+    let fields = Fields::of("file", path.display())
+        .with("cluster", &header.cluster_id)
+        .with("index", header.index)
+        .with("time", time(header.time_ms))
+        .with("state hash", &header.state_hash)
+        .with("size", format!("{} bytes", header.size_bytes))
+        .with("sha256", &header.sha256);
     format!(
         "{}Also back up a controller's `cluster.secret`, separately: a restore needs both.\n",
-        fields.render()
+        lines(fields)
     )
 }
 

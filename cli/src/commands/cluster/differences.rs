@@ -86,7 +86,7 @@ fn advice(it: &Difference) -> (String, Vec<String>) {
 
 pub async fn adopt(app: &App, held: Held, name: Option<String>, file_system: bool) -> Result<()> {
     let client = app.client()?;
-    let say = escape(&format!("adopted {} on {}", held.id, held.node)) + "\n";
+    let text = format!("adopted {} on {}", held.id, held.node);
     let request = AdoptDiskRequest {
         request_id: client.request_id(),
         node: held.node,
@@ -95,7 +95,7 @@ pub async fn adopt(app: &App, held: Held, name: Option<String>, file_system: boo
         file_system,
     };
     let done = client.call("adopt", request).await?;
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &text)
 }
 
 pub async fn discard(app: &App, held: Held, confirm: Confirm) -> Result<()> {
@@ -111,6 +111,5 @@ pub async fn discard(app: &App, held: Held, confirm: Confirm) -> Result<()> {
     // Until then, the host takes no instance and none can be adopted on it.
     let mut waiter = Waiter::new(CLEANUP);
     while node::get(&client, held.node.clone()).await?.evictions > 0 && waiter.again().await {}
-    let say = escape(&format!("discarded {what}")) + "\n";
-    app.output.message(&done, |_| say)
+    app.output.line(&done, &format!("discarded {what}"))
 }

@@ -144,11 +144,7 @@ fn data_dirs(dir: &Path, cluster: Option<&LocalCluster>) -> Vec<(String, PathBuf
     // One disk is measured once, however many controllers share it.
     let mut seen = Vec::new();
     let mut dirs = Vec::new();
-    for name in cluster
-        .controller_names(dir)
-        .into_iter()
-        .chain(cluster.node_names())
-    {
+    for name in cluster.process_names(dir) {
         let path = dir.join(&name).join("data");
         let Ok(stat) = rustix::fs::stat(&path) else {
             continue;

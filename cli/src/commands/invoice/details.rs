@@ -3,7 +3,7 @@
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_present::invoice::lacking_by_default;
-use nube_present::text::{escape, money, percent};
+use nube_present::text::{money, percent};
 use nube_proto::v1::{
     BillingDetails, GetBillingDetailsRequest, Party, Seller, SetBuyerRequest,
     SetExchangeRateRequest, SetNextInvoiceNumberRequest, SetSellerRequest, SetVatRateRequest,
@@ -13,7 +13,7 @@ use nube_proto::v1::{
 use crate::commands::App;
 use crate::commands::invoice::args;
 use crate::output::progress::warn;
-use crate::output::table::Fields;
+use crate::output::table::{Fields, lines};
 
 const PAYMENT_DAYS: u32 = 14;
 
@@ -110,7 +110,7 @@ pub async fn exchange_rate(
     let details = client.call("exchange rate", request).await?;
     let (rate, currency) = (money(rate_nanos, 2), &details.tax_currency);
     let text = format!("the rate of {month} is {rate} {currency}");
-    app.output.message(&details, |_| escape(&text))
+    app.output.line(&details, &text)
 }
 
 pub async fn next_number(app: &App, client: &Client, number: Option<String>) -> Result<()> {
@@ -129,7 +129,7 @@ pub async fn next_number(app: &App, client: &Client, number: Option<String>) -> 
         }
         (number, false) => format!("the next invoice is {number}"),
     };
-    app.output.message(&details, |_| escape(&text))
+    app.output.line(&details, &text)
 }
 
 pub async fn vat(app: &App, client: &Client, basis_points: Option<u32>) -> Result<()> {
@@ -141,50 +141,43 @@ pub async fn vat(app: &App, client: &Client, basis_points: Option<u32>) -> Resul
     app.output.message(&details, |_| view(&details))
 }
 
-fn add_party(fields: &mut Fields, role: &'static str, party: Option<&Party>) {
+fn with_party(fields: Fields, role: &'static str, party: Option<&Party>) -> Fields {
     let Some(party) = party else {
-        return fields.add(
-            role,
-            format!("not set; see `cloudctl invoice {role} --help`"),
-        );
+        let hint = format!("not set; see `cloudctl invoice {role} --help`");
+        return fields.with(role, hint);
     };
-    fields.add(role, &party.name);
-    fields.add("", &party.street);
     let place = format!("{} {} {}", party.postal_code, party.city, party.country);
-    for line in [
-        place.trim(),
-        &party.vat_id,
-        &party.registration,
-        &party.email,
-        &party.phone,
-        &party.endpoint,
-    ] {
-        fields.add("", line);
-    }
+    fields
+        .with(role, &party.name)
+        .with("", &party.street)
+        .with("", place.trim())
+        .with("", &party.vat_id)
+        .with("", &party.registration)
+        .with("", &party.email)
+        .with("", &party.phone)
+        .with("", &party.endpoint)
 }
 
 fn view(details: &BillingDetails) -> String {
-    let (mut fields, seller) = (Fields::default(), details.seller.as_ref());
-    add_party(
-        &mut fields,
-        "seller",
-        seller.and_then(|it| it.party.as_ref()),
-    );
+    let seller = details.seller.as_ref();
+    let party = seller.and_then(|it| it.party.as_ref());
+    let mut fields = with_party(Fields::default(), "seller", party);
     if let Some(seller) = seller {
-        fields.add("standard VAT", percent(seller.vat_basis_points));
-        fields.add("payment", format!("within {} days", seller.payment_days));
-        fields.add("", &seller.payment_terms);
-        fields.add("", &seller.iban);
+        fields = fields
+            .with("standard VAT", percent(seller.vat_basis_points))
+            .with("payment", format!("within {} days", seller.payment_days))
+            .with("", &seller.payment_terms)
+            .with("", &seller.iban);
     }
-    add_party(&mut fields, "buyer", details.buyer.as_ref());
+    fields = with_party(fields, "buyer", details.buyer.as_ref());
     let vat = match details.vat_category() {
         VatCategory::Standard => percent(details.vat_basis_points),
         VatCategory::ReverseCharge => "reverse charge".to_owned(),
         VatCategory::NotSubject | VatCategory::Unspecified => "none".to_owned(),
     };
-    fields.add("buyer's VAT", vat);
+    fields = fields.with("buyer's VAT", vat);
     if let Some(pending) = &details.pending_buyer {
-        add_party(&mut fields, "awaits approval", Some(pending));
+        fields = with_party(fields, "awaits approval", Some(pending));
     }
     if !details.tax_currency.is_empty() {
         let rate = match details.exchange_rate_nanos {
@@ -192,7 +185,7 @@ fn view(details: &BillingDetails) -> String {
             nanos => money(nanos, 2),
         };
         let (month, currency) = (&details.open_month, &details.tax_currency);
-        fields.add("exchange rate", format!("{currency} in {month}: {rate}"));
+        fields = fields.with("exchange rate", format!("{currency} in {month}: {rate}"));
     }
-    fields.render()
+    lines(fields)
 }

@@ -114,7 +114,6 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 pub async fn run(app: &App, args: SshConfig) -> Result<()> {
-    app.output.refuse_csv()?;
     let (locations, domain) = (app.locations()?, &args.domain);
     let dir = locations.config_dir().join("ssh").join(domain);
     let hosts = dir.join("hosts");

@@ -102,6 +102,11 @@ impl LocalCluster {
             .collect()
     }
 
+    /// The controllers, then the nodes.
+    pub fn process_names(&self, dir: &Path) -> Vec<String> {
+        [self.controller_names(dir), self.node_names()].concat()
+    }
+
     /// `controller-1`, `controller-2`, … and those that have joined since with their data
     /// in this directory, but none that was removed from the cluster.
     pub fn controller_names(&self, dir: &Path) -> Vec<String> {

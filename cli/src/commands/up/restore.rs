@@ -19,7 +19,7 @@ use crate::commands::App;
 use crate::commands::cluster::args::Restore;
 use crate::commands::cluster::differences;
 use crate::output::progress::{Progress, Track};
-use crate::output::table::Fields;
+use crate::output::table::{Fields, lines};
 
 /// Staging directory of `cloud-controller restore`.
 const STAGING: &str = "restoring";
@@ -90,7 +90,6 @@ pub fn refuse_half(dir: &Path) -> Result<()> {
 }
 
 pub async fn run(app: &App, args: Restore) -> Result<()> {
-    app.output.refuse_csv()?;
     layout::keep_private();
     let dir = app.cloud_dir()?;
     let program = binary("cloud-controller")?;
@@ -229,17 +228,14 @@ fn print_result(
         "billing_note": restored.billing_note,
     });
     let view = |_| {
-        let mut fields = Fields::default();
-        fields.add("cluster", &restored.cluster_id);
-        fields.add("was", &shown.cluster_id);
-        fields.add("index", restored.index.to_string());
-        fields.add("state hash", &restored.state_hash);
+        let mut fields = Fields::of("cluster", &restored.cluster_id)
+            .with("was", &shown.cluster_id)
+            .with("index", restored.index)
+            .with("state hash", &restored.state_hash);
         if let Some(aside) = &restored.aside {
-            fields.add("put aside", aside.display().to_string());
+            fields = fields.with("put aside", aside.display());
         }
-        if !foreign.is_empty() {
-            fields.add("hosts to join", foreign.join(", "));
-        }
+        fields = fields.with("hosts to join", foreign.join(", "));
         let images = dir.join("images");
         let missing = match images.exists() {
             true => String::new(),
@@ -252,7 +248,7 @@ fn print_result(
         let up = format!("Start it: cloudctl --dir {} up\n", dir.display());
         let keys = keys_text(&restored.sleeping_keys);
         let billing = &restored.billing_note;
-        format!("{}{missing}{keys}{billing}\n{up}", fields.render())
+        format!("{}{missing}{keys}{billing}\n{up}", lines(fields))
     };
     app.output.value(&answer, view)
 }

@@ -117,14 +117,10 @@ impl Guest {
     /// Mail filters open links, so only a POST uses one up.
     async fn link(&self) -> Result<Response> {
         let (client, token) = (self.client()?, self.query.get("token"));
-        let link = client
-            .call(
-                "open link",
-                GetLinkRequest {
-                    token: token.into(),
-                },
-            )
-            .await?;
+        let request = GetLinkRequest {
+            token: token.into(),
+        };
+        let link = client.call("open link", request).await?;
         let mut error = None;
         if self.request.method == Method::POST {
             let request = AcceptLinkRequest {
@@ -151,16 +147,10 @@ impl Guest {
         if self.request.method != Method::POST {
             return Ok(self.show(Step::Reset, "/", None).await);
         }
-        let error = self
-            .client()?
-            .call(
-                "reset",
-                RequestResetRequest {
-                    email: self.form.get("_email").into(),
-                },
-            )
-            .await
-            .err();
+        let request = RequestResetRequest {
+            email: self.form.get("_email").into(),
+        };
+        let error = self.client()?.call("reset", request).await.err();
         Ok(self
             .show(
                 if error.is_some() {
@@ -175,10 +165,8 @@ impl Guest {
     }
 
     async fn begin(&self) -> Result<Response> {
-        let begun = self
-            .client()?
-            .call("log in", BeginProviderLoginRequest {})
-            .await?;
+        let request = BeginProviderLoginRequest {};
+        let begun = self.client()?.call("log in", request).await?;
         let next: String = self.query.get("next").chars().take(300).collect();
         let kept = format!("attempt={}&next={}", begun.attempt, segment(&next));
         Ok((

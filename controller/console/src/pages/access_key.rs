@@ -11,12 +11,13 @@ use nube_proto::v1::{
 
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone};
 use crate::visit::{Role, Visit};
 
 const PATH: &str = "/access-keys";
-pub const ROLES: [(AccessRole, &str); 4] = [
+const ROLES: [(AccessRole, &str); 4] = [
     (AccessRole::Viewer, "Reads the project"),
     (AccessRole::Member, "Also creates and deletes resources"),
     (AccessRole::Admin, "Also manages roles, keys and the budget"),
@@ -28,7 +29,7 @@ pub const ROLES: [(AccessRole, &str); 4] = [
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list),
+        Route::page(PATH, list).menu(Menu::Account, 30, "Access keys"),
         Route::action("/access-keys/{id}/rotate", rotate_form, rotate),
         Route::action("/access-keys/create", create_form, create),
         Route::action("/access-keys/{id}/delete", delete_form, delete),
@@ -50,19 +51,13 @@ async fn list(visit: Visit) -> Result<Page> {
             Button::new(label, format!("{PATH}/{}/delete", segment(&key.id))),
         ]
     };
-    let create = Button::new("Create a key", "/access-keys/create").primary();
+    let create = Button::new("Create a key", "/access-keys/create");
     let next = "Create a key for each program or person, so that you can revoke one at a time.";
     let table = Table::with_actions("Access keys", &list.access_keys, delete)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No access keys yet",
-            next,
-            Some(create.clone()),
-        ));
+        .paged(&visit, &list.next_page_token);
     let page = Page::new("Access keys")
         .summary("Keys for this console, `cloudctl` and the API.")
-        .button(create)
-        .card(Card::untitled().with(table))
+        .list(table, create, "No access keys yet", next)
         .command(Command::new("access-key list"));
     Ok(match visit.has(Role::Operator) {
         true => page.watch_cluster(&["access_key"]),
@@ -86,31 +81,43 @@ pub fn lifetime_seconds(visit: &Visit) -> Result<u64> {
 pub fn secret(key: &AccessKey, token: &str) -> Card {
     let warning = "Copy this token now, and keep it secret. It is not shown again.";
     Card::new("Access key")
-        .with(Part::note(Tone::Warning, warning))
+        .note(Tone::Warning, warning)
         .with(Part::code("Token", token))
         .with(key.details())
 }
 
-async fn create_form(visit: Visit) -> Result<Form> {
-    let is_operator = visit.has(Role::Operator);
+fn show_new(key: &AccessKey, token: &str) -> Done {
+    let page = Page::new("New access key").parent("Access keys", PATH);
+    Done::show(page.card(secret(key, token)))
+}
+
+pub fn role_field(with_operator: bool) -> Field {
     let offered = ROLES
         .iter()
-        .filter(|it| is_operator || it.0 != AccessRole::Operator);
-    let roles = Field::new(Control::Radios, "role", "Role")
+        .filter(|it| with_operator || it.0 != AccessRole::Operator);
+    Field::new(Control::Radios, "role", "Role")
         .choices(offered.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
+}
+
+pub fn chosen_role(visit: &Visit) -> Result<AccessRole> {
+    let mut roles = ROLES.iter().map(|it| it.0);
+    let chosen = roles.find(|it| role(*it) == visit.get("role"));
+    chosen.ok_or_else(|| Error::invalid("role", "Choose a role."))
+}
+
+async fn create_form(visit: Visit) -> Result<Form> {
+    let is_operator = visit.has(Role::Operator);
+    let roles = role_field(is_operator)
         .help("At most the role of the key's owner.")
         .flag("--role");
-    let mut form = Form::new(
-        "Create an access key",
-        "Create key",
-        Command::new("access-key create"),
-    )
-    .summary(if visit.who.access_key_id.is_empty() {
+    let summary = if visit.who.access_key_id.is_empty() {
         "The token is shown once."
     } else {
         "The token is shown once. Deleting the key that you logged in with revokes this one too."
-    })
-    .parent("Access keys", PATH);
+    };
+    let mut form = Form::new("Create an access key", "Create key", "access-key create")
+        .summary(summary)
+        .parent("Access keys", PATH);
     if visit.has(Role::ClusterAdmin) {
         let principal = Field::text("principal", "Owner").flag("--principal");
         form = form.field(
@@ -124,14 +131,12 @@ async fn create_form(visit: Visit) -> Result<Form> {
     }
     if is_operator {
         let label = "For the cluster instead of this project";
-        form = form.field(Field::new(Control::Checkbox, "cluster", label).flag("--cluster"));
+        form = form.field(Field::checkbox("cluster", label).flag("--cluster"));
     }
     Ok(form.field(roles).field(lifetime_field()))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
-    let chosen = ROLES.iter().find(|it| role(it.0) == visit.get("role"));
-    let chosen = chosen.ok_or_else(|| Error::invalid("role", "Choose a role."))?;
     let request = CreateAccessKeyRequest {
         request_id: visit.request_id(),
         principal: visit.get("principal"),
@@ -139,16 +144,11 @@ async fn create(visit: Visit) -> Result<Done> {
             true => String::new(),
             false => visit.who.project_id.clone(),
         },
-        role: chosen.0.into(),
+        role: chosen_role(&visit)?.into(),
         ttl_seconds: lifetime_seconds(&visit)?,
     };
     let made = visit.client.call("create access key", request).await?;
-    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
-    Ok(Done::show(
-        Page::new("New access key")
-            .parent("Access keys", PATH)
-            .card(card),
-    ))
+    Ok(show_new(&made.access_key.unwrap_or_default(), &made.token))
 }
 
 async fn get(visit: &Visit) -> Result<AccessKey> {
@@ -173,7 +173,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
     Ok(Form::new(format!("Delete {id}"), "Delete key", command)
         .summary(format!("It belongs to {}.", key.principal_name))
         .parent("Access keys", PATH)
-        .note(Part::note(Tone::Warning, loss))
+        .warning(loss)
         .danger())
 }
 
@@ -194,9 +194,7 @@ async fn rotate_form(visit: Visit) -> Result<Form> {
         "Rotate key",
         Command::new("access-key rotate").argument(&id),
     );
-    Ok(form
-        .parent("Access keys", PATH)
-        .note(Part::note(Tone::Warning, loss)))
+    Ok(form.parent("Access keys", PATH).warning(loss))
 }
 
 async fn rotate(visit: Visit) -> Result<Done> {
@@ -205,10 +203,5 @@ async fn rotate(visit: Visit) -> Result<Done> {
         access_key: visit.parameter("id"),
     };
     let made = visit.client.call("rotate access key", request).await?;
-    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
-    Ok(Done::show(
-        Page::new("New access key")
-            .parent("Access keys", PATH)
-            .card(card),
-    ))
+    Ok(show_new(&made.access_key.unwrap_or_default(), &made.token))
 }

@@ -24,10 +24,8 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn get(visit: &Visit) -> Result<LoginSettings> {
-    visit
-        .client
-        .call("show login", GetLoginSettingsRequest {})
-        .await
+    let request = GetLoginSettingsRequest {};
+    visit.client.call("show login", request).await
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -132,7 +130,7 @@ async fn change(visit: Visit, totp: Option<bool>) -> Result<Done> {
     let warning =
         "Keep these codes in a safe place. Each replaces the app once. They are not shown again.";
     let card = Card::untitled()
-        .with(Part::note(Tone::Warning, warning))
+        .note(Tone::Warning, warning)
         .with(Part::code("Recovery codes", codes.join("\n")));
     Ok(Done::show(
         Page::new("Recovery codes")
@@ -148,21 +146,16 @@ async fn terminal_form(visit: Visit) -> Result<Form> {
     let code = Field::new(Control::Password, "code", "Code from your terminal").required();
     Ok(Form::new("Log in a terminal", "Log it in", Command::none())
         .parent("Your account", PATH)
-        .note(Part::note(Tone::Warning, warning))
+        .warning(warning)
         .field(code))
 }
 
 async fn approve(visit: Visit) -> Result<Done> {
-    visit
-        .client
-        .call(
-            "log in",
-            ApproveTerminalRequest {
-                request_id: visit.request_id(),
-                code: visit.get("code"),
-            },
-        )
-        .await?;
+    let request = ApproveTerminalRequest {
+        request_id: visit.request_id(),
+        code: visit.get("code"),
+    };
+    visit.client.call("log in", request).await?;
     Ok(Done::go(
         PATH,
         "The terminal with this code logs in now. If it keeps waiting, enter the code again.",

@@ -9,14 +9,17 @@ use nube_proto::v1::{
 use super::{choice, label, price};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table, Tone};
+use crate::sitemap::Menu;
+use crate::view::{Button, Command, Field, Form, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
 const LIST: &str = "/addresses";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 70, "Addresses")
+            .shows("address"),
         Route::action("/addresses/create", allocate_form, allocate),
         Route::action("/addresses/{id}/associate", associate_form, associate),
         Route::action(
@@ -38,22 +41,14 @@ async fn get(visit: &Visit) -> Result<Address> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListAddressesRequest::default();
     let list = visit.list("list addresses", request).await?;
-    let allocate = visit
-        .button(Role::Member, "Allocate an address", "/addresses/create")
-        .primary();
+    let allocate = visit.button(Role::Member, "Allocate an address", "/addresses/create");
     let next =
         "Allocate an address, so that the internet can reach an instance or a load balancer.";
     let table = Table::with_actions("Addresses", &list.addresses, |it| actions(&visit, it))
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No addresses yet",
-            next,
-            Some(allocate.clone()),
-        ));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new("Addresses")
         .summary("Public IPv4 addresses. Each is billed until you release it.")
-        .button(allocate)
-        .card(Card::untitled().with(table))
+        .list(table, allocate, "No addresses yet", next)
         .command(Command::new("address list"))
         .watch(&["address", "instance", "load_balancer"]))
 }
@@ -98,7 +93,7 @@ async fn allocate_form(visit: Visit) -> Result<Form> {
     Ok(Form::new(
         "Allocate an address",
         "Allocate address",
-        Command::new("address allocate"),
+        "address allocate",
     )
     .summary("It is billed until you release it, even while it is unused.")
     .parent("Addresses", LIST)
@@ -117,12 +112,7 @@ async fn allocate(visit: Visit) -> Result<Done> {
 }
 
 async fn associate_form(visit: Visit) -> Result<Form> {
-    let take = Field::new(
-        Control::Checkbox,
-        "move",
-        "Move it if another instance has it",
-    )
-    .flag("--move");
+    let take = Field::checkbox("move", "Move it if another instance has it").flag("--move");
     Ok(form(&visit, "Associate", "address associate")
         .await?
         .summary("The instance sends and receives with it. Its security groups still apply.")
@@ -148,7 +138,7 @@ async fn disassociate_form(visit: Visit) -> Result<Form> {
     let warning =
         "The address no longer reaches its instance. It stays allocated, and is still billed.";
     let form = form(&visit, "Disassociate", "address disassociate").await?;
-    Ok(form.note(Part::note(Tone::Warning, warning)))
+    Ok(form.warning(warning))
 }
 
 async fn disassociate(visit: Visit) -> Result<Done> {
@@ -164,7 +154,7 @@ async fn release_form(visit: Visit) -> Result<Form> {
     let warning = "You lose the address, and another project may get it. Remove it from your \
         DNS records first.";
     let form = form(&visit, "Release", "address release").await?;
-    Ok(form.note(Part::note(Tone::Warning, warning)).danger())
+    Ok(form.warning(warning).danger())
 }
 
 async fn release(visit: Visit) -> Result<Done> {

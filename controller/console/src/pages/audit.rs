@@ -4,12 +4,13 @@ use nube_client::error::Result;
 use nube_proto::v1::{Event, ListEventsRequest};
 
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::with_query;
 use crate::view::{Card, Choice, Command, Field, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/audit", list)]
+    vec![Route::page("/audit", list).menu(Menu::Account, 40, "Audit")]
 }
 
 pub fn table(events: &[Event]) -> Table {
@@ -68,7 +69,7 @@ async fn list(visit: Visit) -> Result<Page> {
     card = match list.next_page_token.is_empty() {
         true => {
             let next = "Every change is recorded here. Filters must match exactly.";
-            card.with(table.or(Part::empty("No events", next, None)))
+            card.with(table.or_empty("No events", next, None))
         }
         false => card.with(table),
     };

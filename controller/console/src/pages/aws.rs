@@ -6,6 +6,7 @@ use nube_proto::v1::{AwsSettings, GetAwsSettingsRequest, UpdateAwsSettingsReques
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
 
@@ -14,17 +15,15 @@ const KINDS: [&str; 3] = ["zone", "owner", "image"];
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/aws", show),
+        Route::page("/aws", show).menu(Menu::Cluster, 40, TITLE),
         Route::action("/aws/alias", alias_form, alias),
     ]
 }
 
 async fn show(visit: Visit) -> Result<Page> {
     require_operator(&visit).await?;
-    let it = visit
-        .client
-        .call("show AWS settings", GetAwsSettingsRequest {})
-        .await?;
+    let request = GetAwsSettingsRequest {};
+    let it = visit.client.call("show AWS settings", request).await?;
     let rows = KINDS
         .into_iter()
         .zip([it.zones, it.owners, it.images])

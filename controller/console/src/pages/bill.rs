@@ -14,6 +14,7 @@ use nube_proto::v1::{
 };
 
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::{segment, with_query};
 use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile, Tone, Value};
 use crate::visit::Visit;
@@ -23,7 +24,7 @@ const LISTED_NANOS_MIN: i64 = 100_000;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/bill", show),
+        Route::page("/bill", show).menu(Menu::Account, 10, "Bill"),
         Route::page("/bill/lines/{id}", explain),
         Route::page("/bill/verify", verify),
     ]
@@ -209,7 +210,7 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     let table = Table::new("Lines of the bill", &headings)
         .rows(shown.iter().map(row))
         .paged(visit, &next)
-        .or(Part::empty("Nothing was used in this month", advice, None));
+        .or_empty("Nothing was used in this month", advice, None);
     let card = match [instance, resource].concat().as_str() {
         "" => Card::new("Lines"),
         id => {
@@ -273,7 +274,7 @@ async fn verify(visit: Visit) -> Result<Page> {
         ),
     };
     let findings = verdict.findings.iter().map(|it| Part::note(Tone::Bad, it));
-    let card = findings.fold(Card::untitled().with(Part::note(tone, text)), Card::with);
+    let card = findings.fold(Card::untitled().note(tone, text), Card::with);
     Ok(Page::new("Verification")
         .summary(
             "Nube replayed its log, computed the usage again, and compared it with the ledger.",

@@ -47,7 +47,7 @@ pub fn spending(budget: &Budget) -> Card {
             };
             Card::new("Spending")
                 .button(Button::new("How to pay", "/bill/payment"))
-                .with(Part::note(Tone::Bad, text))
+                .note(Tone::Bad, text)
         }
     };
     // Rounded to the four decimals of hourly prices, because storage adds many more.
@@ -166,26 +166,24 @@ async fn set_form(visit: Visit) -> Result<Form> {
         .help("One percentage. Disks are kept. Leave it empty for no limit.")
         .initially(limit(BudgetAction::Stop))
         .flag("--stop");
-    Ok(
-        Form::new("Set the budget", "Set budget", Command::new("budget set"))
-            .summary("A threshold that this month has already reached acts at once.")
-            .parent("Budget", PATH)
-            .field(amount)
-            .field(warn)
-            .field(refuse)
-            .field(stop)
-            .field(Field::new(Control::Hidden, "etag", "").initially(&budget.etag))
-            .preview(Part::facts([
-                (
-                    "Spent so far",
-                    cost(budget.spent_nanos, &budget.currency).into(),
-                ),
-                (
-                    "Forecast",
-                    cost(budget.forecast_nanos, &budget.currency).into(),
-                ),
-            ])),
-    )
+    Ok(Form::new("Set the budget", "Set budget", "budget set")
+        .summary("A threshold that this month has already reached acts at once.")
+        .parent("Budget", PATH)
+        .field(amount)
+        .field(warn)
+        .field(refuse)
+        .field(stop)
+        .field(Field::new(Control::Hidden, "etag", "").initially(&budget.etag))
+        .preview(Part::facts([
+            (
+                "Spent so far",
+                cost(budget.spent_nanos, &budget.currency).into(),
+            ),
+            (
+                "Forecast",
+                cost(budget.forecast_nanos, &budget.currency).into(),
+            ),
+        ])))
 }
 
 async fn set(visit: Visit) -> Result<Done> {
@@ -218,14 +216,12 @@ async fn set(visit: Visit) -> Result<Done> {
 
 async fn delete_form(_: Visit) -> Result<Form> {
     let loss = "Its warnings and spending limits are removed too.";
-    Ok(Form::new(
-        "Remove the budget",
-        "Remove budget",
-        Command::new("budget delete"),
+    Ok(
+        Form::new("Remove the budget", "Remove budget", "budget delete")
+            .parent("Budget", PATH)
+            .warning(loss)
+            .danger(),
     )
-    .parent("Budget", PATH)
-    .note(Part::note(Tone::Warning, loss))
-    .danger())
 }
 
 async fn delete(visit: Visit) -> Result<Done> {

@@ -10,11 +10,12 @@ use nube_report::survey;
 
 use super::health::with_advice;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Command, Page, Part, Table, Tile, Tone, Value};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/controllers", show)]
+    vec![Route::page("/controllers", show).menu(Menu::Cluster, 20, "Controllers")]
 }
 
 /// Gets the API's refusal for a tenant, on operator pages whose own calls would not.

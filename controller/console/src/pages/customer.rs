@@ -16,6 +16,7 @@ use super::controller::require_operator;
 use super::{member, party, sales};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{
     Button, Card, Command, Control, Field, Form, Page, Part, Table, Tile, Tone, Value,
 };
@@ -46,8 +47,8 @@ pub fn routes() -> Vec<Route> {
         ("/customer/reject", Change::Approved(false)),
     ];
     let mut all = vec![
-        Route::page(LIST, list),
-        Route::page(ONE, show),
+        Route::page(LIST, list).menu(Menu::Business, 10, "Customers"),
+        Route::page(ONE, show).shows_project("customer"),
         Route::action("/customers/invite", invite_form, invite),
     ];
     all.extend(changes.map(|(path, it)| Route::variant(path, it, (change_form, change))));
@@ -56,17 +57,12 @@ pub fn routes() -> Vec<Route> {
 
 /// All of them for an empty id.
 pub async fn accounts(visit: &Visit, project_id: &str) -> Result<ListAccountsResponse> {
-    visit
-        .client
-        .all(
-            "list customers",
-            ListAccountsRequest {
-                project_id: project_id.to_owned(),
-                all_projects: true,
-                ..Default::default()
-            },
-        )
-        .await
+    let request = ListAccountsRequest {
+        project_id: project_id.to_owned(),
+        all_projects: true,
+        ..Default::default()
+    };
+    visit.client.all("list customers", request).await
 }
 
 pub fn totals(list: &ListAccountsResponse) -> Part {
@@ -134,10 +130,7 @@ async fn show(visit: Visit) -> Result<Page> {
         }))
         .with(totals(&list));
     if !it.suspension.is_empty() {
-        funds = funds.with(Part::note(
-            Tone::Bad,
-            format!("Suspended: {}", it.suspension),
-        ));
+        funds = funds.note(Tone::Bad, format!("Suspended: {}", it.suspension));
     }
     let mut page = Page::new(&it.project_name)
         .parent("Customers", LIST)
@@ -173,20 +166,16 @@ async fn show(visit: Visit) -> Result<Page> {
 
 async fn invite_form(visit: Visit) -> Result<Form> {
     require_operator(&visit).await?;
-    Ok(
-        Form::new("Invite a customer", "Invite", Command::new("invite"))
-            .summary(
-                "The customer gets a new project with the default quota, and becomes its admin.",
-            )
-            .parent("Customers", LIST)
-            .field(member::email_field())
-            .field(
-                Field::text("name", "Name of the project")
-                    .required()
-                    .example("acme")
-                    .flag("--new-project"),
-            ),
-    )
+    Ok(Form::new("Invite a customer", "Invite", "invite")
+        .summary("The customer gets a new project with the default quota, and becomes its admin.")
+        .parent("Customers", LIST)
+        .field(member::email_field())
+        .field(
+            Field::text("name", "Name of the project")
+                .required()
+                .example("acme")
+                .flag("--new-project"),
+        ))
 }
 
 async fn invite(visit: Visit) -> Result<Done> {
@@ -224,7 +213,7 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     };
     Ok(match change {
         Change::Credit => form("Add credit", Command::new("credit add"), "A payment includes VAT. Future invoices use the credit.").field(amount())
-            .field(Field::new(Control::Checkbox, "granted", "It is a gift, not a payment").flag("--granted")).field(Field::text("note", "Note").flag("--note")),
+            .field(Field::checkbox("granted", "It is a gift, not a payment").flag("--granted")).field(Field::text("note", "Note").flag("--note")),
         Change::Charge => form("Add a charge", Command::new("invoice charge"), "It appears on this month's invoice, plus VAT. The same description replaces a charge, and the amount 0 removes it.").field(amount())
             .field(Field::text("description", "Description").required().example("Setup").argument()),
         Change::Prepaid(true) => form("Require prepayment", Command::new("credit prepaid on"), "Instances stop when the balance reaches zero, so add credit first."),
@@ -264,42 +253,29 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
             let Nanos(amount_nanos) = visit
                 .parse("amount_nanos", Nanos::parse)?
                 .ok_or_else(required)?;
-            let currency = client
-                .call(
-                    "charge",
-                    SetChargeRequest {
-                        request_id,
-                        amount_nanos,
-                        description: visit.get("description"),
-                    },
-                )
-                .await?
-                .currency;
+            let request = SetChargeRequest {
+                request_id,
+                amount_nanos,
+                description: visit.get("description"),
+            };
+            let currency = client.call("charge", request).await?.currency;
             notice = format!("The charge is {} {currency}.", money(amount_nanos, 2));
         }
-        Change::Prepaid(prepaid) => drop(
-            client
-                .call(
-                    "prepayment",
-                    SetPrepaidRequest {
-                        request_id,
-                        prepaid,
-                    },
-                )
-                .await?,
-        ),
-        Change::Suspended(it) => drop(
-            client
-                .call(
-                    "suspend",
-                    SetSuspendedRequest {
-                        request_id,
-                        suspended: Some(it),
-                        reason: visit.get("reason"),
-                    },
-                )
-                .await?,
-        ),
+        Change::Prepaid(prepaid) => {
+            let request = SetPrepaidRequest {
+                request_id,
+                prepaid,
+            };
+            client.call("prepayment", request).await?;
+        }
+        Change::Suspended(it) => {
+            let request = SetSuspendedRequest {
+                request_id,
+                suspended: Some(it),
+                reason: visit.get("reason"),
+            };
+            client.call("suspend", request).await?;
+        }
         Change::Approved(is_approved) => decide(&visit, is_approved).await?,
     }
     Ok(Done::go(ONE, notice))

@@ -1,6 +1,6 @@
 //! Exposed ports: list, expose and unexpose.
 
-use nube_client::error::Result;
+use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::exposed_port::{port, public};
 use nube_proto::v1::{
     ExposePortRequest, ExposedPort, ListExposedPortsRequest, UnexposePortRequest,
@@ -9,7 +9,8 @@ use nube_proto::v1::{
 use super::{label, price};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone};
+use crate::sitemap::Menu;
+use crate::view::{Button, Command, Field, Form, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
 const TITLE: &str = "Exposed ports";
@@ -17,7 +18,9 @@ const LIST: &str = "/exposed-ports";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 80, TITLE)
+            .shows("exposed_port"),
         Route::action("/exposed-ports/create", expose_form, expose),
         Route::action("/exposed-ports/{id}/unexpose", unexpose_form, unexpose),
     ]
@@ -32,9 +35,8 @@ pub fn button(visit: &Visit, target: &str) -> Button {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list("list exposed ports", ListExposedPortsRequest::default())
-        .await?;
+    let request = ListExposedPortsRequest::default();
+    let list = visit.list("list exposed ports", request).await?;
     let actions = |it: &ExposedPort| {
         vec![
             visit.button(
@@ -45,47 +47,42 @@ async fn list(visit: Visit) -> Result<Page> {
             label::button(&visit, "exposed_port", &it.id),
         ]
     };
-    let (add, next) = (
-        button(&visit, "").primary(),
-        "Expose a port, so that the internet reaches a server without an address of its own.",
-    );
+    let add = button(&visit, "");
+    let next =
+        "Expose a port, so that the internet reaches a server without an address of its own.";
     let table = Table::with_actions(TITLE, &list.exposed_ports, actions)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No exposed ports yet", next, Some(add.clone())));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new(TITLE)
         .summary("Ports on a shared public address. The firewall must allow their traffic.")
-        .button(add)
-        .card(Card::untitled().with(table))
+        .list(table, add, "No exposed ports yet", next)
         .command(Command::new("expose"))
         .watch(&["exposed_port", "instance"]))
 }
 
 async fn expose_form(visit: Visit) -> Result<Form> {
     let price = price::current(&visit, "exposed-port").await?;
-    Ok(
-        Form::new("Expose a port", "Expose port", Command::new("expose"))
-            .summary("It is billed until you unexpose it or delete its target.")
-            .parent(TITLE, LIST)
-            .field(
-                Field::text("target", "Instance or load balancer")
-                    .required()
-                    .example("web")
-                    .argument(),
-            )
-            .field(
-                Field::text("port", "Port")
-                    .required()
-                    .example("80")
-                    .help("For UDP, write `53/udp`.")
-                    .argument(),
-            )
-            .field(
-                Field::text("public_port", "Public port")
-                    .help("Leave it empty for any free one.")
-                    .flag("--public-port"),
-            )
-            .preview(Part::facts([("Price", price)])),
-    )
+    Ok(Form::new("Expose a port", "Expose port", "expose")
+        .summary("It is billed until you unexpose it or delete its target.")
+        .parent(TITLE, LIST)
+        .field(
+            Field::text("target", "Instance or load balancer")
+                .required()
+                .example("web")
+                .argument(),
+        )
+        .field(
+            Field::text("port", "Port")
+                .required()
+                .example("80")
+                .help("For UDP, write `53/udp`.")
+                .argument(),
+        )
+        .field(
+            Field::text("public_port", "Public port")
+                .help("Leave it empty for any free one.")
+                .flag("--public-port"),
+        )
+        .preview(Part::facts([("Price", price)])))
 }
 
 async fn expose(visit: Visit) -> Result<Done> {
@@ -112,20 +109,13 @@ async fn expose(visit: Visit) -> Result<Done> {
 }
 
 async fn get(visit: &Visit) -> Result<ExposedPort> {
-    let all = visit
-        .client
-        .all("list exposed ports", ListExposedPortsRequest::default())
-        .await?;
+    let request = ListExposedPortsRequest::default();
+    let all = visit.client.all("list exposed ports", request).await?;
     let found = all
         .exposed_ports
         .into_iter()
         .find(|it| it.id == visit.parameter("id"));
-    found.ok_or_else(|| {
-        nube_client::error::Error::new(
-            nube_client::error::Exit::NotFound,
-            "this port is not exposed",
-        )
-    })
+    found.ok_or_else(|| Error::new(Exit::NotFound, "this port is not exposed"))
 }
 
 async fn unexpose_form(visit: Visit) -> Result<Form> {
@@ -139,10 +129,7 @@ async fn unexpose_form(visit: Visit) -> Result<Form> {
         command,
     )
     .parent(TITLE, LIST)
-    .note(Part::note(
-        Tone::Warning,
-        "Its connections are cut, and another project may get the public port.",
-    ))
+    .warning("Its connections are cut, and another project may get the public port.")
     .danger())
 }
 

@@ -8,14 +8,15 @@ use nube_proto::v1::{ListSecurityGroupsRequest, SecurityGroup, SecurityRule, Tra
 
 use super::{choice, label};
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::with_query;
-use crate::view::{Button, Card, Command, Page, Part, Table};
+use crate::view::{Button, Card, Choice, Command, Control, Field, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/firewall", list),
-        Route::page("/firewall/{id}", show),
+        Route::page("/firewall", list).menu(Menu::Network, 50, "Firewall"),
+        Route::page("/firewall/{id}", show).shows("security_group"),
     ];
     routes.extend(action::routes());
     routes
@@ -34,13 +35,20 @@ fn button(visit: &Visit, group: &SecurityGroup, label: &str, verb: &str) -> Butt
 }
 
 /// Rules refer to groups by id, so their names come from this list.
-async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
+pub async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     let request = ListSecurityGroupsRequest {
         page_size: choice::CHOICES_MAX,
         ..Default::default()
     };
     let list = visit.client.call("list security groups", request).await?;
     Ok(list.security_groups)
+}
+
+/// For a form that launches instances.
+pub fn field(groups: &[SecurityGroup]) -> Field {
+    Field::new(Control::Checkboxes, "security_groups", "Security groups")
+        .choices(groups.iter().map(|it| Choice::plain(&it.name)))
+        .flag("--security-group")
 }
 
 /// The group's rules, with the names of groups instead of their ids.
@@ -58,23 +66,15 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListSecurityGroupsRequest::default();
     let list = visit.list("list security groups", request).await?;
     let add = |it: &SecurityGroup| [button(&visit, it, "Add a rule", "rules/add")];
-    let create = visit
-        .button(Role::Member, "Create a group", "/firewall/create")
-        .primary();
+    let create = visit.button(Role::Member, "Create a group", "/firewall/create");
     let next = "Create a group, add rules, and apply it to instances.";
     let table = Table::with_actions("Security groups", &list.security_groups, add)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No security groups",
-            next,
-            Some(create.clone()),
-        ));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new("Firewall")
         .summary(
             "Security groups allow traffic to and from instances. All other traffic is dropped.",
         )
-        .button(create)
-        .card(Card::untitled().with(table))
+        .list(table, create, "No security groups", next)
         .command(Command::new("security-group list"))
         .watch(&["security_group", "instance"]))
 }
@@ -118,11 +118,8 @@ fn rules(
         )]
     };
     let next = format!("This group allows no {word} traffic. Add a rule to allow some.");
-    let table = Table::with_actions(title, &rules, remove).or(Part::empty(
-        format!("No {word} rules"),
-        next,
-        None,
-    ));
+    let table =
+        Table::with_actions(title, &rules, remove).or_empty(format!("No {word} rules"), next, None);
     let add = button(
         visit,
         group,
@@ -153,5 +150,5 @@ async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
         return Ok(card.button(remove).with(Part::text(text)).with(table));
     }
     let next = "Apply the group to an instance, so that its rules take effect.";
-    Ok(card.with(table.or(Part::empty("No instance has this group", next, None))))
+    Ok(card.with(table.or_empty("No instance has this group", next, None)))
 }

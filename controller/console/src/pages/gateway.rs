@@ -8,14 +8,17 @@ use nube_proto::v1::{
 use super::{choice, label};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Command, Form, Page, Part, Table, Tone};
+use crate::sitemap::Menu;
+use crate::view::{Card, Command, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 const LIST: &str = "/gateways";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 20, "Gateways")
+            .shows("gateway"),
         Route::action("/gateways/create", create_form, create),
         Route::action("/gateways/{id}/attach", attach_form, attach),
         Route::action("/gateways/{id}/detach", detach_form, attach),
@@ -43,7 +46,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let next = "Create a gateway, and attach it to a network.";
     let table = Table::with_actions("Gateways", &list.gateways, actions)
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No gateways", next, None));
+        .or_empty("No gateways", next, None);
     Ok(Page::new("Gateways")
         .summary("A network reaches the internet through its gateway.")
         .button(create.primary())
@@ -53,11 +56,7 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn create_form(_: Visit) -> Result<Form> {
-    let form = Form::new(
-        "Create a gateway",
-        "Create gateway",
-        Command::new("gateway create"),
-    );
+    let form = Form::new("Create a gateway", "Create gateway", "gateway create");
     Ok(form.parent("Gateways", LIST))
 }
 
@@ -67,7 +66,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let made = visit.client.call("create gateway", request).await?;
-    Ok(Done::go(LIST, format!("Created `{}`.", made.id)))
+    Ok(Done::created(LIST, &made.id))
 }
 
 async fn form(visit: &Visit, verb: &str, words: &'static str) -> Result<Form> {
@@ -88,7 +87,7 @@ async fn attach_form(visit: Visit) -> Result<Form> {
 async fn detach_form(visit: Visit) -> Result<Form> {
     let warning = "Its network loses its internet access at once.";
     let form = form(&visit, "Detach", "gateway detach").await?;
-    Ok(form.note(Part::note(Tone::Warning, warning)).danger())
+    Ok(form.warning(warning).danger())
 }
 
 /// Without a network, it detaches.

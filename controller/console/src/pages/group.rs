@@ -12,6 +12,7 @@ use nube_proto::v1::{
 
 use super::label;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
@@ -20,8 +21,8 @@ const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/groups", list),
-        Route::page("/groups/{id}", show),
+        Route::page("/groups", list).menu(Menu::Compute, 20, "Scaling groups"),
+        Route::page("/groups/{id}", show).shows("scaling_group"),
     ];
     routes.extend(action::routes());
     routes
@@ -51,21 +52,13 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListScalingGroupsRequest::default();
     let list = visit.list("list scaling groups", request).await?;
     let scale = |it: &ScalingGroup| [button(&visit, it, "Scale", "scale")];
-    let create = visit
-        .button(Role::Member, "Create a group", "/groups/create")
-        .primary();
+    let create = visit.button(Role::Member, "Create a group", "/groups/create");
     let next = "Create a group to keep a number of identical instances running.";
     let table = Table::with_actions("Scaling groups", &list.scaling_groups, scale)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No scaling groups yet",
-            next,
-            Some(create.clone()),
-        ));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new("Scaling groups")
         .summary("Identical instances whose number and health the cluster maintains.")
-        .button(create)
-        .card(Card::untitled().with(table))
+        .list(table, create, "No scaling groups yet", next)
         .command(Command::new("scaling-group list"))
         .watch(&["scaling_group", "instance"])
         .every(HEALTH_SECONDS))
@@ -98,9 +91,9 @@ async fn members(visit: &Visit, group: &ScalingGroup) -> Result<Card> {
             "The group has given up: {}. Fix the cause; any change lets it try again.",
             group.problem
         );
-        card = card.with(Part::note(Tone::Bad, text));
+        card = card.note(Tone::Bad, text);
     } else if !group.problem.is_empty() {
-        card = card.with(Part::note(Tone::Warning, &group.problem));
+        card = card.note(Tone::Warning, &group.problem);
     }
     let next = match group.desired {
         0 => "Scale the group to launch some.",
@@ -108,7 +101,7 @@ async fn members(visit: &Visit, group: &ScalingGroup) -> Result<Card> {
     };
     let table = Table::of("Members", &list.members)
         .paged(visit, &list.next_page_token)
-        .or(Part::empty("No members", next, None));
+        .or_empty("No members", next, None);
     if group.desired > 0 || !list.members.is_empty() {
         card = card.with(Part::text(format!("{}.", words::summary(group))));
     }

@@ -10,11 +10,12 @@ use nube_report::survey;
 use super::controller::require_operator;
 use crate::Access;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/health", show)]
+    vec![Route::page("/health", show).menu(Menu::Cluster, 50, "Health")]
 }
 
 pub fn tone(verdict: Verdict) -> Tone {
@@ -44,7 +45,7 @@ pub fn with_advice(page: Page, checks: &[Check]) -> Page {
     let mut card = Card::new("What to do");
     for check in open {
         let text = format!("{}: {}", capitalized(&check.name), check.todo);
-        card = card.with(Part::note(tone(check.verdict), text));
+        card = card.note(tone(check.verdict), text);
         if !check.commands.is_empty() {
             card = card.with(Part::code(
                 "Commands for the host",

@@ -7,13 +7,13 @@ use nube_present::text::{amount_mib, plural};
 use nube_present::view::View;
 use nube_proto::rpc;
 use nube_proto::v1::{
-    ChangeNodeRequest, EvacuateNodeRequest, GetNodeRequest, ListNodesRequest,
-    ListOperationsRequest, Node,
+    ChangeNodeRequest, EvacuateNodeRequest, GetNodeRequest, ListNodesRequest, Node,
 };
 
 use super::{audit, health};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{
     Button, Card, Choice, Command, Control, Field, Form, Meter, Page, Part, Table, Value,
@@ -22,8 +22,8 @@ use crate::visit::{PAGE_SIZE, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/hosts", list),
-        Route::page("/hosts/{id}", show),
+        Route::page("/hosts", list).menu(Menu::Cluster, 10, "Hosts"),
+        Route::page("/hosts/{id}", show).shows("node"),
         Route::action("/hosts/{id}/drain", drain_form, drain),
         Route::action("/hosts/{id}/undrain", undrain_form, undrain),
     ]
@@ -78,7 +78,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let next = "Run `cloudctl node add NAME`, which prints the command that joins a host.";
     let table = Table::with_actions("Hosts", &list.nodes, |it| [drain_button(it)])
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No hosts yet", next, None));
+        .or_empty("No hosts yet", next, None);
     let mut page = Page::new("Hosts").summary("The hosts that run instances.");
     if !list.nodes.is_empty() {
         let title = match list.next_page_token.is_empty() && !visit.is_checked("page") {
@@ -97,10 +97,8 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn get(visit: &Visit) -> Result<Node> {
     let node = visit.parameter("id");
-    visit
-        .client
-        .call("show node", GetNodeRequest { node })
-        .await
+    let request = GetNodeRequest { node };
+    visit.client.call("show node", request).await
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -128,15 +126,7 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
-    let request = ListOperationsRequest {
-        all_projects: true,
-        ..Default::default()
-    };
-    let mut all = visit
-        .client
-        .all("list operations", request)
-        .await?
-        .operations;
+    let mut all = super::operation::all(visit, true).await?;
     all.retain(|it| it.source_node_name == host.name);
     all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
     all.truncate(PAGE_SIZE as usize);

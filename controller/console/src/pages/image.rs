@@ -13,6 +13,7 @@ use nube_proto::v1::{
 use super::{label, launch};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::{segment, with_query};
 use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -21,8 +22,8 @@ const FOREIGN: &str = "It belongs to another project";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/images", list),
-        Route::page("/images/{id}", show),
+        Route::page("/images", list).menu(Menu::Compute, 40, "Images"),
+        Route::page("/images/{id}", show).shows("image"),
         Route::action("/images/{id}/delete", delete_form, delete),
         Route::variant("/images/{id}/share", true, (share_form, share)),
         Route::variant("/images/{id}/unshare", false, (share_form, share)),
@@ -218,7 +219,7 @@ async fn publish(visit: Visit, public: bool) -> Result<Done> {
 async fn delete_form(visit: Visit) -> Result<Form> {
     let lost = "This version's files are lost. An image that instances use cannot be deleted.";
     let form = form(&visit, "Delete", "image delete").await?;
-    Ok(form.note(Part::note(Tone::Warning, lost)).danger())
+    Ok(form.warning(lost).danger())
 }
 
 async fn delete(visit: Visit) -> Result<Done> {

@@ -14,7 +14,7 @@ use super::operation;
 use crate::access::is_same;
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Choice, Command, Control, Field, Form, Part};
+use crate::view::{Card, Choice, Control, Field, Form, Part};
 use crate::visit::{Role, Visit};
 
 const UPLOAD: &str = "/images/upload";
@@ -62,11 +62,8 @@ fn with_options(form: Form) -> Form {
 }
 
 async fn pull_form(visit: Visit) -> Result<Form> {
-    let all = visit
-        .client
-        .call("catalog", GetCatalogRequest {})
-        .await?
-        .images;
+    let request = GetCatalogRequest {};
+    let all = visit.client.call("catalog", request).await?.images;
     let choices = all.iter().map(|it| {
         Choice::new(
             &it.name,
@@ -77,12 +74,8 @@ async fn pull_form(visit: Visit) -> Result<Form> {
             },
         )
     });
-    let form = Form::new(
-        "Add an image from the catalog",
-        "Add image",
-        Command::new("image pull"),
-    )
-    .summary("It is downloaded from its vendor. Its storage is billed.");
+    let form = Form::new("Add an image from the catalog", "Add image", "image pull")
+        .summary("It is downloaded from its vendor. Its storage is billed.");
     Ok(named(form.field(
         Field::select("source", "System", choices).argument(),
     )))
@@ -94,12 +87,7 @@ async fn url_form(_: Visit) -> Result<Form> {
         .example("https://example.com/disk.qcow2")
         .argument();
     Ok(with_options(
-        Form::new(
-            "Import an image from a URL",
-            "Import",
-            Command::new("image import"),
-        )
-        .field(url),
+        Form::new("Import an image from a URL", "Import", "image import").field(url),
     ))
 }
 
@@ -107,12 +95,7 @@ async fn upload_form(_: Visit) -> Result<Form> {
     let file = Field::new(Control::Upload, "file", "File")
         .help("Keep this page open until the file is sent.");
     Ok(with_options(
-        Form::new(
-            "Import an image from a file",
-            "Upload",
-            Command::new("image import FILE"),
-        )
-        .field(file),
+        Form::new("Import an image from a file", "Upload", "image import FILE").field(file),
     ))
 }
 

@@ -19,6 +19,7 @@ use nube_proto::v1::{
 use super::launch;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
@@ -38,8 +39,8 @@ const STATES: [InstanceState; 8] = [
 pub fn routes() -> Vec<Route> {
     use power::{form, submit};
     let own = vec![
-        Route::page("/instances", list),
-        Route::page("/instances/{id}", details::show),
+        Route::page("/instances", list).menu(Menu::Compute, 10, "Instances"),
+        Route::page("/instances/{id}", details::show).shows("instance"),
         Route::page("/instances/{id}/usage", activity::usage),
         Route::page("/instances/{id}/timeline", activity::timeline),
         Route::page("/instances/{id}/log", activity::log),
@@ -119,12 +120,13 @@ async fn get(visit: &Visit) -> Result<Instance> {
 }
 
 fn form(instance: &Instance, label: &str, command: Command) -> Form {
-    Form::new(
-        format!("{label} instance {}", instance.name),
-        label,
-        command,
-    )
-    .parent(&instance.name, path(instance, ""))
+    titled_form(instance, &format!("{label} instance"), label, command)
+}
+
+/// The instance's name ends the title.
+fn titled_form(instance: &Instance, title: &str, submit: &str, command: Command) -> Form {
+    Form::new(format!("{title} {}", instance.name), submit, command)
+        .parent(&instance.name, path(instance, ""))
 }
 
 fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button {

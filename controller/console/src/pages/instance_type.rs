@@ -2,12 +2,12 @@
 
 use nube_client::error::{Error, Result};
 use nube_proto::v1::{CreateInstanceTypeRequest, InstanceKind, SetInstanceTypeRetiredRequest};
-use nube_types::{Mib, Nanos};
+use nube_types::Nanos;
 
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Command, Control, Field, Form};
+use crate::view::{Command, Field, Form};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -27,13 +27,9 @@ async fn create_form(visit: Visit) -> Result<Form> {
         ("disk_mib", "Disk", "160 GiB", "--disk"),
         ("price", "Price per hour", "0.24", "--price"),
     ];
-    let form = Form::new(
-        "Add an instance type",
-        "Add type",
-        Command::new("type create"),
-    )
-    .summary("Its sizes never change.")
-    .parent("Prices", "/prices");
+    let form = Form::new("Add an instance type", "Add type", "type create")
+        .summary("Its sizes never change.")
+        .parent("Prices", "/prices");
     let form = fields
         .into_iter()
         .fold(form, |form, (name, label, example, flag)| {
@@ -44,28 +40,17 @@ async fn create_form(visit: Visit) -> Result<Form> {
                     .flag(flag),
             )
         });
-    Ok(form.field(
-        Field::new(
-            Control::Checkbox,
-            "containers",
-            "For containers instead of VMs",
-        )
-        .flag("--containers"),
-    ))
+    Ok(form
+        .field(Field::checkbox("containers", "For containers instead of VMs").flag("--containers")))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
-    let size = |name| {
-        visit
-            .parse(name, |it| Mib::parse(it, Mib::GIB))
-            .map(|it| it.map_or(0, |it| it.0))
-    };
     let request = CreateInstanceTypeRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
         vcpus: visit.number("vcpus")?.unwrap_or(0),
-        memory_mib: size("memory_mib")?,
-        disk_mib: size("disk_mib")?,
+        memory_mib: visit.size_mib("memory_mib")?,
+        disk_mib: visit.size_mib("disk_mib")?,
         kind: if visit.is_checked("containers") {
             InstanceKind::Container
         } else {
@@ -102,16 +87,11 @@ async fn retire_form(visit: Visit, retired: bool) -> Result<Form> {
 }
 
 async fn retire(visit: Visit, retired: bool) -> Result<Done> {
-    visit
-        .client
-        .call(
-            "change type",
-            SetInstanceTypeRetiredRequest {
-                request_id: visit.request_id(),
-                name: visit.parameter("id"),
-                retired,
-            },
-        )
-        .await?;
+    let request = SetInstanceTypeRetiredRequest {
+        request_id: visit.request_id(),
+        name: visit.parameter("id"),
+        retired,
+    };
+    visit.client.call("change type", request).await?;
     Ok(Done::go("/prices", "Saved."))
 }

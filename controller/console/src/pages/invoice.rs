@@ -14,7 +14,7 @@ use crate::visit::Visit;
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page("/bill/invoices", list),
-        Route::page("/bill/invoices/{id}", show),
+        Route::page("/bill/invoices/{id}", show).shows("invoice"),
         Route::download("/bill/invoices/{id}/pdf", pdf),
         Route::download("/bill/invoices/{id}/ubl", ubl),
     ]
@@ -32,11 +32,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
     let table = Table::with_actions("Invoices", &list.invoices, pdf)
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No invoices yet in this project",
-            next,
-            Some(draft.clone()),
-        ));
+        .or_empty("No invoices yet in this project", next, Some(draft.clone()));
     Ok(section()
         .button(draft)
         .card(Card::untitled().with(table))

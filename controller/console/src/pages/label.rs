@@ -10,8 +10,9 @@ use nube_types::{Labels, label};
 
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::place_of;
 use crate::values::segment;
-use crate::view::{Button, Card, Command, Control, Field, Form, place_of};
+use crate::view::{Button, Card, Command, Control, Field, Form};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {

@@ -15,7 +15,7 @@ use nube_proto::v1::{
 use nube_types::Mib;
 use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
 
-use super::{image, instance, label, ssh_key};
+use super::{firewall, image, instance, label, ssh_key};
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::with_query;
@@ -60,12 +60,6 @@ pub fn disk_field() -> Field {
     Field::text("disk_mib", "Disk size").flag("--disk")
 }
 
-/// 0 if the field is empty.
-pub fn disk_mib(visit: &Visit) -> Result<u64> {
-    let size = visit.parse("disk_mib", |text| Mib::parse(text, Mib::GIB))?;
-    Ok(size.unwrap_or_default().0)
-}
-
 pub fn sleep_field() -> Field {
     Field::text("sleep_after", "Sleep when idle for")
         .example("never")
@@ -74,7 +68,7 @@ pub fn sleep_field() -> Field {
 }
 
 pub fn protection_field() -> Field {
-    Field::new(Control::Checkbox, "delete_protection", "Protect it")
+    Field::checkbox("delete_protection", "Protect it")
         .help("A protected instance cannot be deleted, rebuilt or restored.")
         .flag("--protect")
 }
@@ -114,7 +108,7 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
         instance_type: visit.get("instance_type"),
         ssh_keys: visit.all("ssh_keys"),
         count: count(visit)?,
-        disk_mib: disk_mib(visit)?,
+        disk_mib: visit.size_mib("disk_mib")?,
         new_volumes: Vec::from_iter(volume.map(|it| nube_proto::v1::NewVolume {
             size_mib: it.0,
             delete_with_instance: true,
@@ -167,7 +161,7 @@ async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
     let sizes = LaunchInstancesRequest {
         instance_type: visit.get("instance_type"),
         count: count(visit).unwrap_or(1),
-        disk_mib: disk_mib(visit).unwrap_or(0),
+        disk_mib: visit.size_mib("disk_mib").unwrap_or(0),
         ..Default::default()
     };
     LaunchPreview {
@@ -282,15 +276,8 @@ async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
         Field::select("network", "Network", [Choice::new("", "default")])
             .choices(networks.map(|it| Choice::plain(&it.name)))
             .flag("--network"),
-        Field::new(Control::Checkboxes, "security_groups", "Security groups")
-            .choices(
-                groups
-                    .security_groups
-                    .iter()
-                    .map(|it| Choice::plain(&it.name)),
-            )
-            .help("Without a choice, the group `default` applies.")
-            .flag("--security-group"),
+        firewall::field(&groups.security_groups)
+            .help("Without a choice, the group `default` applies."),
         Field::new(Control::FileArea, "user_data", "User-data")
             .example("#!/bin/sh")
             .help("A script or cloud-config that runs once as root."),

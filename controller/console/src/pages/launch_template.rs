@@ -8,6 +8,7 @@ use nube_proto::v1::{
 use super::label;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Command, Form, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
@@ -17,26 +18,22 @@ const KIND: &str = "launch_template";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
-        Route::page("/launch-templates/{id}", show),
+        Route::page(LIST, list).menu(Menu::Compute, 30, TITLE),
+        Route::page("/launch-templates/{id}", show).shows(KIND),
         Route::action("/launch-templates/{id}/delete", delete_form, delete),
     ]
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list(
-            "list launch templates",
-            ListLaunchTemplatesRequest::default(),
-        )
-        .await?;
+    let request = ListLaunchTemplatesRequest::default();
+    let list = visit.list("list launch templates", request).await?;
     let table = Table::of(TITLE, &list.launch_templates)
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
+        .or_empty(
             "No launch templates yet",
             "AWS tools such as OpenTofu create them.",
             None,
-        ));
+        );
     Ok(Page::new(TITLE)
         .summary("Stored settings from which AWS tools launch instances and scaling groups.")
         .card(Card::untitled().with(table))
@@ -48,15 +45,11 @@ async fn show(visit: Visit) -> Result<Page> {
     let id = label::existing(&visit, KIND).await?;
     let card = match visit.has(Role::Member) {
         true => {
-            let list = visit
-                .list(
-                    "show launch template",
-                    ListLaunchTemplateVersionsRequest {
-                        launch_template: id.clone(),
-                        ..Default::default()
-                    },
-                )
-                .await?;
+            let request = ListLaunchTemplateVersionsRequest {
+                launch_template: id.clone(),
+                ..Default::default()
+            };
+            let list = visit.list("show launch template", request).await?;
             Card::untitled()
                 .with(Table::of("Versions", &list.versions).paged(&visit, &list.next_page_token))
         }

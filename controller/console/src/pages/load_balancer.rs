@@ -8,7 +8,8 @@ use nube_proto::v1::{GetLoadBalancerRequest, ListLoadBalancersRequest, LoadBalan
 
 use super::label;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Page, Part, Table, Value};
+use crate::sitemap::Menu;
+use crate::view::{Button, Card, Command, Page, Table, Value};
 use crate::visit::{Role, Visit};
 
 const LIST: &str = "/load-balancers";
@@ -18,8 +19,8 @@ const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page(LIST, list),
-        Route::page("/load-balancers/{id}", show),
+        Route::page(LIST, list).menu(Menu::Network, 90, "Load balancers"),
+        Route::page("/load-balancers/{id}", show).shows("load_balancer"),
     ];
     routes.extend(action::routes());
     routes
@@ -38,27 +39,19 @@ fn path(balancer: &LoadBalancer) -> String {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListLoadBalancersRequest::default();
     let list = visit.list("list load balancers", request).await?;
-    let create = visit
-        .button(
-            Role::Member,
-            "Create a load balancer",
-            "/load-balancers/create",
-        )
-        .primary();
+    let create = visit.button(
+        Role::Member,
+        "Create a load balancer",
+        "/load-balancers/create",
+    );
     let next = "Create one to serve a port from several instances.";
-    let table = Table::of("Load balancers", &list.load_balancers)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
-            "No load balancers yet",
-            next,
-            Some(create.clone()),
-        ));
+    let table =
+        Table::of("Load balancers", &list.load_balancers).paged(&visit, &list.next_page_token);
     Ok(Page::new("Load balancers")
         .summary(
             "They spread TCP and UDP connections over the healthy instances that have a label.",
         )
-        .button(create)
-        .card(Card::untitled().with(table))
+        .list(table, create, "No load balancers yet", next)
         .command(Command::new("load-balancer list"))
         .watch(KINDS)
         .every(HEALTH_SECONDS))
@@ -69,11 +62,8 @@ async fn show(visit: Visit) -> Result<Page> {
     let next = "Give the target labels to instances in this network, or create a scaling \
         group with this load balancer.";
     let drain = |it: &Target| [drain_button(&visit, &balancer, it)];
-    let targets = Table::with_actions("Targets", &balancer.targets, drain).or(Part::empty(
-        "No targets",
-        next,
-        None,
-    ));
+    let targets =
+        Table::with_actions("Targets", &balancer.targets, drain).or_empty("No targets", next, None);
     let delete = visit.button(
         Role::Member,
         "Delete",

@@ -2,16 +2,17 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::principal::{Member, title};
-use nube_present::text::{minute, role};
+use nube_present::text::minute;
 use nube_proto::v1::{
     AccessRole, CancelInvitationRequest, CreateResetLinkRequest, GetPrincipalRequest,
     InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, SetRoleRequest,
 };
 
-use super::access_key::ROLES;
+use super::access_key::{self, chosen_role};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone};
+use crate::sitemap::Menu;
+use crate::view::{Card, Command, Field, Form, Page, Part, Table, Tone};
 use crate::visit::{Role, Visit};
 
 const PATH: &str = "/members";
@@ -25,7 +26,7 @@ enum Change {
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list),
+        Route::page(PATH, list).menu(Menu::Account, 20, "Members"),
         Route::action("/members/invite", invite_form, invite),
         Route::action("/members/{id}/cancel", cancel_form, cancel),
         Route::variant("/members/{id}/role", Change::Role, (change_form, change)),
@@ -39,11 +40,8 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let all = visit
-        .client
-        .all("list members", ListPrincipalsRequest::default())
-        .await?
-        .principals;
+    let request = ListPrincipalsRequest::default();
+    let all = visit.client.all("list members", request).await?.principals;
     let button =
         |label, id: &str, verb| visit.button(Role::Admin, label, format!("{PATH}/{id}/{verb}"));
     let table = Table::with_actions(
@@ -88,9 +86,10 @@ async fn list(visit: Visit) -> Result<Page> {
     if !visit.has(Role::Admin) {
         return Ok(page);
     }
+    let request = ListInvitationsRequest {};
     let open = visit
         .client
-        .call("list invitations", ListInvitationsRequest {})
+        .call("list invitations", request)
         .await?
         .invitations;
     let table = Table::with_actions("Invitations", &open, |it| {
@@ -107,28 +106,15 @@ pub fn email_field() -> Field {
 }
 
 fn role_field() -> Field {
-    let roles = ROLES.iter().filter(|it| it.0 != AccessRole::Operator);
-    Field::new(Control::Radios, "role", "Role")
-        .choices(roles.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
-        .initially("member")
-}
-
-fn chosen_role(visit: &Visit) -> Result<AccessRole> {
-    ROLES
-        .iter()
-        .map(|it| it.0)
-        .find(|it| role(*it) == visit.get("role"))
-        .ok_or_else(|| Error::invalid("role", "Choose a role."))
+    access_key::role_field(false).initially("member")
 }
 
 async fn invite_form(_: Visit) -> Result<Form> {
-    Ok(
-        Form::new("Invite a colleague", "Invite", Command::new("invite"))
-            .summary("The link works once, for 7 days.")
-            .parent("Members", PATH)
-            .field(email_field())
-            .field(role_field().flag("--role")),
-    )
+    Ok(Form::new("Invite a colleague", "Invite", "invite")
+        .summary("The link works once, for 7 days.")
+        .parent("Members", PATH)
+        .field(email_field())
+        .field(role_field().flag("--role")))
 }
 
 async fn invite(visit: Visit) -> Result<Done> {
@@ -175,7 +161,7 @@ fn link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
     Done::show(
         Page::new("The link").parent(label, back).card(
             Card::untitled()
-                .with(Part::note(Tone::Warning, text))
+                .note(Tone::Warning, text)
                 .with(Part::code("Link", url)),
         ),
     )
@@ -197,29 +183,19 @@ async fn cancel_form(visit: Visit) -> Result<Form> {
 }
 
 async fn cancel(visit: Visit) -> Result<Done> {
-    visit
-        .client
-        .call(
-            "cancel invitation",
-            CancelInvitationRequest {
-                request_id: visit.request_id(),
-                invitation: visit.parameter("id"),
-            },
-        )
-        .await?;
+    let request = CancelInvitationRequest {
+        request_id: visit.request_id(),
+        invitation: visit.parameter("id"),
+    };
+    visit.client.call("cancel invitation", request).await?;
     Ok(Done::go(PATH, "Cancelled the invitation."))
 }
 
 async fn change_form(visit: Visit, change: Change) -> Result<Form> {
-    let it = visit
-        .client
-        .call(
-            "show member",
-            GetPrincipalRequest {
-                principal: visit.parameter("id"),
-            },
-        )
-        .await?;
+    let request = GetPrincipalRequest {
+        principal: visit.parameter("id"),
+    };
+    let it = visit.client.call("show member", request).await?;
     let form = |label, words| {
         Form::new(
             format!("{label}: {}", title(&it)),
@@ -241,30 +217,20 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
         Change::Role => chosen_role(&visit)?,
         Change::Remove => AccessRole::Unspecified,
         Change::Reset => {
-            let made = visit
-                .client
-                .call(
-                    "reset",
-                    CreateResetLinkRequest {
-                        request_id,
-                        principal,
-                    },
-                )
-                .await?;
+            let request = CreateResetLinkRequest {
+                request_id,
+                principal,
+            };
+            let made = visit.client.call("reset", request).await?;
             return Ok(link(&made.url, made.expires_at_ms, ("Members", PATH)));
         }
     };
-    visit
-        .client
-        .call(
-            "set role",
-            SetRoleRequest {
-                request_id,
-                principal,
-                project: visit.who.project_id.clone(),
-                role: role.into(),
-            },
-        )
-        .await?;
+    let request = SetRoleRequest {
+        request_id,
+        principal,
+        project: visit.who.project_id.clone(),
+        role: role.into(),
+    };
+    visit.client.call("set role", request).await?;
     Ok(Done::go(PATH, "Saved."))
 }

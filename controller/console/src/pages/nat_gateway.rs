@@ -9,7 +9,8 @@ use nube_proto::v1::{
 use super::label;
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table};
+use crate::sitemap::Menu;
+use crate::view::{Choice, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 const TITLE: &str = "NAT gateways";
@@ -17,7 +18,9 @@ const LIST: &str = "/nat-gateways";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 30, TITLE)
+            .shows("nat_gateway"),
         Route::action("/nat-gateways/create", create_form, create),
         Route::action("/nat-gateways/{id}/delete", delete_form, delete),
     ]
@@ -32,45 +35,34 @@ pub async fn all(visit: &Visit) -> Result<Vec<NatGateway>> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list("list NAT gateways", ListNatGatewaysRequest::default())
-        .await?;
+    let request = ListNatGatewaysRequest::default();
+    let list = visit.list("list NAT gateways", request).await?;
     let actions = |it: &NatGateway| {
         [
             label::button(&visit, "nat_gateway", &it.id),
             visit.button(Role::Member, "Delete", format!("{LIST}/{}/delete", it.id)),
         ]
     };
-    let add = visit
-        .button(Role::Member, "Create a NAT gateway", "/nat-gateways/create")
-        .primary();
+    let add = visit.button(Role::Member, "Create a NAT gateway", "/nat-gateways/create");
     let next = "Create one, so that private subnets can reach the internet.";
     let table = Table::with_actions(TITLE, &list.nat_gateways, actions)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No NAT gateways yet", next, Some(add.clone())));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new(TITLE)
         .summary("Subnets that route to one connect from its address, and accept no connections.")
-        .button(add)
-        .card(Card::untitled().with(table))
+        .list(table, add, "No NAT gateways yet", next)
         .command(Command::new("nat-gateway list"))
         .watch(&["nat_gateway", "route_table", "network"]))
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {
-    let addresses = visit
-        .client
-        .all("list addresses", ListAddressesRequest::default())
-        .await?
-        .addresses;
+    let request = ListAddressesRequest::default();
+    let addresses = visit.client.all("list addresses", request).await?.addresses;
     let free = addresses
         .iter()
         .filter(|it| it.target_name.is_empty())
         .map(|it| Choice::new(&it.name, &it.address));
-    let networks = visit
-        .client
-        .all("list networks", ListNetworksRequest::default())
-        .await?
-        .networks;
+    let request = ListNetworksRequest::default();
+    let networks = visit.client.all("list networks", request).await?.networks;
     let subnets = networks.iter().flat_map(|network| {
         network
             .subnets
@@ -81,15 +73,10 @@ async fn create_form(visit: Visit) -> Result<Form> {
     Ok(Form::new(
         "Create a NAT gateway",
         "Create gateway",
-        Command::new("nat-gateway create"),
+        "nat-gateway create",
     )
     .parent(TITLE, LIST)
-    .field(
-        Field::text("name", "Name")
-            .required()
-            .example("out")
-            .argument(),
-    )
+    .field(Field::new_name("out"))
     .field(
         Field::select("address", "Address", free)
             .required()

@@ -10,6 +10,7 @@ use nube_proto::v1::{GetNetworkMapRequest, GetNetworkRequest, ListNetworksReques
 
 use super::label;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
 
@@ -19,8 +20,10 @@ const KINDS: &[&str] = &["network", "subnet", "instance", "address", "load_balan
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/networks", list),
-        Route::page("/networks/{id}", show),
+        Route::page("/networks", list)
+            .menu(Menu::Network, 10, "Networks")
+            .shows("subnet"),
+        Route::page("/networks/{id}", show).shows("network"),
     ];
     routes.extend(action::routes());
     routes
@@ -71,17 +74,12 @@ async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListNetworksRequest::default();
     let list = visit.list("list networks", request).await?;
-    let create = visit
-        .button(Role::Member, "Create a network", "/networks/create")
-        .primary();
+    let create = visit.button(Role::Member, "Create a network", "/networks/create");
     let next = "Create a network for instances that must reach each other.";
-    let table = Table::of("Networks", &list.networks)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No networks", next, Some(create.clone())));
+    let table = Table::of("Networks", &list.networks).paged(&visit, &list.next_page_token);
     let page = Page::new("Networks")
         .summary("Private address ranges that reach across hosts.")
-        .button(create)
-        .card(Card::untitled().with(table))
+        .list(table, create, "No networks", next)
         .command(Command::new("network list"))
         .watch(KINDS);
     // The size of the whole map is known only if this page has all networks.
@@ -139,11 +137,11 @@ fn subnets(visit: &Visit, network: &Network) -> Card {
             "The first subnet is deleted with its network",
         )]
     })
-    .or(Part::empty(
+    .or_empty(
         "No subnets",
         "Add a subnet before you launch instances.",
         None,
-    ));
+    );
     Card::new("Subnets")
         .button(button(visit, network, "Add a subnet", "subnets/create"))
         .with(table)

@@ -12,6 +12,7 @@ use nube_proto::v1::{
 
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Button, Card, Command, Form, Meter, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -20,7 +21,7 @@ const PATH: &str = "/operations";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list),
+        Route::page(PATH, list).menu(Menu::Compute, 60, "Operations"),
         Route::page("/operations/{id}", show),
         Route::action("/operations/{id}/cancel", cancel_form, cancel),
     ]
@@ -34,43 +35,42 @@ fn title(it: &Operation) -> String {
     format!("{} of {}", capitalized(&kind(it)), name(it))
 }
 
+pub fn progress(it: &Operation) -> Part {
+    let total = Some(it.total_bytes).filter(|it| *it > 0);
+    let meter = Meter::new("Progress", it.done_bytes, total, summary(it));
+    Part::Meters(vec![meter])
+}
+
+pub async fn all(visit: &Visit, all_projects: bool) -> Result<Vec<Operation>> {
+    let request = ListOperationsRequest {
+        all_projects,
+        ..Default::default()
+    };
+    let list = visit.client.all("list operations", request).await?;
+    Ok(list.operations)
+}
+
 pub fn started(it: &Operation) -> Done {
     Done::go(path(it), "Started. It continues if you leave this page.")
 }
 
 pub async fn copy(visit: &Visit, work: Work) -> Result<Done> {
-    Ok(started(
-        &visit
-            .client
-            .call(
-                "copy",
-                StartCopyRequest {
-                    request_id: visit.request_id(),
-                    work: Some(work),
-                },
-            )
-            .await?,
-    ))
+    let request = StartCopyRequest {
+        request_id: visit.request_id(),
+        work: Some(work),
+    };
+    Ok(started(&visit.client.call("copy", request).await?))
 }
 
 async fn get(visit: &Visit) -> Result<Operation> {
-    visit
-        .client
-        .call(
-            "show operation",
-            GetOperationRequest {
-                operation: visit.parameter("id"),
-            },
-        )
-        .await
+    let request = GetOperationRequest {
+        operation: visit.parameter("id"),
+    };
+    visit.client.call("show operation", request).await
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let mut all = visit
-        .client
-        .all("list operations", ListOperationsRequest::default())
-        .await?
-        .operations;
+    let mut all = all(&visit, false).await?;
     all.sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
     let (shown, next) = visit.cut(&all)?;
     let row = |it: &Operation| {
@@ -99,12 +99,7 @@ async fn show(visit: Visit) -> Result<Page> {
         _ => Button::new("Show instances", "/instances"),
     };
     let progress = match it.state() {
-        OperationState::Running => Part::Meters(vec![Meter::new(
-            "Progress",
-            it.done_bytes,
-            Some(it.total_bytes).filter(|it| *it > 0),
-            summary(&it),
-        )]),
+        OperationState::Running => progress(&it),
         OperationState::Succeeded => Part::note(Tone::Good, "It has finished."),
         OperationState::Failed => Part::note(Tone::Bad, capitalized(&it.problem)),
         _ => Part::text("It was cancelled."),
@@ -134,15 +129,10 @@ async fn cancel_form(visit: Visit) -> Result<Form> {
 }
 
 async fn cancel(visit: Visit) -> Result<Done> {
-    let it = visit
-        .client
-        .call(
-            "cancel",
-            CancelOperationRequest {
-                request_id: visit.request_id(),
-                operation: visit.parameter("id"),
-            },
-        )
-        .await?;
+    let request = CancelOperationRequest {
+        request_id: visit.request_id(),
+        operation: visit.parameter("id"),
+    };
+    let it = visit.client.call("cancel", request).await?;
     Ok(Done::go(path(&it), "It has ended."))
 }

@@ -8,13 +8,18 @@ use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
 use super::{audit, budget, customer, image, party, project, site};
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
 const ROWS: usize = 6;
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/", show)]
+    vec![
+        Route::page("/", show)
+            .menu(Menu::Top, 10, "Overview")
+            .shows_project("project"),
+    ]
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -105,10 +110,10 @@ async fn business(visit: &Visit) -> Result<Vec<Card>> {
         .button(Button::new("All customers", "/customers"))
         .with(customer::totals(&accounts));
     if site.failing_mail > 0 || !site.certificate_problem.is_empty() {
-        money = money.with(Part::note(
+        money = money.note(
             Tone::Warning,
             "Mail or the certificate fails. The page Site and mail has the cause.",
-        ));
+        );
     }
     Ok(checklist.into_iter().chain([money]).collect())
 }

@@ -56,10 +56,8 @@ pub fn routes() -> Vec<Route> {
 }
 
 pub async fn get(visit: &Visit) -> Result<BillingDetails> {
-    visit
-        .client
-        .call("billing details", GetBillingDetailsRequest {})
-        .await
+    let request = GetBillingDetailsRequest {};
+    visit.client.call("billing details", request).await
 }
 
 pub fn facts(party: Option<Party>) -> Part {
@@ -71,23 +69,21 @@ pub fn facts(party: Option<Party>) -> Part {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let unpaid = visit.client.all(
-        "list invoices",
-        ListInvoicesRequest {
-            unpaid: true,
-            ..Default::default()
-        },
-    );
+    let request = ListInvoicesRequest {
+        unpaid: true,
+        ..Default::default()
+    };
+    let unpaid = visit.client.all("list invoices", request);
     let (details, budget, unpaid) = tokio::try_join!(get(&visit), budget::get(&visit), unpaid)?;
     let mut own = Card::new("Billing details")
         .half()
         .button(visit.button(Role::Admin, "Edit", "/bill/details"))
         .with(facts(details.buyer));
     if details.pending_buyer.is_some() {
-        own = own.with(Part::note(
+        own = own.note(
             Tone::Warning,
             "Your new details lower VAT, so they apply once the operator has approved them.",
-        ));
+        );
     }
     let how = match budget.prepaid {
         true => format!(
@@ -156,7 +152,7 @@ fn submitted(visit: &Visit) -> Result<Option<Party>> {
 
 async fn buyer_form(visit: Visit) -> Result<Form> {
     let details = get(&visit).await?;
-    let form = Form::new("Billing details", "Save", Command::new("invoice buyer"))
+    let form = Form::new("Billing details", "Save", "invoice buyer")
         .parent("Payment", PATH)
         .summary(
             "For your next invoices. Without an e-mail address, they go to the project's admins.",
@@ -165,17 +161,12 @@ async fn buyer_form(visit: Visit) -> Result<Form> {
 }
 
 async fn set_buyer(visit: Visit) -> Result<Done> {
-    visit
-        .client
-        .call(
-            "billing details",
-            SetBuyerRequest {
-                request_id: visit.request_id(),
-                buyer: submitted(&visit)?,
-                discard_pending: false,
-            },
-        )
-        .await?;
+    let request = SetBuyerRequest {
+        request_id: visit.request_id(),
+        buyer: submitted(&visit)?,
+        discard_pending: false,
+    };
+    visit.client.call("billing details", request).await?;
     Ok(Done::go(PATH, "Saved."))
 }
 
@@ -185,7 +176,7 @@ async fn seller_form(visit: Visit) -> Result<Form> {
         payment_days: 14,
         ..Default::default()
     });
-    let form = Form::new("The seller", "Save", Command::new("invoice seller"))
+    let form = Form::new("The seller", "Save", "invoice seller")
         .summary("Your details on future invoices.")
         .parent("Site and mail", "/site");
     Ok(with_fields(form, seller.party)
@@ -222,15 +213,10 @@ async fn set_seller(visit: Visit) -> Result<Done> {
         iban: visit.get("iban"),
     };
     let notice = format!("Saved, with {} VAT.", percent(seller.vat_basis_points));
-    visit
-        .client
-        .call(
-            "seller",
-            SetSellerRequest {
-                request_id: visit.request_id(),
-                seller: Some(seller),
-            },
-        )
-        .await?;
+    let request = SetSellerRequest {
+        request_id: visit.request_id(),
+        seller: Some(seller),
+    };
+    visit.client.call("seller", request).await?;
     Ok(Done::go("/site", notice))
 }

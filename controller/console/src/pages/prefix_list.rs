@@ -10,7 +10,8 @@ use nube_proto::v1::{
 use super::label;
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Card, Command, Field, Form, Page, Part, Table};
+use crate::sitemap::Menu;
+use crate::view::{Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 const TITLE: &str = "Prefix lists";
@@ -18,7 +19,9 @@ const LIST: &str = "/prefix-lists";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 60, TITLE)
+            .shows("prefix_list"),
         Route::action("/prefix-lists/create", create_form, create),
         Route::action("/prefix-lists/{id}/edit", edit_form, edit),
         Route::action("/prefix-lists/{id}/delete", delete_form, delete),
@@ -26,9 +29,8 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list("list prefix lists", ListPrefixListsRequest::default())
-        .await?;
+    let request = ListPrefixListsRequest::default();
+    let list = visit.list("list prefix lists", request).await?;
     let actions = |it: &PrefixList| {
         let button =
             |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
@@ -38,17 +40,13 @@ async fn list(visit: Visit) -> Result<Page> {
             button("Delete", "delete"),
         ]
     };
-    let add = visit
-        .button(Role::Member, "Create a list", "/prefix-lists/create")
-        .primary();
+    let add = visit.button(Role::Member, "Create a list", "/prefix-lists/create");
     let next = "Create a list for ranges that several firewall rules share.";
     let table = Table::with_actions(TITLE, &list.prefix_lists, actions)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No prefix lists yet", next, Some(add.clone())));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new(TITLE)
         .summary("Named sets of address ranges. A firewall rule refers to one as list:NAME.")
-        .button(add)
-        .card(Card::untitled().with(table))
+        .list(table, add, "No prefix lists yet", next)
         .command(Command::new("prefix-list list"))
         .watch(&["prefix_list"]))
 }
@@ -58,19 +56,12 @@ fn ranges(name: &'static str, label: &str) -> Field {
 }
 
 async fn create_form(_: Visit) -> Result<Form> {
-    Ok(Form::new(
-        "Create a prefix list",
-        "Create list",
-        Command::new("prefix-list create"),
+    Ok(
+        Form::new("Create a prefix list", "Create list", "prefix-list create")
+            .parent(TITLE, LIST)
+            .field(Field::new_name("offices"))
+            .field(ranges("entries", "Ranges").required().argument()),
     )
-    .parent(TITLE, LIST)
-    .field(
-        Field::text("name", "Name")
-            .required()
-            .example("offices")
-            .argument(),
-    )
-    .field(ranges("entries", "Ranges").required().argument()))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
@@ -81,7 +72,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let made = visit.client.call("create prefix list", request).await?;
-    Ok(Done::go(LIST, format!("Created `{}`.", made.name)))
+    Ok(Done::created(LIST, &made.name))
 }
 
 async fn form(visit: &Visit, title: &str, words: &'static str) -> Result<Form> {

@@ -5,8 +5,7 @@ use nube_present::price_book::parse_effective;
 use nube_present::text::{amount, mib, money, percent, time};
 use nube_proto::v1::{
     ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceKind, InstanceType,
-    ListInstanceTypesRequest, PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit,
-    PriceVersion,
+    PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit, PriceVersion,
 };
 use nube_types::Nanos;
 
@@ -14,6 +13,7 @@ use super::bill::cost;
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Card, Command, Field, Form, Page, Part, Problem, Table, Tone, Value};
 use crate::visit::{Role, Visit};
@@ -23,7 +23,7 @@ const PROJECTS_PREVIEWED: usize = 10;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, show),
+        Route::page(PATH, show).menu(Menu::Business, 40, "Prices"),
         Route::page("/bill/prices", price_list),
         Route::action("/prices/cancel", cancel_form, cancel),
         Route::action("/prices/{id}/change", change_form, change),
@@ -91,14 +91,7 @@ fn describe(price: Option<&Price>, currency: &str) -> Value {
 
 /// The instance types and the other resources, with the owner's buttons or without.
 async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Table; 2]> {
-    let request = ListInstanceTypesRequest {
-        include_retired: true,
-    };
-    let types = visit
-        .client
-        .call("list types", request)
-        .await?
-        .instance_types;
+    let types = super::launch::size::all(visit).await?;
     let current = book.versions.first().cloned().unwrap_or_default();
     let price = |resource: &str| describe(find(&current, resource), &book.currency);
     let button = |label: &str, resource: &str| {
@@ -296,7 +289,7 @@ async fn change_form(visit: Visit) -> Result<Form> {
         .help(when)
         .flag("--effective");
     let title = format!("Change the price of {resource}");
-    let mut form = Form::new(title, "Change price", Command::new("price apply book.toml"))
+    let mut form = Form::new(title, "Change price", "price apply book.toml")
         .summary("Earlier usage keeps its price. Caps, free units and tiers stay as they are.")
         .parent("Prices", PATH)
         .field(price)
@@ -356,20 +349,16 @@ async fn change(visit: Visit) -> Result<Done> {
 async fn cancel_form(visit: Visit) -> Result<Form> {
     let changes = scheduled(&get(&visit).await?).or(Part::text("No change is scheduled."));
     let title = "Cancel the scheduled changes";
-    Ok(
-        Form::new(title, "Remove changes", Command::new("price cancel"))
-            .summary("These changes are removed, and the current prices stay.")
-            .parent("Prices", PATH)
-            .note(changes)
-            .danger(),
-    )
+    Ok(Form::new(title, "Remove changes", "price cancel")
+        .summary("These changes are removed, and the current prices stay.")
+        .parent("Prices", PATH)
+        .note(changes)
+        .danger())
 }
 
 async fn cancel(visit: Visit) -> Result<Done> {
     let request_id = visit.request_id();
-    visit
-        .client
-        .call("price", CancelPricesRequest { request_id })
-        .await?;
+    let request = CancelPricesRequest { request_id };
+    visit.client.call("price", request).await?;
     Ok(Done::go(PATH, "Removed the scheduled changes."))
 }

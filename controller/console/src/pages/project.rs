@@ -13,6 +13,7 @@ use super::bill::{cost, listed_cost};
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
 use crate::view::{Button, Card, Command, Field, Form, Meter, Page, Part, Table, Tile, Value};
 use crate::visit::{Role, Visit};
@@ -51,7 +52,7 @@ const LIMITS: [Limit; 9] = [
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list),
+        Route::page(PATH, list).menu(Menu::Cluster, 60, "Projects"),
         Route::action("/projects/create", create_form, create),
         Route::action("/projects/{id}/quota", quota_form, set_quota),
     ]
@@ -59,10 +60,8 @@ pub fn routes() -> Vec<Route> {
 
 /// The page's project for an empty name.
 pub async fn get(visit: &Visit, project: String) -> Result<Project> {
-    visit
-        .client
-        .call("show project", GetProjectRequest { project })
-        .await
+    let request = GetProjectRequest { project };
+    visit.client.call("show project", request).await
 }
 
 fn used(usage: &Usage) -> String {
@@ -141,25 +140,20 @@ async fn list(visit: Visit) -> Result<Page> {
 
 async fn create_form(visit: Visit) -> Result<Form> {
     require_operator(&visit).await?;
-    let name = Field::text("name", "Name")
-        .required()
-        .example("acme")
-        .argument();
+    let name = Field::new_name("acme");
     let user = Field::text("user", "First user")
         .required()
         .example("alice")
         .help("A new user, who becomes the project's admin.")
         .flag("--user");
-    Ok(Form::new(
-        "Create a project",
-        "Create project",
-        Command::new("project onboard"),
+    Ok(
+        Form::new("Create a project", "Create project", "project onboard")
+            .summary("The project gets the default quota, and its first user an access key.")
+            .parent("Projects", PATH)
+            .field(name)
+            .field(user)
+            .field(access_key::lifetime_field()),
     )
-    .summary("The project gets the default quota, and its first user an access key.")
-    .parent("Projects", PATH)
-    .field(name)
-    .field(user)
-    .field(access_key::lifetime_field()))
 }
 
 async fn create(visit: Visit) -> Result<Done> {

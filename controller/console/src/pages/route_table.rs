@@ -9,6 +9,7 @@ use nube_proto::v1::{
 use super::{choice, label, network};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Choice, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
@@ -16,7 +17,9 @@ const LIST: &str = "/route-tables";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(LIST, list),
+        Route::page(LIST, list)
+            .menu(Menu::Network, 40, "Route tables")
+            .shows("route_table"),
         Route::action("/route-tables/create", create_form, create),
         Route::variant("/route-tables/{id}/set-route", true, (route_form, route)),
         Route::variant(
@@ -61,11 +64,7 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {
-    let form = Form::new(
-        "Create a route table",
-        "Create table",
-        Command::new("route-table create"),
-    );
+    let form = Form::new("Create a route table", "Create table", "route-table create");
     let network = choice::network(&visit, "The default network").await?;
     Ok(form.parent("Route tables", LIST).field(network))
 }
@@ -77,7 +76,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let made = visit.client.call("create route table", request).await?;
-    Ok(Done::go(LIST, format!("Created `{}`.", made.id)))
+    Ok(Done::created(LIST, &made.id))
 }
 
 fn form(table: &RouteTable, title: &str, words: &'static str) -> Form {

@@ -13,16 +13,17 @@ use nube_proto::v1::{
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::{Download, Route};
+use crate::sitemap::Menu;
 use crate::values::with_query;
-use crate::view::{Button, Card, Choice, Command, Control, Field, Form, Page, Part, Table, Value};
+use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
 use crate::visit::{Role, Visit, base_of};
 
 const PATH: &str = "/invoices";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, list),
-        Route::page("/all-instances", instances),
+        Route::page(PATH, list).menu(Menu::Business, 20, "Invoices"),
+        Route::page("/all-instances", instances).menu(Menu::Business, 30, "All instances"),
         Route::download("/invoices/csv", csv),
         Route::variant("/invoices/{id}/paid", true, (paid_form, set_paid)),
         Route::variant("/invoices/{id}/unpaid", false, (paid_form, set_paid)),
@@ -142,17 +143,12 @@ async fn paid_form(visit: Visit, paid: bool) -> Result<Form> {
 }
 
 async fn set_paid(visit: Visit, paid: bool) -> Result<Done> {
-    let it = visit
-        .client
-        .call(
-            "invoice",
-            SetInvoicePaidRequest {
-                request_id: visit.request_id(),
-                number: visit.parameter("id"),
-                paid,
-            },
-        )
-        .await?;
+    let request = SetInvoicePaidRequest {
+        request_id: visit.request_id(),
+        number: visit.parameter("id"),
+        paid,
+    };
+    let it = visit.client.call("invoice", request).await?;
     Ok(Done::go(
         PATH,
         format!("{} is {}.", it.number, invoice::status(&it).0),
@@ -175,12 +171,8 @@ async fn credit_form(visit: Visit) -> Result<Form> {
                 .flag("--amount"),
         )
         .field(
-            Field::new(
-                Control::Checkbox,
-                "reissue",
-                "Issue the invoice again, with today's details",
-            )
-            .flag("--reissue"),
+            Field::checkbox("reissue", "Issue the invoice again, with today's details")
+                .flag("--reissue"),
         ))
 }
 
@@ -206,21 +198,14 @@ async fn credit(visit: Visit) -> Result<Done> {
 }
 
 async fn instances(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list(
-            "list",
-            ListInstancesRequest {
-                all_projects: true,
-                search: visit.get("search"),
-                ..Default::default()
-            },
-        )
-        .await?;
-    let projects = visit
-        .client
-        .all("list projects", ListProjectsRequest::default())
-        .await?
-        .projects;
+    let request = ListInstancesRequest {
+        all_projects: true,
+        search: visit.get("search"),
+        ..Default::default()
+    };
+    let list = visit.list("list", request).await?;
+    let request = ListProjectsRequest::default();
+    let projects = visit.client.all("list projects", request).await?.projects;
     let names = BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
     let owners = list.instances.iter().map(|it| {
         Value::link(

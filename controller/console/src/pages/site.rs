@@ -10,6 +10,7 @@ use nube_proto::v1::{
 use super::{audit, member, party};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Control, Field, Form, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
@@ -32,7 +33,7 @@ enum MailAction {
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, show),
+        Route::page(PATH, show).menu(Menu::Business, 50, TITLE),
         Route::variant("/site/profile", Section::Profile, (form, save)),
         Route::variant("/site/mail", Section::Mail, (form, save)),
         Route::variant("/site/provider", Section::Provider, (form, save)),
@@ -95,7 +96,7 @@ async fn show(visit: Visit) -> Result<Page> {
 fn profile_form(site: Site) -> Form {
     let profile = site.profile.unwrap_or_default();
     let acme = "`letsencrypt`, or the URL of an ACME directory. This accepts the authority's terms. Port 443 of the address must lead to the controllers.";
-    Form::new("Name and address", "Save", Command::new("site set"))
+    Form::new("Name and address", "Save", "site set")
         .field(
             Field::text("name", "Name of the service")
                 .required()
@@ -123,23 +124,23 @@ fn profile_form(site: Site) -> Form {
         )
         .field(Field::new(Control::Picture, "logo", "Logo").help("A PNG file of at most 64 KiB."))
         .field(
-            Field::new(Control::Checkbox, "no_logo", "Remove the logo")
+            Field::checkbox("no_logo", "Remove the logo")
                 .advanced()
                 .flag("--no-logo"),
         )
 }
 
 fn server_form(it: MailServer) -> Form {
-    Form::new("Mail server", "Save", Command::new("site mail")).summary("It sends invitations, invoices, reminders and warnings.")
+    Form::new("Mail server", "Save", "site mail").summary("It sends invitations, invoices, reminders and warnings.")
         .field(Field::text("url", "Server").example("smtp://mail.example.com:587").help("`smtp://` uses STARTTLS, `smtps://` TLS, and `smtp+plain://` neither. Empty turns mail off.").initially(it.url).needed_argument())
         .field(Field::text("from", "Sender's address").initially(it.from).flag("--from"))
         .field(Field::text("user", "User").initially(it.user).flag("--user"))
         .field(Field::new(Control::Password, "password", "Password").help("Empty keeps it. The command takes `--password-file`."))
-        .field(Field::new(Control::Checkbox, "no_reminders", "Send no reminders of overdue invoices").initially(if it.no_reminders { "1" } else { "" }).flag("--no-reminders"))
+        .field(Field::checkbox("no_reminders", "Send no reminders of overdue invoices").initially(if it.no_reminders { "1" } else { "" }).flag("--no-reminders"))
 }
 
 fn provider_form(url: &str, it: IdentityProvider) -> Form {
-    Form::new("Single sign-on", "Save", Command::new("site oidc")).summary(format!("Register an OpenID Connect client with refresh tokens and the redirect URI `{url}/login/callback`."))
+    Form::new("Single sign-on", "Save", "site oidc").summary(format!("Register an OpenID Connect client with refresh tokens and the redirect URI `{url}/login/callback`."))
         .field(Field::text("issuer", "Issuer").example("https://id.example.com").help("Empty removes the provider, which locks its people out.").initially(it.issuer).needed_argument())
         .field(Field::text("client_id", "Client ID").initially(it.client_id).flag("--client-id"))
         .field(Field::new(Control::Password, "client_secret", "Client secret").help("Empty keeps it. The command takes `--secret-file`."))
@@ -202,8 +203,9 @@ async fn mail_form(visit: Visit, action: MailAction) -> Result<Form> {
     get(&visit).await?;
     let about = |words| Command::new(words).argument(visit.parameter("id"));
     let form = match action {
-        MailAction::Test => Form::new("Send a test message", "Send", Command::new("mail test"))
-            .field(member::email_field()),
+        MailAction::Test => {
+            Form::new("Send a test message", "Send", "mail test").field(member::email_field())
+        }
         MailAction::Retry => Form::new("Retry the message", "Retry", about("mail retry"))
             .summary("It goes to the addresses that its project has now."),
         MailAction::Discard => Form::new("Discard the message", "Discard", about("mail discard"))
@@ -217,16 +219,11 @@ async fn act(visit: Visit, action: MailAction) -> Result<Done> {
     let (client, request_id, mail) = (&visit.client, visit.request_id(), visit.parameter("id"));
     let queued = "Queued. It is listed below until it is delivered.";
     let notice = match action {
-        MailAction::Test => client
-            .call(
-                "mail",
-                TestMailRequest {
-                    request_id,
-                    email: visit.get("email"),
-                },
-            )
-            .await
-            .map(|_| queued),
+        MailAction::Test => {
+            let email = visit.get("email");
+            let request = TestMailRequest { request_id, email };
+            client.call("mail", request).await.map(|_| queued)
+        }
         MailAction::Retry => client
             .call("mail", RetryMailRequest { request_id, mail })
             .await

@@ -11,13 +11,16 @@ use nube_proto::v1::{
 use super::{label, launch, operation};
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::values::segment;
-use crate::view::{Button, Card, Command, Form, Page, Part, Table, Tone};
+use crate::view::{Button, Card, Command, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/snapshots", list),
+        Route::page("/snapshots", list)
+            .menu(Menu::Storage, 20, "Snapshots")
+            .shows("snapshot"),
         Route::action("/snapshots/{id}/restore", restore_form, restore),
         Route::action("/snapshots/{id}/delete", delete_form, delete),
     ]
@@ -33,7 +36,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let instances = Button::new("Show instances", "/instances").primary();
     let table = Table::with_actions("Snapshots", &list.snapshots, |it| actions(&visit, it))
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No snapshots yet", next, Some(instances)));
+        .or_empty("No snapshots yet", next, Some(instances));
     Ok(Page::new("Snapshots")
         .summary(format!(
             "Copies of disks to restore or to launch from. Prices are in {currency}."
@@ -77,7 +80,7 @@ async fn form(
         command,
     )
     .parent("Snapshots", "/snapshots")
-    .note(Part::note(Tone::Warning, lost(&snapshot)))
+    .warning(lost(&snapshot))
     .danger())
 }
 

@@ -9,12 +9,15 @@ use nube_proto::v1::{
 use super::label;
 use crate::action::Done;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Card, Choice, Command, Control, Field, Form, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::page("/ssh-keys", list),
+        Route::page("/ssh-keys", list)
+            .menu(Menu::Compute, 50, "SSH keys")
+            .shows("ssh_key"),
         Route::action("/ssh-keys/add", add_form, add),
         Route::action("/ssh-keys/generate", generate_form, generate),
         Route::action("/ssh-keys/{id}/revoke", revoke_form, revoke),
@@ -47,18 +50,14 @@ async fn list(visit: Visit) -> Result<Page> {
         let revoke = visit.button(Role::Member, "Revoke", path);
         [label::button(&visit, "ssh_key", &key.id), revoke]
     };
-    let add = visit
-        .button(Role::Member, "Add a key", "/ssh-keys/add")
-        .primary();
+    let add = visit.button(Role::Member, "Add a key", "/ssh-keys/add");
     let next = "Add your public key, so that you can log in to the instances that you launch.";
     let table = Table::with_actions("SSH keys", &list.ssh_keys, actions)
-        .paged(&visit, &list.next_page_token)
-        .or(Part::empty("No SSH keys yet", next, Some(add.clone())));
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new("SSH keys")
         .summary("Public keys that Nube installs in your instances.")
         .button(visit.button(Role::Member, "Generate a key", "/ssh-keys/generate"))
-        .button(add)
-        .card(Card::untitled().with(table))
+        .list(table, add, "No SSH keys yet", next)
         .command(Command::new("ssh-key list"))
         .watch(&["ssh_key"]))
 }
@@ -94,14 +93,12 @@ async fn add(visit: Visit) -> Result<Done> {
 }
 
 async fn generate_form(_: Visit) -> Result<Form> {
-    Ok(Form::new(
-        "Generate an SSH key",
-        "Generate key",
-        Command::new("ssh-key generate"),
+    Ok(
+        Form::new("Generate an SSH key", "Generate key", "ssh-key generate")
+            .summary("Nube keeps the public key, and shows the private key once.")
+            .parent("SSH keys", "/ssh-keys")
+            .field(name_field().argument()),
     )
-    .summary("Nube keeps the public key, and shows the private key once.")
-    .parent("SSH keys", "/ssh-keys")
-    .field(name_field().argument()))
 }
 
 async fn generate(visit: Visit) -> Result<Done> {
@@ -114,7 +111,7 @@ async fn generate(visit: Visit) -> Result<Done> {
     let warning =
         "Save this as a file that only you can read (`chmod 600`). It is not shown again.";
     let card = Card::new("Private key")
-        .with(Part::note(Tone::Warning, warning))
+        .note(Tone::Warning, warning)
         .with(Part::code("Private key", made.private_key));
     Ok(Done::show(
         Page::new(visit.get("name"))
@@ -135,10 +132,7 @@ async fn revoke_form(visit: Visit) -> Result<Form> {
         command,
     )
     .parent("SSH keys", "/ssh-keys")
-    .note(Part::note(
-        Tone::Warning,
-        "The key is deleted, and removed from every instance.",
-    ))
+    .warning("The key is deleted, and removed from every instance.")
     .danger())
 }
 

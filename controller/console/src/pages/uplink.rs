@@ -5,21 +5,19 @@ use nube_present::resource::uplink::settings;
 use nube_proto::v1::GetUplinkRequest;
 
 use crate::route::Route;
-use crate::view::{Card, Command, Page, Part, Table};
+use crate::sitemap::Menu;
+use crate::view::{Card, Command, Page, Table};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
-    vec![Route::page("/uplink", show)]
+    vec![Route::page("/uplink", show).menu(Menu::Cluster, 30, "Uplink")]
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let it = visit
-        .client
-        .call("show uplink", GetUplinkRequest {})
-        .await?;
-    let card = |title, table: Table, next| {
-        Card::new(title).with(table.or(Part::empty("None yet", next, None)))
-    };
+    let request = GetUplinkRequest {};
+    let it = visit.client.call("show uplink", request).await?;
+    let card =
+        |title, table: Table, next| Card::new(title).with(table.or_empty("None yet", next, None));
     Ok(Page::new("Uplink").summary("How your networks reach guests. `cloudctl uplink suggest` prints the commands that fit your hosts.")
         .card(Card::new("Settings").with(settings(&it)))
         .card(card("Port ranges", Table::of("Port ranges", &it.port_ranges), "With a range, tenants can expose ports on a shared address."))

@@ -11,13 +11,16 @@ use nube_proto::v1::{GetVolumeRequest, ListVolumesRequest, Volume, VolumeState};
 
 use super::label;
 use crate::route::Route;
+use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Field, Page, Part, Problem, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/volumes", list),
-        Route::page("/volumes/{id}", show),
+        Route::page("/volumes", list)
+            .menu(Menu::Storage, 10, "Volumes")
+            .shows("backup"),
+        Route::page("/volumes/{id}", show).shows("volume"),
     ];
     routes.extend(action::routes());
     routes.extend(backup::routes());
@@ -102,7 +105,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let volume = get(&visit).await?;
     let mut details = Card::new("Details").button(label::button(&visit, "volume", &volume.id));
     if !volume.problem.is_empty() {
-        details = details.with(Part::note(Tone::Warning, &volume.problem));
+        details = details.note(Tone::Warning, &volume.problem);
     }
     let delete = button(&visit, &volume, "Delete", "delete")
         .disabled_if(!volume.instance_id.is_empty(), "Detach it first");

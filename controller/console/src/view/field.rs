@@ -4,8 +4,9 @@ use std::fmt::Display;
 
 use crate::visit::Visit;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Control {
+    #[default]
     Text,
     Number,
     /// A text area for several lines.
@@ -60,7 +61,7 @@ impl Choice {
 }
 
 /// Name a field like the API's field, so that the API's error is shown beside it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Field {
     pub name: &'static str,
     pub label: String,
@@ -85,20 +86,22 @@ impl Field {
             name,
             label: label.to_string(),
             control,
-            help: String::new(),
-            example: String::new(),
-            is_required: false,
-            is_advanced: false,
-            is_changed: false,
-            choices: Vec::new(),
-            values: Vec::new(),
-            flag: None,
-            is_needed_by_command: false,
+            ..Self::default()
         }
     }
 
     pub fn text(name: &'static str, label: impl Display) -> Self {
         Self::new(Control::Text, name, label)
+    }
+
+    pub fn checkbox(name: &'static str, label: impl Display) -> Self {
+        Self::new(Control::Checkbox, name, label)
+    }
+
+    /// The required name of a new resource, as an argument of the form's command.
+    pub fn new_name(example: &str) -> Self {
+        let field = Self::text("name", "Name");
+        field.required().example(example).argument()
     }
 
     /// Its first choice is the default.

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 
 use nube_present::text::shell_word;
 
-use super::{Button, Card, Control, Field, Page, Part, Problem};
+use super::{Button, Card, Control, Field, Page, Part, Problem, Tone};
 use crate::visit::Visit;
 
 /// A command line whose arguments are quoted for a shell.
@@ -74,6 +74,12 @@ impl Command {
     }
 }
 
+impl From<&'static str> for Command {
+    fn from(words: &'static str) -> Self {
+        Self::new(words)
+    }
+}
+
 impl Display for Command {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0.join(" "))
@@ -105,13 +111,13 @@ pub struct Filled {
 
 impl Form {
     /// `submit` is the button's label. Fields with a flag are appended to the command.
-    pub fn new(title: impl Display, submit: impl Display, command: Command) -> Self {
+    pub fn new(title: impl Display, submit: impl Display, command: impl Into<Command>) -> Self {
         Self {
             title: title.to_string(),
             summary: String::new(),
             back: Button::new("Overview", "/"),
             submit: Button::new(submit, "").primary(),
-            command,
+            command: command.into(),
             notes: Vec::new(),
             fields: Vec::new(),
             preview: Vec::new(),
@@ -145,6 +151,11 @@ impl Form {
     pub fn note(mut self, part: Part) -> Self {
         self.notes.push(part);
         self
+    }
+
+    /// A note on what the caller loses or risks.
+    pub fn warning(self, text: impl Display) -> Self {
+        self.note(Part::note(Tone::Warning, text))
     }
 
     pub fn field(mut self, field: Field) -> Self {

@@ -6,100 +6,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Button, Control, Page, Part};
 use crate::guard::{SCREEN_POLICY, TERMINAL_POLICY};
-use crate::values::{segment, with_query};
-use crate::visit::{Role, Visit, base_of};
-
-/// Label and path.
-type Entry = (&'static str, &'static str);
-
-const TENANT: &[(&str, &[Entry])] = &[
-    ("", &[("Overview", "/")]),
-    (
-        "Compute",
-        &[
-            ("Instances", "/instances"),
-            ("Scaling groups", "/groups"),
-            ("Launch templates", "/launch-templates"),
-            ("Images", "/images"),
-            ("SSH keys", "/ssh-keys"),
-            ("Operations", "/operations"),
-        ],
-    ),
-    (
-        "Storage",
-        &[("Volumes", "/volumes"), ("Snapshots", "/snapshots")],
-    ),
-    (
-        "Network",
-        &[
-            ("Networks", "/networks"),
-            ("Gateways", "/gateways"),
-            ("NAT gateways", "/nat-gateways"),
-            ("Route tables", "/route-tables"),
-            ("Firewall", "/firewall"),
-            ("Prefix lists", "/prefix-lists"),
-            ("Addresses", "/addresses"),
-            ("Exposed ports", "/exposed-ports"),
-            ("Load balancers", "/load-balancers"),
-        ],
-    ),
-    (
-        "Account",
-        &[
-            ("Bill", "/bill"),
-            ("Members", "/members"),
-            ("Access keys", "/access-keys"),
-            ("Audit", "/audit"),
-        ],
-    ),
-];
-
-const OPERATOR: (&str, &[Entry]) = (
-    "Cluster",
-    &[
-        ("Hosts", "/hosts"),
-        ("Controllers", "/controllers"),
-        ("Uplink", "/uplink"),
-        ("AWS aliases", "/aws"),
-        ("Health", "/health"),
-        ("Projects", "/projects"),
-    ],
-);
-
-const OWNER: (&str, &[Entry]) = (
-    "Business",
-    &[
-        ("Customers", "/customers"),
-        ("Invoices", "/invoices"),
-        ("All instances", "/all-instances"),
-        ("Prices", "/prices"),
-        ("Site and mail", "/site"),
-    ],
-);
-
-/// The page that shows a resource: its own, or else its list.
-pub fn place_of(kind: &str, id: &str) -> String {
-    let own = |list: &str| format!("{list}/{}", segment(id));
-    match kind {
-        "instance" | "image" | "network" | "volume" => own(&format!("/{kind}s")),
-        "security_group" => own("/firewall"),
-        "load_balancer" => own("/load-balancers"),
-        "scaling_group" => own("/groups"),
-        "launch_template" => own("/launch-templates"),
-        "node" => own("/hosts"),
-        "invoice" => own("/bill/invoices"),
-        "project" => base_of(id),
-        "customer" => base_of(id) + "/customer",
-        "snapshot" | "ssh_key" | "gateway" | "route_table" | "exposed_port" | "nat_gateway"
-        | "prefix_list" => {
-            format!("/{}s", kind.replace('_', "-"))
-        }
-        "subnet" => "/networks".to_owned(),
-        "address" => "/addresses".to_owned(),
-        "backup" => "/volumes".to_owned(),
-        _ => "/".to_owned(),
-    }
-}
+use crate::sitemap::{self, Entry};
+use crate::values::with_query;
+use crate::visit::{Role, Visit};
 
 #[derive(Template)]
 #[template(path = "page.html")]
@@ -111,12 +20,7 @@ struct Frame<'a> {
 
 impl Frame<'_> {
     fn menu(&self) -> Vec<(&'static str, &'static [Entry])> {
-        let mut groups = TENANT.to_vec();
-        if self.visit.has(Role::Operator) {
-            groups.insert(1, OWNER);
-            groups.push(OPERATOR);
-        }
-        groups
+        sitemap::menu(self.visit.has(Role::Operator))
     }
 
     fn is_in(&self, section: &str) -> bool {

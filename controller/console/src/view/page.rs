@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::{Command, Part, Value};
+use super::{Command, Part, Table, Tone, Value};
 
 #[derive(Default)]
 pub struct Page {
@@ -66,6 +66,14 @@ impl Page {
     pub fn card(mut self, card: Card) -> Self {
         self.cards.push(card);
         self
+    }
+
+    /// A table with the primary button that adds to it. Without rows, the page notes that there are
+    /// `none` and what to do `next`, and repeats the button.
+    pub fn list(self, table: Table, add: Button, none: &str, next: &str) -> Self {
+        let add = add.primary();
+        let part = table.or_empty(none, next, Some(add.clone()));
+        self.button(add).card(Card::untitled().with(part))
     }
 
     /// The command that shows the same.
@@ -135,6 +143,10 @@ impl Card {
     pub fn button(mut self, button: Button) -> Self {
         self.buttons.push(button);
         self
+    }
+
+    pub fn note(self, tone: Tone, text: impl Display) -> Self {
+        self.with(Part::note(tone, text))
     }
 
     pub fn with(mut self, part: impl Into<Part>) -> Self {

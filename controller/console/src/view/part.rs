@@ -265,6 +265,11 @@ impl Table {
         }
     }
 
+    /// Without rows, it shows what is missing and what to do next.
+    pub fn or_empty(self, title: impl Display, next: impl Display, button: Option<Button>) -> Part {
+        self.or(Part::empty(title, next, button))
+    }
+
     /// The other part if there are no rows.
     pub fn or(self, empty: Part) -> Part {
         if self.rows.is_empty() {

@@ -2,7 +2,8 @@
 
 use nube_present::view::{self, Fields, List, View};
 
-use super::{Button, Part, Table, Value, place_of};
+use super::{Button, Part, Table, Value};
+use crate::sitemap::place_of;
 
 impl Value {
     pub fn of(value: view::Value) -> Self {

@@ -101,10 +101,7 @@ fn family(call: &Call<'_>) -> Result<bool> {
     params.required("Protocol")?;
     match (params.text("CidrBlock"), params.text("Ipv6CidrBlock")) {
         (v4, v6) if v4.is_some() != v6.is_some() => Ok(v6.is_some()),
-        _ => Err(Fault::new(
-            "InvalidParameterCombination",
-            "Give either CidrBlock or Ipv6CidrBlock",
-        )),
+        _ => Err(Fault::combination("Give either CidrBlock or Ipv6CidrBlock")),
     }
 }
 
@@ -114,11 +111,9 @@ pub async fn set(call: &Call<'_>) -> Result<Xml> {
         chosen(call).await?,
         call.action.starts_with("Delete"),
     );
-    let number = params
-        .number("RuleNumber")?
-        .ok_or_else(|| params.missing("RuleNumber"))?;
+    let number = params.required_number("RuleNumber")?;
     let entry = v1::AclEntry {
-        egress: params.flag("Egress")? == Some(true),
+        egress: params.is_true("Egress")?,
         number,
         ipv6: !remove && family(call)?,
     };

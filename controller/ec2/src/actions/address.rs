@@ -10,19 +10,15 @@ use crate::listing::Listing;
 use crate::tags;
 use crate::xml::{Xml, done, some};
 
-pub const ADDRESSES: Listing = Listing {
-    names: Some(("PublicIp", "publicIp", "InvalidAddress.NotFound")),
-    ..Listing::new(
-        "addressesSet",
-        "allocationId",
-        "allocation-id association-id domain instance-id network-interface-id private-ip-address public-ip",
-    )
-    .of("AllocationId", &ADDRESS)
-};
-pub const ATTRIBUTES: Listing = Listing {
-    ids: Some(("AllocationId", &ADDRESS)),
-    ..Listing::new("addressSet", "allocationId", "")
-};
+pub const ADDRESSES: Listing = Listing::new(
+    "addressesSet",
+    "allocationId",
+    "allocation-id association-id domain instance-id network-interface-id private-ip-address public-ip",
+)
+.of("AllocationId", &ADDRESS)
+.with_names("PublicIp", "publicIp", "InvalidAddress.NotFound");
+pub const ATTRIBUTES: Listing =
+    Listing::new("addressSet", "allocationId", "").with_ids("AllocationId", &ADDRESS);
 
 pub async fn addresses(call: &Call<'_>) -> Result<Vec<v1::Address>> {
     let mut all = call.all(v1::ListAddressesRequest::default()).await?;

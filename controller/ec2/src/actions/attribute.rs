@@ -15,7 +15,7 @@ use crate::tags;
 use crate::xml::{EMPTY, Xml, done, some};
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
-    let found = instance::get(call, call.params.id("InstanceId", &INSTANCE)?).await?;
+    let found = instance::chosen(call).await?;
     let related = || Related::of(call, std::slice::from_ref(&found));
     let value = |name, value: Xml| Xml::Fields(vec![(name, xml! { value: value })]);
     let attribute = match call.params.required("Attribute")? {
@@ -178,10 +178,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         !volumes.is_empty(),
     ];
     if asked.into_iter().filter(|it| *it).count() > 1 {
-        return Err(Fault::new(
-            "InvalidParameterCombination",
-            "Change one attribute at a time",
-        ));
+        return Err(Fault::combination("Change one attribute at a time"));
     }
     if let Some(size) = size {
         resize(call, instance, size).await?;

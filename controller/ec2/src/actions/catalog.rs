@@ -9,34 +9,29 @@ use crate::listing::Listing;
 use crate::xml::{EMPTY, Xml, list};
 use crate::zones::Zones;
 
-pub const TYPES: Listing = Listing {
-    names: Some(("InstanceType", "instanceType", "InvalidInstanceType")),
-    ..Listing::new(
-        "instanceTypeSet",
-        "instanceType",
-        "instance-type current-generation free-tier-eligible memory-info.size-in-mib=memoryInfo.sizeInMiB \
-         vcpu-info.default-vcpus=vCpuInfo.defaultVCpus \
-         processor-info.supported-architecture=processorInfo.supportedArchitectures",
-    )
-};
+pub const TYPES: Listing = Listing::new(
+    "instanceTypeSet",
+    "instanceType",
+    "instance-type current-generation free-tier-eligible memory-info.size-in-mib=memoryInfo.sizeInMiB \
+     vcpu-info.default-vcpus=vCpuInfo.defaultVCpus \
+     processor-info.supported-architecture=processorInfo.supportedArchitectures",
+)
+.with_names("InstanceType", "instanceType", "InvalidInstanceType");
 pub const OFFERINGS: Listing =
     Listing::new("instanceTypeOfferingSet", "_key", "instance-type location");
-pub const REGIONS: Listing = Listing {
-    names: Some(("RegionName", "regionName", "InvalidParameterValue")),
-    ..Listing::new("regionInfo", "regionName", "region-name opt-in-status")
-};
-pub const ZONES: Listing = Listing {
-    names: Some(("ZoneName", "zoneName", "InvalidParameterValue")),
-    ..Listing::new(
-        "availabilityZoneInfo",
-        "zoneName",
-        "zone-name zone-id zone-type region-name opt-in-status state=zoneState",
-    )
-};
-pub const ACCOUNT: Listing = Listing {
-    names: Some(("AttributeName", "attributeName", "InvalidParameterValue")),
-    ..Listing::new("accountAttributeSet", "attributeName", "")
-};
+pub const REGIONS: Listing = Listing::new("regionInfo", "regionName", "region-name opt-in-status")
+    .with_names("RegionName", "regionName", "InvalidParameterValue");
+pub const ZONES: Listing = Listing::new(
+    "availabilityZoneInfo",
+    "zoneName",
+    "zone-name zone-id zone-type region-name opt-in-status state=zoneState",
+)
+.with_names("ZoneName", "zoneName", "InvalidParameterValue");
+pub const ACCOUNT: Listing = Listing::new("accountAttributeSet", "attributeName", "").with_names(
+    "AttributeName",
+    "attributeName",
+    "InvalidParameterValue",
+);
 
 /// The label that holds `ALIAS=TYPE`, so that an instance shows the name that it was given.
 pub const ALIAS: &str = "aws:instance-type";

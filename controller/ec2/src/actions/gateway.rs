@@ -69,11 +69,8 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
 pub async fn detach(call: &Call<'_>) -> Result<Xml> {
     let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
     let network = call.params.id("VpcId", &VPC)?;
-    let found = gateways(call)
-        .await?
-        .into_iter()
-        .find(|it| it.id == gateway);
-    if found.ok_or_else(|| GATEWAY.absent(&gateway))?.network_id != network {
+    let found = GATEWAY.find(gateways(call).await?, &gateway, |it| &it.id)?;
+    if found.network_id != network {
         let text = format!("{gateway} is not attached to {}", VPC.of(&network));
         return Err(Fault::new("Gateway.NotAttached", text));
     }

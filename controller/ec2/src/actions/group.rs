@@ -10,22 +10,20 @@ use crate::listing::Listing;
 use crate::tags;
 use crate::xml::{Xml, done, some};
 
-pub const GROUPS: Listing = Listing {
-    names: Some(("GroupName", "groupName", "InvalidGroup.NotFound")),
-    ..Listing::new(
-        "securityGroupInfo",
-        "groupId",
-        "group-id group-name vpc-id owner-id description=groupDescription \
-         ip-permission.protocol=ipPermissions.ipProtocol ip-permission.from-port=ipPermissions.fromPort \
-         ip-permission.to-port=ipPermissions.toPort ip-permission.cidr=ipPermissions.ipRanges.cidrIp \
-         ip-permission.group-id=ipPermissions.groups.groupId \
-         ip-permission.ipv6-cidr=ipPermissions.ipv6Ranges.cidrIpv6 \
-         ip-permission.prefix-list-id=ipPermissions.prefixListIds.prefixListId \
-         egress.ip-permission.cidr=ipPermissionsEgress.ipRanges.cidrIp \
-         egress.ip-permission.group-id=ipPermissionsEgress.groups.groupId",
-    )
-    .of("GroupId", &GROUP)
-};
+pub const GROUPS: Listing = Listing::new(
+    "securityGroupInfo",
+    "groupId",
+    "group-id group-name vpc-id owner-id description=groupDescription \
+     ip-permission.protocol=ipPermissions.ipProtocol ip-permission.from-port=ipPermissions.fromPort \
+     ip-permission.to-port=ipPermissions.toPort ip-permission.cidr=ipPermissions.ipRanges.cidrIp \
+     ip-permission.group-id=ipPermissions.groups.groupId \
+     ip-permission.ipv6-cidr=ipPermissions.ipv6Ranges.cidrIpv6 \
+     ip-permission.prefix-list-id=ipPermissions.prefixListIds.prefixListId \
+     egress.ip-permission.cidr=ipPermissionsEgress.ipRanges.cidrIp \
+     egress.ip-permission.group-id=ipPermissionsEgress.groups.groupId",
+)
+.of("GroupId", &GROUP)
+.with_names("GroupName", "groupName", "InvalidGroup.NotFound");
 
 pub async fn groups(call: &Call<'_>) -> Result<Vec<v1::SecurityGroup>> {
     call.all(v1::ListSecurityGroupsRequest::default()).await
@@ -63,10 +61,7 @@ pub fn chosen<'a>(
         call.params.optional_id("GroupId", &GROUP)?,
         call.params.text("GroupName"),
     ) {
-        (Some(id), _) => groups
-            .iter()
-            .find(|it| it.id == id)
-            .ok_or_else(|| GROUP.absent(&id)),
+        (Some(id), _) => GROUP.find(groups, &id, |it| &it.id),
         (None, Some(wanted)) => named(groups, "", wanted),
         (None, None) => Err(call.params.missing("GroupId")),
     }
@@ -104,9 +99,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    let text = params
-        .line("GroupName")?
-        .ok_or_else(|| params.missing("GroupName"))?;
+    let text = params.required_line("GroupName")?;
     if text == "default" || text.starts_with("sg-") {
         return Err(params.invalid(
             "GroupName",
@@ -120,11 +113,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     );
     let network = network.filter(|it| *it != default).unwrap_or_default();
     let name = native_name(text, &network);
-    let labels = tags::of_new(
-        call,
-        &GROUP,
-        &[(tags::NAME, (name != text).then_some(text))],
-    )?;
+    let labels = tags::of_new(call, &GROUP, &[tags::given_name(text, &name)])?;
     let made = call
         .change(v1::CreateSecurityGroupRequest {
             name,

@@ -104,10 +104,10 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
     params.flag("NoReboot")?;
-    let text = params.line("Name")?.ok_or_else(|| params.missing("Name"))?;
+    let text = params.required_line("Name")?;
     let name = native_name(text, "");
     let attributes = [
-        (tags::NAME, (name != text).then_some(text)),
+        tags::given_name(text, &name),
         (tags::DESCRIPTION, params.line("Description")?),
         (SOURCE, Some(instance.as_str())),
     ];
@@ -155,9 +155,9 @@ pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let (params, image) = (&call.params, call.params.id("ImageId", &IMAGE)?);
     params.only(&[("Attribute", "description")])?;
-    let text = params.line("Description.Value")?.or(params.line("Value")?);
-    let labels = tags::attributes(&[(tags::DESCRIPTION, text.or(Some("")))]);
-    tag::set(call, (IMAGE.native, &image), labels, Vec::new()).await?;
+    let given = params.line("Description.Value")?.or(params.line("Value")?);
+    let text = given.or(Some(""));
+    tag::set_attribute(call, (IMAGE.native, &image), tags::DESCRIPTION, text).await?;
     Ok(done())
 }
 

@@ -51,15 +51,13 @@ pub const INSTANCES: Listing = Listing {
     )
     .of("InstanceId", &INSTANCE)
 };
-pub const STATUSES: Listing = Listing {
-    ids: Some(("InstanceId", &INSTANCE)),
-    ..Listing::new(
-        "instanceStatusSet",
-        "instanceId",
-        "availability-zone=_zones instance-state-name=instanceState.name instance-state-code=instanceState.code \
-         instance-status.status system-status.status",
-    )
-};
+pub const STATUSES: Listing = Listing::new(
+    "instanceStatusSet",
+    "instanceId",
+    "availability-zone=_zones instance-state-name=instanceState.name instance-state-code=instanceState.code \
+     instance-status.status system-status.status",
+)
+.with_ids("InstanceId", &INSTANCE);
 
 pub const RESERVATION: &str = "aws:reservation";
 pub const KEY_NAME: &str = "aws:key-name";
@@ -71,6 +69,11 @@ pub async fn get(call: &Call<'_>, instance: String) -> Result<v1::Instance> {
         ..Default::default()
     })
     .await
+}
+
+/// The instance that the request names by `InstanceId`.
+pub async fn chosen(call: &Call<'_>) -> Result<v1::Instance> {
+    get(call, call.params.id("InstanceId", &INSTANCE)?).await
 }
 
 /// At least those of these instances that exist. Without ids, all instances.
@@ -367,7 +370,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn statuses(call: &Call<'_>) -> Result<Vec<Xml>> {
     let zones = Zones::of(call).await?;
-    let with_all = call.params.flag("IncludeAllInstances")? == Some(true);
+    let with_all = call.params.is_true("IncludeAllInstances")?;
     let show = |instance: &v1::Instance| {
         let is_running =
             instance.state() == InstanceState::Running && hibernation(instance).is_none();
@@ -399,7 +402,7 @@ async fn power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
     };
     match call.action {
         "StartInstances" => call.change(rpc::StartInstance(request)).await,
-        "StopInstances" if call.params.flag("Hibernate")? == Some(true) => call
+        "StopInstances" if call.params.is_true("Hibernate")? => call
             .change(v1::SleepInstanceRequest {
                 instance: request.instance,
                 until_woken: true,
@@ -421,10 +424,7 @@ async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
     }
     let (known, mut before) = (including(call, ids.clone()).await?, Vec::new());
     for id in &ids {
-        let found = known
-            .iter()
-            .find(|it| it.id == *id)
-            .ok_or_else(|| INSTANCE.absent(id))?;
+        let found = INSTANCE.find(&known, id, |it| &it.id)?;
         if found.desired_state() == DesiredState::Deleted && call.action != "TerminateInstances" {
             return Err(Fault::new(
                 "IncorrectInstanceState",
@@ -440,17 +440,18 @@ async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
     Ok(xml! { instancesSet: list(changes) })
 }
 
+fn is_forced(call: &Call<'_>) -> Result<bool> {
+    let force = call.params.is_true("Force")?;
+    Ok(call.params.is_true("SkipOsShutdown")? || force)
+}
+
 pub async fn start(call: &Call<'_>) -> Result<Xml> {
     change_all(call, false).await
 }
 
 pub async fn stop(call: &Call<'_>) -> Result<Xml> {
     call.params.flag("Hibernate")?;
-    let flags = [
-        call.params.flag("Force")?,
-        call.params.flag("SkipOsShutdown")?,
-    ];
-    change_all(call, flags.contains(&Some(true))).await
+    change_all(call, is_forced(call)?).await
 }
 
 pub async fn reboot(call: &Call<'_>) -> Result<Xml> {
@@ -461,16 +462,12 @@ pub async fn reboot(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn terminate(call: &Call<'_>) -> Result<Xml> {
-    let flags = [
-        call.params.flag("Force")?,
-        call.params.flag("SkipOsShutdown")?,
-    ];
-    change_all(call, flags.contains(&Some(true))).await
+    change_all(call, is_forced(call)?).await
 }
 
 pub async fn console_output(call: &Call<'_>) -> Result<Xml> {
     call.params.flag("Latest")?;
-    let found = get(call, call.params.id("InstanceId", &INSTANCE)?).await?;
+    let found = chosen(call).await?;
     let mut output = Vec::new();
     if matches!(
         found.state(),

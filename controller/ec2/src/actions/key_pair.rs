@@ -16,15 +16,13 @@ use crate::listing::Listing;
 use crate::tags;
 use crate::xml::{Xml, done, time};
 
-pub const KEY_PAIRS: Listing = Listing {
-    names: Some(("KeyName", "keyName", "InvalidKeyPair.NotFound")),
-    ..Listing::new(
-        "keySet",
-        "keyPairId",
-        "key-name key-pair-id key-type fingerprint=keyFingerprint",
-    )
-    .of("KeyPairId", &KEY_PAIR)
-};
+pub const KEY_PAIRS: Listing = Listing::new(
+    "keySet",
+    "keyPairId",
+    "key-name key-pair-id key-type fingerprint=keyFingerprint",
+)
+.of("KeyPairId", &KEY_PAIR)
+.with_names("KeyName", "keyName", "InvalidKeyPair.NotFound");
 
 /// An RSA key takes a core for a fraction of a second.
 static GENERATING: Semaphore = Semaphore::const_new(1);
@@ -71,7 +69,7 @@ fn show(key: &v1::SshKey) -> Xml {
 }
 
 pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let with_keys = call.params.flag("IncludePublicKey")? == Some(true);
+    let with_keys = call.params.is_true("IncludePublicKey")?;
     let show =
         |it: &v1::SshKey| show(it).and(xml! { publicKey: with_keys.then_some(&it.public_key) });
     Ok(keys(call).await?.iter().map(show).collect())
@@ -83,19 +81,10 @@ async fn register(
     public_key: Option<String>,
     fingerprint: Option<&str>,
 ) -> Result<(v1::SshKey, String)> {
-    let text = call
-        .params
-        .line("KeyName")?
-        .ok_or_else(|| call.params.missing("KeyName"))?;
+    let text = call.params.required_line("KeyName")?;
     let name = native_name(text, "");
-    let labels = tags::of_new(
-        call,
-        &KEY_PAIR,
-        &[
-            (tags::NAME, (name != text).then_some(text)),
-            (FINGERPRINT, fingerprint),
-        ],
-    )?;
+    let attributes = [tags::given_name(text, &name), (FINGERPRINT, fingerprint)];
+    let labels = tags::of_new(call, &KEY_PAIR, &attributes)?;
     let made = match public_key {
         Some(public_key) => call
             .change(v1::ImportSshKeyRequest {

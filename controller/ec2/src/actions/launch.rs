@@ -67,7 +67,7 @@ fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()>
     }
     if !params.list("SecurityGroup").is_empty() && !request.subnet.is_empty() {
         let text = "Security groups cannot be named together with a subnet; use their ids";
-        return Err(Fault::new("InvalidParameterCombination", text));
+        return Err(Fault::combination(text));
     }
     request.port_labels = tags::specified(params, &INTERFACE, &[(tags::DESCRIPTION, description)])?;
     Ok(())
@@ -135,7 +135,7 @@ pub fn read(form: &Form) -> Result<LaunchInstancesRequest> {
         zone: text("Placement.AvailabilityZone"),
         ssh_keys: Vec::from_iter(params.text("KeyName").map(str::to_owned)),
         user_data: params.bytes("UserData")?.unwrap_or_default().into(),
-        delete_protection: params.flag("DisableApiTermination")? == Some(true),
+        delete_protection: params.is_true("DisableApiTermination")?,
         behavior: Some(v1::InstanceBehavior {
             delete_on_shutdown: params.either(
                 "InstanceInitiatedShutdownBehavior",
@@ -213,12 +213,8 @@ pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesR
 }
 
 fn counts(call: &Call<'_>) -> Result<(u32, u32)> {
-    let count = |name| {
-        call.params
-            .number::<u32>(name)?
-            .ok_or_else(|| call.params.missing(name))
-    };
-    let (min, max) = (count("MinCount")?, count("MaxCount")?);
+    let min = call.params.required_number("MinCount")?;
+    let max = call.params.required_number("MaxCount")?;
     if min == 0 || min > max.min(INSTANCES_PER_LAUNCH_MAX) {
         let rule = format!("at least 1, and at most MaxCount and {INSTANCES_PER_LAUNCH_MAX}");
         return Err(call.params.invalid("MinCount", &rule));

@@ -12,14 +12,12 @@ use crate::params::Params;
 use crate::tags;
 use crate::xml::{EMPTY, Xml, done, list};
 
-pub const CREDITS: Listing = Listing {
-    ids: Some(("InstanceId", &INSTANCE)),
-    ..Listing::new(
-        "instanceCreditSpecificationSet",
-        "instanceId",
-        "instance-id",
-    )
-};
+pub const CREDITS: Listing = Listing::new(
+    "instanceCreditSpecificationSet",
+    "instanceId",
+    "instance-id",
+)
+.with_ids("InstanceId", &INSTANCE);
 
 pub const OPTIMIZED: &str = "aws:ebs-optimized";
 const MONITORED: &str = "aws:monitoring";
@@ -40,11 +38,7 @@ fn preference<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
 
 /// The attributes of a launch.
 pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>); 5]> {
-    let flag = |name| {
-        params
-            .flag(name)
-            .map(|it| (it == Some(true)).then_some("true"))
-    };
+    let flag = |name| params.is_true(name).map(|it| it.then_some("true"));
     Ok([
         (OPTIMIZED, flag("EbsOptimized")?),
         (MONITORED, flag("Monitoring.Enabled")?),
@@ -111,13 +105,7 @@ pub fn dns_names() -> Xml {
 }
 
 pub async fn set(call: &Call<'_>, id: &String, key: &str, value: Option<&str>) -> Result<()> {
-    tag::set(
-        call,
-        (INSTANCE.native, id),
-        tags::attributes(&[(key, value)]),
-        Vec::new(),
-    )
-    .await
+    tag::set_attribute(call, (INSTANCE.native, id), key, value).await
 }
 
 pub async fn monitor(call: &Call<'_>) -> Result<Xml> {

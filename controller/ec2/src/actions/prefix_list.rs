@@ -30,11 +30,7 @@ pub async fn lists(call: &Call<'_>) -> Result<Vec<v1::PrefixList>> {
 
 async fn chosen(call: &Call<'_>) -> Result<v1::PrefixList> {
     let id = call.params.id("PrefixListId", &PREFIX_LIST)?;
-    lists(call)
-        .await?
-        .into_iter()
-        .find(|it| it.id == id)
-        .ok_or_else(|| PREFIX_LIST.absent(&id))
+    PREFIX_LIST.find(lists(call).await?, &id, |it| &it.id)
 }
 
 fn max(labels: &Labels) -> usize {
@@ -74,7 +70,7 @@ fn asked(call: &Call<'_>, name: &str) -> Result<Values> {
     let each = call.params.each(name).into_iter().map(|it| {
         Ok((
             it.range("Cidr")?.ok_or_else(|| it.missing("Cidr"))?,
-            it.line("Description")?.unwrap_or_default().to_owned(),
+            it.line_or_empty("Description")?,
         ))
     });
     each.collect()

@@ -33,6 +33,12 @@ fn association_id(subnet: &str) -> String {
     format!("rtbassoc-{}", digits(subnet))
 }
 
+fn main_association_id(table: &v1::RouteTable) -> Option<String> {
+    table
+        .is_main
+        .then(|| format!("rtbassoc-0{}", digits(&table.id)))
+}
+
 fn has_route(table: &v1::RouteTable) -> bool {
     !table.gateway_id.is_empty() || !table.nat_gateway_id.is_empty()
 }
@@ -43,10 +49,7 @@ fn target(call: &Call<'_>) -> Result<Option<String>> {
         params.optional_id("GatewayId", &GATEWAY)?,
         params.optional_id("NatGatewayId", &NAT)?,
     ) {
-        (Some(_), Some(_)) => Err(Fault::new(
-            "InvalidParameterCombination",
-            "A route has one target",
-        )),
+        (Some(_), Some(_)) => Err(Fault::combination("A route has one target")),
         (gateway, nat) => Ok(gateway.or(nat)),
     }
 }
@@ -68,9 +71,7 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
             origin: "CreateRoute",
         }
     });
-    let main = table
-        .is_main
-        .then(|| (format!("rtbassoc-0{}", digits(&table.id)), None));
+    let main = main_association_id(table).map(|id| (id, None));
     let subnets = table
         .subnet_ids
         .iter()
@@ -139,11 +140,7 @@ async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Re
     call.check_all_read()?;
     params.required("DestinationCidrBlock")?;
     let gateway = gateway.ok_or_else(|| params.missing("GatewayId"))?;
-    let found = tables(call)
-        .await?
-        .into_iter()
-        .find(|it| it.id == route_table);
-    let found = found.ok_or_else(|| ROUTE_TABLE.absent(&route_table))?;
+    let found = ROUTE_TABLE.find(tables(call).await?, &route_table, |it| &it.id)?;
     if has_route(&found) != exists {
         let (code, has) = if exists {
             ("InvalidRoute.NotFound", "no")
@@ -205,10 +202,8 @@ pub async fn associate(call: &Call<'_>) -> Result<Xml> {
 /// The subnet of the request's association.
 async fn subnet(call: &Call<'_>) -> Result<String> {
     let (id, tables) = (call.params.required("AssociationId")?, tables(call).await?);
-    if tables
-        .iter()
-        .any(|it| it.is_main && id == format!("rtbassoc-0{}", digits(&it.id)))
-    {
+    let mut main_ids = tables.iter().filter_map(main_association_id);
+    if main_ids.any(|it| it == id) {
         let text = "A VPC keeps its main route table; change that table's routes instead";
         return Err(Fault::unsupported(text));
     }

@@ -187,8 +187,15 @@ fn listed(params: &Params<'_>, lists: &[v1::PrefixList]) -> Result<Option<Securi
     .map(Some)
 }
 
+fn for_group(group: String) -> SecurityRule {
+    SecurityRule {
+        group,
+        ..Default::default()
+    }
+}
+
 fn described(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
-    let description = params.line("Description")?.unwrap_or_default().to_owned();
+    let description = params.line_or_empty("Description")?;
     Ok(SecurityRule {
         description,
         ..rule
@@ -220,10 +227,7 @@ async fn asked(
             peers.push(listed(&peer, &lists)?.ok_or_else(|| peer.missing("PrefixListId"))?);
         }
         if let Some(name) = params.text("SourceSecurityGroupName") {
-            peers.push(v1::SecurityRule {
-                group: by_name(name)?,
-                ..Default::default()
-            });
+            peers.push(for_group(by_name(name)?));
         }
         for peer in params.each("Groups") {
             peer.only(&[("UserId", &call.account)])?;
@@ -231,13 +235,7 @@ async fn asked(
                 (Some(id), _) => id,
                 (None, name) => by_name(name.ok_or_else(|| peer.missing("GroupId"))?)?,
             };
-            peers.push(described(
-                &peer,
-                v1::SecurityRule {
-                    group,
-                    ..Default::default()
-                },
-            )?);
+            peers.push(described(&peer, for_group(group))?);
         }
         for mut rule in peers {
             rule.set_direction(match call.action.ends_with("Egress") {
@@ -281,11 +279,7 @@ fn like<'a>(group: &'a SecurityGroup, rule: &SecurityRule) -> Result<&'a Securit
 
 fn with_id<'a>(group: &'a SecurityGroup, params: &Params<'_>) -> Result<&'a SecurityRule> {
     let id = params.id("SecurityGroupRuleId", &RULE)?;
-    group
-        .rules
-        .iter()
-        .find(|it| it.id == id)
-        .ok_or_else(|| RULE.absent(&id))
+    RULE.find(&group.rules, &id, |it| &it.id)
 }
 
 pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
@@ -337,15 +331,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         let (before, params) = (with_id(own, &update)?, update.below("SecurityGroupRule"));
         let group = params.optional_id("ReferencedGroupId", &GROUP)?;
         let group = group
-            .map(|group| {
-                described(
-                    &params,
-                    SecurityRule {
-                        group,
-                        ..Default::default()
-                    },
-                )
-            })
+            .map(|id| described(&params, for_group(id)))
             .transpose()?;
         let mut peers = [
             range(&params, "CidrIpv4")?,

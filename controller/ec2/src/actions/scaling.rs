@@ -2,11 +2,13 @@
 //! from, so that it can be made again after each change.
 
 mod describe;
+mod table;
 
 use nube_proto::v1::{self, ScalingGroup};
 use nube_types::{Labels, Name};
 
 pub use self::describe::{activities, describe, page};
+pub use self::table::ACTIONS;
 use super::{launch, tag, template};
 use crate::call::Call;
 use crate::fault::{Fault, Recode, Result, shown};
@@ -47,17 +49,23 @@ pub fn name(it: &ScalingGroup) -> String {
     tags::attribute(&it.labels, tags::NAME, &it.name)
 }
 
+pub fn arn(call: &Call<'_>, kind: &str, group: &ScalingGroup) -> String {
+    let owner = format!("arn:aws:autoscaling:{}:{}", call.region, call.account);
+    let (id, name) = (digits(&group.id), name(group));
+    format!("{owner}:{kind}:{id}:autoScalingGroupName/{name}")
+}
+
+pub fn not_found(kind: &str, name: &str) -> Fault {
+    let text = format!("{kind} '{}' not found", shown(name));
+    Fault::new("ValidationError", text)
+}
+
 async fn named(call: &Call<'_>, wanted: &str) -> Result<ScalingGroup> {
     let found = groups(call)
         .await?
         .into_iter()
         .find(|it| name(it) == wanted);
-    found.ok_or_else(|| {
-        Fault::new(
-            "ValidationError",
-            format!("Group '{}' not found", shown(wanted)),
-        )
-    })
+    found.ok_or_else(|| not_found("Group", wanted))
 }
 
 pub async fn chosen(call: &Call<'_>) -> Result<ScalingGroup> {
@@ -208,9 +216,7 @@ async fn rebuilt(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::UpdateScal
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    let text = params
-        .line("AutoScalingGroupName")?
-        .ok_or_else(|| params.missing("AutoScalingGroupName"))?;
+    let text = params.required_line("AutoScalingGroupName")?;
     let mut group = ScalingGroup {
         name: text.to_owned(),
         ..Default::default()
@@ -282,13 +288,8 @@ pub async fn follow(call: &Call<'_>, of: &v1::LaunchTemplate) -> Result<Vec<Faul
                     name(&group),
                     fault.message.replace(char::is_control, " ")
                 );
-                tag::set(
-                    call,
-                    ("scaling_group", &group.id),
-                    tags::attributes(&[(STALE, Some(&fault.message))]),
-                    Vec::new(),
-                )
-                .await?;
+                let target = ("scaling_group", &group.id);
+                tag::set_attribute(call, target, STALE, Some(&fault.message)).await?;
                 faults.push(fault);
             }
             other => drop(other?),
@@ -330,7 +331,7 @@ pub async fn tag(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let it = chosen(call).await?;
-    if call.params.flag("ForceDelete")? != Some(true)
+    if !call.params.is_true("ForceDelete")?
         && it.starting + it.healthy + it.unhealthy + it.leaving > 0
     {
         return Err(Fault::new(

@@ -4,8 +4,7 @@ use nube_proto::v1::{self, ScalingGroup};
 
 use super::scaling;
 use crate::call::Call;
-use crate::fault::{Fault, Result, shown};
-use crate::id::digits;
+use crate::fault::{Fault, Result};
 use crate::tags;
 use crate::xml::{EMPTY, Xml, members};
 
@@ -19,11 +18,8 @@ fn name(it: &ScalingGroup) -> Option<String> {
 }
 
 fn arn(call: &Call<'_>, it: &ScalingGroup) -> Option<String> {
-    let owner = format!("arn:aws:autoscaling:{}:{}", call.region, call.account);
-    let (id, group, name) = (digits(&it.id), scaling::name(it), name(it)?);
-    Some(format!(
-        "{owner}:scalingPolicy:{id}:autoScalingGroupName/{group}:policyName/{name}"
-    ))
+    let group = scaling::arn(call, "scalingPolicy", it);
+    Some(format!("{group}:policyName/{}", name(it)?))
 }
 
 fn is_named(call: &Call<'_>, it: &ScalingGroup, text: &str) -> bool {
@@ -120,12 +116,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         .await?
         .0
         .pop();
-    let group = found.ok_or_else(|| {
-        Fault::new(
-            "ValidationError",
-            format!("Policy '{}' not found", shown(text)),
-        )
-    })?;
+    let group = found.ok_or_else(|| scaling::not_found("Policy", text))?;
     set(call, group, None, 0, None).await?;
     Ok(Xml::Absent)
 }

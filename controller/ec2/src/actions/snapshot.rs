@@ -71,16 +71,11 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
             OperationState::Failed if is_named => Labels::new(),
             _ => continue,
         };
-        let size_mib = match volume::find(call, &VOLUME.of(&operation.resource_id)).await {
+        let size_gib = match volume::find(call, &VOLUME.of(&operation.resource_id)).await {
             Err(fault) if fault.is("NOT_FOUND") => 0,
-            found => match found? {
-                Disk::Volume(it) => it.size_mib,
-                Disk::Root(it) => it.disk_mib,
-            },
+            found => found?.size_gib(),
         };
-        items.push(
-            unfinished(call, operation, &labels).and(xml! { volumeSize: size_mib.div_ceil(1024) }),
-        );
+        items.push(unfinished(call, operation, &labels).and(xml! { volumeSize: size_gib }));
     }
     items.extend(backups.iter().map(|it| {
         common(call, &it.id, &it.source_id, &it.labels).and(xml! {
@@ -94,23 +89,13 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let (source, size_mib) = match volume::find(call, &call.params.id("VolumeId", &VOLUME)?).await?
-    {
-        Disk::Volume(it) => (
-            v1::BackupSource {
-                volume: it.id,
-                ..Default::default()
-            },
-            it.size_mib,
-        ),
-        Disk::Root(it) => (
-            v1::BackupSource {
-                instance: it.id,
-                ..Default::default()
-            },
-            it.disk_mib,
-        ),
-    };
+    let disk = volume::find(call, &call.params.id("VolumeId", &VOLUME)?).await?;
+    let size_gib = disk.size_gib();
+    let mut source = v1::BackupSource::default();
+    match disk {
+        Disk::Volume(it) => source.volume = it.id,
+        Disk::Root(it) => source.instance = it.id,
+    }
     let labels = tags::of_new(
         call,
         &SNAPSHOT,
@@ -124,7 +109,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         })
         .await;
     let started = started.on("LIMIT_REACHED", "SnapshotLimitExceeded")?;
-    Ok(unfinished(call, &started, &labels).and(xml! { volumeSize: size_mib.div_ceil(1024) }))
+    Ok(unfinished(call, &started, &labels).and(xml! { volumeSize: size_gib }))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {

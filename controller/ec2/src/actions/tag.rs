@@ -44,6 +44,15 @@ pub async fn set(
     Ok(())
 }
 
+pub async fn set_attribute(
+    call: &Call<'_>,
+    target: Target<'_>,
+    key: &str,
+    value: Option<&str>,
+) -> Result<()> {
+    set(call, target, tags::attributes(&[(key, value)]), Vec::new()).await
+}
+
 async fn targets(call: &Call<'_>) -> Result<Vec<(&'static str, String)>> {
     let mut targets = Vec::new();
     for id in call.params.list("ResourceId") {

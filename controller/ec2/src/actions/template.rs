@@ -15,16 +15,14 @@ use crate::tags;
 use crate::xml::{EMPTY, Xml, list, some, time};
 
 const NO_NAME: &str = "InvalidLaunchTemplateName.NotFoundException";
-pub const TEMPLATES: Listing = Listing {
-    names: Some(("LaunchTemplateName", "launchTemplateName", NO_NAME)),
-    ..Listing::new(
-        "launchTemplates",
-        "launchTemplateId",
-        "create-time launch-template-name",
-    )
-    .of("LaunchTemplateId", &TEMPLATE)
-    .with_small_pages()
-};
+pub const TEMPLATES: Listing = Listing::new(
+    "launchTemplates",
+    "launchTemplateId",
+    "create-time launch-template-name",
+)
+.of("LaunchTemplateId", &TEMPLATE)
+.with_small_pages()
+.with_names("LaunchTemplateName", "launchTemplateName", NO_NAME);
 pub const VERSIONS: Listing = Listing::new(
     "launchTemplateVersionSet",
     "_key",
@@ -44,11 +42,7 @@ pub fn name(it: &LaunchTemplate) -> String {
 }
 
 pub async fn get(call: &Call<'_>, id: &str) -> Result<LaunchTemplate> {
-    templates(call)
-        .await?
-        .into_iter()
-        .find(|it| it.id == id)
-        .ok_or_else(|| TEMPLATE.absent(id))
+    TEMPLATE.find(templates(call).await?, id, |it| &it.id)
 }
 
 pub async fn named(call: &Call<'_>, params: &Params<'_>) -> Result<Option<LaunchTemplate>> {
@@ -114,8 +108,9 @@ async fn stored(
 async fn version(
     call: &Call<'_>,
     it: &LaunchTemplate,
-    text: &str,
+    text: Option<&str>,
 ) -> Result<v1::LaunchTemplateVersion> {
+    let text = text.unwrap_or("$Default");
     stored(call, it, number(it, text)?)
         .await?
         .pop()
@@ -128,7 +123,7 @@ pub async fn data(
     it: &LaunchTemplate,
     text: Option<&str>,
 ) -> Result<(Values, Labels)> {
-    let found = version(call, it, text.unwrap_or("$Default")).await?;
+    let found = version(call, it, text).await?;
     let labels = tags::attributes(&[
         ("aws:ec2launchtemplate:id", Some(&it.id)),
         (
@@ -316,27 +311,16 @@ fn new_version(call: &Call<'_>, base: Values) -> Result<Option<v1::LaunchTemplat
     let parameters = merged(base, call.params.below("LaunchTemplateData").rest(), &[]);
     launch::read(&Form::of(parameters.clone()))?;
     Ok(Some(v1::LaunchTemplateVersion {
-        description: call
-            .params
-            .line("VersionDescription")?
-            .unwrap_or_default()
-            .to_owned(),
+        description: call.params.line_or_empty("VersionDescription")?,
         parameters,
         ..Default::default()
     }))
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let text = call
-        .params
-        .line("LaunchTemplateName")?
-        .ok_or_else(|| call.params.missing("LaunchTemplateName"))?;
+    let text = call.params.required_line("LaunchTemplateName")?;
     let name = native_name(text, "");
-    let labels = tags::of_new(
-        call,
-        &TEMPLATE,
-        &[(tags::NAME, (name != text).then_some(text))],
-    )?;
+    let labels = tags::of_new(call, &TEMPLATE, &[tags::given_name(text, &name)])?;
     let request = v1::CreateLaunchTemplateRequest {
         name,
         version: new_version(call, Values::new())?,
@@ -353,15 +337,9 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 /// Also returns a warning for each group that cannot follow.
 async fn update(
     call: &Call<'_>,
-    it: &LaunchTemplate,
     request: v1::UpdateLaunchTemplateRequest,
 ) -> Result<(LaunchTemplate, Xml)> {
-    let now = call
-        .change(v1::UpdateLaunchTemplateRequest {
-            launch_template: it.id.clone(),
-            ..request
-        })
-        .await?;
+    let now = call.change(request).await?;
     let faults = scaling::follow(call, &now).await?;
     let errors = list(
         faults
@@ -380,40 +358,29 @@ pub async fn create_version(call: &Call<'_>) -> Result<Xml> {
     let it = chosen(call).await?;
     call.params.only(&[("ResolveAlias", "false")])?;
     let base = match call.params.text("SourceVersion") {
-        Some(text) => version(call, &it, text).await?.parameters,
+        Some(text) => version(call, &it, Some(text)).await?.parameters,
         None => Values::new(),
     };
-    let (now, warning) = update(
-        call,
-        &it,
-        v1::UpdateLaunchTemplateRequest {
-            add: new_version(call, base)?,
-            ..Default::default()
-        },
-    )
-    .await?;
-    let made = show_version(call, &now, &version(call, &now, "$Latest").await?);
+    let request = v1::UpdateLaunchTemplateRequest {
+        launch_template: it.id,
+        add: new_version(call, base)?,
+        ..Default::default()
+    };
+    let (now, warning) = update(call, request).await?;
+    let made = show_version(call, &now, &version(call, &now, Some("$Latest")).await?);
     Ok(xml! { launchTemplateVersion: made, warning: warning })
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let it = chosen(call).await?;
-    let default_version = version(
-        call,
-        &it,
-        call.params.text("SetDefaultVersion").unwrap_or("$Default"),
-    )
-    .await?
-    .number;
-    let (now, _) = update(
-        call,
-        &it,
-        v1::UpdateLaunchTemplateRequest {
-            default_version,
-            ..Default::default()
-        },
-    )
-    .await?;
+    let wanted = call.params.text("SetDefaultVersion");
+    let default_version = version(call, &it, wanted).await?.number;
+    let request = v1::UpdateLaunchTemplateRequest {
+        launch_template: it.id,
+        default_version,
+        ..Default::default()
+    };
+    let (now, _) = update(call, request).await?;
     Ok(xml! { launchTemplate: show(call, &now) })
 }
 
@@ -429,15 +396,12 @@ pub async fn delete_versions(call: &Call<'_>) -> Result<Xml> {
             .iter()
             .map(|number| own.clone().and(xml! { versionNumber: *number })),
     );
-    update(
-        call,
-        &it,
-        v1::UpdateLaunchTemplateRequest {
-            remove,
-            ..Default::default()
-        },
-    )
-    .await?;
+    let request = v1::UpdateLaunchTemplateRequest {
+        launch_template: it.id,
+        remove,
+        ..Default::default()
+    };
+    update(call, request).await?;
     Ok(xml! {
         successfullyDeletedLaunchTemplateVersionSet: gone,
         unsuccessfullyDeletedLaunchTemplateVersionSet: EMPTY,

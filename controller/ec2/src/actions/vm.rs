@@ -10,7 +10,6 @@ use ssh_key::rand_core::OsRng;
 use super::instance;
 use crate::call::Call;
 use crate::fault::{Fault, Result};
-use crate::id::INSTANCE;
 use crate::xml::Xml;
 
 /// The largest key that OpenSSH makes.
@@ -18,9 +17,7 @@ const KEY_BITS_MAX: usize = 16_384;
 
 pub async fn screenshot(call: &Call<'_>) -> Result<Xml> {
     call.params.flag("WakeUp")?;
-    let id = instance::get(call, call.params.id("InstanceId", &INSTANCE)?)
-        .await?
-        .id;
+    let id = instance::chosen(call).await?.id;
     let request = v1::GetScreenshotRequest {
         instance: id.clone(),
         width_max: 0,
@@ -36,9 +33,7 @@ pub async fn screenshot(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn password(call: &Call<'_>) -> Result<Xml> {
-    let id = instance::get(call, call.params.id("InstanceId", &INSTANCE)?)
-        .await?
-        .id;
+    let id = instance::chosen(call).await?.id;
     let request = v1::GetPasswordRequest {
         instance: id.clone(),
     };

@@ -21,14 +21,12 @@ pub const VOLUMES: Listing = Listing::new(
      attachment.status=attachmentSet.status attachment.delete-on-termination=attachmentSet.deleteOnTermination",
 )
 .of("VolumeId", &VOLUME);
-pub const MODIFICATIONS: Listing = Listing {
-    ids: Some(("VolumeId", &VOLUME)),
-    ..Listing::new(
-        "volumeModificationSet",
-        "volumeId",
-        "volume-id modification-state",
-    )
-};
+pub const MODIFICATIONS: Listing = Listing::new(
+    "volumeModificationSet",
+    "volumeId",
+    "volume-id modification-state",
+)
+.with_ids("VolumeId", &VOLUME);
 
 pub const ROOT_DEVICE: &str = "/dev/xvda";
 pub const ROOT_LIMITS: &[(&str, &str)] = &[("Iops", "3000"), ("Throughput", "125")];
@@ -40,6 +38,16 @@ pub const SOURCE: &str = "aws:snapshot";
 pub enum Disk {
     Volume(Box<v1::Volume>),
     Root(Box<v1::Instance>),
+}
+
+impl Disk {
+    pub fn size_gib(&self) -> u64 {
+        let mib = match self {
+            Self::Volume(it) => it.size_mib,
+            Self::Root(it) => it.disk_mib,
+        };
+        mib.div_ceil(1024)
+    }
 }
 
 pub async fn volumes(call: &Call<'_>) -> Result<Vec<v1::Volume>> {
@@ -76,7 +84,7 @@ async fn chosen(call: &Call<'_>, code: &'static str) -> Result<v1::Volume> {
 }
 
 pub fn kind<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
-    if params.flag("Encrypted")? == Some(true) {
+    if params.is_true("Encrypted")? {
         return Err(Fault::unsupported(
             "Nube does not encrypt volumes, so it refuses Encrypted=true; encrypt them in the guest",
         ));
@@ -138,7 +146,7 @@ fn show(disk: &Disk, zones: &Zones) -> Xml {
             &it.root_disk_labels,
             xml! {
                 volumeId: VOLUME.of(&it.id),
-                size: it.disk_mib.div_ceil(1024),
+                size: disk.size_gib(),
                 status: "in-use",
                 createTime: time(it.created_at_ms),
                 attachmentSet: list([root_attachment(it)]),
@@ -151,7 +159,7 @@ fn show(disk: &Disk, zones: &Zones) -> Xml {
             &it.labels,
             xml! {
                 volumeId: &it.id,
-                size: it.size_mib.div_ceil(1024),
+                size: disk.size_gib(),
                 status: match it.state() {
                     _ if it.deleting => "deleting",
                     VolumeState::Available => "available",
@@ -264,9 +272,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn attach(call: &Call<'_>) -> Result<Xml> {
     let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
-    let device = params
-        .line("Device")?
-        .ok_or_else(|| params.missing("Device"))?;
+    let device = params.required_line("Device")?;
     let volume = chosen(call, "VolumeInUse").await?.id;
     let mut others = volumes(call)
         .await?
@@ -292,7 +298,7 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn detach(call: &Call<'_>) -> Result<Xml> {
     let (params, found) = (&call.params, chosen(call, "OperationNotPermitted").await?);
-    let force = params.flag("Force")? == Some(true);
+    let force = params.is_true("Force")?;
     let Some(known) = attachment(&found) else {
         return Err(Fault::new(
             "IncorrectState",

@@ -161,8 +161,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let names = params
         .flag("EnableDnsHostnames.Value")?
         .map(|it| it.to_string());
-    let labels = tags::attributes(&[(HOSTNAMES, names.as_deref())]);
-    tag::set(call, (VPC.native, &network), labels, Vec::new()).await?;
+    tag::set_attribute(call, (VPC.native, &network), HOSTNAMES, names.as_deref()).await?;
     Ok(done())
 }
 

@@ -11,7 +11,7 @@ use tonic::Status;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-use super::token;
+use super::{issue, token, unfit};
 use crate::auth::identity;
 use crate::auth::identity::Role;
 use crate::auth::pki::CsrError;
@@ -33,10 +33,7 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
     let csr = &request.certificate_signing_request;
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
     // Sign under a dummy name first, so that an invalid CSR does not use up the token.
-    let trial = context
-        .issuer
-        .issue(&context.config.cluster_id, Role::Agent, "trial", csr);
-    trial.map_err(|error| unfit(&error))?;
+    issue(context, Role::Agent, "trial", csr)?;
     let public_key_hash = key_hash(csr).ok_or_else(|| unfit(&CsrError::Malformed))?;
     let joined = redeem(context, hash, public_key_hash, address).await?;
     let (role, name) = match &joined {
@@ -47,10 +44,7 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
         }
         Joined::Controller { member, .. } => (Role::Controller, member.to_string()),
     };
-    let certificate = context
-        .issuer
-        .issue(&context.config.cluster_id, role, &name, csr)
-        .map_err(|error| unfit(&error))?;
+    let certificate = issue(context, role, &name, csr)?;
     tracing::info!(role = role.word(), name, "joined by token");
     Ok(answer(context, &context.views.now(), joined, certificate))
 }
@@ -64,10 +58,6 @@ fn is_known(state: &State, hash: &[u8; 32]) -> bool {
 
 fn refused() -> Status {
     status::from_refusal(&Refusal::TokenRefused)
-}
-
-fn unfit(error: &CsrError) -> Status {
-    status::invalid("certificate_signing_request", error.to_string())
 }
 
 /// SHA-256 of the CSR's `SubjectPublicKeyInfo`.

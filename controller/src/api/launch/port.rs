@@ -51,10 +51,8 @@ pub fn check(
     project: ProjectId,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<Port, Status> {
-    let named = match request.network.as_str() {
-        "" => None,
-        named => Some(resolve::network(state, project, named)?.id),
-    };
+    let named = field::optional(&request.network, |it| resolve::network(state, project, it))?;
+    let named = named.map(|it| it.id);
     let (network, subnet) = match request.subnet.as_str() {
         "" => {
             let network = named.or(network::default_of(state, project).map(|it| it.id));

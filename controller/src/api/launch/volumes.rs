@@ -73,12 +73,8 @@ pub fn check(
     size: &mut InstanceType,
 ) -> Result<Volumes, Status> {
     let project = caller.project;
-    if request.volumes.len() + request.new_volumes.len() > usize::from(VOLUMES_PER_INSTANCE_MAX) {
-        return Err(status::invalid(
-            "volumes",
-            format!("at most {VOLUMES_PER_INSTANCE_MAX}"),
-        ));
-    }
+    let count = request.volumes.len() + request.new_volumes.len();
+    field::at_most("volumes", count, usize::from(VOLUMES_PER_INSTANCE_MAX))?;
     let mut volumes = Volumes::default();
     if !request.boot_volume.is_empty() {
         if request.disk_mib != 0 {

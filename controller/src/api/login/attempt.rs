@@ -7,10 +7,11 @@ use nube_proto::v1;
 use nube_state::invitation::InvitationKey;
 use nube_state::person::login::{LogIn, Proof};
 use nube_state::person::{Code, Person};
-use nube_state::{Command, Outcome, account, member};
+use nube_state::{Command, Outcome, account};
 use nube_types::PrincipalId;
 use tonic::{Request, Response, Status};
 
+use crate::api::join::redeem;
 use crate::auth::token::{LOGIN_PREFIX, Token};
 use crate::auth::totp::Generator;
 use crate::auth::{Source, person};
@@ -167,9 +168,7 @@ impl<'a> Attempt<'a> {
                 + &Token::Login(person, login).sign(&context.secret, &context.config.cluster_id),
             ttl_seconds: made.map_or(0, |it| it.expires_at.since_ms(state.time) / 1000),
             project_name: convert::id_or_empty(project.map(|it| account::project_name(&state, it))),
-            controllers: member::present(&state)
-                .map(|it| it.address.clone())
-                .collect(),
+            controllers: redeem::addresses(&state, v1::JoinRole::Controller),
             ca: context.issuer.ca_pem().to_owned(),
         }))
     }

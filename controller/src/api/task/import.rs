@@ -9,7 +9,7 @@ use nube_proto::agent::v1::{ConvertTarget, open_stream};
 use nube_proto::v1;
 use nube_state::operation::task::{TaskKind, TaskStep};
 use nube_state::{Command, State, image};
-use nube_types::limits::{CHUNK_BYTES, IMAGE_FILE_BYTES_MAX};
+use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 use nube_types::{InstanceId, Name, NodeId};
 use prost::Message;
 use rand::seq::IteratorRandom;
@@ -172,17 +172,12 @@ impl Import {
     /// Ends early if the host has left, which then says why.
     async fn relay(&self, (size, mut data): (u64, Data), down: &Down) -> Result<(), Status> {
         let mut done = 0;
-        while let Some(mut bytes) = in_time(data.next()).await?.transpose()? {
+        while let Some(bytes) = in_time(data.next()).await?.transpose()? {
             done += bytes.len() as u64;
             self.check_size(done)?;
             progress(TaskStep::Receiving, done, size);
-            while !bytes.is_empty() {
-                if !down
-                    .send(bytes.split_to(bytes.len().min(CHUNK_BYTES)))
-                    .await
-                {
-                    return Ok(());
-                }
+            if !down.send_in_chunks(bytes).await {
+                return Ok(());
             }
         }
         if size != 0 && done != size {

@@ -16,10 +16,7 @@ pub(super) fn nanos(amount: u64) -> i64 {
 
 pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
     let (state, subject) = (ledger.state, line.subject);
-    let resource_name = ledger
-        .describe(subject)
-        .map(|(name, _)| name.to_string())
-        .unwrap_or_default();
+    let resource_name = super::id_or_empty(ledger.describe(subject).map(|(name, _)| name));
     let (instance_id, instance_name) = match subject.instance() {
         Some(id) => (id.to_string(), resource_name.clone()),
         None => Default::default(),
@@ -99,9 +96,7 @@ fn end_word(interval: &UsageInterval) -> String {
 
 pub fn interval(state: &State, interval: &UsageInterval) -> v1::UsageInterval {
     v1::UsageInterval {
-        instance_id: (interval.subject.instance())
-            .map(|id| id.to_string())
-            .unwrap_or_default(),
+        instance_id: super::id_or_empty(interval.subject.instance()),
         resource_id: interval.subject.to_string(),
         project_id: interval.project.to_string(),
         run: interval.run,

@@ -47,10 +47,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         memory_mib: instance.memory.0,
         disk_mib: instance.disk.0,
         node_id: super::id_or_empty(sees_hosts.then_some(instance.node)),
-        node_name: node
-            .filter(|_| sees_hosts)
-            .map(|node| node.facts.name.to_string())
-            .unwrap_or_default(),
+        node_name: super::id_or_empty(node.filter(|_| sees_hosts).map(|it| &it.facts.name)),
         placement_epoch: instance.epoch.0,
         network_id: instance.network.to_string(),
         private_ip: std::net::Ipv4Addr::from(instance.address).to_string(),

@@ -14,7 +14,7 @@ use super::{first_groups, get, named_rules, path};
 use crate::action::Done;
 use crate::pages::{choice, network};
 use crate::route::Route;
-use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::view::{Choice, Command, Control, Field, Form};
 use crate::visit::Visit;
 
 /// A rule's protocol and peer are copied for each port range before the API checks them.
@@ -47,16 +47,11 @@ async fn create_form(_: Visit) -> Result<Form> {
     Ok(Form::new(
         "Create a security group",
         "Create group",
-        Command::new("security-group create"),
+        "security-group create",
     )
     .summary("At first it allows all outbound traffic, and no inbound traffic.")
     .parent("Firewall", "/firewall")
-    .field(
-        Field::text("name", "Name")
-            .required()
-            .example("web")
-            .argument(),
-    ))
+    .field(Field::new_name("web")))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
@@ -66,7 +61,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let group = visit.client.call("create security group", request).await?;
-    Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
+    Ok(Done::created(path(&group), &group.name))
 }
 
 fn direction(visit: &Visit) -> TrafficDirection {
@@ -128,10 +123,7 @@ async fn remove_rule_form(visit: Visit) -> Result<Form> {
         .argument(&rule.id);
     Ok(form(&group, "Remove a rule", "Remove rule", command)
         .note(rule.columns(0).into())
-        .note(Part::note(
-            Tone::Warning,
-            "Connections that no other rule allows are cut.",
-        ))
+        .warning("Connections that no other rule allows are cut.")
         .danger())
 }
 
@@ -163,7 +155,7 @@ async fn remove_form(visit: Visit) -> Result<Form> {
     let form = instance_form(&visit, "Remove", "security-group detach").await?;
     let warning = "Connections that only this group allows are cut. An instance without groups \
         gets the default group.";
-    Ok(form.note(Part::note(Tone::Warning, warning)).danger())
+    Ok(form.warning(warning).danger())
 }
 
 async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
@@ -203,10 +195,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
         "Delete group",
         command,
     )
-    .note(Part::note(
-        Tone::Warning,
-        "The group and its rules are deleted.",
-    ))
+    .warning("The group and its rules are deleted.")
     .danger())
 }
 

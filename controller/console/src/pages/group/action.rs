@@ -12,7 +12,7 @@ use super::{get, path, range, setting};
 use crate::action::Done;
 use crate::pages::{choice, label};
 use crate::route::Route;
-use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::view::{Command, Control, Field, Form};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -81,12 +81,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     let form = Form::new("Create a scaling group", "Create group", command)
         .summary("Unhealthy members are replaced, and lose their disks. Keep data elsewhere.")
         .parent("Scaling groups", "/groups")
-        .field(
-            Field::text("name", "Name")
-                .required()
-                .example("web")
-                .argument(),
-        )
+        .field(Field::new_name("web"))
         .field(
             choice::image(&visit, "Choose an image")
                 .await?
@@ -140,7 +135,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let group = visit.client.call("create scaling group", request).await?;
-    Ok(Done::go(path(&group), format!("Created `{}`.", group.name)))
+    Ok(Done::created(path(&group), &group.name))
 }
 
 async fn scale_form(visit: Visit) -> Result<Form> {
@@ -170,7 +165,7 @@ async fn change_form(visit: Visit) -> Result<Form> {
         "A new image, type or user-data gradually replaces all members, and their disks are lost.";
     let image = choice::image(&visit, &format!("Keep {}", now.image_name)).await?;
     let form = form(&group, "Change", command)
-        .note(Part::note(Tone::Warning, warning))
+        .warning(warning)
         .field(
             image
                 .help("A name stands for its newest version.")
@@ -214,7 +209,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
         ),
     };
     Ok(form(&group, "Delete", Command::new("scaling-group delete"))
-        .note(Part::note(Tone::Warning, warning))
+        .warning(warning)
         .danger())
 }
 

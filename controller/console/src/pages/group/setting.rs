@@ -2,14 +2,15 @@
 
 use nube_client::error::Result;
 use nube_present::resource::scaling_group::{parse_target, parse_time};
-use nube_present::text::{amount, mib};
+use nube_present::text::mib;
 use nube_proto::rpc;
 use nube_proto::v1::{
     InstanceType, LaunchInstancesRequest, ListInstanceTypesRequest, ListLoadBalancersRequest,
-    ListSecurityGroupsRequest, ListSshKeysRequest, ScalingPolicy,
+    ListSshKeysRequest, ScalingPolicy,
 };
 
 use crate::pages::choice::{self, CHOICES_MAX};
+use crate::pages::{bill, firewall};
 use crate::view::{Choice, Control, Field, Form, Part, Tone};
 use crate::visit::Visit;
 
@@ -122,22 +123,9 @@ pub async fn ssh_keys(visit: &Visit) -> Result<Field> {
 }
 
 pub async fn security_groups(visit: &Visit) -> Result<Field> {
-    let request = ListSecurityGroupsRequest {
-        page_size: CHOICES_MAX,
-        ..Default::default()
-    };
-    let list = visit.client.call("list security groups", request).await?;
-    Ok(
-        Field::new(Control::Checkboxes, "security_groups", "Security groups")
-            .choices(
-                list.security_groups
-                    .iter()
-                    .map(|it| Choice::plain(&it.name)),
-            )
-            .help("Without any, the members get the group `default`.")
-            .flag("--security-group")
-            .advanced(),
-    )
+    Ok(firewall::field(&firewall::first_groups(visit).await?)
+        .help("Without any, the members get the group `default`.")
+        .advanced())
 }
 
 pub async fn load_balancer(visit: &Visit) -> Result<Field> {
@@ -175,14 +163,8 @@ pub async fn price(visit: &Visit, member: LaunchInstancesRequest, size: u32) -> 
         Ok(preview) => preview,
         Err(error) => return Part::note(Tone::Warning, error.lines().next().unwrap_or_default()),
     };
-    let total = |nanos: i64| {
-        format!(
-            "{} {}",
-            amount(nanos.saturating_mul(size.into())),
-            preview.currency
-        )
-        .into()
-    };
+    let total =
+        |nanos: i64| bill::cost(nanos.saturating_mul(size.into()), &preview.currency).into();
     Part::facts([
         (
             "Members",

@@ -30,7 +30,7 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         .command(command("top", &instance))
         .every(10);
     if !metrics.problem.is_empty() {
-        page = page.card(Card::untitled().with(Part::note(Tone::Warning, &metrics.problem)));
+        page = page.card(Card::untitled().note(Tone::Warning, &metrics.problem));
     }
     if metrics.history.is_empty() && metrics.current.is_none() {
         let text = "The host measures an instance every 10 seconds while it runs.";

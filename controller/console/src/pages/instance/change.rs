@@ -7,10 +7,10 @@ use nube_proto::v1::{
     InstanceBehavior, RebuildInstanceRequest, ResizeInstanceRequest, UpdateInstanceRequest,
 };
 
-use super::{command, done, form, get, path};
+use super::{command, done, form, get, path, titled_form};
 use crate::action::Done;
 use crate::pages::{image, launch, ssh_key};
-use crate::view::{Choice, Command, Control, Field, Form, Part, Tone};
+use crate::view::{Choice, Command, Field, Form};
 use crate::visit::Visit;
 
 pub async fn resize_form(visit: Visit) -> Result<Form> {
@@ -27,11 +27,7 @@ pub async fn resize_form(visit: Visit) -> Result<Form> {
         .example(mib(instance.disk_mib))
         .help("Such as `20G`. A disk grows at once, and cannot shrink.");
     let form = form(&instance, "Resize", command("resize", &instance));
-    let keep = Field::new(
-        Control::Checkbox,
-        "keep_disk",
-        "Do not grow the disk to the new type's",
-    );
+    let keep = Field::checkbox("keep_disk", "Do not grow the disk to the new type's");
     Ok(form
         .field(size)
         .field(disk)
@@ -43,7 +39,7 @@ pub async fn resize(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         instance: visit.parameter("id"),
         instance_type: visit.get("instance_type"),
-        disk_mib: launch::disk_mib(&visit)?,
+        disk_mib: visit.size_mib("disk_mib")?,
         keep_disk: visit.is_checked("keep_disk"),
         ..Default::default()
     };
@@ -67,7 +63,7 @@ pub async fn rebuild_form(visit: Visit) -> Result<Form> {
     let lost = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
                 instance restarts, and its user-data runs again.";
     Ok(form(&instance, "Rebuild", command("rebuild", &instance))
-        .note(Part::note(Tone::Warning, lost))
+        .warning(lost)
         .field(image.argument())
         .danger())
 }
@@ -98,16 +94,13 @@ pub async fn edit_form(visit: Visit) -> Result<Form> {
         0 => "never".to_owned(),
         ms => time(ms),
     };
-    Ok(
-        Form::new(format!("Edit instance {}", instance.name), "Save", command)
-            .parent(&instance.name, path(&instance, ""))
-            .field(name)
-            .field(launch::protection_field().initially(if is_protected { "1" } else { "" }))
-            .field(launch::expiry_field().example(expiry))
-            .field(tokens)
-            .field(hops)
-            .field(shutdown),
-    )
+    Ok(titled_form(&instance, "Edit instance", "Save", command)
+        .field(name)
+        .field(launch::protection_field().initially(if is_protected { "1" } else { "" }))
+        .field(launch::expiry_field().example(expiry))
+        .field(tokens)
+        .field(hops)
+        .field(shutdown))
 }
 
 pub async fn edit(visit: Visit) -> Result<Done> {
@@ -136,13 +129,8 @@ pub async fn attach_form(visit: Visit) -> Result<Form> {
     let command = Command::new("ssh-key attach")
         .argument(key.unwrap_or("KEY"))
         .argument(&instance.name);
-    let mut form = Form::new(
-        format!("Add a key to {}", instance.name),
-        "Add key",
-        command,
-    )
-    .summary("A running guest gets it within seconds, and a stopped one at its next start.")
-    .parent(&instance.name, path(&instance, ""));
+    let mut form = titled_form(&instance, "Add a key to", "Add key", command)
+        .summary("A running guest gets it within seconds, and a stopped one at its next start.");
     if keys.is_empty() {
         form = form.note(ssh_key::offer("The project has no other key."));
     }
@@ -167,18 +155,13 @@ pub async fn detach_form(visit: Visit) -> Result<Form> {
     let command = Command::new("ssh-key detach")
         .argument(key)
         .argument(&instance.name);
-    let force =
-        Field::new(Control::Checkbox, "force", "Even if it is the last key").flag("--force");
+    let force = Field::checkbox("force", "Even if it is the last key").flag("--force");
     let lost = "The key can no longer log in to this instance. Open sessions continue.";
-    Ok(Form::new(
-        format!("Remove key {key} from {}", instance.name),
-        "Remove key",
-        command,
-    )
-    .parent(&instance.name, path(&instance, ""))
-    .note(Part::note(Tone::Warning, lost))
-    .field(force)
-    .danger())
+    let title = format!("Remove key {key} from");
+    Ok(titled_form(&instance, &title, "Remove key", command)
+        .warning(lost)
+        .field(force)
+        .danger())
 }
 
 pub async fn detach(visit: Visit) -> Result<Done> {

@@ -6,21 +6,14 @@ use nube_proto::v1::{
     CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
 };
 
-use super::{command, form, get, path};
+use super::{command, form, get, titled_form};
 use crate::action::Done;
 use crate::pages::{launch, operation};
 use crate::values::segment;
-use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::view::{Command, Field, Form, Part, Tone};
 use crate::visit::{Role, Visit};
 
 const PATIENCE: &str = "A running instance keeps running. The disk is copied in the background.";
-
-fn name_field(example: &str) -> Field {
-    Field::text("name", "Name")
-        .required()
-        .example(example)
-        .argument()
-}
 
 pub async fn clone_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
@@ -28,7 +21,7 @@ pub async fn clone_form(visit: Visit) -> Result<Form> {
     Ok(form(&instance, "Clone", command("clone", &instance))
         .summary("A clone has a copy of the disk, and its own name, addresses and host key.")
         .note(Part::note(Tone::Neutral, PATIENCE))
-        .field(name_field("web-copy").initially(format!("{}-copy", instance.name)))
+        .field(Field::new_name("web-copy").initially(format!("{}-copy", instance.name)))
         .field(size.initially(&instance.instance_type))
         .field(launch::count_field()))
 }
@@ -49,12 +42,12 @@ pub async fn clone(visit: Visit) -> Result<Done> {
 pub async fn snapshot_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let command = Command::new("snapshot create").option("--from", &instance.name);
-    let title = format!("Take a snapshot of {}", instance.name);
-    Ok(Form::new(title, "Take snapshot", command)
-        .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
-        .parent(&instance.name, path(&instance, ""))
-        .note(Part::note(Tone::Neutral, PATIENCE))
-        .field(name_field("before-upgrade")))
+    Ok(
+        titled_form(&instance, "Take a snapshot of", "Take snapshot", command)
+            .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
+            .note(Part::note(Tone::Neutral, PATIENCE))
+            .field(Field::new_name("before-upgrade")),
+    )
 }
 
 pub async fn snapshot(visit: Visit) -> Result<Done> {
@@ -79,7 +72,7 @@ pub async fn move_form(visit: Visit) -> Result<Form> {
         form = form.field(host.flag("--to"));
     }
     if !super::is_container(&instance) {
-        let cold = Field::new(Control::Checkbox, "cold", "Stop it for the move")
+        let cold = Field::checkbox("cold", "Stop it for the move")
             .help("This also works between different processors.");
         form = form.field(cold.flag("--cold"));
     }
@@ -101,10 +94,10 @@ pub async fn begin_move(visit: Visit) -> Result<Done> {
 pub async fn cancel_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let command = Command::new("operation cancel").argument(visit.parameter("operation"));
-    let title = format!("Cancel the move of {}", instance.name);
-    Ok(Form::new(title, "End the move", command)
-        .summary("The instance stays on its host.")
-        .parent(&instance.name, path(&instance, "")))
+    Ok(
+        titled_form(&instance, "Cancel the move of", "End the move", command)
+            .summary("The instance stays on its host."),
+    )
 }
 
 pub async fn cancel(visit: Visit) -> Result<Done> {

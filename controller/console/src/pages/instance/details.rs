@@ -1,7 +1,6 @@
 //! The first tab of an instance: what it is, how to reach it, and what can be done with it.
 
 use nube_client::error::Result;
-use nube_present::resource::operation::summary;
 use nube_present::view::{Fields, View};
 use nube_proto::v1::{
     GetInstanceRequest, GetOperationRequest, Instance, InstanceKind, InstanceState,
@@ -9,9 +8,9 @@ use nube_proto::v1::{
 };
 
 use super::{PROTECTED, action, command, frame, is_container, media, screen};
-use crate::pages::{label, ssh_key};
+use crate::pages::{label, operation, ssh_key};
 use crate::values::segment;
-use crate::view::{Button, Card, Meter, Page, Part, Table, Tone, Value};
+use crate::view::{Button, Card, Page, Part, Table, Tone, Value};
 use crate::visit::Visit;
 
 pub async fn show(visit: Visit) -> Result<Page> {
@@ -26,15 +25,11 @@ pub async fn show(visit: Visit) -> Result<Page> {
     if !instance.reason.is_empty() {
         let is_failed = instance.state() == InstanceState::Failed;
         let tone = if is_failed { Tone::Bad } else { Tone::Warning };
-        page = page.card(
-            Card::untitled().with(Part::note(tone, crate::view::for_browser(&instance.reason))),
-        );
+        page = page.card(Card::untitled().note(tone, crate::view::for_browser(&instance.reason)));
     }
     for note in nube_present::hardware::notes(&instance) {
-        page = page.card(Card::untitled().with(Part::note(
-            Tone::Warning,
-            nube_present::text::capitalized(&note),
-        )));
+        page =
+            page.card(Card::untitled().note(Tone::Warning, nube_present::text::capitalized(&note)));
     }
     // Neither the progress of a move nor that of user-data has a revision.
     if !instance.move_operation_id.is_empty() {
@@ -85,11 +80,9 @@ async fn moving(visit: &Visit, instance: &Instance) -> Result<Card> {
     let cancel = format!("/move/{}/cancel", segment(&operation));
     let request = GetOperationRequest { operation };
     let now = visit.client.call("show move", request).await?;
-    let total = Some(now.total_bytes).filter(|it| *it > 0);
-    let meter = Meter::new("Progress", now.done_bytes, total, summary(&now));
     Ok(Card::new("Moving to another host")
         .button(action(visit, instance, "Cancel the move", &cancel))
-        .with(Part::Meters(vec![meter])))
+        .with(operation::progress(&now)))
 }
 
 async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Card> {
@@ -133,7 +126,7 @@ async fn volumes(visit: &Visit, instance: &Instance) -> Result<Card> {
     }
     let next = "Attach one for data that must outlive the instance.";
     let all = Button::new("Show volumes", "/volumes");
-    let table = Table::of("Volumes", &volumes).or(Part::empty("No volumes", next, Some(all)));
+    let table = Table::of("Volumes", &volumes).or_empty("No volumes", next, Some(all));
     Ok(Card::new("Volumes").with(table))
 }
 

@@ -8,7 +8,7 @@ use nube_proto::v1::{
 };
 use nube_types::limits::CD_DRIVES;
 
-use super::{action, command, done, get, path, power};
+use super::{action, command, done, get, path, power, titled_form};
 use crate::action::Done;
 use crate::pages::image;
 use crate::route::Route;
@@ -60,8 +60,7 @@ async fn form(visit: Visit, change: Change) -> Result<Form> {
     let instance = get(&visit).await?;
     let form = |title: &str, label: &str, verb| {
         let command = command(verb, &instance).option("--drive", visit.parameter("drive"));
-        Form::new(format!("{title} {}", instance.name), label, command)
-            .parent(&instance.name, path(&instance, ""))
+        titled_form(&instance, title, label, command)
     };
     Ok(match change {
         Change::Insert => {

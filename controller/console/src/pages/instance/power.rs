@@ -6,11 +6,11 @@ use nube_proto::v1::ChangeInstanceRequest;
 
 use crate::action::Done;
 use crate::pages::launch;
-use crate::view::{Control, Field, Form, Part, Tone, Value};
+use crate::view::{Field, Form, Part, Value};
 use crate::visit::Visit;
 
 pub fn force_field() -> Field {
-    Field::new(Control::Checkbox, "force", "Cut the power at once")
+    Field::checkbox("force", "Cut the power at once")
         .help("The guest does not shut down, and loses what it has not written to its disk.")
         .flag("--force")
 }
@@ -39,9 +39,7 @@ pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
             let lost = "This cannot be undone. All data is lost on its disk, and on volumes \
                         that are set to be deleted with it. Other volumes and its snapshots are \
                         kept, and are still billed.";
-            form("Delete")
-                .note(Part::note(Tone::Warning, lost))
-                .danger()
+            form("Delete").warning(lost).danger()
         }
     })
 }

@@ -8,11 +8,11 @@ use nube_proto::v1::{
 };
 use nube_types::sleep::CPU_PERCENT_DEFAULT;
 
-use super::{command, done, form, get, path};
+use super::{command, done, form, get, path, titled_form};
 use crate::action::Done;
 use crate::pages::launch;
 use crate::route::Route;
-use crate::view::{Control, Field, Form};
+use crate::view::{Field, Form};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -32,14 +32,7 @@ async fn sleep_form(visit: Visit) -> Result<Form> {
     )
     .parent(&it.name, path(&it, ""))
     .summary("A connection wakes it, and its processes continue. You pay for the seconds awake.")
-    .field(
-        Field::new(
-            Control::Checkbox,
-            "until_woken",
-            "Do not wake it on traffic",
-        )
-        .flag("--until-woken"),
-    ))
+    .field(Field::checkbox("until_woken", "Do not wake it on traffic").flag("--until-woken")))
 }
 
 async fn sleep(visit: Visit) -> Result<Done> {
@@ -84,38 +77,34 @@ async fn policy_form(visit: Visit) -> Result<Form> {
     let text = |name, label, value: Option<String>, default: &str| {
         Field::text(name, label).initially(value.unwrap_or(default.to_owned()))
     };
-    Ok(Form::new(
-        format!("Sleep settings of {}", it.name),
-        "Save",
-        command("update", &it),
-    )
-    .parent(&it.name, path(&it, ""))
-    .summary("Anybody's traffic wakes it, unless you limit that here.")
-    .field(launch::sleep_field().initially(old.after_seconds.map_or("never".to_owned(), span)))
-    .field(text("ports", "Ports that wake it", old.wake_ports, "any").flag("--wake-ports"))
-    .field(
-        text(
-            "sources",
-            "Addresses and ranges that wake it",
-            old.wake_sources,
-            "any",
+    let command = command("update", &it);
+    Ok(titled_form(&it, "Sleep settings of", "Save", command)
+        .summary("Anybody's traffic wakes it, unless you limit that here.")
+        .field(launch::sleep_field().initially(old.after_seconds.map_or("never".to_owned(), span)))
+        .field(text("ports", "Ports that wake it", old.wake_ports, "any").flag("--wake-ports"))
+        .field(
+            text(
+                "sources",
+                "Addresses and ranges that wake it",
+                old.wake_sources,
+                "any",
+            )
+            .flag("--wake-from"),
         )
-        .flag("--wake-from"),
-    )
-    .field(
-        text(
-            "hours",
-            "Hours awake a day, after which traffic does not count",
-            old.wake_seconds_per_day.map(span),
-            "24",
+        .field(
+            text(
+                "hours",
+                "Hours awake a day, after which traffic does not count",
+                old.wake_seconds_per_day.map(span),
+                "24",
+            )
+            .flag("--wake-hours"),
         )
-        .flag("--wake-hours"),
-    )
-    .field(
-        Field::text("cpu", "CPU use in percent that keeps it awake")
-            .initially(old.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT))
-            .flag("--sleep-cpu"),
-    ))
+        .field(
+            Field::text("cpu", "CPU use in percent that keeps it awake")
+                .initially(old.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT))
+                .flag("--sleep-cpu"),
+        ))
 }
 
 async fn set_policy(visit: Visit) -> Result<Done> {

@@ -56,7 +56,7 @@ pub async fn of_instance(visit: &Visit, instance: &Instance) -> Result<Field> {
     Ok(field(sizes.iter().map(choice)))
 }
 
-async fn all(visit: &Visit) -> Result<Vec<InstanceType>> {
+pub async fn all(visit: &Visit) -> Result<Vec<InstanceType>> {
     let request = ListInstanceTypesRequest {
         include_retired: true,
     };

@@ -11,7 +11,7 @@ use super::{LIST, get, path};
 use crate::action::Done;
 use crate::pages::choice::{self, CHOICES_MAX};
 use crate::route::Route;
-use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::view::{Command, Control, Field, Form, Part};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -78,12 +78,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     Ok(
         Form::new("Create a load balancer", "Create load balancer", command)
             .parent("Load balancers", LIST)
-            .field(
-                Field::text("name", "Name")
-                    .required()
-                    .example("front")
-                    .argument(),
-            )
+            .field(Field::new_name("front"))
             .field(listeners)
             .field(labels)
             .field(choice::network(&visit, "The default network").await?)
@@ -119,10 +114,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let balancer = visit.client.call("create load balancer", request).await?;
-    Ok(Done::go(
-        path(&balancer),
-        format!("Created `{}`.", balancer.name),
-    ))
+    Ok(Done::created(path(&balancer), &balancer.name))
 }
 
 async fn target_form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
@@ -182,7 +174,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
         command,
     )
     .parent(&balancer.name, path(&balancer))
-    .note(Part::note(Tone::Warning, warning))
+    .warning(warning)
     .danger())
 }
 

@@ -10,7 +10,7 @@ use super::{get, path};
 use crate::action::Done;
 use crate::route::Route;
 use crate::values::segment;
-use crate::view::{Command, Control, Field, Form, Part, Tone};
+use crate::view::{Command, Field, Form, Part};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -52,27 +52,15 @@ async fn create_form(_: Visit) -> Result<Form> {
         .example("10.0.0.0/16")
         .help("A private range, /16 to /28.")
         .flag("--cidr");
-    let isolated = Field::new(
-        Control::Checkbox,
-        "isolated",
-        "Isolate it from the internet",
+    let isolated = Field::checkbox("isolated", "Isolate it from the internet").flag("--isolated");
+    Ok(
+        Form::new("Create a network", "Create network", "network create")
+            .summary("Its instances reach each other by address and by name.")
+            .parent("Networks", "/networks")
+            .field(Field::new_name("lab"))
+            .field(range)
+            .field(isolated),
     )
-    .flag("--isolated");
-    Ok(Form::new(
-        "Create a network",
-        "Create network",
-        Command::new("network create"),
-    )
-    .summary("Its instances reach each other by address and by name.")
-    .parent("Networks", "/networks")
-    .field(
-        Field::text("name", "Name")
-            .required()
-            .example("lab")
-            .argument(),
-    )
-    .field(range)
-    .field(isolated))
 }
 
 async fn create(visit: Visit) -> Result<Done> {
@@ -84,10 +72,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let network = visit.client.call("create network", request).await?;
-    Ok(Done::go(
-        path(&network),
-        format!("Created `{}`.", network.name),
-    ))
+    Ok(Done::created(path(&network), &network.name))
 }
 
 async fn connect_form(visit: Visit) -> Result<Form> {
@@ -101,7 +86,7 @@ async fn isolate_form(visit: Visit) -> Result<Form> {
         longer reach them.";
     Ok(
         form(&get(&visit).await?, "Isolate", "network detach-gateway")
-            .note(Part::note(Tone::Warning, warning))
+            .warning(warning)
             .danger(),
     )
 }
@@ -123,7 +108,7 @@ async fn set_gateway(visit: Visit, attached: bool) -> Result<Done> {
 async fn delete_form(visit: Visit) -> Result<Form> {
     let warning = "The network is deleted, with its first subnet if it has one.";
     Ok(form(&get(&visit).await?, "Delete", "network delete")
-        .note(Part::note(Tone::Warning, warning))
+        .warning(warning)
         .danger())
 }
 
@@ -153,12 +138,7 @@ async fn create_subnet_form(visit: Visit) -> Result<Form> {
     Ok(Form::new("Add a subnet", "Add subnet", command)
         .summary("The subnets of a network are routed to each other.")
         .parent(&network.name, path(&network))
-        .field(
-            Field::text("name", "Name")
-                .required()
-                .example("back")
-                .argument(),
-        )
+        .field(Field::new_name("back"))
         .field(range))
 }
 
@@ -194,7 +174,7 @@ async fn delete_subnet_form(visit: Visit) -> Result<Form> {
     Ok(
         Form::new(format!("Delete {}", subnet.name), "Delete subnet", command)
             .parent(&network.name, path(&network))
-            .note(Part::note(Tone::Warning, warning))
+            .warning(warning)
             .danger(),
     )
 }

@@ -6,13 +6,12 @@ use nube_proto::v1::{
     AttachVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, DetachVolumeRequest,
     UpdateVolumeRequest, Volume, VolumeBackend,
 };
-use nube_types::Mib;
 
 use super::{get, path};
 use crate::action::Done;
 use crate::pages::{choice, launch};
 use crate::route::Route;
-use crate::view::{Choice, Command, Control, Field, Form, Part, Tone, Value};
+use crate::view::{Choice, Command, Control, Field, Form, Part, Value};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -45,12 +44,6 @@ fn size_field(help: &str) -> Field {
         .flag("--size")
 }
 
-/// 0 if the field is empty.
-fn size_mib(visit: &Visit) -> Result<u64> {
-    let size = visit.parse("size_mib", |text| Mib::parse(text, Mib::GIB))?;
-    Ok(size.map_or(0, |it| it.0))
-}
-
 /// The project's price of disk space, before any free amount or tier.
 pub async fn price(visit: &Visit) -> Result<Part> {
     let book = launch::prices(visit).await?;
@@ -76,14 +69,7 @@ pub fn with_settings(form: Form, source: Option<&str>) -> Form {
         Choice::new("local", "Local").detail("A file on one host. It is lost with that host."),
         Choice::new("ceph", "Ceph").detail("In the operator's Ceph cluster, if there is one."),
     ];
-    form.field(
-        Field::text("name", "Name")
-            .required()
-            .example("data")
-            .argument(),
-    )
-    .field(size)
-    .field(
+    form.field(Field::new_name("data")).field(size).field(
         Field::new(Control::Radios, "backend", "Backend")
             .choices(backends)
             .flag("--backend"),
@@ -92,14 +78,10 @@ pub fn with_settings(form: Form, source: Option<&str>) -> Form {
 
 async fn create_form(visit: Visit) -> Result<Form> {
     let image = choice::image(&visit, "None: an empty volume").await?;
-    let form = Form::new(
-        "Create a volume",
-        "Create volume",
-        Command::new("volume create"),
-    )
-    .summary("Billing starts at once. The space is allocated at the first attachment.")
-    .parent("Volumes", "/volumes")
-    .preview(price(&visit).await?);
+    let form = Form::new("Create a volume", "Create volume", "volume create")
+        .summary("Billing starts at once. The space is allocated at the first attachment.")
+        .parent("Volumes", "/volumes")
+        .preview(price(&visit).await?);
     Ok(
         with_settings(form, visit.is_checked("image").then_some("image")).field(
             image
@@ -119,17 +101,14 @@ pub async fn create(visit: Visit, backup: String) -> Result<Done> {
     let request = CreateVolumeRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
-        size_mib: size_mib(&visit)?,
+        size_mib: visit.size_mib("size_mib")?,
         backend: backend.unwrap_or_default().into(),
         image: visit.get("image"),
         backup,
         ..Default::default()
     };
     let volume = visit.client.call("create volume", request).await?;
-    Ok(Done::go(
-        path(&volume),
-        format!("Created `{}`.", volume.name),
-    ))
+    Ok(Done::created(path(&volume), &volume.name))
 }
 
 async fn attach_form(visit: Visit) -> Result<Form> {
@@ -162,8 +141,7 @@ async fn attach(visit: Visit) -> Result<Done> {
 async fn detach_form(visit: Visit) -> Result<Form> {
     let warning = "In a VM, unmount the volume first, or unwritten data is lost. The volume \
         stays, and is still billed.";
-    Ok(form(&get(&visit).await?, "Detach", "volume detach")
-        .note(Part::note(Tone::Warning, warning)))
+    Ok(form(&get(&visit).await?, "Detach", "volume detach").warning(warning))
 }
 
 async fn detach(visit: Visit) -> Result<Done> {
@@ -191,7 +169,7 @@ async fn resize(visit: Visit) -> Result<Done> {
     let request = UpdateVolumeRequest {
         request_id: visit.request_id(),
         volume: visit.parameter("id"),
-        size_mib: size_mib(&visit)?,
+        size_mib: visit.size_mib("size_mib")?,
         ..Default::default()
     };
     let volume = visit.client.call("resize volume", request).await?;
@@ -233,7 +211,7 @@ async fn edit(visit: Visit) -> Result<Done> {
 async fn delete_form(visit: Visit) -> Result<Form> {
     let warning = "All data on the volume is lost. Its backups stay.";
     Ok(form(&get(&visit).await?, "Delete", "volume delete")
-        .note(Part::note(Tone::Warning, warning))
+        .warning(warning)
         .danger())
 }
 

@@ -6,13 +6,13 @@ use nube_client::error::Result;
 use nube_present::resource::operation;
 use nube_proto::v1::{
     Backup, BackupSource, CreateBackupRequest, DeleteBackupRequest, GetBackupRequest,
-    ListBackupsRequest, ListOperationsRequest, OperationKind, OperationState, Volume,
+    ListBackupsRequest, OperationKind, OperationState, Volume,
 };
 
 use super::{action, button, path, schedule, tabbed};
 use crate::action::Done;
 use crate::route::Route;
-use crate::view::{Button, Card, Command, Field, Form, Page, Part, Table, Tone};
+use crate::view::{Button, Card, Command, Field, Form, Page, Table, Tone};
 use crate::visit::{PAGE_SIZE, Role, Visit};
 
 const LIST: &str = "/volumes/backups";
@@ -54,11 +54,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let volumes = Button::new("Show volumes", "/volumes");
     let table = table(&visit, &list.backups)
         .paged(&visit, &list.next_page_token)
-        .or(Part::empty(
+        .or_empty(
             "No backups yet",
             "Open a volume, and back it up.",
             Some(volumes),
-        ));
+        );
     Ok(tabbed(Page::new("Backups"))
         .summary("Copies of disks. They stay when their disk is deleted.")
         .card(Card::untitled().with(table))
@@ -68,9 +68,9 @@ async fn list(visit: Visit) -> Result<Page> {
 
 /// The volume's newest backups, and its last attempt if that is running or has failed.
 pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
-    let request = ListOperationsRequest::default();
-    let all = visit.client.all("list operations", request).await?;
-    let last = (all.operations.into_iter())
+    let all = crate::pages::operation::all(visit, false).await?;
+    let last = all
+        .into_iter()
         .filter(|it| it.kind() == OperationKind::Backup && it.resource_id == volume.id)
         .max_by_key(|it| it.created_at_ms)
         .unwrap_or_default();
@@ -79,15 +79,15 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
         button(visit, volume, "Back up", "back-up").disabled_if(is_running, "A backup is running");
     let mut card = Card::new("Backups").button(back_up);
     if is_running {
-        card = card.with(Part::note(
+        card = card.note(
             Tone::Busy,
             format!("A backup is running: {}.", operation::summary(&last)),
-        ));
+        );
     } else if last.state() == OperationState::Failed {
-        card = card.with(Part::note(
+        card = card.note(
             Tone::Bad,
             format!("The last backup failed: {}", last.problem),
-        ));
+        );
     }
 
     let request = ListBackupsRequest::default();
@@ -99,7 +99,7 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
         card = card.button(Button::new("All backups", LIST));
     }
     let next = "Back up the volume to keep a copy of its data in the object store.";
-    Ok(card.with(table(visit, &backups).or(Part::empty("No backups yet", next, None))))
+    Ok(card.with(table(visit, &backups).or_empty("No backups yet", next, None)))
 }
 
 async fn create_form(visit: Visit) -> Result<Form> {
@@ -167,7 +167,7 @@ async fn delete_form(visit: Visit) -> Result<Form> {
         command,
     )
     .parent("Backups", LIST)
-    .note(Part::note(Tone::Warning, warning))
+    .warning(warning)
     .danger())
 }
 

@@ -9,7 +9,7 @@ use nube_proto::v1::{
 use nube_types::VolumeId;
 
 use crate::action::Done;
-use crate::view::{Card, Choice, Command, Field, Form, Page, Part, Table};
+use crate::view::{Card, Choice, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 pub const PATH: &str = "/volumes/schedules";
@@ -34,9 +34,8 @@ fn command(words: &'static str, id: &str) -> Command {
 }
 
 pub async fn list(visit: Visit) -> Result<Page> {
-    let list = visit
-        .list("list schedules", ListBackupSchedulesRequest::default())
-        .await?;
+    let request = ListBackupSchedulesRequest::default();
+    let list = visit.list("list schedules", request).await?;
     let table = Table::with_actions("Schedules", &list.schedules, |it| {
         [visit.button(
             Role::Member,
@@ -44,11 +43,11 @@ pub async fn list(visit: Visit) -> Result<Page> {
             format!("{PATH}/{}/delete", it.source_id),
         )]
     });
-    let table = table.paged(&visit, &list.next_page_token).or(Part::empty(
+    let table = table.paged(&visit, &list.next_page_token).or_empty(
         "No schedules yet",
         "A schedule backs up a server or a volume by itself.",
         None,
-    ));
+    );
     Ok(super::tabbed(Page::new("Backup schedules"))
         .button(
             visit
@@ -61,16 +60,10 @@ pub async fn list(visit: Visit) -> Result<Page> {
 }
 
 pub async fn set_form(visit: Visit) -> Result<Form> {
-    let instances = visit
-        .client
-        .all("list", ListInstancesRequest::default())
-        .await?
-        .instances;
-    let volumes = visit
-        .client
-        .all("list volumes", ListVolumesRequest::default())
-        .await?
-        .volumes;
+    let request = ListInstancesRequest::default();
+    let instances = visit.client.all("list", request).await?.instances;
+    let request = ListVolumesRequest::default();
+    let volumes = visit.client.all("list volumes", request).await?.volumes;
     let disks = Field::select(
         "source",
         "What to back up",
@@ -141,15 +134,10 @@ pub async fn delete_form(visit: Visit) -> Result<Form> {
 }
 
 pub async fn delete(visit: Visit) -> Result<Done> {
-    visit
-        .client
-        .call(
-            "remove schedule",
-            DeleteBackupScheduleRequest {
-                request_id: visit.request_id(),
-                source: Some(source(visit.parameter("id"))),
-            },
-        )
-        .await?;
+    let request = DeleteBackupScheduleRequest {
+        request_id: visit.request_id(),
+        source: Some(source(visit.parameter("id"))),
+    };
+    visit.client.call("remove schedule", request).await?;
     Ok(Done::go(PATH, "Removed the schedule."))
 }

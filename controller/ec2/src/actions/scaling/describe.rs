@@ -39,7 +39,7 @@ fn member(state: ScalingMemberState, it: &v1::Instance, zones: &Zones) -> Xml {
     xml! {
         InstanceId: &it.id,
         InstanceType: instance::type_name(it),
-        AvailabilityZone: zones.show(&it.labels, &it.zone).get("availabilityZone").clone(),
+        AvailabilityZone: zones.name(&it.labels, &it.zone),
         LifecycleState: match state {
             ScalingMemberState::Starting => "Pending",
             ScalingMemberState::Leaving => "Terminating",
@@ -85,13 +85,7 @@ fn places(it: &ScalingGroup, zones: &Zones, networks: &[v1::Network]) -> Xml {
         .iter()
         .flat_map(|it| &it.subnets)
         .filter(|it| ids.contains(&it.id));
-    let mut names = BTreeSet::from_iter(own.map(|it| {
-        zones
-            .show(&it.labels, &it.zone)
-            .get("availabilityZone")
-            .text()
-            .to_owned()
-    }));
+    let mut names = BTreeSet::from_iter(own.map(|it| zones.name(&it.labels, &it.zone)));
     if names.is_empty() {
         names.extend(zones.listed().cloned());
     }
@@ -114,13 +108,9 @@ fn show(call: &Call<'_>, it: &ScalingGroup) -> Xml {
                 PropagateAtLaunch: propagates,
             }
         });
-    let (owner, id) = (
-        format!("arn:aws:autoscaling:{}:{}", call.region, call.account),
-        digits(&it.id),
-    );
     xml! {
         AutoScalingGroupName: &name,
-        AutoScalingGroupARN: format!("{owner}:autoScalingGroup:{id}:autoScalingGroupName/{name}"),
+        AutoScalingGroupARN: super::arn(call, "autoScalingGroup", it),
         LaunchTemplate: labels.get(TEMPLATE).map(|id| xml! {
             LaunchTemplateId: id,
             LaunchTemplateName: labels.get(TEMPLATE_NAME),
