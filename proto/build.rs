@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use protox::Compiler;
+use protox::prost::Message;
 use protox::prost_reflect::{ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor};
 
 /// The API's packages. New files in these directories are picked up automatically.
@@ -25,6 +26,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("watched.rs"), watched(&compiler)?)?;
     let descriptors_bin = compiler.encode_file_descriptor_set();
     std::fs::write(out.join("descriptors.bin"), descriptors_bin)?;
+    let mut schema = descriptors.clone();
+    for file in &mut schema.file {
+        file.source_code_info = None;
+    }
+    std::fs::write(out.join("schema.bin"), schema.encode_to_vec())?;
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     // An image is large, and most messages to hosts are small.

@@ -41,8 +41,10 @@ include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 include!(concat!(env!("OUT_DIR"), "/callers.rs"));
 include!(concat!(env!("OUT_DIR"), "/watched.rs"));
 
-/// The `FileDescriptorSet` of all proto files, for gRPC reflection and for JSON.
+/// The `FileDescriptorSet` of all proto files, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+/// The same without comments and Nube's options, which is several times faster to decode.
+pub const SCHEMA: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/schema.bin"));
 
 /// Response metadata with the `host:port` of every controller, separated by commas.
 pub const CONTROLLERS_METADATA: &str = "x-nube-controllers";

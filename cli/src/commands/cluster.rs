@@ -7,7 +7,9 @@ pub mod differences;
 
 use nube_client::Client;
 use nube_client::error::Result;
-use nube_present::text::{or_dash, time};
+use nube_present::health::cluster::Standing;
+use nube_present::resource::controller::{Controller, cluster_details};
+use nube_present::text::time;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
     Cluster, ConfirmClockRequest, GetClusterRequest, JoinRole, Member, TransferLeadershipRequest,
@@ -16,7 +18,7 @@ use nube_proto::v1::{
 use self::args::Cluster as Verb;
 use super::{App, member};
 use crate::args::Confirm;
-use crate::output::table::{Fields, Style, Tone, Value, lines, render_rows};
+use crate::output::table::{Style, lines, list};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
@@ -132,48 +134,16 @@ pub async fn get_from_all(client: &Client) -> Result<Cluster> {
 }
 
 pub fn members(style: Style, cluster: &Cluster) -> String {
-    let rows = cluster.members.iter().map(|member| {
-        let state = match member.reachable {
-            true => Value::new("up", Tone::Good),
-            false => Value::new("silent", Tone::Bad),
-        };
-        Fields::of("CONTROLLER", member.id)
-            .with("ADDRESS", &member.address)
-            .with("ROLE", role(cluster, member))
-            .with("STATE", state)
-            .with("NAME", or_dash(&member.name))
-            .with("+>MATCHED", member.matched_index)
-    });
-    render_rows(style, rows.collect(), "no controllers are known")
-}
-
-fn role(cluster: &Cluster, member: &Member) -> Value {
-    let word = nube_present::resource::node::controller_role(cluster, member);
-    match word.as_str() {
-        "leader" => Value::new("* leader", Tone::Good),
-        "joining" | "leaving" => Value::new(format!("  {word}"), Tone::Busy),
-        _ => Value::new(format!("  {word}"), Tone::Neutral),
-    }
+    let standing = |member: &Member| match member.reachable {
+        true => Standing::Up(None),
+        false => Standing::Silent,
+    };
+    list(style, &Controller::all(cluster, standing))
 }
 
 fn view(style: Style, cluster: &Cluster) -> String {
-    let leader = match cluster.leader_id {
-        0 => "none".to_owned(),
-        id => format!("{id}, term {}", cluster.term),
-    };
-    let (commit, applied) = (cluster.commit_index, cluster.applied_index);
-    let (ready, nodes) = (cluster.nodes_ready, cluster.nodes);
-    let (running, instances) = (cluster.instances_running, cluster.instances);
-    let fields = Fields::of("cluster", &cluster.id)
-        .with("leader", leader)
-        .with("log", format!("committed {commit}, applied {applied}"))
-        .with("state hash", &cluster.state_hash)
-        .with("time", time(cluster.time_ms))
-        .with("nodes", format!("{ready} of {nodes} ready"))
-        .with("instances", format!("{instances} ({running} running)"))
-        .with("answered by", cluster.answered_by)
-        .with("version", &cluster.version);
-    format!("{}\n{}", lines(fields), members(style, cluster))
+    let details = lines(cluster_details(cluster));
+    format!("{details}\n{}", members(style, cluster))
 }
 
 #[cfg(test)]

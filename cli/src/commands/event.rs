@@ -6,7 +6,8 @@ use nube_client::error::Result;
 use nube_client::event::newest;
 use nube_client::{Changes, Client, News};
 use nube_present::json::{json_line, yaml};
-use nube_present::text::{escape, or_dash, time};
+use nube_present::resource::event::name;
+use nube_present::text::{escape, time};
 use nube_proto::v1::change::Object;
 use nube_proto::v1::{Event, ListEventsRequest, ListEventsResponse, WatchRequest};
 
@@ -14,7 +15,7 @@ use self::args::Events;
 use super::App;
 use crate::args::Format;
 use crate::output::progress::warn;
-use crate::output::table::{Fields, Style, render_rows};
+use crate::output::table::{Style, list};
 use crate::output::{Output, print};
 
 pub async fn run(app: &App, args: Events) -> Result<()> {
@@ -93,27 +94,8 @@ fn line(event: &Event) -> String {
     format!("{time}  {actor}  {}  {}{detail}", event.action, name(event))
 }
 
-/// The resource's name, or its id if it has none.
-fn name(event: &Event) -> &str {
-    match event.resource_name.as_str() {
-        "" => &event.resource_id,
-        name => name,
-    }
-}
-
 fn table(style: Style, known: &ListEventsResponse) -> String {
-    let rows = known.events.iter().map(|event| {
-        Fields::of("TIME", time(event.time_ms))
-            .with("ACTOR", &event.actor)
-            .with("ACTION", &event.action)
-            .with("ABOUT", or_dash(name(event)))
-            .with("DETAIL", &event.detail)
-            .with("+ID", &event.id)
-            .with("+SOURCE", or_dash(&event.source))
-            .with("+PROJECT", or_dash(&event.project_id))
-            .with("+REQUEST", or_dash(&event.request_id))
-    });
-    let mut text = render_rows(style, rows.collect(), "no events");
+    let mut text = list(style, &known.events);
     if known.oldest_revision > 0 {
         let oldest = known.oldest_revision;
         text.push_str(&format!(

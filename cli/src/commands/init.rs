@@ -328,8 +328,7 @@ fn next_steps(
     };
     let mut steps = super::up::first_steps(app);
     if !suggestions.is_empty() {
-        let commands = suggestions
-            .join("\n")
+        let commands = super::uplink::escape_lines(&suggestions.join("\n"))
             .replace("\ncloudctl", &format!("\n{}", super::up::own_command(app)));
         steps += &format!(
             "To reach guests from outside:\n  {}\n",

@@ -9,7 +9,7 @@ mod token;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_proto::v1::join_service_client::JoinServiceClient;
 use nube_proto::v1::{JoinRequest, JoinResponse};
@@ -21,6 +21,7 @@ use self::files::{CONFIG_AGENT, CONFIG_CONTROLLER};
 pub use self::token::Token;
 use super::{App, system};
 use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_present::text::shell_word;
 
 /// Joining is rare and may wait for an election.
@@ -101,7 +102,7 @@ async fn ask(
     key: &KeyRequest,
     deadline: Duration,
 ) -> Result<JoinResponse> {
-    let begun = Instant::now();
+    let mut waiter = Waiter::new(deadline).every(PAUSE);
     loop {
         let mut last = String::new();
         for controller in &args.controllers {
@@ -113,14 +114,13 @@ async fn ask(
                 Err(_) => last = format!("{controller}: no answer in time"),
             }
         }
-        if begun.elapsed() >= deadline {
+        if !waiter.again().await {
             return Err(
                 Error::new(Exit::Unavailable, "join: no controller answered")
                     .detail(last)
                     .hint("repeat the same command: the token stays yours until it expires"),
             );
         }
-        tokio::time::sleep(PAUSE).await;
     }
 }
 

@@ -47,7 +47,6 @@ fn kinds() -> PossibleValuesParser {
 }
 
 pub async fn run(app: &App, args: Label) -> Result<()> {
-    app.output.refuse_csv()?;
     let client = app.client()?;
     let (kind, resource) = (args.kind.replace('-', "_"), args.resource);
     let now = if args.edits.is_empty() {

@@ -13,7 +13,7 @@ use crate::complete;
 pub enum Verb {
     /// List the project's launch templates.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// List a template's versions. `-o json` has all their parameters.
     Show {
         /// Name or id.
@@ -32,8 +32,11 @@ pub enum Verb {
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     match verb {
-        Verb::List => {
-            let request = ListLaunchTemplatesRequest::default();
+        Verb::List(filter) => {
+            let request = ListLaunchTemplatesRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
             let all = client.all("list launch templates", request).await?;
             app.output.list(&all, &all.launch_templates)
         }

@@ -68,9 +68,7 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
         .to_str()
         .and_then(|it| it.strip_prefix("https://"))
     {
-        Some(address) => tokio::task::block_in_place(|| {
-            browser::credentials(address, args.ca.as_deref(), !args.no_open)
-        })?,
+        Some(address) => browser::credentials(address, args.ca.as_deref(), !args.no_open).await?,
         None => CredentialsFile::read(&args.file)?,
     };
     let name = args.name.unwrap_or_else(|| context_name(&file.project));

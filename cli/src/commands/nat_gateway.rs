@@ -28,7 +28,7 @@ pub enum Verb {
     },
     /// List the project's NAT gateways.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Delete a gateway, which cuts its connections. The project keeps the address.
     #[command(visible_alias = "rm")]
     Delete {
@@ -59,10 +59,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output
                 .row(&client.call("create NAT gateway", request).await?)
         }
-        Verb::List => {
-            let all = client
-                .all("list NAT gateways", ListNatGatewaysRequest::default())
-                .await?;
+        Verb::List(filter) => {
+            let request = ListNatGatewaysRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
+            let all = client.all("list NAT gateways", request).await?;
             app.output.list(&all, &all.nat_gateways)
         }
         Verb::Delete { nat_gateway } => {

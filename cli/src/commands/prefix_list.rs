@@ -26,7 +26,7 @@ pub enum Verb {
     },
     /// List the project's prefix lists.
     #[command(visible_alias = "ls")]
-    List,
+    List(crate::args::Filter),
     /// Add or remove ranges. The rules that use the list follow at once.
     Update {
         /// Name or id.
@@ -62,10 +62,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             app.output
                 .row(&client.call("create prefix list", request).await?)
         }
-        Verb::List => {
-            let all = client
-                .all("list prefix lists", ListPrefixListsRequest::default())
-                .await?;
+        Verb::List(filter) => {
+            let request = ListPrefixListsRequest {
+                labels: filter.labels(),
+                ..Default::default()
+            };
+            let all = client.all("list prefix lists", request).await?;
             app.output.list(&all, &all.prefix_lists)
         }
         Verb::Update {

@@ -10,6 +10,7 @@ use nube_proto::v1::{
     GetUplinkRequest, Ipv6Prefix, PortRange, UplinkCheck,
 };
 use nube_report::survey::LINKS_ATTEMPT_MAX;
+use nube_types::text::escape;
 
 use super::App;
 use crate::complete;
@@ -117,7 +118,7 @@ pub async fn run(app: &App, verb: Uplink) -> Result<()> {
                 .output
                 .message(&found, |_| match found.suggestions.is_empty() {
                     true => "no host reports a usable address\n".to_owned(),
-                    false => found.suggestions.join("\n\n") + "\n",
+                    false => escape_lines(&found.suggestions.join("\n\n")) + "\n",
                 });
         }
         Uplink::AddPorts {
@@ -184,6 +185,11 @@ pub async fn check(client: &Client) -> Result<UplinkCheck> {
         .await
 }
 
+/// Suggestions quote what hosts report, so only their line breaks may control the terminal.
+pub fn escape_lines(suggestions: &str) -> String {
+    Vec::from_iter(suggestions.split('\n').map(escape)).join("\n")
+}
+
 /// For a trial cluster, unless it offers ports already.
 pub async fn offer_ports(client: &Client, address: String) -> Result<()> {
     let now = client.call("show uplink", GetUplinkRequest {}).await?;
@@ -204,4 +210,19 @@ fn show(app: &App, it: &v1::Uplink) -> Result<()> {
         ]
         .join("\n")
     })
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn suggestions_are_escaped_line_by_line() {
+        let plain = "# This host's links.\ncloudctl uplink set-mtu 1450\n\n# Ports.\n";
+        assert_eq!(escape_lines(plain), plain);
+        assert_eq!(
+            escape_lines("# a\u{1b}[2J\r\ncloudctl \u{202e}b"),
+            "# a\\u{1b}[2J\\r\ncloudctl \\u{202e}b"
+        );
+    }
 }

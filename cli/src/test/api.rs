@@ -1,7 +1,6 @@
 //! Generates the API reference from the comments in the `.proto` files.
 
-use nube_present::json::POOL;
-use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MethodDescriptor};
+use prost_reflect::{DescriptorPool, FieldDescriptor, FileDescriptor, Kind, MethodDescriptor};
 
 const HEAD: &str = "# gRPC API reference
 
@@ -11,7 +10,8 @@ request ids and errors.
 
 pub fn page() -> String {
     let mut page = HEAD.to_owned();
-    let mut files: Vec<_> = POOL
+    let pool = DescriptorPool::decode(nube_proto::DESCRIPTORS).expect("descriptors");
+    let mut files: Vec<_> = pool
         .files()
         .filter(|file| file.package_name() == "nube.v1")
         .collect();

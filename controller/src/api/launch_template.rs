@@ -4,7 +4,7 @@ use minicbor::bytes::ByteVec;
 use nube_proto::v1;
 use nube_proto::v1::launch_template_service_server::LaunchTemplateService;
 use nube_state::launch_template::{self, Change, LaunchTemplate, TemplateVersion};
-use nube_state::{Command, State};
+use nube_state::{Command, Kind, State, label};
 use nube_types::limits::{TEMPLATE_VERSION_BYTES_MAX, TEMPLATE_VERSIONS_PER_PROJECT_MAX};
 use nube_types::{LaunchTemplateId, ProjectId};
 use prost::Message;
@@ -83,6 +83,8 @@ impl LaunchTemplateService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = launch_template::of_project(&state, caller.project);
+        let all =
+            all.filter(|it| label::selects(&state, Kind::LaunchTemplate, it.id.0, &message.labels));
         page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
     }
 

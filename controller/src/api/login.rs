@@ -1,5 +1,5 @@
-//! The login service. Its requests with a password have no request id, because the log would keep a
-//! fast hash of them.
+//! The login service. No result is stored for a request with a password, because the log would keep
+//! a fast hash of it.
 
 mod accounts;
 mod attempt;
@@ -16,7 +16,7 @@ use nube_types::PrincipalId;
 use tonic::{Request, Response, Status};
 
 use self::attempt::Attempt;
-use super::mutate::{self, mutate};
+use super::mutate::{self, Change, mutate};
 use crate::auth::token::Token;
 use crate::auth::totp::Generator;
 use crate::auth::{self, Permit, password};
@@ -37,6 +37,19 @@ fn own(state: &State, id: PrincipalId) -> Result<&Person, Status> {
         .people
         .get(&id)
         .ok_or_else(|| status::unauthenticated(auth::SESSION_ENDED))
+}
+
+/// Takes only whether this is a dry run from the message, so that no password is hashed for the log.
+fn without_secrets(
+    request: &Request<v1::ChangeLoginSettingsRequest>,
+) -> Result<Change<()>, Status> {
+    let message = v1::ChangeLoginSettingsRequest {
+        request_id: request.get_ref().request_id.clone(),
+        ..Default::default()
+    };
+    let bare = Request::from_parts(Default::default(), request.extensions().clone(), message);
+    let (_, change) = mutate::ask(bare)?;
+    Ok(change.aside())
 }
 
 impl Service {
@@ -348,7 +361,9 @@ impl LoginService for Service {
         request: Request<v1::ChangeLoginSettingsRequest>,
     ) -> Reply<v1::LoginSettings> {
         let (permit, id, login) = Permit::of_login(&auth::caller(&request)?)?;
+        let change = without_secrets(&request)?;
         let (attempt, asked) = Attempt::of(&self.0, request);
+        // A dry run counts too, because it shows whether the password and the code are right.
         attempt.count(Some(id))?;
         let known = own(&*self.0.read().await?, id)?.clone();
         let person = attempt
@@ -373,13 +388,8 @@ impl LoginService for Service {
             password_sealed,
             seed,
         };
-        mutate::submit(
-            &self.0,
-            &permit,
-            Command::ChangePerson(id, ChangePerson::Credentials(new)),
-            true,
-        )
-        .await?;
+        let command = Command::ChangePerson(id, ChangePerson::Credentials(new));
+        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
         let state = self.0.views.now();
         let mut settings = self.settings(&state, own(&state, id)?, login);
         if let (None, Some(seed)) = (person.totp, seed) {

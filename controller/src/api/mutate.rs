@@ -76,6 +76,14 @@ impl<T> Change<T> {
         }
     }
 
+    /// Adds labels for the result, as a field with the option `labels_of` does.
+    pub fn with_labels(mut self, kind: &'static str, labels: Labels) -> Self {
+        if !labels.is_empty() {
+            self.options.labels.push((kind, labels));
+        }
+        self
+    }
+
     pub fn is_dry_run(&self) -> bool {
         self.options.dry_run
     }

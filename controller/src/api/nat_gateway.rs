@@ -3,7 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::nat_gateway_service_server::NatGatewayService;
 use nube_state::nat_gateway::{self, Change, NatGateway};
-use nube_state::{Command, Kind, State};
+use nube_state::{Command, Kind, State, label};
 use nube_types::NatGatewayId;
 use tonic::{Request, Response};
 
@@ -44,6 +44,8 @@ impl NatGatewayService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = nat_gateway::of(&state, (Kind::Project, caller.project.0));
+        let all =
+            all.filter(|it| label::selects(&state, Kind::NatGateway, it.id.0, &message.labels));
         page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
     }
 

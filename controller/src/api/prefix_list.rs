@@ -3,7 +3,7 @@
 use nube_proto::v1;
 use nube_proto::v1::prefix_list_service_server::PrefixListService;
 use nube_state::prefix_list::{self, Change, Entries, PrefixList};
-use nube_state::{Command, State};
+use nube_state::{Command, Kind, State, label};
 use nube_types::limits::RULES_PER_SECURITY_GROUP_MAX;
 use nube_types::{PrefixListId, ProjectId};
 use tonic::{Request, Response, Status};
@@ -77,6 +77,8 @@ impl PrefixListService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.0.read().await?;
         let all = prefix_list::of_project(&state, caller.project);
+        let all =
+            all.filter(|it| label::selects(&state, Kind::PrefixList, it.id.0, &message.labels));
         page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
     }
 

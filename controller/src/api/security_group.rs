@@ -268,18 +268,24 @@ impl SecurityGroupService for Service {
         let project = permit.project;
         let wanted = change.rule.as_ref();
         let wanted = wanted.ok_or_else(|| status::invalid("rule", "required"))?;
-        if !wanted.labels.is_empty() {
-            return Err(status::invalid(
-                "rule.labels",
-                "use ChangeSecurityRules or SetLabels",
-            ));
-        }
+        let labels = field::labels("rule.labels", &wanted.labels)?;
         let add = |state: &State| {
-            Ok(Command::AddSecurityRule(AddSecurityRule {
-                project,
-                rule: rule(state, project, wanted)?,
-                group: group(state, project, &change.security_group)?,
-            }))
+            let rule = rule(state, project, wanted)?;
+            let group = group(state, project, &change.security_group)?;
+            Ok(match labels.is_empty() {
+                true => Command::AddSecurityRule(AddSecurityRule {
+                    project,
+                    rule,
+                    group,
+                }),
+                false => Command::ChangeSecurityRules(ChangeSecurityRules {
+                    project,
+                    group,
+                    remove: Vec::new(),
+                    replace: Vec::new(),
+                    add: vec![(rule, labels.clone())],
+                }),
+            })
         };
         made(project, &mutate(&self.0, &change, &permit, add).await?)
     }

@@ -16,6 +16,7 @@ pub struct Waiter {
     begun: Instant,
     limit: Duration,
     pause: Duration,
+    pause_max: Duration,
 }
 
 impl Waiter {
@@ -24,6 +25,7 @@ impl Waiter {
             begun: Instant::now(),
             limit,
             pause: PAUSE_MIN,
+            pause_max: PAUSE_MAX,
         }
     }
 
@@ -32,13 +34,22 @@ impl Waiter {
         Self::new(Duration::MAX)
     }
 
+    /// Polls at a fixed pace: the pause does not grow.
+    pub fn every(self, pause: Duration) -> Self {
+        Self {
+            pause,
+            pause_max: pause,
+            ..self
+        }
+    }
+
     /// Pauses before the next poll. Returns false at once if the limit has passed.
     pub async fn again(&mut self) -> bool {
         if self.begun.elapsed() >= self.limit {
             return false;
         }
         tokio::time::sleep(self.pause).await;
-        self.pause = PAUSE_MAX.min(2 * self.pause);
+        self.pause = self.pause_max.min(2 * self.pause);
         true
     }
 }

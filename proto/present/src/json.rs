@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use nube_proto::DESCRIPTORS;
+use nube_proto::SCHEMA;
 use prost::{Message, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde::Serialize;
@@ -13,7 +13,7 @@ use serde_json::{Error, Result};
 
 /// The descriptors of the API.
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(DESCRIPTORS).expect("the API is compiled in, and tests read it")
+    DescriptorPool::decode(SCHEMA).expect("the API is compiled in, and tests read it")
 });
 
 pub fn json<M: Message + Name>(message: &M) -> Result<String> {

@@ -4,6 +4,8 @@ pub mod access_key;
 pub mod account;
 pub mod address;
 pub mod backup;
+pub mod controller;
+pub mod event;
 pub mod exposed_port;
 pub mod image;
 pub mod instance;
@@ -58,10 +60,6 @@ pub fn summary(object: &Object) -> (&str, Value) {
         Object::SshKey(it) => (&it.name, it.summary()),
         Object::Subnet(it) => (&it.name, it.summary()),
         Object::Volume(it) => (&it.name, it.summary()),
-        Object::Event(it) => {
-            let colon = if it.detail.is_empty() { "" } else { ": " };
-            let text = format!("{} by {}{colon}{}", it.action, it.actor, it.detail);
-            (&it.resource_name, text.into())
-        }
+        Object::Event(it) => (&it.resource_name, it.summary()),
     }
 }

@@ -2,6 +2,7 @@
 
 mod shared;
 
+use std::ffi::OsStr;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -63,15 +64,21 @@ pub(crate) fn bin(name: &str) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// `cloudctl` with this home, and without the settings of the user who runs the tests.
-pub(crate) fn cloudctl(home: &Path) -> anyhow::Result<Command> {
-    let mut command = Command::new(bin("cloudctl")?);
+/// A command without the variables that could lead it to the cluster of the user who runs the tests.
+pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let starts = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
         if ["NUBE_", "XDG_"].iter().any(starts) {
             command.env_remove(&name);
         }
     }
+    command
+}
+
+/// `cloudctl` with this home, and without the settings of the user who runs the tests.
+pub(crate) fn cloudctl(home: &Path) -> anyhow::Result<Command> {
+    let mut command = clean_command(bin("cloudctl")?);
     command.env("HOME", home);
     Ok(command)
 }

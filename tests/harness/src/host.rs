@@ -72,6 +72,17 @@ impl Process {
         self.signal(rustix::process::Signal::TERM)
     }
 
+    /// A QEMU process's serial buffer, which has at least the output that no agent has read.
+    pub fn serial_buffer(&self) -> anyhow::Result<String> {
+        for entry in fs::read_dir(format!("/proc/{}/fd", self.pid))?.flatten() {
+            let target = fs::read_link(entry.path()).unwrap_or_default();
+            if target.to_string_lossy().starts_with("/memfd:nube-serial ") {
+                return Ok(String::from_utf8_lossy(&fs::read(entry.path())?).into_owned());
+            }
+        }
+        anyhow::bail!("process {} has no serial buffer", self.pid)
+    }
+
     fn signal(&self, signal: rustix::process::Signal) -> anyhow::Result<()> {
         anyhow::ensure!(self.is_alive(), "process {} is gone already", self.pid);
         let raw = i32::try_from(self.pid)?;

@@ -17,7 +17,7 @@ mod workload;
 
 pub use aws::Aws;
 pub use ceph::Ceph;
-pub use cloud::{Cloud, Size, image, micro_image};
+pub use cloud::{Cloud, Size, clean_command, image, micro_image};
 pub use cloudctl::{Cloudctl, PATIENCE};
 pub use host::{Leftovers, Process, guest_of, machines, shim_of, tpm_of};
 pub use internet::Internet;

@@ -207,11 +207,15 @@ fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) 
 fn is_corrected_quote(path: &str, recorded: &Value, current: &Value) -> bool {
     let is_quote =
         path.ends_with(".price_nanos_per_hour") || path.ends_with(".price_nanos_per_month");
+    // Most values are no numbers, and each error may capture a backtrace.
+    if !is_quote {
+        return false;
+    }
     let (Ok(listed), Ok(quoted)) = (number(recorded), number(current)) else {
         return false;
     };
     let is_capped = (listed, quoted) == (58_400_000_000, 45_000_000_000);
-    is_quote && (is_capped || (listed * 9).abs_diff(quoted * 10) < 10)
+    is_capped || (listed * 9).abs_diff(quoted * 10) < 10
 }
 
 /// The least that a field of an open line can become. Its amount may include the rest of a minimum

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::run;
+use nube_harness::{clean_command, run};
 
 pub const NAMES: [&str; 3] = ["cloudctl", "cloud-controller", "cloud-agent"];
 
@@ -61,7 +61,7 @@ impl Programs {
     }
 
     pub fn command(&self, name: &str) -> Command {
-        Command::new(self.binaries.join(name))
+        clean_command(self.binaries.join(name))
     }
 
     pub fn image(&self, name: &str) -> Result<PathBuf> {
@@ -124,7 +124,8 @@ impl Programs {
     fn build_image(&self, name: &str) -> Result<()> {
         let out = self.images.join(name);
         if !out.join("image.json").exists() {
-            let mut xtask = self.command("xtask");
+            // It may need the user's `NUBE_DEBIAN_MIRROR`.
+            let mut xtask = Command::new(self.binaries.join("xtask"));
             xtask.args(["image", name, "--out"]).arg(out);
             // Otherwise xtask would use this workspace instead of the release's.
             xtask.env_remove("CARGO_MANIFEST_DIR");

@@ -2,16 +2,19 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::wait::Waiter;
 use sha2::{Digest, Sha256};
+use tokio::task::block_in_place;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::commands::web;
 use crate::config::credentials_file::CredentialsFile;
 
 const WAIT_MAX: Duration = Duration::from_secs(600);
+const PAUSE: Duration = Duration::from_secs(1);
 
 fn agent(ca: Option<&Path>) -> Result<ureq::Agent> {
     let tls = match ca {
@@ -37,7 +40,7 @@ fn agent(ca: Option<&Path>) -> Result<ureq::Agent> {
 }
 
 /// `address` follows `https://`.
-pub fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<CredentialsFile> {
+pub async fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<CredentialsFile> {
     let origin = format!(
         "https://{}",
         address
@@ -68,7 +71,7 @@ pub fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<Cred
             ),
         }
     };
-    ask()?;
+    block_in_place(ask)?;
     let (digits, page) = (
         hex::encode_upper(Sha256::digest(&secret)),
         format!("{origin}/account/terminal"),
@@ -80,10 +83,9 @@ pub fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<Cred
     if opens && web::has_display() {
         tokio::spawn(web::open_browser(page));
     }
-    let begun = Instant::now();
-    while begun.elapsed() < WAIT_MAX {
-        std::thread::sleep(Duration::from_secs(1));
-        if let Some(credentials) = ask()? {
+    let mut waiter = Waiter::new(WAIT_MAX).every(PAUSE);
+    while waiter.again().await {
+        if let Some(credentials) = block_in_place(ask)? {
             return Ok(credentials);
         }
     }

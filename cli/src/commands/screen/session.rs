@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flate2::Decompress;
 use futures::StreamExt;
 use nube_client::error::{Context, Error, Exit, Result};
+use nube_client::wait::Waiter;
 use nube_client::{Client, guest};
 use nube_proto::v1::{ConsoleRequest, console_request, console_response};
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
@@ -85,11 +86,13 @@ fn may_return(error: &Error) -> bool {
 }
 
 async fn open(client: &Client, instance: &str) -> Result<guest::Console> {
+    let mut waiter = Waiter::endless().every(RETRY);
     loop {
         match guest::screen(client, instance).await {
-            Err(error) if may_return(&error) => tokio::time::sleep(RETRY).await,
+            Err(error) if may_return(&error) => {}
             opened => return opened,
         }
+        waiter.again().await;
     }
 }
 
@@ -101,6 +104,7 @@ async fn send(to: &mpsc::Sender<ConsoleRequest>, bytes: &[u8]) {
 
 impl Session {
     async fn run(&mut self, client: &Client, instance: &str) -> Result<()> {
+        let mut waiter = Waiter::endless().every(RETRY);
         loop {
             // Keys that are typed meanwhile must not reach whatever is on the screen later.
             let discarding = async {
@@ -121,7 +125,7 @@ impl Session {
             if is_idle || !(may_return(&error) || nube_client::is_lost(&status)) {
                 return Err(error);
             }
-            tokio::time::sleep(RETRY).await;
+            waiter.again().await;
         }
     }
 

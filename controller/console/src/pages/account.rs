@@ -114,6 +114,7 @@ async fn change(visit: Visit, totp: Option<bool>) -> Result<Done> {
     let [password, new_password] =
         ["password", "new_password"].map(|it| visit.values.raw(it).to_owned());
     let request = ChangeLoginSettingsRequest {
+        request_id: visit.request_id(),
         password,
         new_password,
         code: visit.get("code"),

@@ -1,35 +1,16 @@
 //! The audit log, newest first.
 
 use nube_client::error::Result;
-use nube_proto::v1::{Event, ListEventsRequest};
+use nube_proto::v1::ListEventsRequest;
 
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::values::with_query;
-use crate::view::{Card, Choice, Command, Field, Page, Part, Table, Value};
+use crate::view::{Card, Choice, Command, Field, Page, Part, Table};
 use crate::visit::{Role, Visit};
 
 pub fn routes() -> Vec<Route> {
     vec![Route::page("/audit", list).menu(Menu::Account, 40, "Audit")]
-}
-
-pub fn table(events: &[Event]) -> Table {
-    let row = |event: &Event| {
-        let name = Some(&event.resource_name).filter(|it| !it.is_empty());
-        // The filter needs the exact actor, so it stays visible.
-        let actor = match event.actor.starts_with("agent/") {
-            true => Value::from("Host").detail(&event.actor),
-            false => Value::from(&event.actor).detail(&event.source),
-        };
-        vec![
-            Value::time(event.time_ms),
-            action(&event.action).into(),
-            Value::from(name.unwrap_or(&event.resource_id))
-                .detail(crate::view::for_browser(&event.detail)),
-            actor,
-        ]
-    };
-    Table::new("Events", &["Time", "Action", "Resource", "Actor"]).rows(events.iter().map(row))
 }
 
 /// The events of a resource that belongs to the cluster.
@@ -63,7 +44,7 @@ async fn list(visit: Visit) -> Result<Page> {
         Field::text("resource", "Resource").example("Name or id"),
         Field::text("actor", "Actor").example("user/alice"),
     ];
-    let table = table(&list.events).paged(&visit, &list.next_page_token);
+    let table = Table::of("Events", &list.events).paged(&visit, &list.next_page_token);
     let mut card = Card::untitled().with(Part::filter(&visit, filters.into_iter().chain(scope)));
     // A page of archived events may be empty although more follow.
     card = match list.next_page_token.is_empty() {
@@ -84,13 +65,4 @@ async fn list(visit: Visit) -> Result<Page> {
         true => page.watch_cluster(&["event"]),
         false => page.watch(&["event"]),
     })
-}
-
-/// `ssh_key.import` as `SSH key: import`.
-fn action(code: &str) -> String {
-    let words = code
-        .replace(".state", ".state changed")
-        .replace("principal", "member")
-        .replace("ssh", "SSH");
-    nube_present::text::capitalized(&words.replace('_', " ").replace('.', ": "))
 }

@@ -2,10 +2,11 @@
 
 use nube_client::error::{Error, Exit, Result};
 use nube_present::health::Verdict;
-use nube_present::health::cluster::{Standing, best_view, known_margin, standing};
-use nube_present::resource::node::controller_role;
+use nube_present::health::cluster::{best_view, known_margin, standing};
+use nube_present::resource::controller::{Controller, cluster_details};
 use nube_present::text::capitalized;
-use nube_proto::v1::{Cluster, GetClusterRequest, Member};
+use nube_present::view::Fields;
+use nube_proto::v1::GetClusterRequest;
 use nube_report::survey;
 
 use super::health::with_advice;
@@ -32,33 +33,9 @@ async fn show(visit: Visit) -> Result<Page> {
     let answers = survey::ask_all(&visit.client).await;
     let silent = || Error::new(Exit::Unavailable, "No controller answered.");
     let cluster = best_view(&answers).ok_or_else(silent)?;
-    let row = |member: &Member| {
-        let (state, behind) = match standing(&answers, cluster, member) {
-            Standing::Up(behind) => (Value::badge("up", Tone::Good), behind),
-            Standing::Silent => (Value::badge("silent", Tone::Bad), None),
-            Standing::Unknown => {
-                let unknown = Value::badge("unknown", Tone::Neutral);
-                (unknown.detail("Only a leader knows"), None)
-            }
-        };
-        vec![
-            Value::from(format!("Controller {}", member.id)).detail(&member.name),
-            controller_role(cluster, member).into(),
-            state,
-            Value::code(&member.address),
-            Value::from(&member.version),
-            behind.map(Value::from).unwrap_or_default(),
-        ]
-    };
-    let headings = [
-        "Controller",
-        "Role",
-        "State",
-        "Address",
-        "Version",
-        ">Entries behind",
-    ];
-    let table = Table::new("Controllers", &headings).rows(cluster.members.iter().map(row));
+    let controllers = Controller::all(cluster, |member| standing(&answers, cluster, member));
+    let mut details = cluster_details(cluster);
+    let headline = details.take(&["leader", "nodes", "instances"]);
     let quorum = known_margin(&answers, cluster);
     let word = match quorum.verdict {
         _ if cluster.leader_id == 0 => Value::badge("no leader", Tone::Bad),
@@ -70,43 +47,15 @@ async fn show(visit: Visit) -> Result<Page> {
         .summary(capitalized(&quorum.found) + ".")
         .status(word);
     Ok(with_advice(page, &[quorum])
-        .card(Card::untitled().with(tiles(cluster)))
-        .card(Card::untitled().with(table))
-        .card(Card::new("Cluster").with(facts(cluster)))
+        .card(Card::untitled().with(tiles(headline)))
+        .card(Card::untitled().with(Table::of("Controllers", &controllers)))
+        .card(Card::new("Cluster").with(details))
         .command(Command::new("cluster status --stale"))
         .every(10))
 }
 
-fn tiles(cluster: &Cluster) -> Part {
-    let leader = match cluster.leader_id {
-        0 => Value::from("None"),
-        id => format!("Controller {id}").into(),
-    };
-    let running = format!("{} of {}", cluster.instances_running, cluster.instances);
-    Part::Tiles(vec![
-        Tile::new("Leader", leader.detail(format!("Term {}", cluster.term))),
-        Tile::new(
-            "Hosts ready",
-            format!("{} of {}", cluster.nodes_ready, cluster.nodes),
-        ),
-        Tile::new("Instances running", running),
-    ])
-}
-
-fn facts(cluster: &Cluster) -> Part {
-    let (committed, applied) = (cluster.commit_index, cluster.applied_index);
-    Part::facts([
-        ("ID", Value::code(&cluster.id)),
-        (
-            "Log",
-            format!("committed {committed}, applied {applied}").into(),
-        ),
-        ("State hash", Value::code(&cluster.state_hash)),
-        ("Time", Value::time(cluster.time_ms)),
-        ("Cluster version", cluster.cluster_version.into()),
-        (
-            "Answered by",
-            format!("Controller {}", cluster.answered_by).into(),
-        ),
-    ])
+fn tiles(fields: Fields) -> Part {
+    let all = fields.0.into_iter();
+    let all = all.filter_map(|(name, value)| Some(Tile::new(name.label()?, Value::of(value))));
+    Part::Tiles(all.collect())
 }

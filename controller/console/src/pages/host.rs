@@ -130,7 +130,7 @@ async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
     all.retain(|it| it.source_node_name == host.name);
     all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
     all.truncate(PAGE_SIZE as usize);
-    Ok(Table::of("Moves", &all))
+    Ok(Table::of("Moves", &all).in_projects(all.iter().map(|it| it.project_id.as_str())))
 }
 
 /// Whether to evacuate, and whether to stop VMs for it.

@@ -107,6 +107,7 @@ fn request(visit: &Visit) -> ImportImageRequest {
         version: visit.get("version"),
         user: visit.get("user"),
         sha256: visit.get("sha256"),
+        ..Default::default()
     }
 }
 

@@ -22,7 +22,7 @@ const PATH: &str = "/operations";
 pub fn routes() -> Vec<Route> {
     vec![
         Route::page(PATH, list).menu(Menu::Compute, 60, "Operations"),
-        Route::page("/operations/{id}", show),
+        Route::page("/operations/{id}", show).shows("operation"),
         Route::action("/operations/{id}/cancel", cancel_form, cancel),
     ]
 }
@@ -73,16 +73,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let mut all = all(&visit, false).await?;
     all.sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
     let (shown, next) = visit.cut(&all)?;
-    let row = |it: &Operation| {
-        vec![
-            Value::link(title(it), path(it)),
-            Value::of(it.summary()).detail(&it.problem),
-            Value::time(it.created_at_ms),
-        ]
-    };
-    let table = Table::new("Operations", &["Operation", "State", "Started"])
-        .rows(shown.iter().map(row))
-        .paged(&visit, &next);
+    let table = Table::of("Operations", shown).paged(&visit, &next);
     Ok(Page::new("Operations")
         .summary("Imports, copies, backups and moves of the last day.")
         .card(Card::untitled().with(table.or(Part::text("There were none."))))
@@ -113,6 +104,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .button(cancel)
         .button(next.primary())
         .card(Card::untitled().with(progress))
+        .card(Card::new("Details").with(it.details()))
         .command(Command::new("operation show").argument(&it.id))
         .watch(&["operation"]))
 }

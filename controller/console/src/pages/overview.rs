@@ -6,7 +6,7 @@ use nube_client::error::Result;
 use nube_client::event::newest;
 use nube_proto::v1::{ListEventsRequest, ListInstancesRequest, Quota};
 
-use super::{audit, budget, customer, image, party, project, site};
+use super::{budget, customer, image, party, project, site};
 use crate::route::Route;
 use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
@@ -50,7 +50,7 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let activity = Card::new("Recent activity")
         .button(Button::new("All events", "/audit"))
-        .with(audit::table(&events.events).or(Part::text("Nothing has happened yet.")));
+        .with(Table::of("Events", &events.events).or(Part::text("Nothing has happened yet.")));
     Ok(page
         .card(budget::card(&visit, &budget).half())
         .card(Card::new("Quota").half().with(project::meters(&project)))

@@ -2,14 +2,13 @@
 
 use nube_client::error::{Error, Result};
 use nube_present::price_book::parse_effective;
-use nube_present::text::{amount, mib, money, percent, time};
+use nube_present::text::{amount, money, percent, time};
 use nube_proto::v1::{
-    ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceKind, InstanceType,
-    PreviewPricesRequest, Price, PriceBook, PriceChange, PriceUnit, PriceVersion,
+    ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceType, PreviewPricesRequest,
+    Price, PriceBook, PriceChange, PriceUnit, PriceVersion,
 };
 use nube_types::Nanos;
 
-use super::bill::cost;
 use super::controller::require_operator;
 use crate::action::Done;
 use crate::route::Route;
@@ -102,35 +101,14 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
         )
     };
     let change = |resource: &str| Value::buttons([button("Change", resource)]);
-    let type_row = |it: &InstanceType| {
-        let retired = if it.retired { ", retired" } else { "" };
-        let kind = match it.kind() {
-            InstanceKind::Container => "container",
-            _ => "VM",
-        };
-        vec![
-            Value::from(&it.name).detail(format!("{kind}{retired}")),
-            it.vcpus.into(),
-            mib(it.memory_mib).into(),
-            mib(it.disk_mib).into(),
-            price(&it.name),
-            cost(it.price_nanos_per_month, &it.currency).into(),
-            Value::buttons(
-                ["Change", if it.retired { "Offer" } else { "Retire" }]
-                    .map(|label| button(label, &it.name)),
-            ),
-        ]
+    let actions = |it: &InstanceType| {
+        let labels = ["Change", if it.retired { "Offer" } else { "Retire" }];
+        Value::buttons(labels.map(|label| button(label, &it.name)))
     };
-    let headings = [
-        "Type",
-        ">vCPUs",
-        ">Memory",
-        ">Disk",
-        ">Price",
-        ">Month (730 h)",
-        "Actions",
-    ];
-    let type_table = Table::new("Instance types", &headings).rows(types.iter().map(type_row));
+    // A type's own hourly price is discounted, and lacks the book's caps and tiers.
+    let type_table = Table::of("Instance types", &types)
+        .column(">Price", types.iter().map(|it| price(&it.name)))
+        .column("Actions", types.iter().map(actions));
     let all = current
         .prices
         .iter()

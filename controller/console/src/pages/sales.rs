@@ -16,7 +16,7 @@ use crate::route::{Download, Route};
 use crate::sitemap::Menu;
 use crate::values::with_query;
 use crate::view::{Button, Card, Choice, Command, Field, Form, Page, Part, Table, Value};
-use crate::visit::{Role, Visit, base_of};
+use crate::visit::{Role, Visit};
 
 const PATH: &str = "/invoices";
 
@@ -213,13 +213,9 @@ async fn instances(visit: Visit) -> Result<Page> {
             "/customer",
         )
     });
-    let mut table = Table::of("All instances", &list.instances).column("Customer", owners);
-    for (row, instance) in table.rows.iter_mut().zip(&list.instances) {
-        for path in row.iter_mut().filter_map(|it| it.path.as_mut()) {
-            path.insert_str(0, &base_of(&instance.project_id));
-        }
-    }
-    let table = table
+    let table = Table::of("All instances", &list.instances)
+        .column("Customer", owners)
+        .in_projects(list.instances.iter().map(|it| it.project_id.as_str()))
         .paged(&visit, &list.next_page_token)
         .or(Part::text("No instance matches."));
     let filter = Part::filter(

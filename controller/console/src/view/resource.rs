@@ -4,6 +4,7 @@ use nube_present::view::{self, Fields, List, View};
 
 use super::{Button, Part, Table, Value};
 use crate::sitemap::place_of;
+use crate::visit::base_of;
 
 impl Value {
     pub fn of(value: view::Value) -> Self {
@@ -59,6 +60,16 @@ impl Table {
         self.columns.extend(Self::new("", &[heading]).columns);
         for (row, value) in self.rows.iter_mut().zip(values) {
             row.push(value);
+        }
+        self
+    }
+
+    /// Makes each row's links lead into its own project, in a list that spans projects.
+    pub fn in_projects<'a>(mut self, projects: impl Iterator<Item = &'a str>) -> Self {
+        for (row, project) in self.rows.iter_mut().zip(projects) {
+            for path in row.iter_mut().filter_map(|it| it.path.as_mut()) {
+                path.insert_str(0, &base_of(project));
+            }
         }
         self
     }

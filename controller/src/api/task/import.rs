@@ -66,6 +66,7 @@ pub async fn start(
     if !change.sha256.is_empty() {
         target.checksum = hex::encode(field::sha256("sha256", &change.sha256)?);
     }
+    let labels = field::labels("labels", &change.labels)?;
     let quota_mib = state
         .projects
         .get(&permit.project)
@@ -73,7 +74,7 @@ pub async fn start(
     let import = Import {
         context: Arc::clone(context),
         permit: permit.detached(),
-        registration: change.aside(),
+        registration: change.aside().with_labels("image", labels),
         name: field::name("name", &name)?,
         node: host(context, &state)?,
         version: change.version.clone(),

@@ -40,7 +40,7 @@ pub fn of(path: &str) -> &'static Method {
 }
 
 fn read() -> BTreeMap<&'static str, Method> {
-    let set = FileDescriptorSet::decode(nube_proto::DESCRIPTORS)
+    let set = FileDescriptorSet::decode(nube_proto::SCHEMA)
         .expect("the descriptors are compiled in, and a test reads them");
     let mutations: Vec<String> = set.file.iter().flat_map(with_request_id).collect();
     let mut methods = BTreeMap::new();

@@ -2,7 +2,7 @@
 
 use nube_proto::v1::InstanceType;
 
-use crate::text::{kind_word, mib, money};
+use crate::text::{amount, kind_word, mib, money};
 use crate::view::{Fields, Value, View};
 
 impl View for InstanceType {
@@ -16,16 +16,19 @@ impl View for InstanceType {
         let limits = limits.iter().filter(|(limit, _)| *limit > 0);
         let limits = limits.map(|(limit, unit)| format!("{limit} {unit}"));
         let bandwidth = Some(self.bandwidth_mbit_per_second).filter(|it| *it > 0);
-        Fields::of("NAME", &self.name)
+        let retired = if self.retired { "retired" } else { "" };
+        let rounded = format!("{} {}", amount(self.price_nanos_per_month), self.currency);
+        let monthly = Value::from(money(self.price_nanos_per_month, 2)).brief(rounded);
+        Fields::of("NAME|Type", Value::from(&self.name).detail(retired))
             .with("FOR", kind_word(self.kind()))
             .with(">VCPUS", self.vcpus)
             .with(">MEMORY", mib(self.memory_mib))
             .with(">DISK", mib(self.disk_mib))
-            .with(">PRICE/HOUR", money(self.price_nanos_per_hour, 4))
-            .with(">PRICE/MONTH", money(self.price_nanos_per_month, 2))
-            .with("CURRENCY", &self.currency)
+            .with("->PRICE/HOUR", money(self.price_nanos_per_hour, 4))
+            .with(">PRICE/MONTH|Month (730 h)", monthly)
+            .with("-CURRENCY", &self.currency)
             .with("?ALIASES", self.aliases.join(" "))
-            .with("", if self.retired { "retired" } else { "" })
+            .with("-", retired)
             .with("+DISK LIMITS", Value::items(limits, ", "))
             .with(
                 "?MBIT/S|Mbit/s",

@@ -1,6 +1,6 @@
-//! Describes hosts and controllers.
+//! Describes hosts.
 
-use nube_proto::v1::{Cluster, Member, MemberRole, Node, NodeState};
+use nube_proto::v1::{Node, NodeState};
 
 use crate::health::Verdict;
 use crate::text::{enum_word, gib_of, or_dash, plural, time};
@@ -33,17 +33,6 @@ fn times(count: u64) -> String {
     match count {
         1 => "once".to_owned(),
         _ => format!("{count} times"),
-    }
-}
-
-pub fn controller_role(cluster: &Cluster, member: &Member) -> String {
-    match member.role() {
-        _ if member.id == cluster.leader_id && cluster.leader_id != 0 => "leader".to_owned(),
-        _ if member.joining => "joining".to_owned(),
-        _ if member.leaving => "leaving".to_owned(),
-        // The responding controller's view of the others may be stale.
-        MemberRole::Leader => "follower".to_owned(),
-        role => enum_word(role.as_str_name(), "MEMBER_ROLE"),
     }
 }
 

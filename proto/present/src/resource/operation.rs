@@ -67,19 +67,20 @@ impl View for Operation {
 
     fn columns(&self, now_ms: u64) -> Fields {
         let state = Value::new(stage(self), tone(self)).detail(&self.problem);
+        let age = Value::from(age(self.created_at_ms, now_ms));
         Fields::of("-ID", &self.id)
-            .with("-KIND", kind(self))
+            .with("KIND", Value::link(kind(self), "operation", &self.id))
             .with("RESOURCE", Value::from(name(self)).detail(&self.project_id))
             .with("STATE", state)
             .with("COPIED", or_dash(&copied(self)))
             .with("HOSTS", or_dash(&hosts(self)))
-            .with(">AGE", age(self.created_at_ms, now_ms))
+            .with(">AGE", age.detail(time(self.created_at_ms)))
             .with("+PROBLEM", or_dash(&self.problem))
     }
 
     fn details(&self) -> Fields {
         let resource = format!("{} ({})", or_dash(&self.resource_name), self.resource_id);
-        Fields::of("id", &self.id)
+        Fields::of("id", Value::code(&self.id))
             .with("kind", kind(self) + if self.live { ", live" } else { "" })
             .with("resource", resource)
             .with("state", stage(self))

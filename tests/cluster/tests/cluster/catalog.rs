@@ -4,9 +4,13 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{Cloud, Size, run};
+use nube_cluster_tests::api::Api;
+use nube_harness::{Cloud, Size, eventually, run};
+use nube_proto::v1;
+use nube_proto::v1::task_service_client::TaskServiceClient;
 
 const SIZE: Size = Size {
     controllers: 1,
@@ -162,5 +166,40 @@ fn images_are_pulled_by_name_and_verified() -> Result<()> {
             user == "freebsd"
         );
     }
+    an_upload_has_its_labels(&cloud, &fs::read(root.join(UBUNTU).join(UBUNTU_FILE))?)
+}
+
+fn an_upload_has_its_labels(cloud: &Cloud, disk: &[u8]) -> Result<()> {
+    // Another test in this process may have installed it already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let import = v1::ImportImageRequest {
+        request_id: uuid::Uuid::new_v4().to_string(),
+        source: UBUNTU_FILE.to_owned(),
+        name: "sent".to_owned(),
+        user: "ubuntu".to_owned(),
+        labels: [("team".to_owned(), "shop".to_owned())].into(),
+        ..Default::default()
+    };
+    let parts = [
+        v1::UploadImageRequest {
+            import: Some(import),
+            size_bytes: disk.len() as u64,
+            ..Default::default()
+        },
+        v1::UploadImageRequest {
+            data: disk.to_vec().into(),
+            ..Default::default()
+        },
+    ];
+    let api = Api::operator(cloud)?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let mut client = TaskServiceClient::new(api.connect(0).await?);
+        client.upload_image(futures::stream::iter(parts)).await?;
+        anyhow::Ok(())
+    })?;
+    let image = eventually("the image is registered", Duration::from_secs(60), || {
+        cloud.json(&["image", "show", "sent"])
+    })?;
+    assert_eq!(image["labels"]["team"], "shop");
     Ok(())
 }

@@ -66,7 +66,7 @@ impl TestCluster {
 
     fn join_command(&self, token: &str, dir: &std::path::Path) -> anyhow::Result<Command> {
         let cloudctl = self.cloud.command(&[])?.get_program().to_owned();
-        let mut command = Command::new(cloudctl);
+        let mut command = nube_harness::clean_command(cloudctl);
         command
             .arg("join")
             .arg("--dir")
@@ -138,12 +138,14 @@ impl TestCluster {
     fn start(&self, number: u16) -> anyhow::Result<Child> {
         let program = PathBuf::from(self.cloud.command(&[])?.get_program());
         let log = std::fs::File::create(self.cloud.scratch().join(format!("by-hand-{number}")))?;
-        Ok(Command::new(program.with_file_name("cloud-controller"))
-            .args(["run", "--config"])
-            .arg(self.home(number).join("controller.toml"))
-            .stdin(Stdio::null())
-            .stderr(log)
-            .spawn()?)
+        Ok(
+            nube_harness::clean_command(program.with_file_name("cloud-controller"))
+                .args(["run", "--config"])
+                .arg(self.home(number).join("controller.toml"))
+                .stdin(Stdio::null())
+                .stderr(log)
+                .spawn()?,
+        )
     }
 
     fn read_output(&self, number: u16) -> anyhow::Result<String> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nube_cluster_tests::api::Api;
 use nube_harness::{Cloud, Size, shell};
+use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON};
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
 use nube_proto::v1::login_service_client::LoginServiceClient;
@@ -203,7 +204,7 @@ async fn access_follows_roles(site: &Site, link: &str) -> Result<()> {
 
 async fn guessing_reveals_nothing(site: &Site) -> Result<()> {
     let (known, unknown) = ("bob@example.com", "nobody@example.com");
-    site.join(known, "shop", AccessRole::Viewer).await?;
+    let bob = site.join(known, "shop", AccessRole::Viewer).await?;
     let answer = refused(site.log_in(unknown, PASSWORD, "").await, "UNAUTHENTICATED");
     // Accepting the invitation was the first of ten attempts.
     for _ in 1..10 {
@@ -215,6 +216,15 @@ async fn guessing_reveals_nothing(site: &Site) -> Result<()> {
     for email in [known, unknown] {
         refused(site.log_in(email, PASSWORD, "").await, "TOO_MANY_ATTEMPTS");
     }
+    let dry_run = bob.request(v1::ChangeLoginSettingsRequest {
+        request_id: DRY_RUN_ID.into(),
+        password: PASSWORD.into(),
+        ..Default::default()
+    })?;
+    refused(
+        site.logins().change_login_settings(dry_run).await,
+        "TOO_MANY_ATTEMPTS",
+    );
     Ok(())
 }
 
@@ -226,12 +236,17 @@ async fn codes_work_once_and_outlast_a_reset(site: &Site) -> Result<()> {
     // The next step's code is valid already, so the test need not wait for it.
     let codes = shell(&format!("oathtool --totp -b -w 1 {}", off.totp_secret))?;
     let (now, next) = codes.trim().split_once('\n').context("two codes")?;
-    let request = old.request(v1::ChangeLoginSettingsRequest {
+    let mut change = v1::ChangeLoginSettingsRequest {
+        request_id: DRY_RUN_ID.into(),
         password: PASSWORD.into(),
         code: now.into(),
         totp: Some(true),
         ..Default::default()
-    })?;
+    };
+    let request = old.request(change.clone())?;
+    refused(logins.change_login_settings(request).await, DRY_RUN_REASON);
+    change.request_id = request_id();
+    let request = old.request(change)?;
     let on = logins.change_login_settings(request).await?.into_inner();
     let recovery = on.recovery_codes;
     refused(site.log_in(email, PASSWORD, "").await, "six digits");

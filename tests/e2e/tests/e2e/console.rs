@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Size, eventually, guest_of};
+use nube_harness::{Cloud, Process, Size, clean_command, eventually, guest_of};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -87,6 +87,26 @@ fn print_in_guest(cloud: &Cloud, line: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Restarts the agent, and returns a line that the guest printed while none was running.
+fn print_without_an_agent(cloud: &Cloud, guest: Process) -> anyhow::Result<String> {
+    let count = "(n=0; until [ -e stop ]; do n=$((n+1)); echo line-$n-end >/dev/console; sleep 1; done) \
+                 </dev/null >/dev/null 2>&1 &";
+    cloud.ssh("web", &[count])?;
+    cloud.process("node-1")?.kill()?;
+    let before = guest.serial_buffer()?;
+    let line = eventually("the guest prints", LIMIT, || {
+        let now = guest.serial_buffer()?;
+        let is_new = |it: &&str| it.ends_with("-end") && !before.contains(*it);
+        // The agent may have read a part of the first.
+        let second = now.split_whitespace().filter(is_new).nth(1);
+        second.map(str::to_owned).context("too few new lines")
+    })?;
+    cloud.start()?;
+    cloud.wait_state("web", "INSTANCE_STATE_RUNNING")?;
+    eventually("a tunnel", LIMIT, || cloud.ssh("web", &["touch stop"]))?;
+    Ok(line)
+}
+
 #[test]
 #[ignore = "suite faults"]
 fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()> {
@@ -110,15 +130,8 @@ fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()
     log.wait_for("printed-later")?;
 
     // Output printed while no agent is running must still be logged.
-    print_in_guest(
-        &cloud,
-        "agent-falls; (sleep 2; echo without-an-agent > /dev/console) &",
-    )?;
-    cloud.process("node-1")?.kill()?;
-    std::thread::sleep(Duration::from_secs(4));
-    cloud.start()?;
-    cloud.wait_state("web", "INSTANCE_STATE_RUNNING")?;
-    log.wait_for("without-an-agent")?;
+    let unattended = print_without_an_agent(&cloud, guest)?;
+    log.wait_for(&unattended)?;
     let said = on_console(&cloud, "web", "\necho again-$((1+1))\n")?;
     assert!(said.contains("again-2"), "{said:?}");
     assert_eq!(guest_of(&id)?, guest, "the guest did not notice");
@@ -129,7 +142,7 @@ fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()
     eventually("a tunnel", LIMIT, || print_in_guest(&cloud, "after-all"))?;
     log.wait_for("after-all")?;
     let text = log.text()?;
-    for line in ["ssh ready", "printed-later", "without-an-agent"] {
+    for line in ["ssh ready", "printed-later", unattended.as_str()] {
         assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
     }
     cloud.ctl(&["delete", "web"])?;
@@ -150,7 +163,7 @@ fn the_second_client_takes_over_and_the_terminal_is_restored() -> anyhow::Result
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
     let line = format!("stty -g; {}; echo code=$?; stty -g", words.join(" "));
-    let mut terminal = Command::new("script");
+    let mut terminal = clean_command("script");
     terminal.args(["-qec", &line, "/dev/null"]);
     let mut second = Beside::start(&cloud, "second", terminal)?;
     second.wait_for("Ctrl-] leaves")?;

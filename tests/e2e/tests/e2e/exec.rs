@@ -144,7 +144,7 @@ fn a_terminal_has_the_size_of_its_window() -> anyhow::Result<()> {
          {} {asked}; echo code=$?",
         words.join(" ")
     );
-    let mut terminal = Command::new("script");
+    let mut terminal = nube_harness::clean_command("script");
     terminal.args(["-qefc", &line]).arg(&transcript);
     let said = nube_harness::run(&mut terminal)?.ok()?;
     for expected in ["/dev/pts/", "33 99", "33 88", "code=9"] {

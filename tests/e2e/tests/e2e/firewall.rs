@@ -1,11 +1,14 @@
 //! Security group changes apply to running guests immediately, and end connections that are no
 //! longer allowed. An agent restart interrupts no connection.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use nube_e2e::{AT_ONCE, Probe, containers, launch_container};
 use nube_harness::{Cloud, Cloudctl, PATIENCE, eventually, within};
+
+/// The probe reports a connection as ended after this long without a response.
+const SILENCE: Duration = Duration::from_secs(2);
 
 #[test]
 fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Result<()> {
@@ -53,13 +56,14 @@ fn rules_reach_running_guests_and_cut_what_they_no_longer_allow() -> anyhow::Res
     let id = rules.iter().find(ingress).context("the rule")?;
     let id = id["id"].as_str().context("its id")?;
     hold(&cloud, &probe, address, "45")?;
-    let removed = Instant::now();
     cloud.ctl(&[&rule("remove-rule")[..], &[id]].concat())?;
+    let removed = Instant::now();
     within("new connections are blocked", AT_ONCE, || {
         anyhow::ensure!(port()? == "silent", "not yet");
         Ok(())
     })?;
-    let said = outcome(&cloud)?;
+    let left = (AT_ONCE + SILENCE).saturating_sub(removed.elapsed());
+    let said = within("the open connection ends", left, || outcome(&cloud))?;
     println!(
         "the connection: {said}; {:?} after the rule was removed",
         removed.elapsed()
@@ -81,11 +85,9 @@ fn hold(cloud: &Cloud, probe: &Probe, server: &str, seconds: &str) -> anyhow::Re
 }
 
 fn outcome(cloud: &Cloud) -> anyhow::Result<String> {
-    eventually("the connection ends", PATIENCE, || {
-        let said = cloud.ssh("client", &["cat", "said"])?;
-        anyhow::ensure!(said.contains("lasted") || said.contains("ended"), "{said}");
-        Ok(said)
-    })
+    let said = cloud.ssh("client", &["cat", "said"])?;
+    anyhow::ensure!(said.contains("lasted") || said.contains("ended"), "{said}");
+    Ok(said)
 }
 
 /// Restarts both agents during an active connection. The probe runs detached because SSH sessions
@@ -96,7 +98,7 @@ fn agents_start_again_unnoticed(cloud: &Cloud, probe: &Probe, server: &str) -> a
         cloud.process(node)?.kill()?;
     }
     cloud.start()?;
-    let said = outcome(cloud)?;
+    let said = eventually("the connection ends", PATIENCE, || outcome(cloud))?;
     println!("while both agents restarted: {said}");
     assert!(said.contains("lasted"), "{said}");
     Ok(())

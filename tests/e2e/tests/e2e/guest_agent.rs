@@ -218,8 +218,7 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
         .output()?;
     let disk = String::from_utf8(disk.stdout)?;
     let written = || anyhow::Ok(fs::metadata(disk.trim())?.modified()?);
-    // Let writes that were in flight before the freeze complete.
-    std::thread::sleep(Duration::from_secs(2));
+    // The agent died after the guest had confirmed the freeze, so no earlier write is in flight.
     let before = written()?;
     eventually("it writes", AGENT, || {
         anyhow::ensure!(written()? != before, "its disk is still frozen");

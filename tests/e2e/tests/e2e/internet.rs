@@ -70,7 +70,8 @@ fn out_through_the_gateway(
     eventually("a new network has a way out", PATIENCE, opens)?;
     cloud.ctl(&["network", "detach-gateway", "default"])?;
     within("without a gateway there is no way", AT_ONCE, || {
-        anyhow::ensure!(connect()? != "open", "still open");
+        let said = connect()?;
+        anyhow::ensure!(said == "silent", "{said}");
         Ok(())
     })?;
     cloud.ctl(&["network", "attach-gateway", "default"])?;

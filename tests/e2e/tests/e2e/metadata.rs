@@ -2,6 +2,7 @@
 //! tokens, proxies and spoofed addresses.
 
 use anyhow::Context;
+use nube_e2e::listener::Listener;
 use nube_e2e::{Probe, launch};
 use nube_harness::{Cloud, PATIENCE, eventually};
 
@@ -56,7 +57,7 @@ fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
         let (status, _) = ask("one", &["PUT", service, "80", token_path])?;
         assert_eq!(status, 400, "a token for no time");
     }
-    a_spoofed_source_gets_no_reply(&cloud, &probe)
+    a_spoofed_source_gets_no_reply(&cloud)
 }
 
 /// The remote shell would split the argument at spaces.
@@ -64,22 +65,25 @@ fn quoted(text: &str) -> String {
     format!("'{text}'")
 }
 
-fn a_spoofed_source_gets_no_reply(cloud: &Cloud, probe: &Probe) -> anyhow::Result<()> {
+/// The reply would go to the address's owner. That to a ping repeats its bytes, so a listener there
+/// can recognize it.
+fn a_spoofed_source_gets_no_reply(cloud: &Cloud) -> anyhow::Result<()> {
     let two = cloud.json(&["show", "two"])?;
     let foreign = two["private_ip"].as_str().context("address")?;
-    // Use the other guest's address as the source.
-    let add =
-        format!("ip addr add {foreign}/32 dev eth0; ip route add {SERVICE} dev eth0 src {foreign}");
-    cloud.ssh("one", &[&add])?;
-    let said = probe.ask(cloud, "one", &["connect", SERVICE, "80"])?;
-    let undo = format!("ip route del {SERVICE}; ip addr del {foreign}/32 dev eth0");
-    cloud.ssh("one", &[&undo])?;
-    assert_eq!(said, "silent");
-    eventually("its own address is answered", PATIENCE, || {
-        let said = probe.ask(cloud, "one", &["connect", SERVICE, "80"])?;
-        anyhow::ensure!(said == "open", "{said}");
-        Ok(())
-    })
+    let (spoofed, control) = ("S".repeat(16), "C".repeat(16));
+    let login = cloud.command(&["ssh", "two", "--", "./probe"])?;
+    let listener = Listener::start(login, &[&spoofed, &control])?;
+    let ping = |byte: u8, options: &str| format!("ping -c 1 -p {byte:x} {options} {SERVICE}");
+    // With its own address, the same ping is answered.
+    let honest = ping(b'S', "-W 60");
+    let forged = ping(b'S', &format!("-W 1 -I {foreign}"));
+    let script = format!("{honest} && ip addr add {foreign}/32 dev eth0 && ! {forged}");
+    let said = cloud.ssh("one", &[&script])?;
+    assert_eq!(said.matches("1 packets transmitted").count(), 2, "{said}");
+    cloud.ssh("two", &[&ping(b'C', "-W 60")])?;
+    let others = listener.others_than(&control)?;
+    assert!(others.is_empty(), "the spoofed packet was answered");
+    Ok(())
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn a_vm_with_two_vcpus_has_fast_devices_and_keeps_them_when_it_moves() -> anyhow
     let id = cloud.json(&["show", "web"])?["id"].to_string();
     let qemu = cloud.until("one copy runs", || guest_of(id.trim_matches('"')))?;
     let ssh = cloud.command(&["ssh", "web", "--"])?;
-    let mut check = std::process::Command::new(concat!(
+    let mut check = nube_harness::clean_command(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../stock/fast-guest.sh"
     ));

@@ -5,7 +5,7 @@ mod links;
 mod nat;
 mod server;
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -151,10 +151,29 @@ impl Site<'_> {
         self.is_explained(to, true)
     }
 
+    /// A rule drops the packets.
     fn is_closed(&self, to: SocketAddr) -> Result<()> {
+        self.fails_with(to, &[ErrorKind::TimedOut])
+    }
+
+    /// The port is the host's own again, and nothing listens there.
+    fn is_unexposed(&self, to: SocketAddr) -> Result<()> {
+        self.fails_with(to, &[ErrorKind::ConnectionRefused])
+    }
+
+    /// No host announces the address. The error depends on the neighbor caches on the way.
+    fn is_withdrawn(&self, to: SocketAddr) -> Result<()> {
+        self.fails_with(to, &[ErrorKind::TimedOut, ErrorKind::HostUnreachable])
+    }
+
+    fn fails_with(&self, to: SocketAddr, expected: &[ErrorKind]) -> Result<()> {
         self.internet.run(|| {
-            within(&format!("{to} is closed"), AT_ONCE, || {
-                connect(to).err().context("it is open")
+            within(&format!("{to} fails with {expected:?}"), AT_ONCE, || {
+                let error = TcpStream::connect_timeout(&to, SILENCE)
+                    .err()
+                    .context("it is open")?;
+                ensure!(expected.contains(&error.kind()), "{error}");
+                Ok(())
             })
         })?;
         self.is_explained(to, false)
@@ -193,10 +212,7 @@ impl Site<'_> {
     fn is_hidden(&self, guest: &str, address: &str) -> Result<()> {
         let to = SocketAddr::new(address.parse()?, 9);
         let control = TcpStream::connect_timeout(&to, AT_ONCE).map_err(|it| it.kind());
-        ensure!(
-            control.err() == Some(std::io::ErrorKind::ConnectionRefused),
-            "{to}"
-        );
+        ensure!(control.err() == Some(ErrorKind::ConnectionRefused), "{to}");
         self.sees(guest, to, "silent")
     }
 

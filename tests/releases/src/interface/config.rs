@@ -41,7 +41,7 @@ pub fn facts(programs: &Programs) -> Result<Facts> {
         command
             .env("HOME", home.path())
             .env("NUBE_DIR", home.path());
-        let error = run(command.env_remove("XDG_CONFIG_HOME"))?.err;
+        let error = run(&mut command)?.err;
         let (before, keys) = error
             .split_once("`, expected ")
             .with_context(|| format!("no list of keys for {file} {table}: {error}"))?;

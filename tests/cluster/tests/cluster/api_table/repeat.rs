@@ -154,7 +154,7 @@ const CALLS: &[(&str, &str)] = &[
     ),
     (
         "SecurityGroupService/AddSecurityRule",
-        r#"{"security_group": "web", "rule": {"direction": "TRAFFIC_DIRECTION_INGRESS", "protocol": "tcp", "port_min": 80, "port_max": 80, "cidr": "0.0.0.0/0"}}"#,
+        r#"{"security_group": "web", "rule": {"direction": "TRAFFIC_DIRECTION_INGRESS", "protocol": "tcp", "port_min": 80, "port_max": 80, "cidr": "0.0.0.0/0", "labels": {"made": "with-its-labels"}}}"#,
     ),
     (
         "SecurityGroupService/RemoveSecurityRule",
@@ -474,9 +474,10 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 /// These have a `request_id` field, but no outcome is stored under it.
-const NOT_STORED: [&str; 2] = [
+const NOT_STORED: [&str; 3] = [
     "AccessKeyService/EndSession",
     "InstanceService/PreviewLaunch",
+    "LoginService/ChangeLoginSettings",
 ];
 /// No access key can call it, so `people` repeats it instead.
 const NEEDS_LOGIN: &str = "LoginService/ApproveTerminal";
@@ -789,7 +790,8 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
         let json = row.map_or_else(|| simplest(method), |(_, json)| (*json).to_owned());
         let mut message = message(method, &json, &seen, &placeholders)?;
         // A backup is shown only once its operation has ended.
-        let is_labeled = label(&mut message) && name != "BackupService/CreateBackup";
+        let is_labeled =
+            (label(&mut message) || json.contains(LABEL)) && name != "BackupService/CreateBackup";
         let attempts = if IMPOSSIBLE.contains(&name.as_str()) {
             1
         } else {

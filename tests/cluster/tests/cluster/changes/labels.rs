@@ -9,11 +9,12 @@ use nube_cluster_tests::api::Api;
 use nube_harness::Cloud;
 use nube_proto::v1;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
+use nube_proto::v1::launch_template_service_client::LaunchTemplateServiceClient;
 
 use super::{column, ctl, json, number, refused, words};
 
 /// Kind, name, list command and the list's field. Snapshots are in `api_table`.
-const KINDS: [(&str, &str, &str, &str); 11] = [
+const KINDS: [(&str, &str, &str, &str); 13] = [
     ("instance", "web", "list", "instances"),
     ("image", "micro", "image list", "images"),
     ("ssh-key", "me", "ssh-key list", "ssh_keys"),
@@ -40,7 +41,28 @@ const KINDS: [(&str, &str, &str, &str); 11] = [
     ),
     ("project", "default", "project list", "projects"),
     ("volume", "data", "volume list", "volumes"),
+    ("prefix-list", "near", "prefix-list list", "prefix_lists"),
+    (
+        "launch-template",
+        "base",
+        "launch-template list",
+        "launch_templates",
+    ),
 ];
+
+/// `cloudctl` has no command for it.
+async fn create_launch_template(cloud: &Cloud) -> Result<()> {
+    let channel = Api::operator(cloud)?.connect(0).await?;
+    let request = v1::CreateLaunchTemplateRequest {
+        request_id: uuid::Uuid::new_v4().to_string(),
+        name: "base".to_owned(),
+        version: Some(Default::default()),
+        ..Default::default()
+    };
+    let mut client = LaunchTemplateServiceClient::new(channel);
+    client.create_launch_template(request).await?;
+    Ok(())
+}
 
 pub fn of_each_kind(cloud: &Cloud) -> Result<()> {
     ctl(cloud, "address pool add 198.51.100.0/28")?;
@@ -51,6 +73,8 @@ pub fn of_each_kind(cloud: &Cloud) -> Result<()> {
     )?;
     ctl(cloud, "scaling-group create pool micro --size 0")?;
     ctl(cloud, "volume create data --size 1GiB")?;
+    ctl(cloud, "prefix-list create near 192.0.2.0/24")?;
+    tokio::runtime::Runtime::new()?.block_on(create_launch_template(cloud))?;
     for (kind, name, list, field) in KINDS {
         let label = format!("Cost center=R&D {kind}");
         let filter = [&words(list)[..], &["--label", label.as_str()]].concat();

@@ -4,8 +4,8 @@ use std::fs;
 
 use nube_e2e::{foreign, mirror};
 use nube_harness::foreign::{catalog, debian_mirror};
-use nube_harness::run;
 use nube_harness::storage::text;
+use nube_harness::{hide_own_cluster, run};
 
 #[test]
 #[ignore = "suite foreign"]
@@ -13,12 +13,13 @@ fn stock_debian_is_pulled_by_name_and_lets_its_user_log_in() -> anyhow::Result<(
     let port = mirror::on_loopback(debian_mirror()?)?;
     let cloud = foreign::cloud(1)?;
     let launch = ["launch", "debian-12", "--name=deb", "--wait-timeout=900"];
-    foreign::refused(&cloud.try_ctl(&launch)?, "image pull debian-12")?;
+    let too_early = run(hide_own_cluster(&mut cloud.command(&launch)?))?;
+    foreign::refused(&too_early, "image pull debian-12")?;
 
     let file = cloud.scratch().join("catalog.toml");
     fs::write(&file, catalog(port))?;
     let mut pull = cloud.command(&["image", "pull", "debian-12", "--catalog"])?;
-    run(pull.arg(file))?.ok()?;
+    run(hide_own_cluster(pull.arg(file)))?.ok()?;
     cloud.ctl(&launch)?;
 
     let inside = |line: &str| cloud.ssh("deb", &[line]);

@@ -1,12 +1,13 @@
 //! When an instance sleeps by itself, and what wakes it.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use nube_e2e::{ctl, launch_container};
-use nube_harness::Cloudctl;
+use nube_e2e::{AT_ONCE, ctl, launch_container};
 use nube_harness::storage::text;
+use nube_harness::{Cloudctl, within};
 
 use super::{Server, admit, cluster, curl, expose, now_ms};
 
@@ -20,10 +21,12 @@ const TOLERANCE_MS: u64 = 3_000;
 /// The answer to `sleep` also shows that the host has the latest policy.
 fn ignores(vm: &Server, to: SocketAddr) -> Result<()> {
     let before = vm.sleep()?;
-    ensure!(
-        TcpStream::connect_timeout(&to, OBSERVED).is_err(),
-        "{to} answers"
-    );
+    // The host refuses a port until it has learned that it is exposed.
+    within(&format!("{to} is silent"), AT_ONCE, || {
+        let outcome = TcpStream::connect_timeout(&to, OBSERVED).map_err(|it| it.kind());
+        ensure!(matches!(outcome, Err(ErrorKind::TimedOut)), "{outcome:?}");
+        Ok(())
+    })?;
     let after = vm.show()?["sleep"].take();
     ensure!(after["changed_at_ms"] == before["changed_at_ms"], "{after}");
     Ok(())

@@ -86,7 +86,7 @@ fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
             site.is_hidden("web", &format!("{lan}.{machine}"))?;
         }
         site.ctl("uplink revoke lan default")?;
-        site.is_closed(web)?;
+        site.is_withdrawn(web)?;
         site.ctl("delete web")?;
         within("the host's rules are gone", AT_ONCE, || {
             on_node(&site.cloud, "node-1", "! ip rule | grep ^780").map(drop)

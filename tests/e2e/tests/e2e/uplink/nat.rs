@@ -73,12 +73,18 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
             &site.json("nat-gateway create out --address out")?,
             "address",
         )?;
+        site.ctl("label nat-gateway out team=shop")?;
+        for (team, count) in [("shop", 1), ("lab", 0)] {
+            let found = site.json(&format!("nat-gateway list --label team={team}"))?;
+            assert_eq!(found["nat_gateways"].as_array().map(Vec::len), Some(count));
+        }
         site.ctl(&format!("route-table set-route {table} --gateway out"))?;
         for guest in ["a", "b"] {
             leaves_as(site, guest, server, &address)?;
             site.is_closed(site.address(guest, "elastic_address", WEB)?)?;
         }
-        site.is_closed(SocketAddr::new(address.parse()?, WEB))?;
+        let gateway = SocketAddr::new(address.parse()?, WEB);
+        site.is_closed(gateway)?;
         ensure!(
             site.ctl("explain-path b internet --port 80")?
                 .contains(&address)
@@ -94,9 +100,12 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
         site.ctl("nat-gateway delete out")?;
         site.sees("b", server, "silent")?;
         site.ctl(&format!("route-table set-route {table}"))?;
-        ["a", "b"]
-            .into_iter()
-            .try_for_each(|it| site.reaches(site.address(it, "elastic_address", WEB)?, it))
+        for guest in ["a", "b"] {
+            site.reaches(site.address(guest, "elastic_address", WEB)?, guest)?;
+        }
+        // The control: as a guest's own, the gateway's address leads to its server.
+        site.ctl("address associate out a")?;
+        site.reaches(gateway, "a")
     })
 }
 

@@ -58,7 +58,7 @@ fn a_host_forwards_its_port_and_its_prefix_to_a_guest_on_another() -> Result<()>
         site.is_hidden("web", "2001:db8:1::12")?;
         site.is_billed("web", 2)?;
         site.ctl(&format!("unexpose web {WEB}"))?;
-        site.is_closed(port)?;
+        site.is_unexposed(port)?;
         site.ctl("delete web")?;
         within("the edge drops the network", AT_ONCE, || {
             on_node(&site.cloud, "node-1", "! ip link | grep nl-").map(drop)
@@ -99,7 +99,7 @@ fn connections_survive_live_moves_and_a_restart_of_the_edges_agent() -> Result<(
             open.iter().try_for_each(echoes)?;
         }
         site.ctl(&format!("unexpose web {ECHO}"))?;
-        site.is_closed(echo[0])?;
+        site.is_unexposed(echo[0])?;
         ensure!(echoes(&open[0]).is_err(), "its connections are cut");
         echoes(&open[1])
     })
@@ -149,7 +149,7 @@ fn a_prefix_on_the_link_follows_its_guest_and_only_where_a_subnet_opts_in() -> R
         })?;
         site.refuses("uplink remove-ipv6 2001:db8:1::/64", "used by instances")?;
         site.ctl("network detach-gateway default")?;
-        site.is_closed(web)
+        site.is_withdrawn(web)
     })
 }
 
@@ -170,11 +170,17 @@ fn a_balancers_port_on_a_pool_address_is_billed_and_outlives_its_edge() -> Resul
         })?;
         site.download(front)?;
         site.is_billed("web", 1)?;
+        let (direct, web) = (site.expose("web", DOWNLOAD)?, site.expose("web", WEB)?);
+        site.ctl(&format!(
+            "security-group add-rule default --protocol tcp --port {WEB} --from 0.0.0.0/0"
+        ))?;
+        // Hosts that have the later port have the earlier one too.
+        site.reaches(web, "web")?;
         // The balancer's flows pass the groups, but not those of the target's own port.
-        site.is_closed(site.expose("web", DOWNLOAD)?)?;
-
+        site.is_closed(direct)?;
         site.open_to("0.0.0.0/0")?;
-        let web = site.expose("web", WEB)?;
+        site.download(direct)?;
+
         site.launch("near", "micro-container --node node-1")?;
         for guest in ["web", "near"] {
             site.sees(guest, web, "open")?;
