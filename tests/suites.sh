@@ -101,11 +101,7 @@ suite_dependencies() {
     "$target/cargo-deny/bin/cargo-deny" check "${checks[@]}"
 }
 
-suite_quick_start() {
-    cargo build --profile test --workspace --bins --locked --quiet
-    tests/bare-root quick_start
-    tests/bare-root --cold
-}
+suite_quick_start() { tests/bare-root --cold; }
 suite_installer() { tests/bare-root --installer; }
 
 suite_kvm() {

@@ -235,7 +235,9 @@ fn a_disk_is_copied_at_rest() -> anyhow::Result<()> {
     let copy = cloud.json(&["snapshot", "show", "cut"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_WRITTEN_TO", "{copy}");
     let list = cloud.ctl(&["snapshot", "list"])?;
-    assert!(list.contains(" rest ") && list.contains(" cut "), "{list}");
+    for word in [" frozen ", " crash-consistent "] {
+        assert!(list.contains(word), "{list}");
+    }
     cloud.ctl(&["stop", "web", "--wait"])?;
     let copy = cloud.json(&["snapshot", "create", "off", "--from", "web"])?;
     assert_eq!(copy["disk_use"], "DISK_USE_OFF", "{copy}");
