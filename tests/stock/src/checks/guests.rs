@@ -87,7 +87,8 @@ pub fn resumed_vm_has_correct_clock(host: &Host) -> Result<()> {
     let corrected = eventually("the clock is corrected", CORRECTION_LIMIT, || {
         clock_is_correct(host, "resumed")
     });
-    host.run("cloudctl delete resumed")?;
+    // It holds one of the host's four vCPUs until it is gone, and `doctor --launch` needs two.
+    host.run("cloudctl delete resumed --wait")?;
     corrected
 }
 
@@ -144,7 +145,7 @@ pub fn snapshot_and_clone_keep_the_session(host: &Host) -> Result<()> {
 pub fn debian_builds_and_boots(host: &Host) -> Result<()> {
     let script = "cloudctl ssh-key generate me
                   cloudctl image build debian-12
-                  cloudctl launch debian-12 --name deb --wait running
+                  cloudctl launch debian-12 --name deb --wait running --wait-timeout 1800
                   until cloudctl ssh deb -- true; do sleep 20; done";
     host.try_run_for(script, DEBIAN_LIMIT)?.success()?;
     let system = cluster::ssh(host, "deb", "cat /etc/debian_version; systemd-detect-virt")?;

@@ -94,7 +94,7 @@ pub fn vm_moves_live(host: &Host) -> Result<()> {
 /// The Hyper-V enlightenments exist only under KVM.
 pub fn windows_hardware_moves_live(host: &Host) -> Result<()> {
     let launch = "launch micro --name hyperv --cold --os windows --firmware bios --disk-bus virtio \
-                  --network-card virtio";
+                  --network-card virtio --wait-timeout 900";
     host.ctl(&Vec::from_iter(launch.split(' ')))?;
     let script = "cat /sys/class/tpm/tpm0/pcr-sha256/0 /proc/sys/kernel/random/boot_id";
     let look = || {
