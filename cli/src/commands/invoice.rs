@@ -10,9 +10,9 @@ use nube_client::error::{Context, Error, Result};
 use nube_present::text::{escape, time};
 use nube_present::{invoice as document, json};
 use nube_proto::v1::{
-    CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest, GetInvoiceRequest, Invoice,
-    InvoiceKind, InvoiceUsage, ListInvoicesRequest, ListInvoicesResponse, SetChargeRequest,
-    SetInvoicePaidRequest,
+    BillingDetails, CloseMonthRequest, CreditInvoiceRequest, ExportInvoiceUsageRequest,
+    GetInvoiceRequest, Invoice, InvoiceKind, InvoiceUsage, ListInvoicesRequest,
+    ListInvoicesResponse, SetChargeRequest, SetInvoicePaidRequest,
 };
 
 use self::args::{Credit, Download, Format, Invoice as Verb};
@@ -57,14 +57,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let invoice = client.call("invoice", request).await?;
             app.output.row(&invoice)
         }
-        Verb::Close { month } => {
-            let text = format!(
-                "the months up to {month} are closing; see `cloudctl invoice list --all-projects`"
-            );
-            let request = CloseMonthRequest { request_id, month };
-            let details = client.call("invoice", request).await?;
-            app.output.line(&details, &text)
-        }
+        Verb::Close { month, yes } => close(app, &client, month, Confirm { yes }).await,
         Verb::Seller(args) => details::seller(app, &client, args).await,
         Verb::Buyer(args) => details::buyer(app, &client, args).await,
         Verb::Vat { rate } => details::vat(app, &client, rate.0).await,
@@ -114,6 +107,28 @@ async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
     };
     let new = client.call("credit", request).await?;
     app.output.list(&new, &new.invoices)
+}
+
+async fn close(app: &App, client: &Client, month: String, yes: Confirm) -> Result<()> {
+    if let Some(text) = hold(&details::get(client).await?, &month) {
+        crate::output::progress::warn(&text);
+    }
+    // Only the oldest month's first cause is known, so it asks without one too.
+    let effect = "This issues the invoices even if usage, addresses or exchange rates are missing, \
+                  which cannot be undone.";
+    confirm::ask_at_terminal(yes, effect, &month)?;
+    let text =
+        format!("the months up to {month} are closing; see `cloudctl invoice list --all-projects`");
+    let request_id = client.request_id();
+    let request = CloseMonthRequest { request_id, month };
+    let details = client.call("invoice", request).await?;
+    app.output.line(&details, &text)
+}
+
+/// What holds back the months up to `last`.
+fn hold(details: &BillingDetails, last: &str) -> Option<String> {
+    let (open, cause) = (details.open_month.as_str(), &details.closing_blocked);
+    (open <= last && !cause.is_empty()).then(|| format!("{open} is held back: {cause}"))
 }
 
 async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
@@ -203,4 +218,23 @@ async fn charge(app: &App, client: &Client, amount_nanos: i64, description: Stri
     client.call("charge", request).await?;
     let draft = get(client, "draft".to_owned()).await?;
     app.output.message(&draft, |_| show(&draft))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn closing_names_the_hold_of_a_month_that_it_covers() {
+        let mut details = BillingDetails {
+            open_month: "2026-11".to_owned(),
+            ..BillingDetails::default()
+        };
+        assert_eq!(hold(&details, "2026-11"), None);
+        details.closing_blocked = "no rate".to_owned();
+        let held = Some("2026-11 is held back: no rate");
+        for (last, text) in [("2026-10", None), ("2026-11", held), ("2027-01", held)] {
+            assert_eq!(hold(&details, last).as_deref(), text);
+        }
+    }
 }

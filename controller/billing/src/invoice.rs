@@ -142,6 +142,9 @@ pub struct Document {
     /// documents keep their wording.
     #[n(16)]
     pub types: Option<BTreeMap<String, String>>,
+    /// The national VAT of a credit note, if it is not that of its own VAT.
+    #[n(17)]
+    pub national_tax: Option<Nanos>,
 }
 
 impl Document {
@@ -202,8 +205,12 @@ impl Document {
 
     /// In the currency of the exchange rate.
     pub fn national_tax(&self) -> Option<Nanos> {
+        self.national_tax.or_else(|| self.converted(self.tax()))
+    }
+
+    fn converted(&self, tax: Nanos) -> Option<Nanos> {
         let ExchangeRate { currency, rate } = self.exchange_rate.as_ref()?;
-        let exact = i128::from(self.tax().0) * i128::from(rate.0) / i128::from(Nanos::PER_UNIT);
+        let exact = i128::from(tax.0) * i128::from(rate.0) / i128::from(Nanos::PER_UNIT);
         let exact = Nanos(i64::try_from(exact).unwrap_or(i64::MAX));
         Some(round(exact, code::minor_unit(currency)))
     }
@@ -226,8 +233,12 @@ impl Document {
         let mut lines = vec![line(Charge::Correction, amount.saturating_add(granted))];
         lines.extend((granted.0 > 0).then(|| line(Charge::GrantedCredit, Nanos(-granted.0))));
         let prepaid = prepaid.saturating_sub(earlier.prepaid);
+        let given = self.converted(earlier.tax).unwrap_or_default();
+        let owed = self.converted(earlier.tax.saturating_add(tax));
+        let national = owed.map(|it| it.saturating_sub(given));
         Self {
             lines,
+            national_tax: national.filter(|_| national != self.converted(tax)),
             tax: (tax != self.tax_on(amount)).then_some(tax),
             prepaid: prepaid.clamp(Nanos(0), amount.saturating_add(tax)),
             ..self.clone()

@@ -49,13 +49,8 @@ impl Queue for Outbox {
     /// Mail providers limit concurrent connections.
     const IN_FLIGHT_MAX: usize = 3;
 
-    /// Somebody waits for an invitation or a reset, so a month's invoices come last.
     fn due(state: &State) -> Vec<&Mail> {
-        let is_due =
-            |it: &&Mail| it.due_at.is_some_and(|at| at <= state.time) && mail::is_on(state);
-        let mut due = Vec::from_iter(state.mail.iter().filter(is_due));
-        due.sort_by_key(|it| (it.is_invoice(), it.due_at));
-        due
+        mail::due(state)
     }
 
     fn lane(mail: &Mail) -> Self::Lane {

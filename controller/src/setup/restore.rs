@@ -86,7 +86,7 @@ fn billing_note(state: &State) -> String {
     format!(
         "Usage, top-ups, paid marks, credit notes and invoices from after {time} are missing. If \
          invoices may have been issued since, none is issued until you give the next unused number, \
-         {next} or higher: cloudctl invoice next-number NUMBER"
+         {next} or higher. Mail waits for it too: cloudctl invoice next-number NUMBER"
     )
 }
 

@@ -115,6 +115,7 @@ fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
         exchange_rate: exchange_rate.cloned(),
         follows: None,
         types: None,
+        national_tax: None,
     }
 }
 

@@ -153,6 +153,22 @@ pub fn is_on(state: &State) -> bool {
     site::of(state).mail.is_some()
 }
 
+/// Somebody waits for an invitation or a reset, so no restore holds them, and invoices come last.
+pub fn due(state: &State) -> Vec<&Mail> {
+    let is_due = |it: &&Mail| it.due_at.is_some_and(|at| at <= state.time) && is_on(state);
+    let mut due = Vec::from_iter(state.mail.iter().filter(is_due));
+    if invoice::numbering::is_awaited(state) {
+        due.retain(|it| {
+            matches!(
+                it.topic,
+                Topic::Invitation(_) | Topic::Reset(_) | Topic::Test(_)
+            )
+        });
+    }
+    due.sort_by_key(|it| (it.is_invoice(), it.due_at));
+    due
+}
+
 /// Does nothing without a mail server. A full queue drops its oldest message without an invoice or link.
 pub(crate) fn queue(state: &mut State, project: Option<ProjectId>, topic: Topic) {
     if !is_on(state) {

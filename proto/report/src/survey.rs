@@ -11,7 +11,7 @@ use nube_proto::v1::billing_service_client::BillingServiceClient;
 use nube_proto::v1::cluster_service_client::ClusterServiceClient;
 use nube_proto::v1::{
     CheckStorageRequest, GetBillingDetailsRequest, GetClusterRequest, GetPricesRequest,
-    ListInstancesRequest, ListNodesRequest, StorageCheck,
+    ListInstancesRequest, ListInvoicesRequest, ListNodesRequest, StorageCheck,
 };
 
 use nube_client::error::{Error, Result};
@@ -207,6 +207,20 @@ async fn billing(client: &Client) -> Result<Vec<Check>> {
     checks.extend(health::billing::buyers(
         &nube_client::bill::accounts(client, "").await?.accounts,
     ));
+    let mut unpaid = Vec::new();
+    for month in health::billing::expiring_months(&details.open_month) {
+        let request = ListInvoicesRequest {
+            month,
+            all_projects: true,
+            unpaid: true,
+            ..Default::default()
+        };
+        // A controller of 0.2.0, which gives no number, archives no invoices and lacks the filter.
+        if !details.next_number.is_empty() {
+            unpaid.extend(client.all("list invoices", request).await?.invoices);
+        }
+    }
+    checks.extend(health::billing::expiring(&unpaid));
     checks.extend(health::billing::stored_files(&stores(client).await));
     Ok(checks)
 }

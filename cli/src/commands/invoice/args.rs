@@ -58,6 +58,9 @@ pub enum Invoice {
     Close {
         /// A month that has ended, as 2026-11.
         month: String,
+        /// Do not ask at a terminal.
+        #[arg(short, long)]
+        yes: bool,
     },
     Seller(Seller),
     Buyer(Buyer),

@@ -201,6 +201,7 @@ fn document(items: &[Item], currency: &str, vat: u32) -> Document {
         exchange_rate: None,
         follows: None,
         types: None,
+        national_tax: None,
     };
     document.fill(items, Credit::default());
     document

@@ -1,17 +1,20 @@
 //! The numbers of invoices. A restored cluster cannot know which numbers were issued after its
-//! backup, so it issues none until the operator has given the next one.
+//! backup, so it issues none until the operator has given the next one. Mail waits too,
+//! because the restore may be a trial beside the real cluster.
 
 use nube_billing::invoice::InvoiceNumber;
 
 use super::Invoice;
 use crate::books::{self, Closing};
 use crate::event::Note;
+use crate::mail;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::table::Record;
 
 pub const AWAITED: &str = "the cluster was restored, and invoices may have been issued after its \
-    backup; give the next unused number with `cloudctl invoice next-number`";
+    backup; give the next unused number with `cloudctl invoice next-number`, which also releases \
+    mail";
 /// A larger gap is a typing error, which could not be undone.
 const GAP_MAX: u64 = 1_000_000;
 
@@ -38,6 +41,9 @@ fn release(state: &mut State) {
 /// Called at the first entry after a restore. Without an invoice to credit or a month to close, no
 /// number can have been issued.
 pub(crate) fn review_restore(state: &mut State) {
+    if mail::is_on(state) {
+        return;
+    }
     let is_invoicing = matches!(books::of(state).closing, Some(Closing::Invoicing(_)));
     if state.invoices.is_empty() && !is_invoicing && state.time < books::first_open(state).end() {
         release(state);

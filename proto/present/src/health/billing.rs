@@ -1,7 +1,10 @@
 //! Checks that everything billable has a price, that months close, that invoices will be right, and
 //! that the controllers store the files that are paid for.
 
-use nube_proto::v1::{Account, BillingDetails, PriceBook, Site, StorageCheck};
+use jiff::ToSpan;
+use jiff::civil::Date;
+use nube_proto::v1::{Account, BillingDetails, Invoice, PriceBook, Site, StorageCheck};
+use nube_types::limits::INVOICE_OPEN_MONTHS;
 
 use super::Check;
 use crate::text::{bytes, plural};
@@ -74,6 +77,32 @@ pub fn buyers(accounts: &[Account]) -> Vec<Check> {
     checks.into_iter().flatten().collect()
 }
 
+/// The months whose invoices the next three closings archive, oldest first.
+pub fn expiring_months(open_month: &str) -> Vec<String> {
+    let month = |ahead: i64| {
+        let open: Date = format!("{open_month}-01").parse().ok()?;
+        // An invoice's age counts from its issue, in the month after its usage.
+        let age = i64::from(INVOICE_OPEN_MONTHS) + 1 - ahead;
+        let first = open.checked_sub(age.months()).ok()?;
+        Some(first.strftime("%Y-%m").to_string())
+    };
+    (0..3).filter_map(month).collect()
+}
+
+/// A warning about the unpaid invoices of [`expiring_months`].
+pub fn expiring(unpaid: &[Invoice]) -> Option<Check> {
+    let (month, count) = (
+        &unpaid.first()?.month,
+        plural(unpaid.len(), "unpaid invoice"),
+    );
+    let found = format!("{count} from {month} on will become read-only");
+    let todo = format!(
+        "an invoice can be marked as paid or credited for {INVOICE_OPEN_MONTHS} months; see \
+         `cloudctl invoice list --all-projects --unpaid --month {month}`"
+    );
+    Some(Check::warn("bill", "old invoices", found, todo))
+}
+
 /// Each controller's address, and how its store compares with the account.
 pub fn stored_files(stores: &[(String, StorageCheck)]) -> Option<Check> {
     let warn = |found: String, todo| Some(Check::warn("bill", "stored files", found, todo));
@@ -142,6 +171,25 @@ mod test {
         assert_eq!(verdict(store), Some(Verdict::Ok));
         store.missing_files = 1;
         assert_eq!(verdict(store), Some(Verdict::Warn));
+    }
+
+    #[test]
+    fn unpaid_invoices_are_reported_before_they_are_archived() {
+        assert_eq!(
+            expiring_months("2028-12"),
+            ["2026-11", "2026-12", "2027-01"]
+        );
+        assert!(expiring_months("").is_empty());
+        assert_eq!(expiring(&[]), None);
+        let unpaid = Invoice {
+            month: "2026-11".to_owned(),
+            ..Invoice::default()
+        };
+        let found = expiring(&[unpaid]).expect("a warning").found;
+        assert_eq!(
+            found,
+            "1 unpaid invoice from 2026-11 on will become read-only"
+        );
     }
 
     #[test]

@@ -2,12 +2,14 @@
 
 use nube_billing::invoice::InvoiceNumber;
 use nube_billing::party::{Party, Vat};
-use nube_state::{Command, account, closing};
+use nube_state::{Command, account, closing, mail, webhook};
 use nube_types::Nanos;
 
 use super::{HOUR_MS, VM, accounted_cloud, cloud};
-use crate::fixture::billing::{NOVEMBER, cents, credit_note, party, resident, seller_of};
-use crate::fixture::{PROJECT, TestCluster};
+use crate::fixture::billing::{
+    HOOK, NOVEMBER, cents, credit_note, hook, party, resident, seller_of,
+};
+use crate::fixture::{PROJECT, TestCluster, site};
 
 fn german() -> Party {
     resident("DE", "10115", "DE136695976")
@@ -126,6 +128,23 @@ fn a_polish_seller_states_the_vat_of_a_euro_invoice_in_zloty() {
     cluster.invalid(rate(1), "rate_nanos", "national currency");
 }
 
+#[test]
+fn the_national_vat_of_credit_notes_adds_up_to_the_invoice() {
+    let mut cluster = ended(seller_of(resident("PL", "00-001", "PL8567346215"), 2_300));
+    cluster.done(Command::SetExchangeRate(NOVEMBER, Nanos(4_251_200_000)));
+    cluster.close();
+    // 0.23 × 4.2512 = 0.9778, and the invoice has 211.20.
+    let one = Some(cents(100));
+    for (number, amount, national) in [(2, one, 98), (3, one, 98), (4, one, 97), (5, None, 20_827)]
+    {
+        cluster.done(credit_note(1, amount, false));
+        assert_eq!(
+            cluster.document(number).national_tax(),
+            Some(cents(national))
+        );
+    }
+}
+
 /// As `cloud-controller restore` leaves the state.
 fn restore(cluster: &mut TestCluster) {
     let known = cluster.state.cluster.as_mut().expect("initialized");
@@ -166,4 +185,31 @@ fn a_restore_within_the_first_month_needs_no_number() {
     cluster.jump(217);
     cluster.close();
     assert_eq!(cluster.state.invoices.len(), 1);
+}
+
+#[test]
+fn after_a_restore_unrequested_mail_waits_for_the_number_and_webhooks_do_not() {
+    let mut cluster = ended(seller_of(german(), 1_900));
+    cluster.done(site::configure());
+    cluster.done(hook(HOOK));
+    cluster.close();
+    let due = |it: &TestCluster| (mail::due(&it.state).len(), webhook::due(&it.state).len());
+    assert_eq!(due(&cluster), (1, 1));
+    restore(&mut cluster);
+    assert_eq!(due(&cluster), (0, 1));
+    cluster.done(site::invite(1, None));
+    assert_eq!(due(&cluster), (1, 1));
+    cluster.done(Command::SetNextInvoiceNumber(InvoiceNumber(2)));
+    assert_eq!(due(&cluster), (2, 1));
+}
+
+#[test]
+fn a_restore_with_a_mail_server_waits_in_the_first_month_too() {
+    for (command, waits) in [(hook(HOOK), false), (site::configure(), true)] {
+        let mut cluster = accounted_cloud();
+        cluster.done(command);
+        restore(&mut cluster);
+        cluster.jump(1);
+        assert_eq!(closing::blocked(&cluster.state, 0).is_some(), waits);
+    }
 }
