@@ -26,7 +26,7 @@ const BE_LIBERAL: [u8; 2] = [8, 8];
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-type End = (IpAddr, u16);
+pub type End = (IpAddr, u16);
 
 /// A TCP or UDP flow. Each direction is its source and its destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,13 +102,13 @@ impl Flow {
         self
     }
 
-    fn tuple(&self, kind: u16, [source, destination]: [End; 2]) -> Vec<u8> {
+    fn tuple(protocol: u8, kind: u16, [source, destination]: [End; 2]) -> Vec<u8> {
         let address = |which: u16, address| match address {
             IpAddr::V4(it) => attribute(which, &it.octets()),
             IpAddr::V6(it) => attribute(which + 2, &it.octets()),
         };
         let ports = [
-            attribute(1, &[self.protocol]),
+            attribute(1, &[protocol]),
             attribute(2, &source.1.to_be_bytes()),
             attribute(3, &destination.1.to_be_bytes()),
         ];
@@ -118,7 +118,7 @@ impl Flow {
 
     /// The attributes that may also be set on an existing entry.
     fn common(&self) -> Vec<u8> {
-        let mut bytes = self.tuple(ORIGINAL, self.original);
+        let mut bytes = Self::tuple(self.protocol, ORIGINAL, self.original);
         bytes.extend(attribute(TIMEOUT, &self.timeout_s.to_be_bytes()));
         if let Some(state) = self.tcp_state {
             let tcp = [
@@ -134,7 +134,7 @@ impl Flow {
     /// The kernel derives the real reply tuple from the translations. Only IPv4 is translated.
     fn translations(&self) -> Vec<u8> {
         let [source, destination] = self.original;
-        let mut bytes = self.tuple(REPLY, [destination, source]);
+        let mut bytes = Self::tuple(self.protocol, REPLY, [destination, source]);
         let pairs = [
             (NAT_SOURCE, source, self.reply[1]),
             (NAT_DESTINATION, destination, self.reply[0]),
@@ -202,6 +202,34 @@ impl Socket {
     }
 }
 
+fn family(of: IpAddr) -> i32 {
+    if of.is_ipv4() {
+        libc::AF_INET
+    } else {
+        libc::AF_INET6
+    }
+}
+
+/// The value of the first TCP connection that its source has opened. Each is looked up by itself,
+/// because a dump walks the whole host's table.
+pub fn first_opened<T>(all: impl IntoIterator<Item = ([End; 2], T)>) -> io::Result<Option<T>> {
+    let socket = Socket::open()?;
+    for (ends, value) in all {
+        let request = (GET, libc::NLM_F_ACK, family(ends[0].0));
+        let mut original = None;
+        // The kernel finds an entry by either of its directions.
+        let answer = socket.ask(request, &Flow::tuple(TCP, ORIGINAL, ends), |it| {
+            original = Flow::parse(it).map(|flow| flow.original);
+        });
+        match answer {
+            Ok(()) if original == Some(ends) => return Ok(Some(value)),
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(None)
+}
+
 pub fn read() -> io::Result<Vec<Flow>> {
     let mut flows = Vec::new();
     let request = (GET, libc::NLM_F_DUMP, libc::AF_UNSPEC);
@@ -219,7 +247,7 @@ pub fn forget_udp(is_stale: impl Fn(SocketAddrV4, IpAddr) -> bool) -> io::Result
         {
             match socket.ask(
                 (DELETE, libc::NLM_F_ACK, libc::AF_INET),
-                &flow.tuple(ORIGINAL, flow.original),
+                &Flow::tuple(UDP, ORIGINAL, flow.original),
                 |_| {},
             ) {
                 Ok(()) | Err(Errno::NOENT) => {}
@@ -234,11 +262,7 @@ pub fn forget_udp(is_stale: impl Fn(SocketAddrV4, IpAddr) -> bool) -> io::Result
 pub fn restore(flows: &[Flow]) -> io::Result<usize> {
     let socket = Socket::open()?;
     let put = |flow: &&Flow| {
-        let family = if flow.original[0].0.is_ipv4() {
-            libc::AF_INET
-        } else {
-            libc::AF_INET6
-        };
+        let family = family(flow.original[0].0);
         let send =
             |flags, body: &[u8]| socket.ask((NEW, flags | libc::NLM_F_ACK, family), body, |_| {});
         match send(0, &flow.common()) {
@@ -271,7 +295,7 @@ mod test {
     }
 
     #[test]
-    fn the_kernel_returns_the_flows_that_were_restored() {
+    fn the_kernel_returns_the_flows_that_were_restored_and_who_opened_them() {
         let mut flows = vec![
             flow(
                 TCP,
@@ -304,7 +328,13 @@ mod test {
         let in_namespace = std::thread::spawn(move || {
             // SAFETY: only the network namespace of this new thread changes.
             unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?;
-            io::Result::Ok((restore(&fresh)? + restore(&fresh)?, read()?))
+            assert_eq!(first_opened([(fresh[0].original, "unknown")])?, None);
+            let refused = restore(&fresh)? + restore(&fresh)?;
+            for it in fresh.iter().filter(|it| it.protocol == TCP) {
+                let both = [(it.reply, "server"), (it.original, "client")];
+                assert_eq!(first_opened(both)?, Some("client"));
+            }
+            io::Result::Ok((refused, read()?))
         });
         let (refused, mut found) = in_namespace.join().expect("no panic").expect("conntrack");
         found.iter_mut().for_each(|it| it.timeout_s = 0);

@@ -7,6 +7,7 @@ use nube_types::net::{METADATA, METADATA_V6, RESOLVER};
 use nube_types::sleep::Policy;
 
 use crate::guest::PortSpec;
+use crate::host::conntrack::End;
 
 const ICMP: u8 = 1;
 const TCP: u8 = 6;
@@ -27,6 +28,9 @@ pub struct Traffic {
     pub wakes: bool,
     /// It seems to belong to a connection that the guest has opened.
     pub is_own: bool,
+    /// It counts only if the guest has really opened this connection, because it could also be an
+    /// answer to a client that the policy excludes.
+    pub if_opened: Option<[End; 2]>,
 }
 
 fn bytes<const N: usize>(of: &[u8], at: usize) -> Option<[u8; N]> {
@@ -88,10 +92,12 @@ pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> O
             && ports[0] >= EPHEMERAL
             && !is_service(to)
             && to != port.gateway;
+        let ends = [(from, ports[0]), (to, ports[1])];
         return counts.then(|| Traffic {
             text: format!("its connection to {to}"),
             wakes: false,
             is_own: true,
+            if_opened: (!policy.admits(to, ports[0])).then_some(ends),
         });
     }
     let text = match (protocol, *payload.first()?) {
@@ -113,6 +119,7 @@ pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> O
         text,
         wakes: has_data || flags & SYN != 0,
         is_own: ports[1] >= EPHEMERAL && flags & (SYN | ACK) != SYN,
+        if_opened: None,
     })
 }
 
@@ -156,6 +163,28 @@ mod test {
         ];
         let tcp = [0, 123, 0, 80, 0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags];
         [&[2; 12][..], &[8, 0], &ip, &from, &[10, 0, 0, 2], &tcp].concat()
+    }
+
+    #[test]
+    fn a_possible_answer_to_an_excluded_client_needs_proof() {
+        let mut sent = frame([10, 0, 0, 2], TCP, ACK, 1);
+        sent[..6].fill(4);
+        sent[30..34].copy_from_slice(&CLIENT);
+        sent[34..36].copy_from_slice(&EPHEMERAL.to_be_bytes());
+        let ends: [End; 2] = [(port().address.into(), EPHEMERAL), (CLIENT.into(), 80)];
+        for (number, source, expected) in [
+            (EPHEMERAL, "192.0.2.0/24", None),
+            (80, "192.0.2.0/24", Some(ends)),
+            (EPHEMERAL, "10.0.0.0/24", Some(ends)),
+        ] {
+            let policy = Policy {
+                ports: Some(vec![(number, number)]),
+                sources: Some(vec![source.parse().expect("a range")]),
+                ..Policy::default()
+            };
+            let traffic = of(&sent, &port(), &policy, true).expect("it may count");
+            assert_eq!(traffic.if_opened, expected);
+        }
     }
 
     #[test]

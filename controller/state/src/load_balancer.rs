@@ -188,6 +188,8 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
         Some(format!("it is {}", instance.state.word()))
     } else if node.is_none_or(|node| !node.reachable) {
         Some("its host does not answer".to_owned())
+    } else if instance.is_hibernated() {
+        Some("it sleeps until it is woken".to_owned())
     } else {
         None
     };

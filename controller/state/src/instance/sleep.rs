@@ -84,6 +84,13 @@ impl Instance {
         self.sleep.as_ref().is_some_and(|it| it.last.is_asleep)
     }
 
+    /// No traffic wakes it. This holds from the request on, and through brief wakes.
+    pub(crate) fn is_hibernated(&self) -> bool {
+        self.sleep
+            .as_ref()
+            .is_some_and(|it| it.request == Request::SleepUntilWoken)
+    }
+
     pub fn is_billed_asleep(&self) -> bool {
         self.is_asleep() && self.is_up()
     }
@@ -272,13 +279,17 @@ fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
 fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason) {
     let saved_mib = instance.sleep.as_ref().map_or(0, |it| it.last.saved_mib);
     let asleep = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
+    // A late journal must not reopen what a stop on an unreachable host has ended.
+    let may_open = instance.is_up() || state.overruns.get(&instance.id).is_some();
     for (subject, resource, size) in [
         (Subject::Asleep(instance.id), asleep.as_str(), 1),
         (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
     ] {
         if !instance.has_sleep_runs() || why == EndReason::HostLost || size == 0 {
             usage::close(state, subject, at, why);
-        } else if let Some(run) = usage::next_at(state, instance, (subject, resource), at) {
+        } else if may_open
+            && let Some(run) = usage::next_at(state, instance, (subject, resource), at)
+        {
             usage::add(state, UsageInterval { size, ..run });
         }
     }

@@ -199,7 +199,13 @@ pub(crate) fn follow_instance(state: &mut State, before: Option<&Instance>, afte
         selecting.map(|of| (of.id, it.address, it.id)).collect()
     };
     let (old, new) = (before.map(entries).unwrap_or_default(), entries(after));
-    let service = |it: &Instance| (it.state == InstanceState::Running, it.node);
+    let service = |it: &Instance| {
+        (
+            it.state == InstanceState::Running,
+            it.is_hibernated(),
+            it.node,
+        )
+    };
     if old != new {
         for target in &old {
             state.derived.network.targets.remove(target);

@@ -56,6 +56,8 @@ pub fn defect<'a>(state: &'a State, group: &ScalingGroup, of: &'a Instance) -> O
     match of.state {
         _ if !is_reachable => Some("its host is unreachable"),
         InstanceState::Running if of.is_paused() => Some("paused"),
+        // It is out of service, so an agent that restarts reports it as unhealthy at first.
+        InstanceState::Running if of.is_hibernated() => None,
         InstanceState::Running => match state.target_health.get(&(group.load_balancer?, of.id)) {
             None => Some("no health check result"),
             Some(health) => (!health.healthy).then_some(health.reason.as_str()),

@@ -1,5 +1,6 @@
 //! Watches an instance that is awake, and puts it to sleep.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::driver::Driver;
 use crate::driver::local::Slot;
 use crate::guest::PortSpec;
 use crate::host::process::Run;
-use crate::host::{capture, lock};
+use crate::host::{capture, conntrack, lock};
 use crate::runtime::qemu::save;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
@@ -49,6 +50,29 @@ impl Tended<'_> {
         Ok((Instant::now(), usage.user + usage.system))
     }
 
+    /// Describes some traffic since the last call that counts as use.
+    async fn traffic(&self, meter: &Meter, is_brief: bool) -> io::Result<Option<String>> {
+        let (mut used, mut unproven) = (None, BTreeMap::new());
+        for frame in capture::queued(&meter.sample).take(FRAMES_PER_TICK_MAX) {
+            let traffic = traffic_of(&self.status.borrow(), &frame, &meter.port);
+            // Overdue timers would otherwise end the sleep for good at each backup.
+            if let Some(it) = traffic.filter(|it| !is_brief || it.wakes && !it.is_own) {
+                match it.if_opened {
+                    Some(ends) => _ = unproven.insert(ends, it.text),
+                    None => used = Some(it.text),
+                }
+            }
+        }
+        if used.is_some() || unproven.is_empty() {
+            return Ok(used);
+        }
+        let networks = &self.driver.host.networks;
+        let namespace = networks.namespace(meter.port.network_number);
+        namespace
+            .run(move || conntrack::first_opened(unproven))
+            .await
+    }
+
     async fn measure(&self, meter: &mut Option<Meter>, live: &Live) -> Result<()> {
         let (policy, is_brief) = {
             let journal = &self.status.borrow().journal;
@@ -68,13 +92,7 @@ impl Tended<'_> {
             });
         }
         let Some(meter) = meter else { return Ok(()) };
-        let frames = capture::queued(&meter.sample).take(FRAMES_PER_TICK_MAX);
-        let mut used = frames
-            .filter_map(|it| traffic_of(&self.status.borrow(), &it, &meter.port))
-            // Overdue timers would otherwise end the sleep for good at each backup.
-            .filter(|it| !is_brief || it.wakes && !it.is_own)
-            .last()
-            .map(|it| it.text);
+        let mut used = self.traffic(meter, is_brief).await?;
         let window = policy
             .after_seconds
             .map_or(CPU_WINDOW_S, |it| CPU_WINDOW_S.min(it / 2));

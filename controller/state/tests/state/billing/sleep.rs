@@ -385,8 +385,13 @@ fn a_stop_on_an_unreachable_host_bills_only_the_proven_time() {
     cluster.done(fixture::reachable(NODE, false, at_ms(200_000)));
     cluster.done(fixture::action(VM, PowerAction::Stop, false));
     cluster.done(fixture::reachable(NODE, true, at_ms(900_000)));
-    journal(&mut cluster, 950, &[(300, false)]);
+    journal(
+        &mut cluster,
+        950,
+        &[(300, false), (400, true), (950, false)],
+    );
     cluster.see(VM, Is::Stopped);
     assert_eq!(runs(&cluster, AWAKE), [(0, Some(100))]);
     assert_eq!(runs(&cluster, ASLEEP), [(100, Some(200))]);
+    assert_eq!(runs(&cluster, MEMORY), [(100, Some(200))]);
 }

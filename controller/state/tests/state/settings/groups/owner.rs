@@ -1,7 +1,9 @@
 //! What the owner of a scaling group may and may not do.
 
 use nube_state::command::CreateScalingGroup;
-use nube_state::{Command, InstanceState, Refusal};
+use nube_state::instance::sleep::Request;
+use nube_state::{Command, InstanceState, Node, Refusal, load_balancer, version};
+use nube_types::hardware::DRIVER;
 use nube_types::{ImageId, NetworkId, SecurityGroupId, SshKeyId, SubnetId};
 
 use super::{FRONT, NEWER, hosts, serving};
@@ -164,4 +166,32 @@ fn deleting_a_group_deletes_its_members_and_ends_their_billing() {
     let mut open = cluster.state.usage.iter().filter(|it| it.is_open());
     assert!(open.all(|it| it.subject.instance().is_none()));
     assert!(cluster.state.group_members.is_empty());
+}
+
+#[test]
+fn a_hibernated_member_gets_no_connections_and_is_not_replaced() {
+    let mut cluster = serving(1, Some(FRONT));
+    cluster.state.cluster.as_mut().expect("initialised").version = Some(version::SLEEP);
+    let id = cluster.members()[0];
+    let node = cluster.instance(id).node;
+    let upgrade = |it: &mut Node| it.facts.drivers.push(DRIVER.to_owned());
+    cluster.state.nodes.update(&node, upgrade);
+    for (request, serves) in [
+        (Request::SleepUntilWoken, false),
+        (Request::Sleep, true),
+        (Request::SleepUntilWoken, false),
+        (Request::Wake, true),
+    ] {
+        cluster.check_health(|_| true);
+        cluster.done(Command::RequestSleep(PROJECT, id, request));
+        let state = &cluster.state;
+        assert!(fixture::has_network_news(state, node));
+        let front = state.load_balancers.get(&FRONT).expect("created");
+        assert_eq!(load_balancer::targets(state, front)[0].takes_new, serves);
+        // The first report of a restarted agent.
+        cluster.check_health(|_| serves);
+        cluster.round(1);
+        cluster.round(60);
+        assert_eq!(cluster.members(), [id]);
+    }
 }
