@@ -377,11 +377,8 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
     let lacks = |node: &Node| {
         network.is_some_and(|id| uplink::lack(state, node, id, &validated.size.name).is_some())
     };
-    let mut doubtful = uplink::unfit(state)
-        .chain(avoid.iter().copied())
-        .filter_map(|id| state.nodes.get(&id));
     // If no host fits, `apply` names the cause.
-    let skips_some = doubtful.any(lacks) && !state.hosts().all(lacks);
+    let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);
     let is_allowed = |node: &Node| {
         !(skips_some && lacks(node))
             && validated.node.is_none_or(|id| id == node.facts.id)

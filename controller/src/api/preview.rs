@@ -1,8 +1,9 @@
 //! Previews a launch, and explains the placement of an existing instance.
 
+use nube_billing::{ADDRESS, EXPOSED_PORT};
 use nube_proto::v1;
 use nube_state::instance::resize;
-use nube_state::{InstanceType, Kind, State, budget, project};
+use nube_state::{InstanceType, Kind, State, address, budget, exposed_port, project};
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
 use nube_types::{Mib, Nanos, ProjectId};
 use tonic::Status;
@@ -45,7 +46,7 @@ pub async fn preview(
         let whose = (String::new(), name.to_string());
         placement::shown(&state, why, caller.sees_hosts(), whose)
     });
-    let preview = v1::LaunchPreview {
+    let mut preview = v1::LaunchPreview {
         revision: state.placement_revision,
         price_nanos_per_hour: hourly,
         price_nanos_per_month: monthly(&state, validated.project, &size, count as u64).0,
@@ -56,7 +57,7 @@ pub async fn preview(
             .map(|status| status.message().to_owned())
             .unwrap_or_default(),
         time_ms: state.time.0,
-        runway: convert::runway::runway(&state, validated.project, Nanos(hourly)),
+        runway: None,
         instance_type: validated.size.name.clone(),
     };
     if preview.refusal.is_empty() {
@@ -64,10 +65,46 @@ pub async fn preview(
         let volumes = validated.volumes.clone();
         let mut command = launch::propose(context, validated, placed.chosen);
         command.if_revision = None;
-        let refusal = nube_state::apply::preview(&state, &volumes.command(command));
-        refusal.map_err(|refusal| status::from_refusal(&refusal))?;
+        let after = nube_state::apply::previewed(&state, &volumes.command(command));
+        let after = after.map_err(|refusal| status::from_refusal(&refusal))?;
+        add_public(&mut preview, &state, &after, caller.project);
     }
+    let hourly = Nanos(preview.price_nanos_per_hour);
+    preview.runway = convert::runway::runway(&state, caller.project, hourly);
     Ok(preview)
+}
+
+/// Adds the public addresses and exposed ports that are new in `after`. The request does not give
+/// their number, because `apply` may choose a subnet that assigns addresses.
+fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id: ProjectId) {
+    let Some(quota) = state.projects.get(&id).map(|it| it.quota) else {
+        return;
+    };
+    let mut add = |resource: &'static str, billed: &str, limit: u64, counts: [usize; 2]| {
+        let (used, asked) = (counts[0] as u64, counts[1].saturating_sub(counts[0]) as u64);
+        if asked == 0 {
+            return;
+        }
+        let hour = convert::quote(state, id).hourly(billed, asked);
+        let month = convert::added_monthly(state, id, billed, asked);
+        preview.price_nanos_per_hour = preview.price_nanos_per_hour.saturating_add(hour.0);
+        preview.price_nanos_per_month = preview.price_nanos_per_month.saturating_add(month.0);
+        preview.quota.push(quota_left(&project::QuotaRow {
+            resource,
+            limit,
+            used,
+            asked,
+        }));
+    };
+    let counts = [state, after].map(|it| address::of_project(it, id).count());
+    add("addresses", ADDRESS, quota.addresses_max(), counts);
+    let counts = [state, after].map(|it| exposed_port::of(it, (Kind::Project, id.0)).count());
+    add(
+        "exposed_ports",
+        EXPOSED_PORT,
+        quota.exposed_ports_max(),
+        counts,
+    );
 }
 
 fn monthly(state: &State, project: ProjectId, size: &InstanceType, count: u64) -> Nanos {
@@ -107,4 +144,30 @@ pub fn explain(
         caller.sees_hosts(),
         whose,
     ))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::fixture::{ClusterFixture, PROJECT};
+
+    #[test]
+    fn only_new_addresses_are_quoted() {
+        let mut cluster = ClusterFixture::new();
+        cluster.address();
+        let before = cluster.state.clone();
+        cluster.address();
+        cluster.address();
+        let mut shown = v1::LaunchPreview::default();
+        add_public(&mut shown, &before, &cluster.state, PROJECT);
+        let rows = shown
+            .quota
+            .iter()
+            .map(|it| (it.resource.as_str(), it.used, it.asked));
+        assert_eq!(Vec::from_iter(rows), [("addresses", 1, 2)]);
+        let each = convert::quote(&before, PROJECT).hourly(ADDRESS, 1).0;
+        assert!(each > 0);
+        assert_eq!(shown.price_nanos_per_hour, 2 * each);
+        assert_eq!(shown.price_nanos_per_month, 2 * 730 * each);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use imbl::OrdMap;
 use nube_scheduler::Fleet;
 use nube_state::node::NodeUse;
-use nube_state::{Node, State, Table, table};
+use nube_state::{Node, State, Table, hardware, table, uplink};
 use nube_types::NodeId;
 
 use crate::placement;
@@ -24,6 +24,7 @@ pub struct Kept {
     revision: u64,
     nodes: Table<Node>,
     used: OrdMap<NodeId, NodeUse>,
+    old_agents: BTreeSet<NodeId>,
 }
 
 impl Hosts {
@@ -38,13 +39,25 @@ impl Hosts {
 }
 
 impl Kept {
+    /// Whether `lacks`, a test of [`uplink::lack`], holds for any host, without visiting them all.
+    /// Old agents all lack the same, so one stands for the rest.
+    pub fn any_lacks(&self, state: &State, lacks: impl Fn(&Node) -> bool) -> bool {
+        let doubtful = uplink::unfit(state).chain(self.old_agents.first().copied());
+        doubtful.filter_map(|id| state.nodes.get(&id)).any(lacks)
+    }
+
     /// A launch with an older view may move the index back. That is safe, because `apply` checks
     /// every placement.
     fn refresh(&mut self, state: &State) {
         let used = &state.derived.node_use;
         let changed = self.nodes.differences(&state.nodes);
         for id in BTreeSet::from_iter(changed.chain(table::differences(&self.used, used))) {
-            match state.nodes.get(id) {
+            let node = state.nodes.get(id);
+            match node.is_some_and(|it| !it.trust.gone && !hardware::has_current_agent(it)) {
+                true => self.old_agents.insert(*id),
+                false => self.old_agents.remove(id),
+            };
+            match node {
                 Some(node) => self.fleet.upsert(placement::host(state, node)),
                 None => drop(self.fleet.remove(*id)),
             }

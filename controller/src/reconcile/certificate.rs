@@ -35,9 +35,10 @@ impl Queue for Orders {
     fn due(state: &State) -> Vec<&Site> {
         let (site, now_s) = (site::of(state), crate::time::wall().seconds());
         let retry_at = site::certificate(state).and_then(|it| it.retry_at);
+        let is_outdated = site::certificate(state).is_some_and(|it| it.is_outdated);
         let is_due = !site.acme.is_empty()
             && retry_at.is_none_or(|at| at <= state.time)
-            && convert::site::renewal_s(state).is_none_or(|at| at <= now_s);
+            && (is_outdated || convert::site::renewal_s(state).is_none_or(|at| at <= now_s));
         Vec::from_iter(is_due.then_some(site))
     }
 

@@ -4,7 +4,7 @@
 use nube_scheduler::{Fleet, Host, Request};
 use nube_state::eviction::{FenceNode, ReplaceInstance};
 use nube_state::{
-    Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State, volume,
+    Command, DesiredState, Explanation, HostFailurePolicy, Instance, Node, State, uplink, volume,
 };
 use nube_types::NodeId;
 
@@ -53,22 +53,26 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
         return Vec::new();
     }
     let mut kept = hosts.at(state);
-    let fleet = &mut kept.fleet;
     let mut placed: Vec<(NodeId, Request)> = Vec::new();
     let mut commands = Vec::new();
     for instance in waiting {
         let request = placement::asked(state, instance);
+        let lacks = |it: &Node| {
+            uplink::lack(state, it, instance.network, &instance.instance_type).is_some()
+        };
+        let skips_some = kept.any_lacks(state, lacks);
+        let fleet = &mut kept.fleet;
         fleet.start_group();
         let in_full = fleet.hosts().len() <= CHECKED_MAX;
         let backends: Vec<_> = volume::of_instance(state, instance.id)
             .map(|it| it.backend)
             .collect();
-        let can_open = |host: &&Host| {
+        let is_able = |host: &&Host| {
             let node = state.nodes.get(&host.id);
-            node.is_some_and(|node| backends.iter().all(|it| it.is_on(node)))
+            node.is_some_and(|node| !lacks(node) && backends.iter().all(|it| it.is_on(node)))
         };
-        let mut able = (!backends.is_empty())
-            .then(|| Fleet::new(fleet.hosts().iter().filter(can_open).cloned()));
+        let mut able = (skips_some || !backends.is_empty())
+            .then(|| Fleet::new(fleet.hosts().iter().filter(is_able).cloned()));
         let among = able.as_mut().unwrap_or(&mut *fleet);
         let best = placement::choose(state, among, &request, &avoid(&request), in_full);
         let Some((to, why)) = best else {
@@ -84,7 +88,7 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
         }
     }
     for (to, request) in &placed {
-        fleet.release(*to, request);
+        kept.fleet.release(*to, request);
     }
     commands
 }

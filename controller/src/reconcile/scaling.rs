@@ -11,7 +11,7 @@ use nube_state::command::{NewInstance, StepScalingGroup};
 use nube_state::operation::moves;
 use nube_state::scaling_group::autoscale::{Load, Window};
 use nube_state::scaling_group::{GroupMember, Phase, members, plan, step};
-use nube_state::{Command, Explanation, Instance, InstanceType, ScalingGroup, State};
+use nube_state::{Command, Explanation, Instance, InstanceType, Node, ScalingGroup, State, uplink};
 use nube_telemetry::writer::MetricsWriter;
 use nube_types::limits::TICK_MS;
 use nube_types::{InstanceId, NodeId, ScalingGroupId};
@@ -102,8 +102,13 @@ fn place(
     }
     let (by_host, avoid) = (members_by_host(state, group, None), avoid(&request));
     let (extras, mut kept) = (template.extras(), hosts.at(state));
-    let mut only = (!extras.places.is_empty())
-        .then(|| placement::among(state, |it| extras.allows(&it.facts.zone)));
+    let lacks =
+        |it: &Node| uplink::lack(state, it, template.network, &template.instance_type).is_some();
+    // If no host fits, `apply` refuses. A lack of capacity would make an update delete a member.
+    let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);
+    let is_allowed = |it: &Node| !(skips_some && lacks(it)) && extras.allows(&it.facts.zone);
+    let is_limited = skips_some || !extras.places.is_empty();
+    let mut only = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = only.as_mut().unwrap_or(&mut kept.fleet);
     spread(state, fleet, (&request, count), by_host, &avoid)
 }

@@ -53,5 +53,12 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
 
 /// Dry run of a command.
 pub fn preview(state: &State, command: &Command) -> Result<(), Refusal> {
-    command.run(&mut state.clone()).map(drop)
+    previewed(state, command).map(drop)
+}
+
+/// The copy of the state that [`preview`] discards.
+pub fn previewed(state: &State, command: &Command) -> Result<State, Refusal> {
+    let mut after = state.clone();
+    command.run(&mut after)?;
+    Ok(after)
 }

@@ -127,6 +127,9 @@ pub struct Backup {
     /// The backup of the root disk that was copied at the same instant. It may no longer exist.
     #[n(18)]
     pub part_of: Option<BackupId>,
+    /// Its volume was empty and had never been attached, so `content` does not apply.
+    #[cbor(n(19), skip_if = "std::ops::Not::not")]
+    pub is_blank: bool,
 }
 
 owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);

@@ -100,6 +100,9 @@ pub struct Certificate {
     pub failures: u32,
     #[n(5)]
     pub retry_at: Option<TimestampMs>,
+    /// The directory has changed since `issued` was ordered.
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -142,6 +145,11 @@ impl Record for Certificate {
 }
 
 impl Site {
+    /// The URL without its scheme and port. With ACME, it is not an IP address.
+    fn domain(&self) -> Option<&str> {
+        self.url.trim_start_matches("https://").split(':').next()
+    }
+
     pub fn title(&self) -> &str {
         if self.name.is_empty() {
             "Nube"
@@ -187,9 +195,17 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
         return Err(Refusal::invalid("url", rule));
     }
     let has_new_server = site.mail != old.mail;
-    if (&site.url, &site.acme) != (&old.url, &old.acme) {
+    if site.acme.is_empty() || site.domain() != old.domain() {
         state.certificate.remove(&0);
-    } else if retries_order {
+    } else if site.acme != old.acme {
+        state.certificate.update(&0, |it| {
+            *it = Certificate {
+                issued: it.issued.take(),
+                is_outdated: true,
+                ..Certificate::default()
+            };
+        });
+    } else if retries_order || site.url != old.url {
         state.certificate.update(&0, |it| it.retry_at = None);
     }
     if has_new_server {
@@ -211,6 +227,7 @@ pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<O
         OrderStep::Challenged(digest) => it.challenge = Some(digest),
         OrderStep::Issued(chain, key) => {
             (it.issued, it.problem, it.failures) = (Some((chain, key)), String::new(), 0);
+            it.is_outdated = false;
             it.retry_at = webhook::next_attempt(state.time, 0);
             state.notes.push(note("site.certificate"));
         }

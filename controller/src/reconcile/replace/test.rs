@@ -331,3 +331,22 @@ fn the_desired_state_marks_vms_that_require_kvm() {
         assert_eq!(spec.requires_kvm, required, "{accelerator:?} {isolation:?}");
     }
 }
+
+#[test]
+fn a_host_that_cannot_serve_the_network_is_not_chosen() {
+    let mut cluster = TestCluster::new();
+    cluster.launch(1, LOST, HostFailurePolicy::Replace);
+    cluster.lose(LOST);
+    assert_eq!(cluster.moves(), [(1, OTHER)]);
+    cluster.state.uplink.put(uplink::Uplink {
+        guest_mtu: Some(1_300),
+        ..Default::default()
+    });
+    assert_eq!(cluster.moves(), [], "its agent is too old");
+    let mut current = facts(NodeId(3), "b");
+    current
+        .drivers
+        .push(nube_types::hardware::DRIVER.to_owned());
+    cluster.done(Command::RegisterNode(current));
+    assert_eq!(cluster.moves(), [(1, NodeId(3))]);
+}

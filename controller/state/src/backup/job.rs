@@ -439,6 +439,7 @@ fn result(state: &State, id: OperationId) -> Result<(Operation, Backup), Refusal
         origin,
         origin_name: disk.name.clone(),
         content: disk.content.unwrap_or(Content::Block),
+        is_blank: unused(state, origin).is_some_and(|it| it.content.is_none()),
         image,
         size: files.size,
         boot: files.boot,

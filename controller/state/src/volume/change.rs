@@ -98,8 +98,8 @@ fn start(state: &State, command: &CreateVolume) -> Result<Start, Refusal> {
             let (index, packs) = (backup.index.clone(), backup.packs.clone());
             Start {
                 size_min: backup.size,
-                content: Some(backup.content),
-                source: Some(Source::Backup { index, packs }),
+                content: (!backup.is_blank).then_some(backup.content),
+                source: (!backup.is_blank).then_some(Source::Backup { index, packs }),
                 image: backup.image,
                 boot: backup.boot.clone(),
             }
@@ -151,10 +151,12 @@ pub(crate) fn create(state: &mut State, command: &CreateVolume) -> Result<Outcom
     if start.source.is_some() {
         kept::admit(state, project, start.image)?;
     }
-    let size = match (command.size, &start.source) {
-        (Some(size), _) => size,
-        (None, Some(_)) => start.size_min.max(Mib(*VOLUME_MIB.start())),
-        (None, None) => return Err(Refusal::invalid("size_mib", "required for an empty volume")),
+    let size = match (command.size, command.image, command.backup) {
+        (Some(size), ..) => size,
+        (None, None, None) => {
+            return Err(Refusal::invalid("size_mib", "required for an empty volume"));
+        }
+        _ => start.size_min.max(Mib(*VOLUME_MIB.start())),
     };
     check_size(size, start.size_min, "the size of its image or backup")?;
     check_limits(command.iops, command.mib_per_s)?;

@@ -6,7 +6,7 @@ use nube_state::operation::task::{Report, TaskStep};
 use nube_state::person::change::{ChangePerson, NewCredentials};
 use nube_state::person::login::{Claims, LogIn, Proof};
 use nube_state::person::{Code, Person};
-use nube_state::site::{OrderStep, RecordOrder};
+use nube_state::site::{OrderStep, RecordOrder, Setting, certificate};
 use nube_state::{AccessRole, Command, Refusal, RoleBinding, access_key, version};
 use nube_types::limits::INVITATIONS_PER_PROJECT_MAX;
 use nube_types::{AccessKeyId, PrincipalId};
@@ -292,4 +292,33 @@ fn a_task_fails_after_a_minute_without_a_report() {
             Some(status)
         );
     }
+}
+
+#[test]
+fn a_certificate_is_kept_while_its_name_stays() {
+    let order = |acme: &str, step| {
+        let (url, acme) = (URL.to_owned(), acme.to_owned());
+        Command::RecordOrder(RecordOrder { url, acme, step })
+    };
+    let issued = || OrderStep::Issued("chain".to_owned(), vec![5].into());
+    let changed = |setting| {
+        after([
+            order(ACME, OrderStep::Registered(vec![4].into())),
+            order(ACME, issued()),
+            Command::UpdateSite(vec![setting]),
+        ])
+    };
+    let kept = |cluster: &TestCluster| {
+        let it = certificate(&cluster.state).filter(|it| it.issued.is_some())?;
+        Some((it.account_sealed.is_some(), it.is_outdated))
+    };
+    let other = "https://other.example";
+    assert_eq!(kept(&changed(Setting::Url(other.to_owned()))), None);
+    assert_eq!(kept(&changed(Setting::Acme(String::new()))), None);
+    let port = Setting::Url(format!("{URL}:8443"));
+    assert_eq!(kept(&changed(port)), Some((true, false)));
+    let mut cluster = changed(Setting::Acme(other.to_owned()));
+    assert_eq!(kept(&cluster), Some((false, true)));
+    cluster.done(order(other, issued()));
+    assert_eq!(kept(&cluster), Some((false, false)));
 }

@@ -1,9 +1,10 @@
 //! The actions that copy an instance's disk: clone, snapshot and move.
 
-use nube_client::error::Result;
+use nube_client::error::{Error, Exit, Result};
 use nube_proto::v1::start_copy_request::Work;
 use nube_proto::v1::{
-    CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, MoveInstanceRequest,
+    CancelOperationRequest, CloneInstanceRequest, CreateSnapshotRequest, GetOperationRequest,
+    Instance, MoveInstanceRequest, Operation, OperationKind,
 };
 
 use super::{command, form, get, titled_form};
@@ -91,8 +92,26 @@ pub async fn begin_move(visit: Visit) -> Result<Done> {
     Ok(Done::go(path, format!("Moving `{}`.", begun.resource_name)))
 }
 
+/// The path's instance, if the path's operation is its move. The move may have ended, so that a
+/// form can be submitted again.
+async fn moved(visit: &Visit) -> Result<Instance> {
+    let instance = get(visit).await?;
+    let request = GetOperationRequest {
+        operation: visit.parameter("operation"),
+    };
+    let named = visit.client.call("show move", request).await?;
+    match is_move_of(&named, &instance.id) {
+        true => Ok(instance),
+        false => Err(Error::new(Exit::NotFound, "The instance has no such move.")),
+    }
+}
+
+fn is_move_of(it: &Operation, instance_id: &str) -> bool {
+    it.kind() == OperationKind::Move && it.resource_id == instance_id
+}
+
 pub async fn cancel_form(visit: Visit) -> Result<Form> {
-    let instance = get(&visit).await?;
+    let instance = moved(&visit).await?;
     let command = Command::new("operation cancel").argument(visit.parameter("operation"));
     Ok(
         titled_form(&instance, "Cancel the move of", "End the move", command)
@@ -101,6 +120,7 @@ pub async fn cancel_form(visit: Visit) -> Result<Form> {
 }
 
 pub async fn cancel(visit: Visit) -> Result<Done> {
+    moved(&visit).await?;
     let request = CancelOperationRequest {
         request_id: visit.request_id(),
         operation: visit.parameter("operation"),
@@ -112,4 +132,21 @@ pub async fn cancel(visit: Visit) -> Result<Done> {
         nube_present::resource::operation::stage(&ended)
     );
     Ok(Done::go(path, notice))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn only_a_move_of_the_instance_can_be_cancelled() {
+        let of_kind = |kind: OperationKind| Operation {
+            kind: kind.into(),
+            resource_id: "i-1".to_owned(),
+            ..Default::default()
+        };
+        assert!(is_move_of(&of_kind(OperationKind::Move), "i-1"));
+        assert!(!is_move_of(&of_kind(OperationKind::Move), "i-2"));
+        assert!(!is_move_of(&of_kind(OperationKind::Backup), "i-1"));
+    }
 }

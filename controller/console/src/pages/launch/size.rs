@@ -125,6 +125,8 @@ fn name(row: &QuotaLeft) -> &str {
         "vcpus" => "vCPU",
         "memory_mib" => "Memory",
         "disk_mib" => "Disk",
+        "addresses" => "Address",
+        "exposed_ports" => "Exposed port",
         other => other,
     }
 }

@@ -2,7 +2,7 @@
 
 use nube_state::command::PowerAction;
 use nube_state::{Command, InstanceState, Kind, Quota, Refusal, label, volume};
-use nube_types::{InstanceId, VolumeId};
+use nube_types::{BackupId, InstanceId, VolumeId};
 
 use super::{SECOND_VM, attached};
 use crate::fixture::storage::{self, SOURCE, VM, VOLUME};
@@ -172,4 +172,14 @@ fn from_version_2_an_unused_volume_is_backed_up_without_a_host() {
         (cluster.volume().node, cluster.volume().content),
         (None, None)
     );
+
+    let id = VolumeId(VOLUME.0 + 1);
+    let Command::CreateVolume(mut restore) = storage::create(id, 64) else {
+        panic!("another command");
+    };
+    (restore.size, restore.backup) = (None, Some(BackupId(1)));
+    cluster.done(Command::CreateVolume(restore));
+    let restored = cluster.state.volumes.get(&id).expect("restored");
+    assert_eq!((restored.size.0, restored.content), (64, None));
+    assert!(restored.source.is_none());
 }
