@@ -23,7 +23,7 @@ use self::world::{Played, World};
 type Action = fn(&mut World) -> Result<Played>;
 
 /// Each with its weight.
-const ACTIONS: [(u32, Action); 35] = [
+const ACTIONS: [(u32, Action); 36] = [
     (10, guests::launch),
     (6, guests::write),
     (6, guests::power),
@@ -37,12 +37,13 @@ const ACTIONS: [(u32, Action); 35] = [
     (2, guests::change_tokens),
     (4, guests::delete),
     (4, guests::scale),
+    (3, guests::suspend),
     (4, disks::create_volume),
     (3, disks::launch_with_volume),
     (7, disks::plug_volume),
     (2, disks::change_volume),
-    (6, disks::snapshot),
-    (3, disks::clone),
+    (9, disks::snapshot),
+    (4, disks::clone),
     (4, disks::back_up),
     (4, disks::restore_backup),
     (3, disks::template),

@@ -1,6 +1,8 @@
 //! A cluster of 0.2.0 with guests, volumes, backups, a scaling group and invoices is upgraded
 //! while it runs. Each new feature then works on its old guests, or says what it needs.
 
+mod networks;
+
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
@@ -35,6 +37,8 @@ fn a_busy_cluster_of_1214e685_is_upgraded_one_process_at_a_time() -> Result<()> 
         let issued = invoice_files(cluster)?;
         upgrade_while_running(cluster, &release)?;
 
+        // Before the sleep, which replaces a VM's process.
+        networks::old_guests_use_new_features(cluster).context("networks")?;
         old_guests_sleep(cluster, &old).context("sleep")?;
         backups_are_restored(cluster).context("backups")?;
         an_old_vm_gets_new_devices(cluster).context("devices")?;

@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use crate::VERSION_1;
 use crate::upgrades::{make_leader, wait_for_version_above};
 
-const UUID: &str = "6f1c1d0e-7a54-4b0e-9d2f-3c8a5e7b9a01";
+pub const UUID: &str = "6f1c1d0e-7a54-4b0e-9d2f-3c8a5e7b9a01";
 const CREATE: &str = "nube.v1.ProjectService.CreateProject";
 const TRANSFER: &str = "nube.v1.ClusterService.TransferLeadership";
 
-/// Calls one controller as the operator, with the current descriptors.
-fn call(cluster: &Cluster, controller: u32, method: &str, request: &Value) -> Result<Finished> {
+/// Calls one controller as the operator, with the descriptors in the cluster's file `api`.
+pub fn call(cluster: &Cluster, controller: u32, method: &str, request: &Value) -> Result<Finished> {
     let mut grpcurl = Command::new(workspace().join("target/api-tools/grpcurl"));
     let options = "-protoset api -cacert pki/ca.pem -cert pki/operator.pem -key pki/operator.key";
     grpcurl.current_dir(cluster.dir()).args(options.split(' '));

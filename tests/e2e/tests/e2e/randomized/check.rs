@@ -350,19 +350,23 @@ fn nothing_is_billed_or_kept(world: &World) -> Result<()> {
     let lines = world.bill_lines()?;
     let open: Vec<_> = lines.iter().filter(|it| it["open"] != false).collect();
     ensure!(open.is_empty(), "still billed: {open:?}");
-    let homes = HOSTS.map(|it| world.cloud.dir().join(it));
-    let homes = homes.each_ref().map(|it| it.as_path());
     for id in &world.model.billed {
         ensure!(
             lines.iter().any(|it| it["resource_id"] == **id),
             "{id} is not billed"
         );
-        let (_, digits) = id.rsplit_once('-').context("an id")?;
-        until(&format!("no host has {id}"), || {
-            Leftovers::of(digits, &homes).none()
-        })?;
+        no_host_has(world, id)?;
     }
     world.cloud.verify_bill()
+}
+
+pub fn no_host_has(world: &World, id: &str) -> Result<()> {
+    let homes = HOSTS.map(|it| world.cloud.dir().join(it));
+    let homes = homes.each_ref().map(|it| it.as_path());
+    let (_, digits) = id.rsplit_once('-').context("an id")?;
+    until(&format!("no host has {id}"), || {
+        Leftovers::of(digits, &homes).none()
+    })
 }
 
 /// The files in the controllers' object store, which are named by their digests.

@@ -8,6 +8,8 @@ use super::model::{Backup, Guest, Volume};
 use super::world::{Played, World, or_skip};
 
 const EACH_MAX: usize = 3;
+/// Only the web console makes its copies in the background.
+const IN_CONSOLE_PERCENT: u32 = 30;
 
 pub fn attached(world: &World, guest: &Guest) -> Vec<(String, Volume)> {
     let all = world.model.volumes.clone().into_iter();
@@ -107,7 +109,12 @@ pub fn snapshot(world: &mut World) -> Result<Played> {
     if all.is_empty() || all.len() < EACH_MAX && world.chance(30) {
         let guest = or_skip!(world.guest(|it| is_own(it) && is_copyable(it)));
         let name = world.fresh("snapshot-");
-        world.ok(&format!("snapshot create {name} --from {}", guest.name))?;
+        if world.chance(IN_CONSOLE_PERCENT) {
+            let path = format!("instances/{}/snapshot", guest.id);
+            world.in_console(&path, &[("name", name.as_str())])?;
+        } else {
+            world.ok(&format!("snapshot create {name} --from {}", guest.name))?;
+        }
         world.bill(&format!("snapshot show {name}"))?;
         world
             .model
@@ -124,9 +131,13 @@ pub fn snapshot(world: &mut World) -> Result<Played> {
         world.model.snapshots.remove(&name);
         return Ok(Some(()));
     }
-    world.ok(&format!(
-        "snapshot restore {name} --wait --wait-timeout 150"
-    ))?;
+    if world.chance(IN_CONSOLE_PERCENT) {
+        world.in_console(&format!("snapshots/{name}/restore"), &[])?;
+    } else {
+        world.ok(&format!(
+            "snapshot restore {name} --wait --wait-timeout 150"
+        ))?;
+    }
     let restored = world.model.guest(&id);
     (restored.disk, restored.template) = (disk, None);
     restored.awaits_disk = true;
@@ -137,7 +148,13 @@ pub fn clone(world: &mut World) -> Result<Played> {
     let source = or_skip!(world.guest(is_copyable));
     or_skip!(world.has_room(source.disk.is_vm).then_some(()));
     let name = world.fresh("guest-");
-    world.ok(&format!("clone {} {name} --wait running", source.name))?;
+    if world.chance(IN_CONSOLE_PERCENT) {
+        let size = world.field(&format!("show {}", source.name), "instance_type")?;
+        let fields = [("name", name.as_str()), ("instance_type", size.as_str())];
+        world.in_console(&format!("instances/{}/clone", source.id), &fields)?;
+    } else {
+        world.ok(&format!("clone {} {name} --wait running", source.name))?;
+    }
     world.arrived(Guest {
         name,
         is_member: false,

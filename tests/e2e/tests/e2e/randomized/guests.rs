@@ -288,6 +288,39 @@ pub fn remove(world: &mut World, guest: &Guest) -> Result<()> {
     Ok(())
 }
 
+/// A suspension stops every guest. After it, only the group comes back by itself, with new members.
+pub fn suspend(world: &mut World) -> Result<Played> {
+    let guest = or_skip!(world.guest(is_own));
+    let (own, members): (Vec<_>, Vec<_>) = world.model.guests.iter().cloned().partition(is_own);
+    world.admin("customer suspend tenant --reason unpaid")?;
+    for it in &mut world.model.guests {
+        it.is_running = false;
+    }
+    super::check::everything(world)?;
+    world.refused(&format!("start {}", guest.name), "suspended")?;
+    world.refused("volume create unpaid --size 32MiB", "suspended")?;
+    world.admin("customer resume tenant")?;
+    if !members.is_empty() {
+        super::check::until("the stopped members are replaced", || {
+            let ids = super::check::values(world, "list", "instances", "id")?;
+            ensure!(members.iter().all(|it| !ids.contains(&it.id)), "{ids:?}");
+            Ok(())
+        })?;
+        follow_group(world, members.len(), members.len())?;
+        // Each replacement of a young member delays the next, until the group is updated.
+        world.ok(&format!("scale pool {} --wait-timeout 150", members.len()))?;
+    }
+    for it in own {
+        world.changed(&it.id)?;
+        if it.is_running {
+            world.ok(&format!("start {} --wait --wait-timeout 150", it.name))?;
+            world.model.guest(&it.id).is_running = true;
+            world.changed(&it.id)?;
+        }
+    }
+    Ok(Some(()))
+}
+
 /// Creates the group, or changes its size by one.
 pub fn scale(world: &mut World) -> Result<Played> {
     let members = world.model.guests.iter().filter(|it| it.is_member).count();
@@ -304,6 +337,11 @@ pub fn scale(world: &mut World) -> Result<Played> {
              --ssh-key first --label app=web --wait-timeout 150"
         ))?,
     };
+    follow_group(world, size, usize::from(!grows))
+}
+
+/// Waits until the group has its size, and takes its members into the model.
+fn follow_group(world: &mut World, size: usize, deleted: usize) -> Result<Played> {
     let listed = super::check::until("the group has its size", || {
         let listed = world.json("scaling-group members pool")?["members"].take();
         let listed = listed.as_array().context("members")?.iter();
@@ -321,10 +359,7 @@ pub fn scale(world: &mut World) -> Result<Played> {
         .cloned()
         .collect();
     let left: Vec<&Guest> = known.iter().filter(|it| !listed.contains(&it.id)).collect();
-    ensure!(
-        left.len() == usize::from(!grows),
-        "the group has deleted {left:?}"
-    );
+    ensure!(left.len() == deleted, "the group has deleted {left:?}");
     left.into_iter().for_each(|it| world.model.forget(&it.id));
     for id in listed
         .iter()

@@ -82,12 +82,15 @@ fn change_after_backup(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// Restores a backup from before some changes, and adopts what the report lists.
+/// Restores a backup from before some changes, discards one guest, and adopts the rest.
 pub fn restore_cluster(world: &mut World) -> Result<Played> {
     or_skip!(world.guest(is_own));
     let (file, secret) = (world.file("cluster.backup"), world.file("cluster.secret"));
     world.admin(&format!("cluster backup {file} --force"))?;
     change_after_backup(world)?;
+    world.ok("launch default/micro-container --name unwanted --ssh-key first --wait running")?;
+    let unwanted = world.json("show unwanted")?;
+    let (node, id) = (text(&unwanted, "node_name")?, text(&unwanted, "id")?);
     world.note_methods()?;
     world.comment(&format!("cp $dir/controller-1/cluster.secret {secret}"));
     std::fs::copy(
@@ -98,6 +101,16 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
         "cluster restore {file} --secret {secret} --replace"
     ))?;
     world.admin("up")?;
+    // A restore suspends every access key, including that of boto3.
+    for key in check::values(world, "access-key list", "access_keys", "id")? {
+        world.admin(&format!("access-key confirm {key}"))?;
+    }
+    ensure!(
+        crate::accounting::executes(&id),
+        "the restore has ended {id}"
+    );
+    world.admin(&format!("cluster discard {node} {id} --yes"))?;
+    check::no_host_has(world, &id)?;
     let found = world.json("cluster differences")?;
     for it in found["differences"].as_array().context("differences")? {
         world.admin(&format!(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use nube_e2e::web::{Login, Visitor};
 use nube_harness::storage::text;
 use nube_harness::{Aws, Cloud, Finished, Size, run};
 use rand::rngs::StdRng;
@@ -155,7 +156,11 @@ impl World {
             Ok(events)
         };
         let before = requested()?;
-        let exit_code = if cause == "exists" { 5 } else { 1 };
+        let exit_code = match cause {
+            "exists" => 5,
+            "suspended" => 6,
+            _ => 1,
+        };
         let said = self.look(line)?.refused(exit_code)?;
         ensure!(
             said.contains(cause),
@@ -176,6 +181,23 @@ impl World {
             .take()
             .map_or_else(|| Aws::in_project(&self.cloud, "tenant"), Ok)?;
         self.aws.insert(aws).boto3(expression)
+    }
+
+    /// Submits a form of the tenant's web console, and waits for the operation that it starts.
+    pub fn in_console(&mut self, path: &str, fields: &[(&str, &str)]) -> Result<()> {
+        self.comment(&format!("# in the web console: {path} with {fields:?}"));
+        let name = self.fresh("member-");
+        let login = Login::create(&self.cloud, &name, "member", &["--project", "tenant"])?;
+        let visitor = Visitor::logged_in(&self.cloud, &login)?;
+        let mut form = visitor.form(&format!("/p/tenant/{path}"))?;
+        for (field, value) in fields {
+            form = form.with(field, value);
+        }
+        let reply = visitor.submit(&form)?.with_status(303)?;
+        let page = reply.header("location");
+        let (_, id) = page.split_once("/operations/").context(page.to_owned())?;
+        self.ok(&format!("operation wait {id} --wait-timeout 300"))
+            .map(drop)
     }
 
     /// A name that was never used.
