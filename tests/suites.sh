@@ -87,6 +87,8 @@ suite_windows() {
 suite_simulator() { "$xtask" sim --minutes 30; }
 suite_mutants() { "$xtask" mutants --to 40; }
 suite_mutants_isolation() {
+    # The patched copy links to this directory.
+    CARGO_TARGET_DIR=target tests/ec2-tools
     images micro micro-container
     "$xtask" mutants --from 40
 }

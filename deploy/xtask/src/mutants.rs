@@ -111,10 +111,12 @@ pub fn run(args: &Args) -> Result<()> {
 /// touched, so that only changed crates are built again.
 fn check_out(root: &Path, tree: &Path) -> Result<()> {
     fs::create_dir_all(tree.join("target"))?;
-    // The end-to-end tests look for their images there.
-    let images = tree.join("target/images");
-    if !images.is_symlink() {
-        std::os::unix::fs::symlink(root.join("target/images"), images)?;
+    // The end-to-end tests look for their images and clients there.
+    for shared in ["target/images", "target/ec2-tools"] {
+        let link = tree.join(shared);
+        if !link.is_symlink() {
+            std::os::unix::fs::symlink(root.join(shared), link)?;
+        }
     }
     let with_index = |name: &str| {
         let mut command = git(root);
