@@ -17,7 +17,10 @@ use nube_client::Client;
 use nube_client::error::{Context, Error, Exit, Result};
 use nube_client::wait::Waiter;
 use nube_os::process::quietly;
-use nube_proto::v1::{AccessRole, InviteRequest, JoinRole, Node, NodeCeiling, NodeState};
+use nube_proto::v1::{
+    AccessRole, Invitation, InviteRequest, JoinRole, ListInvitationsRequest, ListPrincipalsRequest,
+    Node, NodeCeiling, NodeState, Principal,
+};
 use nube_types::Name;
 
 use self::args::Init;
@@ -78,8 +81,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     let cluster = wait(Service::Controller, has_members).await?;
     super::price::set_currency(&client, args.currency.as_deref()).await?;
     track.done("the controller runs");
-    let is_new = !Service::Agent.is_configured();
-    if is_new {
+    if !Service::Agent.is_configured() {
         let controllers = cluster.members.iter().map(|member| member.address.clone());
         join_agent(app, &client, &name, args.zone, controllers.collect()).await?;
     }
@@ -98,12 +100,6 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
         ));
     }
     warnings.iter().for_each(system::warn);
-    let link = if is_new {
-        owners_link(&client).await?
-    } else {
-        String::new()
-    };
-    // The link is printed only once, so nothing may fail before that.
     let suggestions = match super::uplink::check(&client).await {
         Ok(found) => found.suggestions,
         Err(error) => {
@@ -114,11 +110,27 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
             Vec::new()
         }
     };
+    // Last, because the link cannot be shown again. Invitations need cluster version 2.
+    let link = match cluster.cluster_version {
+        0 | 1 => String::new(),
+        _ => owners_link(&client).await?,
+    };
     next_steps(app, &cluster.id, &node, &link, &suggestions)
 }
 
-/// Empty if the controller serves no console.
+/// Whether there is neither a person nor an invitation to a cluster role.
+fn needs_link(principals: &[Principal], open: &[Invitation]) -> bool {
+    principals.iter().all(|it| it.email.is_empty())
+        && open.iter().all(|it| !it.project_name.is_empty())
+}
+
+/// Empty if none is needed, or the controller serves no console.
 async fn owners_link(client: &Client) -> Result<String> {
+    let users = client.all("list users", ListPrincipalsRequest::default());
+    let open = client.call("list invitations", ListInvitationsRequest {});
+    if !needs_link(&users.await?.principals, &open.await?.invitations) {
+        return Ok(String::new());
+    }
     let request = InviteRequest {
         request_id: client.request_id(),
         email: String::new(),
@@ -337,4 +349,20 @@ fn next_steps(
     }
     app.output
         .value(&answer, |_| format!("{steps}Web console: {console}\n"))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_link_is_needed_until_there_is_a_person_or_a_cluster_invitation() {
+        let (mut users, mut open) = ([Principal::default()], [Invitation::default()]);
+        assert!(needs_link(&[], &[]));
+        assert!(!needs_link(&users, &open));
+        open[0].project_name = "default".to_owned();
+        assert!(needs_link(&users, &open));
+        users[0].email = "ann@example.com".to_owned();
+        assert!(!needs_link(&users, &open));
+    }
 }

@@ -3,7 +3,7 @@
 //! reports, up to a deadline.
 
 use minicbor::{Decode, Encode};
-use nube_billing::EndReason;
+use nube_billing::{EndReason, Subject};
 use nube_types::limits::STOP_GRACE_MS;
 use nube_types::{InstanceId, NodeId, ProjectId, TimestampMs};
 
@@ -150,7 +150,16 @@ fn end_all(state: &mut State, is_lost: bool, is_over: impl Fn(&Overrun, &Instanc
         if is_lost {
             end_unproven(state, &instance);
         }
-        usage::close(state, instance.id, state.time, end_reason(&instance));
+        let (at, why) = match is_lost {
+            true => (
+                instance::observe::last_proof(state, &instance),
+                EndReason::HostLost,
+            ),
+            false => (state.time, end_reason(&instance)),
+        };
+        for subject in [Subject::Instance, Subject::Asleep, Subject::Memory] {
+            usage::close(state, subject(instance.id), at, why);
+        }
         state.overruns.remove(&instance.id);
     }
 }

@@ -165,7 +165,9 @@ pub(crate) fn close(
         return;
     };
     let overrun = match run.subject {
-        Subject::Instance(id) => state.overruns.get(&id),
+        Subject::Instance(id) | Subject::Asleep(id) | Subject::Memory(id) => {
+            state.overruns.get(&id)
+        }
         _ => None,
     };
     let at = overrun.map_or(at, |it| at.min(it.until));

@@ -279,8 +279,9 @@ fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
 fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason) {
     let saved_mib = instance.sleep.as_ref().map_or(0, |it| it.last.saved_mib);
     let asleep = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
-    // A late journal must not reopen what a stop on an unreachable host has ended.
-    let may_open = instance.is_up() || state.overruns.get(&instance.id).is_some();
+    // After a stop, only the journal opens runs, and only within the overrun, which will end them.
+    let overrun = state.overruns.get(&instance.id).filter(|it| at < it.until);
+    let may_open = instance.is_up() || why == EndReason::Woke && overrun.is_some();
     for (subject, resource, size) in [
         (Subject::Asleep(instance.id), asleep.as_str(), 1),
         (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),

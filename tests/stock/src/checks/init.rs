@@ -14,7 +14,8 @@ const FINGERPRINT: &str = r"
 pub fn second_run_changes_nothing(host: &Host) -> Result<()> {
     let before = host.run(FINGERPRINT)?;
     ensure!(before.contains("agent.toml"), "{before}");
-    host.run("cloudctl init")?;
+    let printed = host.run("cloudctl init")?;
+    ensure!(!printed.contains("Keep this link"), "a second link");
     let after = host.run(FINGERPRINT)?;
     ensure!(after == before, "before:\n{before}\nafter:\n{after}");
     cluster::wait_for_nodes(host, 1, "kvm")

@@ -297,7 +297,7 @@ fn a_hard_limit_and_a_suspension_prevent_waking() {
         journal(&mut cluster, 7_210, &[(7_201, false)]);
         cluster.see(VM, Is::Stopped);
         assert_eq!(runs(&cluster, AWAKE), [(0, Some(3_600))]);
-        assert_eq!(runs(&cluster, MEMORY), [(3_600, Some(7_201))]);
+        assert_eq!(runs(&cluster, MEMORY), [(3_600, Some(7_200))]);
     }
 }
 
@@ -394,4 +394,23 @@ fn a_stop_on_an_unreachable_host_bills_only_the_proven_time() {
     assert_eq!(runs(&cluster, AWAKE), [(0, Some(100))]);
     assert_eq!(runs(&cluster, ASLEEP), [(100, Some(200))]);
     assert_eq!(runs(&cluster, MEMORY), [(100, Some(200))]);
+}
+
+#[test]
+fn a_host_that_goes_silent_after_a_stop_bills_at_most_30_seconds_more() {
+    for (next, end) in [
+        (fixture::tick(), 530),
+        (report(NODE, VM, 600_000, entry(600, false)), 530),
+        (fixture::reachable(NODE, false, at_ms(501_000)), 501),
+    ] {
+        let mut cluster = asleep_since(100);
+        cluster.now_ms = 500_000;
+        cluster.done(fixture::action(VM, PowerAction::Stop, false));
+        cluster.now_ms = 600_000;
+        cluster.done(next);
+        journal(&mut cluster, 900, &[(700, false), (800, true)]);
+        for subject in [ASLEEP, MEMORY] {
+            assert_eq!(runs(&cluster, subject), [(100, Some(end))]);
+        }
+    }
 }
