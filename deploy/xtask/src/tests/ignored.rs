@@ -2,6 +2,7 @@
 //! `tests/tidy` accepts only these three kinds of reason.
 
 use std::fs::{self, OpenOptions};
+use std::process::Command;
 
 /// Bit of `CAP_SYS_RESOURCE` in a capability set.
 const SYS_RESOURCE: u64 = 1 << 24;
@@ -26,6 +27,7 @@ pub fn is_met(reason: &str) -> bool {
             let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
             has_capability(&status, SYS_RESOURCE)
         }
+        "needs micromamba" => Command::new("micromamba").arg("--version").output().is_ok(),
         _ => false,
     }
 }

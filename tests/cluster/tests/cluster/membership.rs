@@ -247,6 +247,7 @@ fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "suite faults"]
 fn a_rolling_restart_of_all_controllers_fails_no_call() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     under_load(&cluster, || {

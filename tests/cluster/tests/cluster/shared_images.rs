@@ -46,6 +46,7 @@ fn wait_for(cloud: &Cloud, state: &str, not_on: &str) -> anyhow::Result<Value> {
 }
 
 #[test]
+#[ignore = "suite images"]
 fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

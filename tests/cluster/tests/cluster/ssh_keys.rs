@@ -55,6 +55,7 @@ fn tool(cloud: &Cloud, words: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "suite clients"]
 fn a_key_is_the_same_in_every_form() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let file = cloud.scratch().join("saved").display().to_string();

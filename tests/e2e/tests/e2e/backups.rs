@@ -18,6 +18,7 @@ fn back_up(cloud: &Cloud) -> anyhow::Result<(String, u64)> {
 }
 
 #[test]
+#[ignore = "suite storage"]
 fn a_second_backup_stores_only_changes_and_restores_everything() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("web")?;

@@ -180,7 +180,7 @@ fn ansible_changes_nothing_in_its_second_run() -> Result<()> {
 #[ignore = "suite clients"]
 fn packer_builds_an_image_over_ssh() -> Result<()> {
     with_cluster(&[Host::Real], |cloud, aws, _| {
-        let mut packer = aws.command("conda", "packer")?;
+        let mut packer = aws.command("packer", "packer")?;
         let endpoint = format!("-var=endpoint={}", aws.settings["AWS_ENDPOINT_URL"]);
         packer.env("AWS_POLL_DELAY_SECONDS", "1");
         packer.env("AWS_MAX_ATTEMPTS", "300");

@@ -36,6 +36,7 @@ fn members(cloud: &Cloud) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "suite together"]
 fn an_evacuation_keeps_a_groups_members_and_their_spread() -> Result<()> {
     let cloud = &containers(3)?;
     json(

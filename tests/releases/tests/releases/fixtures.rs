@@ -79,6 +79,7 @@ fn opens_twice(name: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "suite releases"]
 fn one_controller_keeps_its_state() -> Result<()> {
     opens_twice(SINGLE)
 }
@@ -90,6 +91,7 @@ fn three_controllers_keep_their_state() -> Result<()> {
 
 /// Format 1 needs a clean stop; `migration` tests that case.
 #[test]
+#[ignore = "suite releases"]
 fn killed_controllers_keep_every_acknowledged_write() -> Result<()> {
     for (commit, _) in RELEASES.iter().filter(|(commit, _)| *commit != FORMAT_1) {
         with_controllers(commit, KILLED, |cluster, listings| {

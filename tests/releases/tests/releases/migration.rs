@@ -113,6 +113,7 @@ fn one_of_three_controllers_is_killed_at_every_step_in_turn() -> Result<()> {
 }
 
 #[test]
+#[ignore = "suite releases"]
 fn a_damaged_file_is_reported_and_left_alone() -> Result<()> {
     with_controllers(FORMAT_1, SINGLE, |cluster, listings| {
         let snapshot = newest(cluster, "raft/snapshots", ".snap")?;

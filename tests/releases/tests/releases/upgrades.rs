@@ -1,4 +1,4 @@
-//! Upgrades of clusters with real guests, from releases that are built from git.
+//! Upgrades of clusters with real guests. The suite builds the releases from git.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result, ensure};
 use nube_harness::{Process, eventually, guest_of, run, shim_of};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
+use nube_release_tests::fixture::{self, THREE};
 use nube_release_tests::listings::{self, Listings};
 use nube_release_tests::programs::Programs;
 
@@ -130,6 +131,36 @@ fn a_running_cluster_of_4ca8fc2_is_upgraded_one_process_at_a_time() -> Result<()
         cluster.verify_bill().map(drop)
     };
     isolated(|| Cluster::new(old.clone())?.check(test))
+}
+
+/// The steps of a rolling upgrade that need no build of the release.
+#[test]
+fn a_stored_cluster_raises_its_version_and_restarts_one_process_at_a_time() -> Result<()> {
+    let test = |cluster: &mut Cluster| {
+        fixture::open(VERSION_1, THREE, cluster)?;
+        cluster.ctl("up")?;
+        wait_for_version_above(cluster, 1)?;
+        // The fixture has this VM's disk, but none of a container.
+        cluster.ctl("start idle --project shop --wait")?;
+        let instance = cluster.json("show idle --project shop")?;
+        let id = instance["id"].as_str().context("an id")?;
+        let guest = eventually("its QEMU runs", PATIENCE, || guest_of(id))?;
+        under_load(cluster, [&cluster.programs; 2], || {
+            for member in ["node-1", "controller-1", "controller-2", "controller-3"] {
+                cluster.stop(member)?;
+                cluster.ctl("up")?;
+            }
+            Ok(())
+        })?;
+        assert_eq!(guest_of(id)?, guest, "it was not restarted");
+        cluster.ctl("stop idle --project shop --force --wait")?;
+        eventually("the new agent stops it", PATIENCE, || {
+            ensure!(!guest.is_alive(), "it still runs");
+            Ok(())
+        })?;
+        cluster.verify_bill().map(drop)
+    };
+    isolated(|| Cluster::at_recorded_path(Programs::current()?)?.check(test))
 }
 
 /// The release that a running cluster is upgraded from.

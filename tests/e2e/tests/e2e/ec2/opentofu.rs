@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use nube_e2e::Probe;
-use nube_harness::{Aws, Cloud, Cloudctl, Internet, run};
+use nube_harness::{Aws, Cloud, Cloudctl, Internet, run, shim_of};
 use serde_json::Value;
 
 use super::{Host, nothing_is_left, output, with_cluster};
@@ -37,6 +37,16 @@ impl Site<'_> {
         command.env("TF_CLI_ARGS", "-no-color").env("TF_INPUT", "0");
         command.env("TF_VAR_public_key_file", "key.pub");
         output(command.args(line.split(' ')))
+    }
+
+    fn init(&self) -> Result<()> {
+        let aws = self.aws;
+        aws.copy("docs/examples/opentofu")?;
+        let mut keygen = Command::new("ssh-keygen");
+        keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]);
+        run(keygen.arg(aws.home.join("key")))?.ok()?;
+        std::os::unix::fs::symlink(Aws::tools("conda")?.join("mirror"), aws.home.join("mirror"))?;
+        self.tofu("init -plugin-dir=mirror").map(drop)
     }
 
     fn apply(&self) -> Result<()> {
@@ -161,6 +171,30 @@ impl Site<'_> {
 }
 
 #[test]
+#[ignore = "needs micromamba"]
+fn a_container_is_applied_and_destroyed() -> Result<()> {
+    // The provider would wait another 40 seconds for the volume.
+    let options =
+        "-var=image=micro-container -var=instance_type=c1.micro -exclude=aws_ebs_volume.data";
+    with_cluster(&[Host::Real], |cloud, aws, internet| {
+        let site = Site {
+            cloud,
+            aws,
+            internet,
+        };
+        cloud.import("micro-container")?;
+        site.init()?;
+        site.tofu(&format!("apply -auto-approve {options}"))?;
+        let list = cloud.json(&["list"])?;
+        shim_of(list["instances"][0]["id"].as_str().context("an id")?)?;
+        site.tofu(&format!("plan -detailed-exitcode {options}"))
+            .context("the second plan is not empty")?;
+        site.tofu(&format!("destroy -auto-approve {options}"))?;
+        nothing_is_left(cloud)
+    })
+}
+
+#[test]
 #[ignore = "suite clients"]
 fn opentofu_applies_changes_and_destroys_the_example() -> Result<()> {
     with_cluster(&[Host::Real], |cloud, aws, internet| {
@@ -169,12 +203,7 @@ fn opentofu_applies_changes_and_destroys_the_example() -> Result<()> {
             aws,
             internet,
         };
-        aws.copy("docs/examples/opentofu")?;
-        let mut keygen = Command::new("ssh-keygen");
-        keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]);
-        run(keygen.arg(aws.home.join("key")))?.ok()?;
-        std::os::unix::fs::symlink(Aws::tools("conda")?.join("mirror"), aws.home.join("mirror"))?;
-        site.tofu("init -plugin-dir=mirror")?;
+        site.init()?;
         site.apply()?;
 
         let id = site.tofu("output -raw instance_id")?;
