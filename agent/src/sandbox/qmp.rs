@@ -108,6 +108,10 @@ impl Qmp {
         Ok((qmp, incoming))
     }
 
+    pub fn is_closed(&self) -> bool {
+        self.reading.is_finished()
+    }
+
     /// Waits for an event since the previous call, or for this long. For one caller at a time.
     pub async fn await_event(&self, wait: Duration) {
         // Either way the caller asks for the state.

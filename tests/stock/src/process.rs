@@ -1,10 +1,12 @@
 //! Runs programs on the build machine and waits for conditions.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use tempfile::NamedTempFile;
 
 /// Each attempt costs the emulated host CPU time, which it needs for the work itself.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,13 +52,19 @@ impl Output {
 
 pub fn output(command: &mut Command) -> Result<Output> {
     let description = format!("{command:?}");
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("start {description}"))?;
+    // Not pipes: the shared SSH connection keeps those open after its client has timed out.
+    let (stdout, stderr) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    command
+        .stdout(stdout.as_file().try_clone()?)
+        .stderr(stderr.as_file().try_clone()?);
+    let status = command.stdin(Stdio::null()).status();
+    let status = status.with_context(|| format!("start {description}"))?;
+    let text = |file| fs::read(file).map(|it| String::from_utf8_lossy(&it).into_owned());
     Ok(Output {
         command: description,
-        code: output.status.code(),
-        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        code: status.code(),
+        stdout: text(stdout)?,
+        stderr: text(stderr)?,
     })
 }
 

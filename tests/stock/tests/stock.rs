@@ -216,5 +216,6 @@ fn first_instances(test: &mut Scenario, host: &mut Host) -> Result<()> {
 
 fn slow_checks(test: &mut Scenario, host: &mut Host) {
     test.check("boot snapshot", host, guests::resumed_vm_has_correct_clock);
+    test.check("idle VM", host, guests::idle_vm_leaves_qemu_asleep);
     test.check("doctor", host, guests::doctor_passes);
 }

@@ -16,7 +16,7 @@ use std::os::fd::RawFd;
 use nube_proto::host::is_older_qemu;
 use nube_proto::machine;
 use nube_types::VolumeId;
-use nube_types::hardware::{Clock, MachineType};
+use nube_types::hardware::{Clock, MachineType, VERSION_DEVICES};
 use nube_types::limits::CMDLINE_BYTES_MAX;
 use nube_types::net::METADATA;
 use serde_json::{Value, json};
@@ -192,7 +192,11 @@ fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, descript
         MachineType::Q35 => MACHINE_TYPE,
         MachineType::I440fx => MACHINE_TYPE_I440FX,
     };
-    line.pair("-machine", format!("{machine},{MACHINE_OPTIONS}"));
+    // QEMU 10 keeps an HPET timer running after Linux has disabled it, and so wakes 250 times a
+    // second in an idle VM. Emulated guests have no kvmclock to use instead.
+    let has_hpet = accelerator == Accelerator::Tcg || spec.hardware.version < VERSION_DEVICES;
+    let timer = if has_hpet { "" } else { ",hpet=off" };
+    line.pair("-machine", format!("{machine},{MACHINE_OPTIONS}{timer}"));
     match accelerator {
         Accelerator::Kvm => {
             line.pair("-accel", "kvm");

@@ -34,6 +34,18 @@ pub fn vm_uses_vhost_net(host: &Host) -> Result<()> {
     Ok(())
 }
 
+/// No device's timer runs in QEMU. One at the guest's tick rate would wake it 250 times a second.
+pub fn idle_vm_leaves_qemu_asleep(host: &Host) -> Result<()> {
+    let pattern = cluster::field(host, VM, "id")?.replacen('i', "[i]", 1);
+    let rate = host.run(&format!(
+        "pid=$(pgrep -f guest={pattern})
+         wakeups() {{ awk '/^voluntary/ {{ print $2 }}' /proc/$pid/status; }}
+         SECONDS=0; before=$(wakeups); sleep 5; echo $((($(wakeups) - before) / SECONDS))"
+    ))?;
+    ensure!(rate.parse::<u32>()? < 50, "{rate} wakeups a second");
+    Ok(())
+}
+
 pub fn new_vm_has_fast_devices(host: &Host) -> Result<()> {
     let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fast-guest.sh");
     host.upload(&script, "fast-guest.sh")?;

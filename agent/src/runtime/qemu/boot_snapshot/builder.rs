@@ -39,7 +39,9 @@ const WAITS: &str = "nube: waits for its identity";
 /// Printed instead if software that the owner installed would run before that point. The guest logs
 /// the reason when it boots.
 const REFUSES: &str = "nube: cannot wait for its identity";
-/// An emulated system on a busy host, at the lowest priority.
+/// After this, a build gets a guest's share of the CPU, or it would never end on a busy host.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+/// An emulated system on a busy host.
 const BOOT_DEADLINE: Duration = Duration::from_secs(900);
 const POLL: Duration = Duration::from_millis(50);
 /// The lowest priority, so that the builder does not slow down instances.
@@ -77,7 +79,7 @@ impl SnapshotBuilder {
     }
 
     /// Starts building this guest's snapshot in the background, unless that is in progress or
-    /// impossible. `is_ahead` if no guest needs it yet, so that it gets only idle CPU time. The
+    /// impossible. `is_ahead` if no guest needs it yet, so that it starts with idle CPU time. The
     /// build goes on while any caller keeps the result.
     pub fn order(
         &self,
@@ -255,9 +257,12 @@ impl SnapshotBuilder {
         // Only the boot may be starved: the steps before and after it have short deadlines.
         if self.is_ahead.load(Ordering::Relaxed) {
             self.cgroups.idle(CGROUP).map_err(fault)?;
+            waits_within(IDLE_MAX, &buffer, &control).await?;
+            self.cgroups.boost(CGROUP, false).map_err(fault)?;
         }
-        wait_until_it_waits(&buffer, &control).await?;
-        self.cgroups.boost(CGROUP, false).map_err(fault)?;
+        if !waits_within(BOOT_DEADLINE, &buffer, &control).await? {
+            return Err(fault("the guest did not reach the snapshot point in time"));
+        }
         let devices = save_devices(&control).await?;
         drop((control, child));
         let deadline = Instant::now() + END_DEADLINE;
@@ -272,9 +277,13 @@ impl SnapshotBuilder {
     }
 }
 
-/// Also polls QMP, to notice a VM that has exited.
-async fn wait_until_it_waits(buffer: &Buffer, control: &Qmp) -> Result<(), DriverError> {
-    let deadline = Instant::now() + BOOT_DEADLINE;
+/// Whether the guest reaches the snapshot point in this time.
+async fn waits_within(
+    limit: Duration,
+    buffer: &Buffer,
+    control: &Qmp,
+) -> Result<bool, DriverError> {
+    let deadline = Instant::now() + limit;
     while !buffer.holds(WAITS).map_err(fault)? {
         if buffer.holds(REFUSES).map_err(fault)? {
             return Err(fault(
@@ -282,12 +291,15 @@ async fn wait_until_it_waits(buffer: &Buffer, control: &Qmp) -> Result<(), Drive
             ));
         }
         if Instant::now() > deadline {
-            return Err(fault("the guest did not reach the snapshot point in time"));
+            return Ok(false);
         }
-        control.ask("query-status").await.map_err(fault)?;
+        // A starved QEMU would not answer a command in time.
+        if control.is_closed() {
+            return Err(fault("the guest stopped before the snapshot point"));
+        }
         sleep(POLL).await;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Stops the VM by migrating out everything but its memory, which stays in the memfd.
