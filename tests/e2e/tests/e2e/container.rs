@@ -252,9 +252,15 @@ fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     // Memory is limited to 128 MiB, and only the offending process is killed.
     let eaten = greedy("tail -c 1000000000 /dev/zero; echo ended with $?")?;
     assert!(eaten.out.contains("ended with 137"), "{}", eaten.out);
-    // The number of processes is limited.
-    greedy("for n in $(seq 3000); do sleep 20 & done 2>/dev/null; true")?;
-    assert!(greedy_shim.is_alive(), "the shim must survive");
+        assert!(greedy_shim.is_alive(), "the shim must survive");
+    cloud.ctl(&["delete", "greedy", "--wait"])?;
+    // The number of processes is limited. The smallest type would run out of memory first.
+    let forks_shim = shim(&launch(&cloud, "forks", &["--type", "c1.small"])?)?;
+    let script = "for n in $(seq 3000); do sleep 600 >/dev/null 2>&1 & echo $n; done";
+    let forked = cloud.try_ctl(&["ssh", "forks", "--", script])?;
+    let count = forked.out.lines().count();
+    assert!((2000..2048).contains(&count), "{count}: {}", forked.err);
+    assert!(forks_shim.is_alive(), "the shim must survive");
     assert_eq!(cloud.ssh("calm", &["hostname"])?, "calm");
     cloud.launch("vm")?;
     Ok(())

@@ -57,17 +57,24 @@ pub fn limits_are_enforced(host: &Host) -> Result<()> {
     );
     let disk = greedy("dd if=/dev/zero of=/srv/big bs=1M count=2000 2>&1; rm /srv/big")?;
     ensure!(disk.contains("No space left"), "{disk}");
+    host.run("cloudctl delete greedy")?;
+    tasks_are_limited(host)
+}
+
+fn tasks_are_limited(host: &Host) -> Result<()> {
+    // The smallest type runs out of memory first, and the kernel may then kill its init.
+    host.run("cloudctl launch micro-container --name forks --type c1.small")?;
+    let cgroup = cluster::cgroup(host, "forks")?;
     // The shell exits when a fork fails, so its exit code has no meaning.
     host.try_run(
-        "cloudctl ssh greedy -- 'for n in $(seq 3000); do sleep 600 >/dev/null 2>&1 & done'",
+        "cloudctl ssh forks -- 'for n in $(seq 3000); do sleep 600 >/dev/null 2>&1 & done'",
     )?;
-    let read = |file| -> Result<u64> { Ok(host.run(&format!("cat {cgroup}/{file}"))?.parse()?) };
-    let (current, max) = (read("pids.current")?, read("pids.max")?);
-    ensure!(current <= max && current < 3000, "{current} of {max} tasks");
+    let tasks: u64 = host.run(&format!("cat {cgroup}/pids.current"))?.parse()?;
+    ensure!((2000..=2048).contains(&tasks), "{tasks} tasks");
     cluster::wait_for_login(host, CONTAINER)?;
-    let state = cluster::field(host, "greedy", "state")?;
-    ensure!(state == "INSTANCE_STATE_RUNNING", "greedy is {state}");
-    host.run("cloudctl delete greedy").map(drop)
+    let state = cluster::field(host, "forks", "state")?;
+    ensure!(state == "INSTANCE_STATE_RUNNING", "forks is {state}");
+    host.run("cloudctl delete forks").map(drop)
 }
 
 pub fn escapes_are_refused(host: &Host) -> Result<()> {
