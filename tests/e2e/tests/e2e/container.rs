@@ -252,7 +252,7 @@ fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     // Memory is limited to 128 MiB, and only the offending process is killed.
     let eaten = greedy("tail -c 1000000000 /dev/zero; echo ended with $?")?;
     assert!(eaten.out.contains("ended with 137"), "{}", eaten.out);
-        assert!(greedy_shim.is_alive(), "the shim must survive");
+    assert!(greedy_shim.is_alive(), "the shim must survive");
     cloud.ctl(&["delete", "greedy", "--wait"])?;
     // The number of processes is limited. The smallest type would run out of memory first.
     let forks_shim = shim(&launch(&cloud, "forks", &["--type", "c1.small"])?)?;

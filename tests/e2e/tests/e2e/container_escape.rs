@@ -43,7 +43,7 @@ fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "suite debian"]
-fn nobody_gets_out_of_a_container_with_systemd() -> anyhow::Result<()> {
+fn nobody_gets_out_of_a_system_container() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
         nodes: 1,

@@ -61,6 +61,36 @@ const ACTIONS: [(u32, Action); 36] = [
     (3, hosts::kill),
     (3, hosts::restore_cluster),
 ];
+/// Methods that chance may leave out, with the actions that lead to them.
+const RARE: [(&str, Action); 23] = [
+    ("SleepInstance", guests::sleep),
+    ("WakeInstance", guests::wake),
+    ("ResizeInstance", guests::resize),
+    ("RebuildInstance", guests::rebuild),
+    ("UpdateScalingGroup", guests::scale),
+    ("SetSuspended", guests::suspend),
+    (
+        "CreateVolume AttachVolume UpdateVolume",
+        disks::create_volume,
+    ),
+    ("AttachVolume DetachVolume UpdateVolume", disks::plug_volume),
+    ("UpdateVolume", disks::change_volume),
+    ("CreateSnapshot RestoreSnapshot StartCopy", disks::snapshot),
+    ("CloneInstance", disks::clone),
+    ("CreateBackup", disks::back_up),
+    ("CreateImage", disks::template),
+    ("RemoveSecurityRule", networks::toggle_rule),
+    ("DisassociateAddress", networks::address),
+    ("CreateLoadBalancer", networks::balancer),
+    ("CreateNatGateway", networks::nat_gateway),
+    ("UpdatePrefixList", networks::change_list),
+    ("UnexposePort", networks::expose),
+    ("UpdateLaunchTemplate", aws::launch_template),
+    ("SetAclEntry", aws::close_network),
+    ("MoveInstance EvacuateNode", hosts::relocate),
+    ("AdoptDisk RebootInstance", hosts::restore_cluster),
+];
+const EXTRA_STEPS_MAX: usize = 120;
 const STEPS_BETWEEN_FULL_CHECKS: usize = 15;
 const STEPS_BETWEEN_REPAIRS: usize = 25;
 
@@ -69,20 +99,43 @@ fn steps(world: &mut World, count: usize) -> Result<()> {
         if world.vms_max > 0 && step % STEPS_BETWEEN_REPAIRS == 1 {
             guests::repair(world).with_context(|| format!("before step {step}"))?;
         }
-        loop {
-            let (_, action) = *ACTIONS.choose_weighted(&mut world.random, |it| it.0)?;
-            if action(world)
-                .with_context(|| format!("step {step}"))?
-                .is_some()
-            {
-                break;
-            }
-        }
+        any_action(world).with_context(|| format!("step {step}"))?;
         if step % STEPS_BETWEEN_FULL_CHECKS == 0 || step == count {
             check::everything(world).with_context(|| format!("after step {step}"))?;
         }
     }
+    if world.vms_max > 0 {
+        play_the_rest(world).context("after the last step")?;
+    }
     check::nothing_is_left(world)
+}
+
+fn any_action(world: &mut World) -> Result<()> {
+    loop {
+        let (_, action) = *ACTIONS.choose_weighted(&mut world.random, |it| it.0)?;
+        if action(world)?.is_some() {
+            return Ok(());
+        }
+    }
+}
+
+/// The suite has time for too few steps to reach every method by chance.
+fn play_the_rest(world: &mut World) -> Result<()> {
+    for _ in 0..EXTRA_STEPS_MAX {
+        world.note_methods()?;
+        let mut due = RARE.to_vec();
+        due.retain(|(methods, _)| methods.split(' ').any(|it| !world.methods.contains(it)));
+        let Some((_, action)) = world.any(due) else {
+            break;
+        };
+        if !world.has_room(false) {
+            guests::delete(world)?;
+        }
+        if action(world)?.is_none() {
+            any_action(world)?;
+        }
+    }
+    check::everything(world)
 }
 
 /// Returns the methods that the controllers have served.

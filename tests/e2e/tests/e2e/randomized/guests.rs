@@ -102,6 +102,10 @@ pub fn power(world: &mut World) -> Result<Played> {
     let may_sleep = sleep["asleep"] == true || sleep["policy"]["after_seconds"] == 10;
     if verb == "stop" && !may_sleep {
         let name = &guest.name;
+        // After a copy has woken it, it sleeps again unless its owner uses it.
+        super::check::until(&format!("{name} runs a command"), || {
+            world.ok(&format!("exec {name} -- true"))
+        })?;
         if guest.disk.is_vm && world.chance(50) {
             world.ok(&format!("exec {name} -- sh -ec '{SLOW_BUTTON}' 5"))?;
         }
