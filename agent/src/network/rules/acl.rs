@@ -1,11 +1,11 @@
 //! Drops what a network's ACL does not allow across the borders of its subnets. It has no state.
 
-use nube_types::net::{IpPrefix, address_v6};
+use nube_types::net::{IpPrefix, TRANSIT, address_v6};
 use serde_json::json;
 
-use super::{Policy, TAP_PATTERN};
+use super::{OVERLAY, Policy, TAP_PATTERN};
 use crate::host::nft::Rules;
-use crate::host::nft::word::{accept, drop, from_link, matches, meta, to_link, within};
+use crate::host::nft::word::{accept, drop, from_link, matches, meta, to_link, translated, within};
 
 pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
     let (spec, chain) = (policy.spec, "acl");
@@ -33,6 +33,10 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
             );
         }
     }
+    // Only the host that balances a flow knows its client, so it decides for the target's host.
+    let (inward, outward) = (|| from_link(OVERLAY), || to_link(OVERLAY));
+    rules.rule(chain, vec![inward(), within("saddr", TRANSIT), accept()]);
+    rules.rule(chain, vec![outward(), within("daddr", TRANSIT), accept()]);
     for &(is_egress, is_ipv6) in &spec.outside.denied {
         let guest = if is_egress {
             from_link(TAP_PATTERN)
@@ -40,9 +44,9 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
             to_link(TAP_PATTERN)
         };
         let family = if is_ipv6 { "ipv6" } else { "ipv4" };
-        rules.rule(
-            chain,
-            vec![guest, matches(meta("nfproto"), json!(family)), drop()],
-        );
+        let family = || matches(meta("nfproto"), json!(family));
+        rules.rule(chain, vec![guest, family(), drop()]);
+        let target = if is_egress { inward() } else { outward() };
+        rules.rule(chain, vec![target, translated(), family(), drop()]);
     }
 }

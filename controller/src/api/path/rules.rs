@@ -16,6 +16,8 @@ const TOLD_MAX: usize = 8;
 pub(super) struct Other {
     /// `None` means any internet address.
     pub address: Option<IpAddr>,
+    /// The address of the host as which a guest has left. Tenants are not shown it.
+    pub host: Option<IpAddr>,
     pub is_ipv6: bool,
     /// The peer's security groups, if it is in the same network.
     pub groups: Vec<SecurityGroupId>,
@@ -25,6 +27,7 @@ impl Other {
     pub(super) fn internet(address: Option<IpAddr>) -> Self {
         Self {
             address,
+            host: None,
             is_ipv6: address.is_some_and(|it| it.is_ipv6()),
             groups: Vec::new(),
         }
@@ -35,6 +38,7 @@ impl Other {
         let groups = security_group::of_instance(state, instance);
         Self {
             address: Some(address),
+            host: None,
             is_ipv6: address.is_ipv6(),
             groups: groups.iter().map(|group| group.id).collect(),
         }
@@ -43,6 +47,7 @@ impl Other {
     fn words(&self) -> String {
         match self.address {
             Some(address) => address.to_string(),
+            None if self.host.is_some() => "the sender's host".to_owned(),
             None => "any address".to_owned(),
         }
     }
@@ -142,7 +147,7 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
     if !all && !(rule.port_min..=rule.port_max).contains(&packet.port) {
         return Some("another port");
     }
-    match (rule.peer, other.address) {
+    match (rule.peer, other.address.or(other.host)) {
         (Peer::Range(range), Some(address)) if range.has(address) => None,
         // Only a /0 matches every internet address.
         (Peer::Range(range), None)

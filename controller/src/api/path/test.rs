@@ -165,6 +165,24 @@ fn what_comes_from_outside_needs_an_address_and_a_rule() {
 }
 
 #[test]
+fn a_masqueraded_packet_matches_a_rule_for_its_host() {
+    let (mut cluster, web, _) = pair();
+    let other = cluster.network("other", false);
+    cluster.launch("near", 1, other, &[]);
+    cluster.launch("far", 2, other, &[]);
+    let (public, id) = cluster.address();
+    cluster.associate(id, web);
+    let (public, blocked) = (public.to_string(), "no: ingress rules of web");
+    let hosts = Peer::Range("10.213.0.0/24".parse().expect("a range"));
+    let answer = explained(&cluster, "far", &public, "tcp 80");
+    assert!(!answer.passes && !format!("{answer:?}").contains("10.213."));
+    cluster.allow(security_group::default_id(PROJECT), (80, 80), hosts);
+    for (from, expected) in [("far", "yes"), ("near", blocked), ("internet", blocked)] {
+        assert_eq!(verdict(&cluster, from, &public, "tcp 80"), expected);
+    }
+}
+
+#[test]
 fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
     let (mut cluster, web, _) = pair();
     let (public, id) = cluster.address();
@@ -185,6 +203,11 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
         assert_eq!(verdict(&cluster, from, to, "tcp 80"), "yes");
         assert_eq!(verdict(&cluster, from, to, "tcp 8080"), "no: load balancer");
         assert_eq!(verdict(&cluster, from, to, "udp 80"), "no: load balancer");
+    }
+    let networks = &mut cluster.state.networks;
+    networks.update(&NETWORK, |it| it.acl = Some(Default::default()));
+    for ((from, to), expected) in ends.iter().zip(["no: network ACL", "yes"]) {
+        assert_eq!(verdict(&cluster, from, to, "tcp 80"), expected);
     }
     cluster.checked(balancer, web, false);
     for (from, to) in &ends {

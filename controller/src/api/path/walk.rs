@@ -10,7 +10,7 @@ use nube_state::{
     AddressTarget, Instance, InstanceState, LoadBalancer, Network, State, load_balancer,
     route_table, security_group,
 };
-use nube_types::NetworkId;
+use nube_types::{NetworkId, NodeId};
 
 use super::end::{From, To, own_address};
 use super::rules::{self, Other};
@@ -24,6 +24,8 @@ type Step<T = ()> = Result<T, Blocked>;
 pub(super) struct Walk<'a> {
     state: &'a State,
     packet: Packet,
+    /// The host that has masqueraded the packet.
+    left_as: Option<NodeId>,
     steps: Vec<v1::PathStep>,
     /// How to unblock the path.
     advice: Option<String>,
@@ -34,6 +36,7 @@ impl<'a> Walk<'a> {
         Self {
             state,
             packet,
+            left_as: None,
             steps: Vec::new(),
             advice: None,
         }

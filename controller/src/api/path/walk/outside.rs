@@ -55,7 +55,21 @@ impl Walk<'_> {
             None => format!("{} has none and leaves as its host", from.name),
         };
         self.yes(if in_lan.is_some() { "LAN" } else { ELASTIC }, detail);
+        self.left_as = own.is_none().then_some(from.node);
         Ok(own.map(IpAddr::from))
+    }
+
+    /// The sender of a packet that enters at the host `entry`. One that was masqueraded there has
+    /// crossed no link, and has the address `local`.
+    fn client(&self, source: Option<IpAddr>, entry: Option<NodeId>, local: Option<u32>) -> Other {
+        let host = self.left_as.and_then(|id| match Some(id) == entry {
+            true => local,
+            false => self.state.nodes.get(&id)?.facts.overlay_address,
+        });
+        Other {
+            host: host.map(|it| Ipv4Addr::from_bits(it).into()),
+            ..Other::internet(source)
+        }
     }
 
     pub(super) fn enter(&mut self, source: Option<IpAddr>, to: To<'_>) -> Step {
@@ -111,7 +125,8 @@ impl Walk<'_> {
             ""
         };
         self.yes(ELASTIC, format!("{address} points at {kind}{}", place.name));
-        self.deliver(target, &Other::internet(source))
+        let client = self.client(source, place.node, None);
+        self.deliver(target, &client)
     }
 
     fn enter_otherwise(&mut self, source: Option<IpAddr>, target: AddressTarget) -> Step {
@@ -150,16 +165,15 @@ impl Walk<'_> {
     }
 
     fn exposed(&mut self, source: Option<IpAddr>, port: &ExposedPort) -> Step {
-        self.edge(
-            EXPOSED,
-            port_range::on(self.state, port.address).map(|it| it.node),
-        )?;
+        let edge = port_range::on(self.state, port.address).map(|it| it.node);
+        self.edge(EXPOSED, edge)?;
         self.yes(
             EXPOSED,
             format!("{} leads to {}", port.public(), port.service),
         );
         self.packet = self.packet.to_port(port.service.port);
-        self.deliver(port.target, &Other::internet(source))
+        let client = self.client(source, edge, Some(port.address));
+        self.deliver(port.target, &client)
     }
 
     fn enter_ipv6(&mut self, source: Option<IpAddr>, to: &Instance) -> Step {
@@ -221,7 +235,9 @@ impl Walk<'_> {
                     );
                 };
                 self.gateway(balancer.network, balancer.address)?;
-                self.balancer(balancer).map(drop)
+                let (target, _) = self.balancer(balancer)?;
+                let target = self.target(target)?;
+                self.acl(target, source)
             }
         }
     }

@@ -8,7 +8,7 @@ use nube_e2e::AT_ONCE;
 use nube_harness::storage::text;
 use nube_harness::{Internet, PATIENCE, eventually, within};
 
-use super::{Site, WEB, site};
+use super::{ECHO, Site, WEB, connect, echoes, site};
 
 const ANSWER_BYTES: usize = 1 << 20;
 
@@ -113,8 +113,17 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
 #[ignore = "suite uplink"]
 fn prefix_lists_and_acls_decide_who_gets_in() -> Result<()> {
     site(|site| {
-        site.launch("web", "micro-container --public-address")?;
-        site.launch("near", "micro-container")?;
+        site.launch(
+            "web",
+            "micro-container --public-address --node node-2 --label app=web",
+        )?;
+        site.launch("near", "micro-container --node node-1")?;
+        // node-1 balances the flows of `near`, and as the edge those from outside.
+        let front = site.json(&format!(
+            "load-balancer create front --listener tcp:80:{ECHO} --target-label app=web"
+        ))?;
+        let front = SocketAddr::new(text(&front, "private_ip")?.parse()?, 80);
+        let exposed = site.expose("front", 80)?;
         let (web, client) = (
             site.address("web", "elastic_address", WEB)?,
             Internet::ADDRESS,
@@ -125,9 +134,16 @@ fn prefix_lists_and_acls_decide_who_gets_in() -> Result<()> {
         let acl = text(&site.json("show web")?, "network_id")?.replace("net-", "acl-");
         let aws = nube_harness::Aws::new(&site.cloud)?;
         for egress in ["False", "True"] {
+            site.internet.run(|| {
+                eventually("the balancer answers", PATIENCE, || {
+                    echoes(&connect(exposed)?)
+                })
+            })?;
             let entry = format!("NetworkAclId='{acl}', RuleNumber=100, Egress={egress}");
             aws.boto3(&format!("ec2.delete_network_acl_entry({entry})"))?;
             site.is_closed(web)?;
+            site.is_closed(exposed)?;
+            site.sees("near", front, "open")?;
             site.sees("near", site.address("web", "private_ip", WEB)?, "open")?;
             site.ctl("network open default")?;
             site.reaches(web, "web")?;
