@@ -74,7 +74,7 @@ fn all_run(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 /// The host reports no unknown instances, and the ledger has one open row for each image and
-/// snapshot that a user created. Backing images of clones are free.
+/// snapshot that a user created. Kept files have one while a clone exists.
 fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
     eventually("nothing is left", PATIENCE, || {
         let node = cloud.json(&["node", "show", "node-1"])?;
@@ -84,6 +84,14 @@ fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
     })?;
     let usage = cloud.json(&["bill", "usage"])?;
     let rows = usage["intervals"].as_array().context("intervals")?;
+    let begins = |text: &Value, with: &str| text.as_str().is_some_and(|it| it.starts_with(with));
+    let open = rows.iter().filter(|row| row["ended_at_ms"] == "0");
+    let (kept_files, open): (Vec<_>, Vec<_>) =
+        open.partition(|row| begins(&row["resource_id"], "kept-"));
+    let has_clone = instances(cloud)?
+        .iter()
+        .any(|it| begins(&it["name"], "copy-"));
+    assert_eq!(kept_files.len(), usize::from(has_clone), "{usage:#}");
     for (kind, list) in [("image", "images"), ("snapshot", "snapshots")] {
         let found = cloud.json(&[kind, "list"])?;
         let found = found[list].as_array().context("a list")?;
@@ -93,8 +101,7 @@ fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
             None => true,
         });
         let asked = asked.count();
-        let open = rows.iter().filter(|row| row["ended_at_ms"] == "0");
-        let billed = open.filter(|row| row["resource"] == kind).count();
+        let billed = open.iter().filter(|row| row["resource"] == kind).count();
         assert_eq!(billed, asked, "{kind}: {usage:#}");
     }
     cloud.verify_bill()
