@@ -34,6 +34,7 @@ use crate::sleep::{Cause, Hold, Journal, Sleeper, Status, now_ms};
 use crate::volume::read_json;
 
 const JOURNAL: &str = "sleep.json";
+const RESTART: &str = "a restart of its host's agent";
 /// Frames that do not wake a VM, such as the ends of connections, but that it gets when it wakes.
 const QUIET_FRAMES_MAX: usize = 64;
 
@@ -210,6 +211,7 @@ impl Tended<'_> {
     }
 
     async fn run(self) {
+        self.finish_adopted_wake().await;
         loop {
             let mut held = None;
             if !self.is_asleep() {
@@ -358,13 +360,13 @@ impl LocalDriver {
         // A frozen shim cannot be adopted, and connections may be waiting for the container.
         it.thaw().map_err(fault("thaw"))?;
         if it.is_asleep() {
-            let cause = Cause::Work("a restart of its host's agent");
+            let cause = Cause::Work(RESTART);
             it.journal_awake(&cause, String::new());
             it.come_back(cause);
         }
         it.try_store(slot).await;
         let run = self.adopt(slot, record, pids).await?;
-        if save::memory_file(&directory).exists() {
+        if save::memory_file(&directory).exists() && !it.adopt_wake(slot, record).await {
             it.cancel_save(slot).await;
         }
         Ok(run)

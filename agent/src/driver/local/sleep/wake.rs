@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Held, Tended, is_vm};
+use super::{Held, RESTART, Tended, is_vm};
 use crate::driver::local::Slot;
 use crate::host::{self, tap};
 use crate::runtime::qemu::save::{self, Saved};
@@ -177,6 +177,42 @@ impl Tended<'_> {
         Ok(())
     }
 
+    fn warn(&self, result: Result<()>) {
+        if let Err(error) = result {
+            tracing::warn!(instance = %self.id, "a step of its wake failed: {error:#}");
+        }
+    }
+
+    /// Resumes a VM that an earlier agent has left with outdated keys, and keeps its traffic blocked.
+    /// Returns whether it did. The VM's task does the rest, so that no guest delays the agent's start.
+    pub(super) async fn adopt_wake(&self, slot: &mut Slot, record: &Record) -> bool {
+        let is_outdated = record.spec.login.version > self.status.borrow().journal.keys_version;
+        let Some(live) = slot.running().filter(|_| is_outdated).cloned() else {
+            return false;
+        };
+        // The empty file stays, in case this agent dies too.
+        self.warn(self.void_memory().map_err(Into::into));
+        let (Ok(()), Ok(taps)) = (save::resume(&live).await, live.taps()) else {
+            return false;
+        };
+        slot.taps = taps;
+        self.status.send_modify(|it| it.is_away = true);
+        true
+    }
+
+    pub(super) async fn finish_adopted_wake(&self) {
+        let is_away = self.status.borrow().is_away;
+        if !is_away || self.is_asleep() {
+            return;
+        }
+        self.excuse_from_checks(true);
+        let live = self.driver.slot(self.id).await.running().cloned();
+        if let Some(live) = live {
+            self.warn(self.update_guest(&live).await);
+        }
+        self.release_traffic(&Cause::Work(RESTART), None).await;
+    }
+
     async fn go_on(
         &self,
         mut slot: OwnedMutexGuard<Slot>,
@@ -184,42 +220,44 @@ impl Tended<'_> {
         live: Live,
         (cause, held): (&Cause, &mut Held),
     ) {
-        let warn = |result: Result<()>| {
-            if let Err(error) = result {
-                tracing::warn!(instance = %self.id, "a step of its wake failed: {error:#}");
-            }
-        };
         tracing::debug!(instance = %self.id, "wake: memory loaded");
         nube_failpoint::reach("wake-loaded");
         self.journal_awake(cause, String::new());
         if self.store(&slot).await.is_err() {
             // That also frees space on a full disk.
-            warn(self.void_memory().map_err(Into::into));
+            self.warn(self.void_memory().map_err(Into::into));
             self.try_store(&slot).await;
         }
         nube_failpoint::reach("wake-journaled");
         (slot.live, slot.continues) = (Some(live.clone()), None);
-        warn(self.driver.qemu.go_on(machine, &live).await);
+        self.warn(self.driver.qemu.go_on(machine, &live).await);
         tracing::debug!(instance = %self.id, "wake: running");
         nube_failpoint::reach("wake-running");
         drop(slot);
-        if !self.status.borrow().journal.last.lacks_guest_agent {
-            warn(self.update_guest(&live).await);
-        }
+        self.warn(self.update_guest(&live).await);
+        self.release_traffic(cause, Some(held)).await;
+    }
+
+    async fn release_traffic(&self, cause: &Cause, held: Option<&mut Held>) {
         let mut slot = self.driver.slot(self.id).await;
         // There are none if it was cut off meanwhile.
         if !slot.taps.is_empty() {
-            warn(tap::set_blocked(&std::mem::take(&mut slot.taps), false).map_err(Into::into));
-            held.replay();
+            self.warn(tap::set_blocked(&std::mem::take(&mut slot.taps), false).map_err(Into::into));
+            if let Some(held) = held {
+                held.replay();
+            }
         }
         tracing::debug!(instance = %self.id, "wake: traffic released");
         self.come_back(cause.clone());
         drop(slot);
-        warn(tokio::task::block_in_place(|| self.remove_memory()).map_err(Into::into));
+        self.warn(tokio::task::block_in_place(|| self.remove_memory()).map_err(Into::into));
     }
 
     /// Sets its clock and its keys. Both are tried again later if they fail.
     async fn update_guest(&self, live: &Live) -> Result<()> {
+        if self.status.borrow().journal.last.lacks_guest_agent {
+            return Ok(());
+        }
         if !matches!(
             timeout(CLOCK_MAX, self.driver.qemu.set_clock(self.id, live)).await,
             Ok(Ok(()))

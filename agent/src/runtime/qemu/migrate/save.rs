@@ -120,10 +120,14 @@ async fn channel(control: &Qmp) -> Result<UnixStream> {
     Ok(socket)
 }
 
+/// Like [`cancel`], but its traffic stays blocked.
+pub async fn resume(live: &Live) -> Result<()> {
+    anyhow::Ok(timeout(UNDO_MAX, undo(&*live.control().await?)).await??)
+}
+
 /// Lets a VM go on whose sleep or wake was not finished.
 pub async fn cancel(live: &Live) -> Result<()> {
-    let resumed = async { anyhow::Ok(timeout(UNDO_MAX, undo(&*live.control().await?)).await??) };
-    let resumed = resumed.await;
+    let resumed = resume(live).await;
     tap::set_blocked(&live.taps()?, false)?;
     live.resumed.notify_one();
     resumed

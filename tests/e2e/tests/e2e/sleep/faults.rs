@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
+use nube_e2e::keys::Key;
 use nube_e2e::{configure_agent, refuses};
 use nube_harness::{Cloudctl, Scratch, guest_of, isolated, shell};
 
@@ -13,8 +14,12 @@ const MARKER: &str = "a-secret-in-the-memory";
 
 fn crash_at(vm: &Server, point: &str) -> Result<()> {
     let (cloud, verb) = (vm.cloud, point.split_once('-').context("a verb")?.0);
+    let mut revoked = None;
     if verb == "wake" {
+        let key = Key::attached(cloud, point, vm.name)?;
         vm.sleep()?;
+        key.revoke()?;
+        revoked = Some(key);
     }
     cloud.process("node-1")?.kill()?;
     cloud.start_to_crash(&format!("{point}@1"))?;
@@ -34,6 +39,9 @@ fn crash_at(vm: &Server, point: &str) -> Result<()> {
     vm.await_report("the request is carried out", |it| {
         it["pending"] == false && it["asleep"] == (verb == "sleep")
     })?;
+    if let Some(key) = revoked {
+        key.is_refused(vm.name)?;
+    }
     vm.counts_on()?;
     // It fails if there are two.
     guest_of(&vm.id).map(drop)
