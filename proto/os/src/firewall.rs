@@ -20,7 +20,12 @@ pub const MOVE_PORT: u16 = 61789;
 
 /// The chains in this network namespace that drop what they do not accept.
 #[derive(Debug, Default)]
-pub struct Firewall(Vec<Filter>);
+pub struct Firewall {
+    /// Those that see IPv4, or both families.
+    filters: Vec<Filter>,
+    /// Those that see only IPv6, if they drop public IPv6 that this host routes for guests.
+    ipv6: Vec<Filter>,
+}
 
 #[derive(Debug)]
 struct Filter {
@@ -60,33 +65,45 @@ impl Firewall {
             let path = needs::find(program).unwrap_or_else(|| program.into());
             process::capture_text(Command::new(path).args(arguments))
         };
-        let mut firewall = Self::of_nft(&run("nft", &["--terse", "list", "ruleset"])?);
-        // Asking iptables-legacy would load its modules, so only where it is in use.
-        let legacy = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
-        let is_used = legacy.is_ok_and(|names| names.lines().any(|name| name == "filter"));
-        if is_used && needs::find("iptables-legacy").is_some() {
-            firewall
-                .0
-                .extend(legacy_filters(&run("iptables-legacy", &["-w", "-S"])?));
+        let ruleset = run("nft", &["--terse", "list", "ruleset"])?;
+        let mut filters = of_families(&ruleset, &["ip ", "inet "]);
+        let mut ipv6 = of_families(&ruleset, &["ip6 "]);
+        for (found, program, tables) in [
+            (&mut filters, "iptables-legacy", "ip_tables_names"),
+            (&mut ipv6, "ip6tables-legacy", "ip6_tables_names"),
+        ] {
+            // Asking the program would load its modules, so only where it is in use.
+            let is_used = proc_net(tables).lines().any(|name| name == "filter");
+            if is_used && needs::find(program).is_some() {
+                found.extend(legacy_filters(program, &run(program, &["-w", "-S"])?));
+            }
         }
-        Ok(firewall)
-    }
-
-    fn of_nft(ruleset: &str) -> Self {
-        let ruleset = format!("\n{ruleset}");
-        let tables = ruleset.split("\ntable ").skip(1);
-        let named = tables.filter_map(|table| table.split_once(" {"));
-        Self(named.flat_map(nft_filters).collect())
+        let ways = [Traffic::From(UPLINK_PREFIX), Traffic::To(UPLINK_PREFIX)];
+        ipv6.retain(|filter| ways.iter().any(|way| filter.blocks(*way)));
+        // The routes are read last, because a host with a routing daemon may have very many.
+        if !ipv6.is_empty() && !routes_public_ipv6() {
+            ipv6.clear();
+        }
+        Ok(Self { filters, ipv6 })
     }
 
     /// Whether guests behind links whose name begins with `links` reach the outside.
     pub fn forwarding(&self, links: &str) -> Option<Problem> {
         let outbound = self.commands(Traffic::From(links));
-        let (effect, cause) = match outbound.is_empty() {
-            false => (Effect::NoInternet, "guests have no internet access"),
-            true => (Effect::Degraded, "elastic addresses may be unreachable"),
+        let inbound = self.commands(Traffic::To(links));
+        let (effect, cause) = match (outbound.is_empty(), inbound.is_empty()) {
+            (false, _) => (Effect::NoInternet, "guests have no internet access"),
+            (true, false) => (Effect::Degraded, "elastic addresses may be unreachable"),
+            (true, true) => (Effect::Degraded, "public IPv6 addresses may be unreachable"),
         };
-        let commands = [outbound, self.commands(Traffic::To(links))].concat();
+        let mut commands = [outbound, inbound].concat();
+        for filter in self.ipv6.iter().filter(|_| links == UPLINK_PREFIX) {
+            for way in [Traffic::From(links), Traffic::To(links)] {
+                // One command of ufw covers both families.
+                let command = filter.tool.allow(way).filter(|it| !commands.contains(it));
+                commands.extend(command.filter(|_| filter.blocks(way)));
+            }
+        }
         let cause = format!("the host's firewall drops forwarded packets: {cause}");
         let advice = "allow Nube's links, which Nube filters itself, and make the rules permanent";
         (!commands.is_empty())
@@ -104,7 +121,7 @@ impl Firewall {
     }
 
     fn commands(&self, traffic: Traffic<'_>) -> Vec<String> {
-        let blocking = self.0.iter().filter(|filter| filter.blocks(traffic));
+        let blocking = self.filters.iter().filter(|filter| filter.blocks(traffic));
         let mut commands: Vec<String> = blocking
             .filter_map(|filter| filter.tool.allow(traffic))
             .collect();
@@ -113,9 +130,37 @@ impl Firewall {
     }
 }
 
+/// Empty if the kernel lacks the file's module.
+fn proc_net(name: &str) -> String {
+    std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
+}
+
+/// Whether an IPv6 route leads into a tenant's network. A link's own routes have no next hop. The
+/// forwarding sysctl would not tell, since Docker sets it too.
+fn routes_public_ipv6() -> bool {
+    proc_net("ipv6_route").lines().any(|route| {
+        let mut fields = route.split_whitespace();
+        let has_next_hop = fields
+            .nth(4)
+            .is_some_and(|it| it.bytes().any(|digit| digit != b'0'));
+        has_next_hop
+            && fields
+                .next_back()
+                .is_some_and(|link| link.starts_with(UPLINK_PREFIX))
+    })
+}
+
+fn of_families(ruleset: &str, families: &[&str]) -> Vec<Filter> {
+    let ruleset = format!("\n{ruleset}");
+    let tables = ruleset.split("\ntable ").skip(1);
+    let tables = tables.filter(|table| families.iter().any(|it| table.starts_with(*it)));
+    let named = tables.filter_map(|table| table.split_once(" {"));
+    named.flat_map(nft_filters).collect()
+}
+
 /// `table` is the text of one table, as `nft list` prints it.
 fn nft_filters((name, table): (&str, &str)) -> Vec<Filter> {
-    if !name.starts_with("ip ") && !name.starts_with("inet ") || name.starts_with("inet nube") {
+    if name.starts_with("inet nube") {
         return Vec::new();
     }
     let passes = |rule: &&str| {
@@ -138,8 +183,10 @@ fn nft_filters((name, table): (&str, &str)) -> Vec<Filter> {
         let drops = head.contains("policy drop") || rules.next_back().is_some_and(drops_all);
         let tool = match name {
             _ if table.contains("chain ufw-user-forward") => Tool::Ufw,
+            _ if table.contains("chain ufw6-user-forward") => Tool::Ufw,
             "inet firewalld" => Tool::Firewalld,
             "ip filter" if matches!(chain, "INPUT" | "FORWARD") => Tool::Iptables("iptables"),
+            "ip6 filter" if chain == "FORWARD" => Tool::Iptables("ip6tables"),
             _ => Tool::Nft(format!("{name} {chain}")),
         };
         drops.then(|| Filter {
@@ -166,8 +213,8 @@ fn drops_all(rule: &str) -> bool {
     )
 }
 
-/// `rules` is what `iptables-legacy -S` prints.
-fn legacy_filters(rules: &str) -> Vec<Filter> {
+/// `rules` is what `program -S` prints.
+fn legacy_filters(program: &'static str, rules: &str) -> Vec<Filter> {
     let in_nft_words = |rule: &str| {
         let rule = rule
             .replace(" -i ", " iifname \"")
@@ -176,9 +223,10 @@ fn legacy_filters(rules: &str) -> Vec<Filter> {
     };
     let accepts = rules.lines().filter(|rule| rule.ends_with("-j ACCEPT"));
     let accepts: Vec<String> = accepts.map(in_nft_words).collect();
-    let tool = match rules.contains("-N ufw-user-forward") {
+    let is_ufw = rules.contains("-N ufw-user-forward") || rules.contains("-N ufw6-user-forward");
+    let tool = match is_ufw {
         true => Tool::Ufw,
-        false => Tool::Iptables("iptables-legacy"),
+        false => Tool::Iptables(program),
     };
     let policies = rules
         .lines()

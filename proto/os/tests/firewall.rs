@@ -84,12 +84,38 @@ fn close_and_follow_the_advice() {
     assert_open();
 }
 
+#[test]
+#[ignore = "helper: runs in the namespaces that `run_helper` makes"]
+fn close_ipv6_and_follow_the_advice() {
+    let variable = |name| std::env::var(name).expect("started by `run_helper`");
+    let (closing, tool) = (variable("NUBE_CLOSING"), variable("NUBE_TOOL"));
+    shell(PREPARE);
+    shell(&closing);
+    shell("echo 1 > /proc/sys/net/ipv6/conf/all/forwarding");
+    shell("ip address add fe80::1/64 dev nl-1; ip -6 route add default via fe80::2 dev wan");
+    assert_eq!(problems(), []);
+    shell("ip -6 route add 2001:db8::5 via fe80::2 dev nl-1");
+    let found = problems();
+    let effects: Vec<Effect> = found.iter().map(|problem| problem.effect).collect();
+    assert_eq!(effects, [Effect::Degraded]);
+    assert_eq!(found[0].commands.len(), 2);
+    for command in &found[0].commands {
+        assert_eq!(command.split(' ').next(), Some(tool.as_str()), "{command}");
+        shell(command);
+    }
+    assert_eq!(problems(), []);
+}
+
 /// After the script `closing`, the advice must use `tool` and must work.
 fn check(tool: &str, closing: &str) {
+    run_helper("close_and_follow_the_advice", tool, closing);
+}
+
+fn run_helper(name: &str, tool: &str, closing: &str) {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount"]);
     command.arg(std::env::current_exe().expect("this program"));
-    command.args(["--ignored", "--exact", "close_and_follow_the_advice"]);
+    command.args(["--ignored", "--exact", name]);
     command.env("NUBE_CLOSING", closing).env("NUBE_TOOL", tool);
     let output = command.output().expect("needs unshare");
     let text = [output.stdout, output.stderr].concat();
@@ -141,4 +167,17 @@ fn iptables_legacy() {
 #[test]
 fn ufw() {
     check("ufw", "ufw logging off; ufw --force enable");
+}
+
+#[test]
+fn dropped_ipv6_is_reported_only_where_public_ipv6_is_routed() {
+    let helper = "close_ipv6_and_follow_the_advice";
+    run_helper(
+        helper,
+        "nft",
+        &with_chains("policy drop").replace("inet", "ip6"),
+    );
+    for tool in ["ip6tables", "ip6tables-legacy"] {
+        run_helper(helper, tool, &format!("{tool} -P FORWARD DROP"));
+    }
 }
