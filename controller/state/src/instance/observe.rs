@@ -126,7 +126,10 @@ fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
         InstanceState::Stopped | InstanceState::Deleted => {
             instance.state = InstanceState::Stopped;
             instance.stage = InstanceStage::None;
-            if Reason::parse(&instance.reason) != Reason::SpendingLimit {
+            if !matches!(
+                Reason::parse(&instance.reason),
+                Reason::SpendingLimit | Reason::Suspended
+            ) {
                 instance.reason.clear();
             }
         }

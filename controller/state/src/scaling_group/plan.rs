@@ -13,7 +13,7 @@ use super::{FAILURES_MAX, GroupMember, Obstacle, Phase, ScalingGroup, count, mem
 use crate::instance::{DesiredState, Instance, InstanceState};
 use crate::operation::moves;
 use crate::state::State;
-use crate::{load_balancer, reference, version};
+use crate::{Reason, load_balancer, reference, version};
 
 /// A member that is unhealthy for less time, as during a reboot, is not replaced.
 pub const UNHEALTHY_MS: u64 = 30_000;
@@ -74,6 +74,13 @@ fn is_down(instance: &Instance) -> bool {
             instance.state,
             InstanceState::Stopped | InstanceState::Failed
         )
+}
+
+/// A suspension or a spending limit has stopped it, which says nothing about the template.
+pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
+    let reason = state.instances.get(&id).map(|it| Reason::parse(&it.reason));
+    version::of(state) >= version::ACCOUNTING
+        && matches!(reason, Some(Reason::SpendingLimit | Reason::Suspended))
 }
 
 /// A member in its next phase.
@@ -165,6 +172,7 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
         let is_broken = is_given_up(state.time.since_ms(member.since) >= UNHEALTHY_MS);
         let list = match member.phase {
             Phase::Leaving if !is_over(member.since, policy.drain_s) => continue,
+            Phase::Starting if is_late && is_excused(state, instance.id) => None,
             Phase::Starting if is_current && is_late => {
                 failed = failed.max(Some((instance.created_at, instance.id)));
                 None

@@ -203,7 +203,11 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     state.notes.extend(notes);
     let created = |id| state.instances.get(id).map(|it| it.created_at);
     let is_recent = |at: TimestampMs| state.time.since_ms(at) < YOUNG_MS;
-    if plan.replaced.iter().filter_map(created).any(is_recent) && !plan.makes_room {
+    let crashed = plan
+        .replaced
+        .iter()
+        .filter(|id| !plan::is_excused(state, **id));
+    if crashed.filter_map(created).any(is_recent) && !plan.makes_room {
         let is_streak = is_recent(group.retry_at.max(group.failed_at));
         let earlier = if is_streak { group.crashes } else { 0 };
         (group.crashes, group.failed_at) = (earlier.saturating_add(1), state.time);

@@ -337,6 +337,29 @@ fn members_that_crash_after_their_warm_up_are_replaced_ever_more_slowly() {
 }
 
 #[test]
+fn members_that_a_suspension_stops_have_neither_crashed_nor_failed() {
+    let mut cluster = serving(2, None);
+    cluster.state.cluster.as_mut().expect("initialised").version = Some(2);
+    // The third member is still starting.
+    cluster.done(scale(3));
+    cluster.round(1);
+    let stopped = cluster.members();
+    cluster.done(Command::SuspendProject(PROJECT, Some("unpaid".to_owned())));
+    for id in &stopped {
+        cluster.observe(*id, InstanceState::Stopped);
+    }
+    cluster.round(1);
+    assert_eq!(cluster.group().failures, 0);
+    cluster.done(Command::SuspendProject(PROJECT, None));
+    for _ in 0..5 {
+        cluster.round(10);
+    }
+    let group = cluster.group();
+    assert_eq!((group.counts.healthy, group.crashes), (3, 0));
+    assert!(cluster.members().iter().all(|id| !stopped.contains(id)));
+}
+
+#[test]
 fn a_spending_limit_blocks_new_members() {
     let mut cluster = hosts();
     cluster.done(budget(cents(100), &[(100, Action::Refuse)]));
