@@ -216,6 +216,37 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
 }
 
 #[test]
+fn every_target_of_a_load_balancer_is_judged() {
+    // Each target in turn is the one on the other host.
+    for client in [1, 2] {
+        let (mut cluster, web, db) = pair();
+        cluster.launch("client", client, NETWORK, &[]);
+        let labels = cluster
+            .state
+            .instances
+            .get(&web)
+            .expect("made")
+            .labels
+            .clone();
+        cluster
+            .state
+            .instances
+            .update(&db, |it| it.labels.clone_from(&labels));
+        let balancer = cluster.balancer("web", None);
+        cluster.checked(balancer, web, true);
+        cluster.checked(balancer, db, true);
+        let front = cluster.state.load_balancers.get(&balancer).expect("made");
+        let front = std::net::Ipv4Addr::from_bits(front.address).to_string();
+        assert_eq!(verdict(&cluster, "client", &front, "tcp 80"), "yes");
+        let nodes = &mut cluster.state.nodes;
+        nodes.update(&NodeId(2), |node| node.facts.overlay_address = None);
+        assert_eq!(verdict(&cluster, "client", &front, "tcp 80"), "no: route");
+        let summary = explained(&cluster, "client", &front, "tcp 80").summary;
+        assert!(summary.contains("blocked for 1 of 2 targets"), "{summary}");
+    }
+}
+
+#[test]
 fn what_does_not_run_neither_sends_nor_answers() {
     let (mut cluster, web, _) = pair();
     cluster.seen(web, InstanceState::Failed);

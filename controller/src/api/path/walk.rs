@@ -144,11 +144,11 @@ impl<'a> Walk<'a> {
     }
 
     fn balancer_receives(&mut self, from: &Instance, balancer: &LoadBalancer) -> Step {
-        let (target, packet) = self.balancer(balancer)?;
-        let target = self.target(target)?;
-        let other = Other::port(self.state, target, own_address(target).into());
-        self.egress(from, packet, &other)?;
-        self.route(from, target)
+        self.balancer(balancer, |walk, target, packet| {
+            let other = Other::port(walk.state, target, own_address(target).into());
+            walk.egress(from, packet, &other)?;
+            walk.route(from, target)
+        })
     }
 
     fn guest_receives(&mut self, from: &Instance, to: &Instance, address: IpAddr) -> Step {
@@ -325,9 +325,13 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Returns a possible target of a new connection and the packet that it receives. Load balancer
-    /// traffic bypasses the target's ingress rules.
-    fn balancer(&mut self, balancer: &LoadBalancer) -> Step<(nube_types::InstanceId, Packet)> {
+    /// Judges the way to every possible target with `reach`, and shows that to the first that is
+    /// blocked, or else to the first. Load balancer traffic bypasses a target's ingress rules.
+    fn balancer(
+        &mut self,
+        balancer: &LoadBalancer,
+        reach: impl Fn(&mut Self, &Instance, Packet) -> Step,
+    ) -> Step {
         const STAGE: &str = "load balancer";
         let (name, packet) = (&balancer.name, self.packet);
         let listens = |one: &&nube_state::load_balancer::Listener| {
@@ -344,7 +348,15 @@ impl<'a> Walk<'a> {
             return self.no(STAGE, detail, advice);
         };
         let targets = load_balancer::targets(self.state, balancer);
-        let Some(first) = targets.iter().find(|target| target.takes_new) else {
+        let (state, packet) = (self.state, packet.to_port(listener.target_port));
+        let taking: Vec<&Instance> = targets
+            .iter()
+            .filter(|target| target.takes_new)
+            .filter_map(|target| state.instances.get(&target.instance))
+            .collect();
+        let mut blocked = taking.clone();
+        blocked.retain(|&target| reach(&mut Self::new(state, packet), target, packet).is_err());
+        let Some(&shown) = blocked.first().or(taking.first()) else {
             let detail = format!(
                 "{name} has no target that takes new connections (of {})",
                 targets.len()
@@ -352,14 +364,21 @@ impl<'a> Walk<'a> {
             let advice = format!("`cloudctl load-balancer show {name}` says why");
             return self.no(STAGE, detail, advice);
         };
-        let taking = targets.iter().filter(|target| target.takes_new).count();
+        let (taking, blocked) = (taking.len(), blocked.len());
         let detail = format!(
-            "{name} spreads it over {taking} of {} targets, port {}; their rules let it pass",
+            "{name} spreads it over {taking} of {} targets, port {}; {blocked} blocked, showing {}",
             targets.len(),
-            listener.target_port
+            listener.target_port,
+            shown.name
         );
         self.yes(STAGE, detail);
-        Ok((first.instance, packet.to_port(listener.target_port)))
+        let step = reach(self, shown, packet);
+        if blocked < taking
+            && let Some(advice) = &mut self.advice
+        {
+            *advice = format!("it is blocked for {blocked} of {taking} targets; {advice}");
+        }
+        step
     }
 
     fn alive(&mut self, to: &Instance) -> Step {

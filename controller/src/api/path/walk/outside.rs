@@ -235,9 +235,7 @@ impl Walk<'_> {
                     );
                 };
                 self.gateway(balancer.network, balancer.address)?;
-                let (target, _) = self.balancer(balancer)?;
-                let target = self.target(target)?;
-                self.acl(target, source)
+                self.balancer(balancer, |walk, target, _| walk.acl(target, source))
             }
         }
     }
