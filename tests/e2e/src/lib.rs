@@ -24,7 +24,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use nube_harness::{Cloud, Internet, run};
+use nube_harness::{Cloud, Internet, PATIENCE, eventually, run};
 use sha2::{Digest, Sha256};
 
 /// The bound for a network change that the manual promises at once. The agent's repair, once a
@@ -157,7 +157,7 @@ pub fn ask(internet: &Internet, address: &str, port: u16) -> anyhow::Result<Stri
     })
 }
 
-/// Restarts a node's agent with another path for a key of its `agent.toml`.
+/// Restarts a node's agent with another path or string for a key of its `agent.toml`.
 pub fn configure_agent(cloud: &Cloud, node: &str, key: &str, path: &Path) -> anyhow::Result<()> {
     cloud.process(node)?.kill()?;
     let file = cloud.dir().join(node).join("agent.toml");
@@ -167,4 +167,15 @@ pub fn configure_agent(cloud: &Cloud, node: &str, key: &str, path: &Path) -> any
     let path = path.display();
     fs::write(&file, format!("{assignment}\"{path}\"\n{others}\n"))?;
     cloud.start().map(drop)
+}
+
+/// Makes a node emulate its VMs, even where KVM works.
+pub fn use_tcg(cloud: &Cloud, node: &str) -> anyhow::Result<()> {
+    configure_agent(cloud, node, "accelerator", Path::new("tcg"))?;
+    // The node can still be ready with the old agent's record.
+    eventually("the node reports tcg", PATIENCE, || {
+        let record = cloud.json(&["node", "show", node])?;
+        anyhow::ensure!(record["accelerator"] == "tcg", "{record}");
+        Ok(())
+    })
 }

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::Duration;
 
 use nube_harness::{Cloud, Size};
@@ -92,7 +91,7 @@ fn every_refusal_names_its_rule_and_changes_nothing() -> anyhow::Result<()> {
     file("huge.pub", &[b'a'; 1024 * 1024])?;
     file("private", b"-----BEGIN OPENSSH PRIVATE KEY-----\nabc\n")?;
     // So that no host has hardware isolation, whatever this machine has.
-    nube_e2e::configure_agent(&cloud, "node-1", "accelerator", Path::new("tcg"))?;
+    nube_e2e::use_tcg(&cloud, "node-1")?;
     let before = contents(&cloud)?;
     for (args, code, words) in table(&cloud.scratch().display().to_string()) {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
