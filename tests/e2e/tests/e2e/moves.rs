@@ -219,6 +219,9 @@ fn a_vm_moves_with_the_cpu_and_the_qemu_that_it_was_started_with() -> anyhow::Re
         controllers: 1,
         nodes: 2,
     })?;
+    // Under KVM, the default model and the available features depend on the machine.
+    nube_e2e::use_tcg(cloud, "node-1")?;
+    nube_e2e::use_tcg(cloud, "node-2")?;
     let file = cloud.dir().join("node-1/agent.toml");
     let original = std::fs::read_to_string(&file)?;
     let configure = |line: &str, shown: &str| {
