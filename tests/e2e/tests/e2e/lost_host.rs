@@ -78,7 +78,19 @@ fn leased_guests_of_a_stopped_agent_end_and_begin_again_on_another_host() -> any
     let agent = cloud.process("node-1")?;
     agent.pause()?;
     eventually("their fencers end them", Duration::from_secs(60), || {
-        let left = guests.iter().filter(|guest| alive(guest)).count();
+        let mut left = 0;
+        for guest in &guests {
+            // In this order, a delay between the two reads cannot fail the test.
+            let now = cloud.json(&["show", guest.name])?;
+            if alive(guest) {
+                assert_eq!(
+                    now["node_name"], guest.record["node_name"],
+                    "{} was replaced while it ran",
+                    guest.name
+                );
+                left += 1;
+            }
+        }
         anyhow::ensure!(left == 0, "{left} run on");
         Ok(())
     })?;
