@@ -8,7 +8,20 @@ use crate::tree::TextFile;
 /// This crate: its samples contain what it forbids.
 const OWN_FOLDER: &str = "tests/tidy/";
 /// How a reason for `#[ignore]` starts. `cargo xtask programs` decides by it when the test runs.
-const REASONS: &[&str] = &["suite ", "needs ", "helper: "];
+const REASONS: &[&str] = &["suite ", "helper: "];
+/// The requirements that `cargo xtask programs` detects. It skips a test with any other.
+const NEEDS: &[&str] = &[
+    "needs /dev/kvm",
+    "needs CAP_SYS_RESOURCE",
+    "needs micromamba",
+];
+/// The crates of its kinds `clouds` and `guests`.
+const WITH_CLUSTERS: &[&str] = &[
+    "tests/billing/",
+    "tests/cluster/",
+    "tests/e2e/",
+    "tests/releases/",
+];
 /// Test programs with one module per file. Cargo does not notice a file that is not declared.
 const PROGRAMS: &[&str] = &[
     "controller/billing/tests/rating/",
@@ -42,40 +55,61 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     }
     for (line, _) in (1..).zip(&code).filter(|(_, c)| c.contains("#[ignore")) {
         let reason = parts.literals.iter().find(|(at, _)| *at == line);
-        if !reason.is_some_and(|(_, reason)| REASONS.iter().any(|r| reason.starts_with(r))) {
+        if !reason.is_some_and(|(_, reason)| is_known(reason)) {
             let what = "`#[ignore]` without a known reason";
-            let advice = format!("give a reason that starts with one of {REASONS:?}");
+            let advice = format!("give one of {NEEDS:?}, or start with one of {REASONS:?}");
             findings.push(Finding::new(&file.path, line, "ignore", what, advice));
         }
     }
     findings
 }
 
-/// Finds the tests that name a suite which does not run them.
+fn is_known(reason: &str) -> bool {
+    NEEDS.contains(&reason) || REASONS.iter().any(|start| reason.starts_with(start))
+}
+
+/// Whether the suite runs the kind of tests that the file at `path` has.
+fn suite_runs(script: &str, name: &str, path: &str) -> bool {
+    let Some((_, rest)) = script.split_once(&format!("\nsuite_{name}() {{")) else {
+        return false;
+    };
+    let body = rest.split("\nsuite_").next().unwrap_or_default();
+    if path.starts_with("tests/stock/") {
+        return body.contains("on_stock_hosts") || body.contains("stock_tests");
+    }
+    let has_clusters = WITH_CLUSTERS.iter().any(|it| path.starts_with(it));
+    body.contains("own_tests") && (has_clusters || body.contains("kinds+=(unit)"))
+}
+
+fn suite_name(line: &str) -> Option<&str> {
+    line.strip_prefix("#[ignore = \"suite ")?.split('"').next()
+}
+
+/// Finds the tests whose suite does not run them, and tests on stock hosts that name no suite.
 pub fn without_suite(files: &[TextFile]) -> Vec<Finding> {
     let script = files.iter().find(|file| file.path == SUITES);
     let script = script.map_or("", |file| &file.text);
-    let runs_its_tests = |name: &str| {
-        let (_, rest) = script.split_once(&format!("\nsuite_{name}() {{"))?;
-        let body = rest.split("\nsuite_").next()?;
-        ["own_tests", "on_stock_hosts", "stock_tests"]
-            .iter()
-            .find(|it| body.contains(*it))
-    };
     let mut findings = Vec::new();
     for file in files
         .iter()
         .filter(|file| !file.path.starts_with(OWN_FOLDER))
     {
-        for (line, text) in (1..).zip(file.text.lines()) {
-            let name = text.trim().strip_prefix("#[ignore = \"suite ");
-            let name = name.map(|it| it.trim_end_matches("\"]"));
-            if let Some(name) = name.filter(|name| runs_its_tests(name).is_none()) {
-                let what =
-                    format!("the test is in neither the gate nor a suite: `{name}` runs none");
-                let advice = format!("name a suite of {SUITES}");
-                findings.push(Finding::new(&file.path, line, "suite", what, advice));
-            }
+        let needs_suite = file.path.starts_with("tests/stock/tests/");
+        let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
+        for (index, &text) in lines.iter().enumerate() {
+            let is_test = text == "#[test]" || text.starts_with("#[tokio::test");
+            let next = lines.get(index + 1).copied().and_then(suite_name);
+            let what = match suite_name(text) {
+                Some(name) if !suite_runs(script, name, &file.path) => {
+                    format!("the suite `{name}` runs no tests of this crate")
+                }
+                None if needs_suite && is_test && next.is_none() => {
+                    "a test on stock hosts names no suite on its next line".to_owned()
+                }
+                _ => continue,
+            };
+            let advice = format!("name a suite of {SUITES} that runs this kind of test");
+            findings.push(Finding::new(&file.path, index + 1, "suite", what, advice));
         }
     }
     findings
@@ -142,17 +176,35 @@ mod test {
         assert_eq!(rules("#[ignore]\n"), ["ignore"]);
         assert_eq!(rules("#[ignore = \"flaky\"]\n"), ["ignore"]);
         assert_eq!(rules("#[ignore = \"long: boots Debian\"]\n"), ["ignore"]);
+        assert_eq!(rules("#[ignore = \"needs a GPU\"]\n"), ["ignore"]);
+        assert_eq!(rules("#[ignore = \"needs /dev/kvm too\"]\n"), ["ignore"]);
         assert!(rules("#[ignore = \"suite debian\"]\n").is_empty());
         assert!(rules("#[ignore = \"needs /dev/kvm\"]\n").is_empty());
     }
 
+    fn lines_without_suite(path: &str, text: &str) -> Vec<usize> {
+        let script = "\nsuite_vms() { own_tests; }\nsuite_moves() { kinds+=(unit); own_tests; }\n\
+                      suite_kvm() { stock_tests; }\nsuite_stock() { on_stock_hosts; }\n\
+                      suite_mutants() { mutate; }\n";
+        let findings = without_suite(&[file(SUITES, script), file(path, text)]);
+        findings.iter().map(|finding| finding.line).collect()
+    }
+
     #[test]
-    fn a_suite_must_exist_and_run_its_tests() {
-        let script = "\nsuite_moves() { own_tests; }\nsuite_mutants() { mutate; }\n";
-        let tests = ["moves", "mutants", "move"].map(|it| format!("#[ignore = \"suite {it}\"]\n"));
-        let files = [file(SUITES, script), file("a.rs", &tests.concat())];
-        let lines = Vec::from_iter(without_suite(&files).into_iter().map(|it| it.line));
-        assert_eq!(lines, [2, 3]);
+    fn a_suite_must_exist_and_run_the_kind_of_its_tests() {
+        let names = ["vms", "moves", "kvm", "stock", "mutants", "move"];
+        let tests = names.map(|it| format!("#[ignore = \"suite {it}\"]\n"));
+        let lines = |path: &str| lines_without_suite(path, &tests.concat());
+        assert_eq!(lines("agent/src/a.rs"), [1, 3, 4, 5, 6]);
+        assert_eq!(lines("tests/e2e/tests/e2e/a.rs"), [3, 4, 5, 6]);
+        assert_eq!(lines("tests/stock/tests/a.rs"), [1, 2, 5, 6]);
+    }
+
+    #[test]
+    fn a_test_on_stock_hosts_must_name_a_suite() {
+        let text = "#[test]\nfn a() {}\n#[test]\n#[ignore = \"suite kvm\"]\nfn b() {}\n";
+        assert_eq!(lines_without_suite("tests/stock/tests/a.rs", text), [1]);
+        assert!(lines_without_suite("tests/stock/src/a.rs", text).is_empty());
     }
 
     #[test]
