@@ -1,12 +1,15 @@
 //! Behavior on a full disk: requests fail with a clear error and leave nothing behind, guests lose
 //! no data, and the same commands succeed once space is freed.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use nube_e2e::boot_snapshot::kept;
 use nube_e2e::{configure_agent, doctor};
-use nube_harness::{Cloud, Scratch, Size, eventually, guest_of, isolated, micro_image, shell};
+use nube_harness::{
+    Cloud, Scratch, Size, eventually, guest_of, isolated, micro_image, on_node, shell,
+};
 
 const MIB: u64 = 1 << 20;
 /// The space that controllers reserve for the Raft log.
@@ -98,6 +101,21 @@ fn await_pause(cloud: &Cloud, paused: bool) -> anyhow::Result<()> {
     })
 }
 
+/// Returns once the new agent's first report is committed.
+fn restart_agent(cloud: &Cloud) -> anyhow::Result<()> {
+    // In the node's own network namespace, so the port is free.
+    let address = "127.0.0.1:9100";
+    configure_agent(cloud, "node-1", "metrics_listen", Path::new(address))?;
+    let scrape = format!("curl -q -fsS --noproxy '*' --max-time 10 http://{address}/metrics");
+    eventually("its first report is committed", PATIENCE, || {
+        let page = on_node(cloud, "node-1", &scrape)?;
+        let name = "nube_agent_reports_acknowledged_total ";
+        let count = page.lines().find_map(|line| line.strip_prefix(name));
+        anyhow::ensure!(count.is_some_and(|count| count != "0"), "{page}");
+        Ok(())
+    })
+}
+
 #[test]
 fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Result<()> {
     isolated(|_| {
@@ -124,10 +142,9 @@ fn a_vm_on_a_full_disk_is_paused_not_billed_and_loses_nothing() -> anyhow::Resul
         let billed = billed_seconds(&cloud)?;
         let check = doctor::failure(&cloud, &[], "paused instances")?;
         assert_eq!(check["found"], "web");
-        cloud.process("node-1")?.kill()?;
-        cloud.start()?;
-        // Long enough for the new agent's first report, and for a meter to show.
-        std::thread::sleep(Duration::from_secs(4));
+        restart_agent(&cloud)?;
+        // Long enough for a running meter to show.
+        std::thread::sleep(Duration::from_secs(2));
         await_pause(&cloud, true)?;
         assert_eq!(billed_seconds(&cloud)?, billed);
         let events = cloud.ctl(&["events", "web"])?;
