@@ -33,6 +33,8 @@ const DAEMON: &str = "/usr/bin/qemu-storage-daemon";
 const START_MAX: Duration = Duration::from_secs(60);
 /// A daemon finishes its requests first, which takes forever while Ceph is down.
 const STOP_MAX: Duration = Duration::from_secs(5);
+/// The leader waits 10 seconds for a host's whole inventory.
+const LIST_MAX: Duration = Duration::from_secs(5);
 const LIMITS: Limits = Limits {
     memory_bytes: 1 << 30,
     vcpus: 4,
@@ -107,6 +109,14 @@ impl<'a> Ceph<'a> {
         Ok(self
             .serving(spec.id, export)?
             .is_some_and(|it| it.claimed == Some(spec.writer)))
+    }
+
+    /// The names of all images in the pool; none on a host without Ceph.
+    pub async fn images(self) -> io::Result<Vec<String>> {
+        match self.config {
+            Some(config) => timeout(LIST_MAX, Rbd(config).images()).await?,
+            None => Ok(Vec::new()),
+        }
     }
 
     pub fn has_daemon(self, id: VolumeId) -> bool {

@@ -76,6 +76,11 @@ fn held_instance(held: &Inventory, disk: Origin) -> Result<&HeldInstance, Status
 fn held_volume(held: &Inventory, disk: Origin) -> Result<&HeldVolume, Status> {
     let id = disk.to_string();
     let found = held.volumes.iter().find(|it| it.volume_id == id);
+    if found.is_none() && compare::ceph_images(held).any(|it| Origin::Volume(it.0) == disk) {
+        let rule = "a Ceph image cannot be adopted or discarded; keep or remove it as \
+                    docs/operations/backup-restore.md describes";
+        return Err(status::invalid("disk", rule));
+    }
     found.ok_or_else(|| absent(disk))
 }
 

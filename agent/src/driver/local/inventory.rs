@@ -1,4 +1,5 @@
 //! Lists the instances and local volumes on this host's disk, whatever the leader expects.
+//! Also lists the images in its Ceph pool.
 
 use std::io;
 
@@ -80,6 +81,15 @@ impl LocalDriver {
             }
             Ok(all)
         });
-        listing.await.map_err(fault(STEP))
+        let mut all: Inventory = listing.await.map_err(fault(STEP))?;
+        // Local disks can be adopted while Ceph is down.
+        match self.host.ceph().images().await {
+            Ok(images) => all.ceph_images = images,
+            Err(error) => {
+                tracing::warn!(%error, "cannot list the Ceph pool");
+                all.ceph_listing_failed = true;
+            }
+        }
+        Ok(all)
     }
 }

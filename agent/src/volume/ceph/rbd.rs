@@ -89,9 +89,13 @@ impl Rbd<'_> {
         }
     }
 
+    pub async fn images(self) -> io::Result<Vec<String>> {
+        self.read(&["ls"]).await
+    }
+
     /// The highest writer number among the volume's images.
     async fn writer(self, id: VolumeId) -> io::Result<Option<u64>> {
-        let (names, prefix): (Vec<String>, _) = (self.read(&["ls"]).await?, format!("{id}."));
+        let (names, prefix): (Vec<String>, _) = (self.images().await?, format!("{id}."));
         Ok(names
             .iter()
             .filter_map(|it| it.strip_prefix(&prefix)?.parse().ok())
@@ -183,7 +187,7 @@ impl Rbd<'_> {
     }
 
     pub async fn finish_removals(self, id: VolumeId) -> io::Result<()> {
-        let (names, prefix): (Vec<String>, _) = (self.read(&["ls"]).await?, format!("{id}."));
+        let (names, prefix): (Vec<String>, _) = (self.images().await?, format!("{id}."));
         for image in names.iter().filter(|it| it.starts_with(&prefix)) {
             // 0.2.0 removed an image under its last writer's name.
             let is_begun = image.ends_with(REMOVED)

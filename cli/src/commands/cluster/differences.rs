@@ -61,6 +61,15 @@ fn advice(it: &Difference) -> (String, Vec<String>) {
         format!("cluster discard {node} {id}"),
     );
     match it.kind() {
+        // An unknown local volume has no name.
+        DifferenceKind::Unknown if is_volume && !it.name.is_empty() => {
+            let found = format!(
+                "Ceph image `{}` is unknown and not billed; keep or remove it as \
+                 docs/operations/backup-restore.md describes",
+                it.name
+            );
+            (found, Vec::new())
+        }
         DifferenceKind::Unknown => {
             let project = if is_volume { " --project PROJECT" } else { "" };
             let found = format!("{what} is unknown; adopt or discard it");
@@ -78,7 +87,8 @@ fn advice(it: &Difference) -> (String, Vec<String>) {
             (format!("{what} is gone"), vec![delete])
         }
         DifferenceKind::SilentHost | DifferenceKind::Unspecified => {
-            let found = "no answer; start or join it first, because it may have what is gone";
+            let found = "no answer from it or its Ceph pool; start or join it first, because it \
+                         may have what is gone";
             (found.to_owned(), vec!["cluster differences".to_owned()])
         }
     }

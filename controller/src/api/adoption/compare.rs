@@ -88,6 +88,35 @@ fn volumes(inventory: &Inventory) -> impl Iterator<Item = VolumeId> {
     all.filter_map(|it| it.volume_id.parse().ok())
 }
 
+/// Nube's images are named `VOLUME.WRITER`.
+pub fn ceph_images(inventory: &Inventory) -> impl Iterator<Item = (VolumeId, &str)> {
+    let names = inventory.ceph_images.iter().map(String::as_str);
+    names.filter_map(|name| Some((name.split_once('.')?.0.parse().ok()?, name)))
+}
+
+/// All hosts share the pool, so an image is reported only for the first that lists it.
+fn of_ceph(state: &State, held: &Held) -> Vec<Difference> {
+    let deleted = state.remnants.iter().filter(|it| it.destroy);
+    let mut skipped: BTreeSet<VolumeId> = deleted.map(|it| it.volume).collect();
+    let mut found = Vec::new();
+    for (&node, inventory) in held {
+        let Some(inventory) = inventory else {
+            continue;
+        };
+        if inventory.ceph_listing_failed {
+            let (kind, disk) = (DifferenceKind::SilentHost, None);
+            found.push(Difference { kind, node, disk });
+        }
+        for (id, _) in ceph_images(inventory) {
+            if state.volumes.get(&id).is_none() && skipped.insert(id) {
+                let (kind, disk) = (DifferenceKind::Unknown, Some(Origin::Volume(id)));
+                found.push(Difference { kind, node, disk });
+            }
+        }
+    }
+    found
+}
+
 pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
     let answered = || {
         held.iter()
@@ -110,7 +139,7 @@ pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
         node: *node,
         disk: None,
     });
-    let mut found: BTreeSet<Difference> = silent.collect();
+    let mut found: BTreeSet<Difference> = silent.chain(of_ceph(state, held)).collect();
     for (node, inventory) in answered() {
         let instances = instances(inventory)
             .map(|(id, it)| (Origin::Instance(id), of_instance(state, (node, id), it)));
@@ -143,8 +172,13 @@ impl Difference {
             let name = facts::cut(&it.hostname, REASON_BYTES_MAX);
             Some((name, network.map(|it| it.project)))
         };
+        let image = || {
+            let mut all = ceph_images(held.get(&self.node)?.as_ref()?);
+            let (_, name) = all.find(|(id, _)| self.disk == Some(Origin::Volume(*id)))?;
+            Some((facts::cut(name, REASON_BYTES_MAX), None))
+        };
         let known = known.map(|(name, project)| (name.to_string(), Some(project)));
-        let (name, project) = known.or_else(reported).unwrap_or_default();
+        let (name, project) = known.or_else(reported).or_else(image).unwrap_or_default();
         let host = state.nodes.get(&self.node);
         v1::Difference {
             kind: self.kind.into(),
@@ -155,5 +189,39 @@ impl Difference {
                 .map(|it| account::project_name(state, it))
                 .unwrap_or_default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn an_unknown_ceph_image_is_reported_once_and_so_is_a_silent_pool() {
+        let image = format!("{}.17", VolumeId(7));
+        let host = |node, name: Option<&str>| {
+            let inventory = Inventory {
+                ceph_images: name.into_iter().map(str::to_owned).collect(),
+                ceph_listing_failed: name.is_none(),
+                ..Inventory::default()
+            };
+            (NodeId(node), Some(inventory))
+        };
+        let held = Held::from([
+            host(1, None),
+            host(2, Some(image.as_str())),
+            host(3, Some(image.as_str())),
+            host(4, Some("other.1")),
+        ]);
+        let state = State::default();
+        let all = differences(&state, &held).into_iter();
+        let found: Vec<_> = all
+            .map(|it| (it.kind, it.node, it.describe(&state, &held).name))
+            .collect();
+        let wanted = [
+            (DifferenceKind::SilentHost, NodeId(1), String::new()),
+            (DifferenceKind::Unknown, NodeId(2), image),
+        ];
+        assert_eq!(found, wanted);
     }
 }

@@ -2,6 +2,7 @@
 
 mod database;
 mod outage;
+mod restore;
 
 use std::path::Path;
 use std::process::Command;
