@@ -21,6 +21,7 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     if is_just_restored {
         instance::update::postpone_expiries(state);
         invoice::numbering::review_restore(state);
+        crate::volume::host::review_restore(state);
     }
     if let Some(request) = &envelope.request
         && let Some(known) = request::recall(state, request)

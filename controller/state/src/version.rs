@@ -206,6 +206,9 @@ pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<
     {
         cluster.version = Some(command.version);
         crate::usage::meter_storage(state);
+        if command.version == TOOLS {
+            crate::volume::host::review_restore(state);
+        }
     }
     Ok(Outcome::Done)
 }

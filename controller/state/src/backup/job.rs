@@ -271,7 +271,13 @@ fn plan(
     let disk = disk(state, project, origin)?;
     let refuse = |why: String| Err(Refusal::conflict(origin.kind(), disk.name, why));
     if disk.content.is_none() {
-        return refuse("has no data yet; attach it first".to_owned());
+        let why = match state.cluster.and_then(|it| it.restored_at) {
+            Some(_) if crate::version::of(state) >= crate::version::TOOLS => {
+                "has no data yet, or got it after the cluster's backup; attach it first"
+            }
+            _ => "has no data yet; attach it first",
+        };
+        return refuse(why.to_owned());
     }
     let own = || operation::running(state).filter(|it| it.project == project);
     if let Some(other) = own().find(|it| it.subject == origin && it.as_backup().is_some()) {

@@ -13,7 +13,7 @@ use crate::node::bounded;
 use crate::operation::moves::{self, MoveResult};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
-use crate::{usage, volume};
+use crate::{usage, version, volume};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReportStorage {
@@ -121,6 +121,20 @@ fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
 fn is_reachable(state: &State, node: Option<NodeId>) -> bool {
     let node = node.and_then(|node| state.nodes.get(&node));
     node.is_some_and(|it| it.reachable && !it.trust.gone)
+}
+
+/// A Ceph volume may have been attached since the cluster's backup, so none counts as unused.
+pub(crate) fn review_restore(state: &mut State) {
+    let is_restored = state.cluster.is_some_and(|it| it.restored_at.is_some());
+    if !is_restored || version::of(state) < version::TOOLS {
+        return;
+    }
+    let all = state.volumes.iter();
+    let unused = all.filter(|it| it.backend == Backend::Ceph && it.writer == 0);
+    for mut volume in unused.cloned().collect::<Vec<_>>() {
+        volume.writer = 1;
+        volume::store(state, volume);
+    }
 }
 
 /// A host that can open Ceph images now.

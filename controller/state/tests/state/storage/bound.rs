@@ -156,6 +156,25 @@ fn the_delete_of_a_bound_volume_waits_for_its_backup() {
 }
 
 #[test]
+fn a_restored_ceph_volume_is_not_backed_up_as_blank() {
+    for version in [1, 2] {
+        let mut cluster = TestCluster::with_nodes(&[]);
+        cluster.all([
+            raise_version(version),
+            storage::host(SOURCE),
+            storage::create(VOLUME, 64),
+        ]);
+        let mut volume = cluster.state.volumes.get(&VOLUME).expect("created").clone();
+        volume.backend = nube_state::volume::Backend::Ceph;
+        cluster.state.volumes.put(volume);
+        let known = cluster.state.cluster.as_mut().expect("initialised");
+        known.restored_at = Some(cluster.state.index);
+        cluster.done(raise_version(2));
+        cluster.conflicts(storage::start_backup(1), "attach it first");
+    }
+}
+
+#[test]
 fn from_version_2_an_unused_volume_is_backed_up_without_a_host() {
     let mut cluster = TestCluster::with_nodes(&[]);
     cluster.all([
