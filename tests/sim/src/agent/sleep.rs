@@ -26,6 +26,10 @@ impl Sleepers {
         self.journals.get(&id).is_some_and(|it| it.last.is_asleep)
     }
 
+    pub fn shuts_down(&self, id: InstanceId) -> bool {
+        self.shutting_down.contains(&id)
+    }
+
     pub fn is_acknowledged(&self, id: InstanceId) -> bool {
         let journal = self.journals.get(&id);
         journal.is_none_or(|it| it.message(id).entries.is_empty())

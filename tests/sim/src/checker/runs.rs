@@ -98,8 +98,12 @@ impl World {
                     && boot.0 == run
                     && boot.1 < instance.generation
             };
+            // In a reboot into another type, the grace period begins at the power button. It ends
+            // before the host's if cluster time is catching up.
+            let is_retyped =
+                instance.state == InstanceState::Pending && known.host.sleepers.shuts_down(id);
             let (wanted_at, boot) = match last {
-                Some(last) if !is_wanted || is_replaced(last) => {
+                Some(last) if !is_wanted || is_retyped || is_replaced(last) => {
                     (last.wanted_at, last.boot.clone())
                 }
                 // A shutdown that began under other rules stays free, even if a start follows.
