@@ -124,6 +124,8 @@ impl TestCluster {
         let index = self.state.index + 1;
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
         assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+        // As a replica does. Otherwise each preview would copy all earlier changes.
+        self.state.take_changes();
     }
 
     #[track_caller]

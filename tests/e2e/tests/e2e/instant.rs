@@ -25,8 +25,8 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
     echo random=$(head -c 32 /dev/urandom | sha256sum)";
 const FIELDS: usize = 15;
 const KEPT_WITHIN: Duration = Duration::from_secs(180);
-/// The load of earlier tests takes minutes to leave the average.
-const IDLE_WITHIN: Duration = Duration::from_secs(900);
+/// The load of earlier tests takes minutes to leave the average. The runner allows ten.
+const IDLE_WITHIN: Duration = Duration::from_secs(540);
 
 fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let facts = facts(cloud, name, WHO)?;
@@ -127,7 +127,8 @@ fn the_first_vm_on_an_idle_host_resumes() -> anyhow::Result<()> {
         controllers: 1,
         nodes: 1,
     })?;
-    kept(&cloud, IDLE_WITHIN)?;
+    let made = kept(&cloud, IDLE_WITHIN);
+    made.map_err(|error| error.context("this test needs an otherwise idle machine"))?;
     cloud.launch("first")?;
     assert_eq!(stage(&cloud, "first")?, "INSTANCE_STAGE_CONTINUED");
     assert_eq!(cloud.ssh("first", &["hostname"])?, "first");
