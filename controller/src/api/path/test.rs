@@ -216,7 +216,7 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
 }
 
 #[test]
-fn every_target_of_a_load_balancer_is_judged() {
+fn every_target_of_a_load_balancer_is_checked() {
     // Each target in turn is the one on the other host.
     for client in [1, 2] {
         let (mut cluster, web, db) = pair();

@@ -325,7 +325,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Judges the way to every possible target with `reach`, and shows that to the first that is
+    /// Checks the way to every possible target with `reach`, and shows that to the first that is
     /// blocked, or else to the first. Load balancer traffic bypasses a target's ingress rules.
     fn balancer(
         &mut self,
