@@ -117,6 +117,31 @@ fn of_ceph(state: &State, held: &Held) -> Vec<Difference> {
     found
 }
 
+/// Ceph volumes whose image is gone. They are reported for the first host that listed the pool.
+fn missing_from_ceph(state: &State, held: &Held) -> Vec<Difference> {
+    // A host without Ceph answers as one with an empty pool does.
+    let lister = held.iter().find(|&(node, inventory)| {
+        let has_ceph = state
+            .nodes
+            .get(node)
+            .is_some_and(|it| Backend::Ceph.is_on(it));
+        has_ceph && inventory.as_ref().is_some_and(|it| !it.ceph_listing_failed)
+    });
+    let Some((&node, _)) = lister else {
+        return Vec::new();
+    };
+    let images = held.values().flatten().flat_map(ceph_images);
+    let listed: BTreeSet<VolumeId> = images.map(|(id, _)| id).collect();
+    let all = state.volumes.iter();
+    all.filter(|it| it.backend == Backend::Ceph && it.is_filled && !listed.contains(&it.id))
+        .map(|it| Difference {
+            kind: DifferenceKind::Missing,
+            node,
+            disk: Some(Origin::Volume(it.id)),
+        })
+        .collect()
+}
+
 pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
     let answered = || {
         held.iter()
@@ -140,6 +165,7 @@ pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
         disk: None,
     });
     let mut found: BTreeSet<Difference> = silent.chain(of_ceph(state, held)).collect();
+    found.extend(missing_from_ceph(state, held));
     for (node, inventory) in answered() {
         let instances = instances(inventory)
             .map(|(id, it)| (Origin::Instance(id), of_instance(state, (node, id), it)));
@@ -194,7 +220,54 @@ impl Difference {
 
 #[cfg(test)]
 mod test {
+    use nube_state::Command;
+    use nube_state::command::CreateVolume;
+    use nube_types::Mib;
+    use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
+
     use super::*;
+    use crate::fixture::{self, ClusterFixture, PROJECT};
+
+    #[test]
+    fn a_ceph_volume_is_gone_only_if_it_had_an_image_and_the_pool_was_listed() {
+        let (mut cluster, node, id) = (ClusterFixture::new(), NodeId(3), VolumeId(7));
+        let mut host = fixture::facts(node);
+        host.drivers.push(Backend::Ceph.driver().to_owned());
+        cluster.done(Command::RegisterNode(host));
+        cluster.done(Command::CreateVolume(CreateVolume {
+            id,
+            project: PROJECT,
+            name: fixture::name("data"),
+            size: Some(Mib(32)),
+            backend: Backend::Ceph,
+            image: None,
+            backup: None,
+            data_only: false,
+            iops: VOLUME_IOPS,
+            mib_per_s: VOLUME_MIB_PER_S,
+        }));
+        let pool = |ceph_images: Vec<String>, ceph_listing_failed: bool| Inventory {
+            ceph_images,
+            ceph_listing_failed,
+            ..Inventory::default()
+        };
+        let found = |state: &State, answer: Option<Inventory>| -> Vec<_> {
+            let without_ceph = (NodeId(1), Some(Inventory::default()));
+            let held = Held::from([without_ceph, (node, answer)]);
+            let all = differences(state, &held).into_iter();
+            all.map(|it| (it.kind, it.node, it.disk)).collect()
+        };
+        let mut state = cluster.state;
+        assert!(found(&state, Some(pool(vec![], false))).is_empty());
+
+        assert!(state.volumes.update(&id, |it| it.is_filled = true));
+        let gone = [(DifferenceKind::Missing, node, Some(Origin::Volume(id)))];
+        assert_eq!(found(&state, Some(pool(vec![], false))), gone);
+        assert!(found(&state, Some(pool(vec![format!("{id}.9")], false))).is_empty());
+        let silent = [(DifferenceKind::SilentHost, node, None)];
+        assert_eq!(found(&state, Some(pool(vec![], true))), silent);
+        assert_eq!(found(&state, None), silent);
+    }
 
     #[test]
     fn an_unknown_ceph_image_is_reported_once_and_so_is_a_silent_pool() {
