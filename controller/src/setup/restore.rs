@@ -173,6 +173,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         billing_note: billing_note(&state),
     };
     println!("{}", serde_json::to_string(&restored)?);
+    eprintln!(
+        "next: start the controllers, join the hosts, and run `cloudctl cluster differences` to \
+         find what has changed on them since the backup"
+    );
     Ok(())
 }
 

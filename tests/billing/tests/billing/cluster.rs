@@ -40,7 +40,10 @@ impl Cluster {
         restore.args(["--controllers", &CONTROLLERS.to_string(), "--nodes", "0"]);
         restore.args(["--memory-mib-per-node", "1024", "--vcpus-per-node", "1"]);
         restore.args(["--underlay", "127.0.0.1", "--dir"]);
-        nube_harness::run(restore.arg(&cluster.dir))?.ok()?;
+        let restored = nube_harness::run(restore.arg(&cluster.dir))?;
+        let names_next_step = restored.err.contains("cloudctl cluster differences");
+        restored.ok()?;
+        anyhow::ensure!(names_next_step, "the restore does not name the next step");
         cluster.start()?;
         nube_harness::eventually("cluster time has caught up", crate::PATIENCE, || {
             let status = cluster.json(&["cluster", "status"])?;
