@@ -388,3 +388,17 @@ fn kvm_group() -> io::Result<Option<u32>> {
         )),
     }
 }
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_open_files_follows_the_vm() {
+        let mut spec = crate::reconciler::plan::test::spec(InstanceId(1), 1);
+        assert!(open_files(&spec) < 100);
+        spec.vcpus = 96;
+        // The vCPUs, and two events for each of their queues on six disks.
+        assert!(open_files(&spec) >= 96 + 2 * 96 * 6);
+    }
+}
