@@ -23,6 +23,8 @@ struct Log {
     cut_after: usize,
     /// Whether streams repeat the last message and then send nothing more.
     odd: bool,
+    /// Bytes that are added to each change.
+    padding: usize,
     asked: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -33,6 +35,7 @@ impl Log {
             compacted: 0,
             cut_after: usize::MAX,
             odd: false,
+            padding: 0,
             asked: Arc::default(),
         }
     }
@@ -43,7 +46,7 @@ impl Log {
 
     fn messages(&self, after: u64) -> Vec<WatchResponse> {
         let change = |id: u64| Change {
-            kind: "instance".into(),
+            kind: "instance".to_owned() + " ".repeat(self.padding).as_str(),
             id: format!("i-{id}"),
             ..Change::default()
         };
@@ -156,6 +159,16 @@ async fn a_watcher_that_is_cut_off_again_and_again_misses_and_repeats_nothing() 
     let mut changes = hasty(&client, 2);
     assert_eq!(ids(&mut changes, 102).await, numbered(3..=102));
     assert_eq!(log.asked().len(), 50, "{:?}", log.asked());
+}
+
+#[tokio::test]
+async fn a_revision_over_4_mib_is_delivered() {
+    let log = Log {
+        padding: 5 << 20,
+        ..Log::new(3)
+    };
+    let client = of(&[log]).await;
+    assert_eq!(ids(&mut hasty(&client, 2), 3).await, numbered(3..=3));
 }
 
 #[tokio::test]
