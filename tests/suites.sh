@@ -29,6 +29,8 @@ suite_clients() {
     tests/ec2-tools --all
     tests/billing/tools
     tests/billing/tools --focus
+    # The validator says so too, but its output is shown only on failure.
+    [ -n "${NUBE_PEPPOL_RULES:-}" ] || echo "Peppol's rules skipped: no NUBE_PEPPOL_RULES"
     own_tests
 }
 suite_customers() {

@@ -128,6 +128,8 @@ def main(paths: list[str]) -> int:
         )
         if rules := os.environ.get("NUBE_PEPPOL_RULES"):
             peppol = xslt.compile_stylesheet(stylesheet_text=compiled(rules))
+        else:
+            print("Peppol's rules skipped: no NUBE_PEPPOL_RULES", file=sys.stderr)
         for path in paths:
             try:
                 found = list(problems(Path(path), standard, peppol))
