@@ -26,7 +26,7 @@ from model_shapes import (
     nested,
     values_at,
 )
-from model_world import NEVER_SENT, RESOURCES, World, parse
+from model_world import INSTANCE, NEVER_SENT, RESOURCES, RUN, World, parse, reaches
 from tenant import operator, until
 
 # The cases run in a copy of their directory.
@@ -230,6 +230,52 @@ for each in actions():
     setattr(
         Action, f"test_{each.replace(':', '_')}", lambda self, it=each: self.check(it)
     )
+
+
+class PublicIpv6(unittest.TestCase):
+    def setUp(self) -> None:
+        self.world = World()
+        self.world.ask(
+            "ModifySubnetAttribute SubnetId=@subnet AssignIpv6AddressOnCreation.Value=true"
+        )
+
+    def addresses(self, instance: str) -> tuple[str | None, list[str]]:
+        """The primary one, and those of the interface."""
+        found = self.world.ask(f"DescribeInstances InstanceIds={instance}", INSTANCE)
+        listed = values_at(found, "NetworkInterfaces.Ipv6Addresses.Ipv6Address")
+        return found.get("Ipv6Address"), listed
+
+    def launch(self, option: str = "") -> tuple[str | None, list[str]]:
+        request = f"RunInstances {RUN} SubnetId=@subnet {option}"
+        instance = self.world.ask(request, "Instances[0].InstanceId")
+        # A prefix in use cannot be removed.
+        self.addCleanup(self.terminate, instance)
+        return self.addresses(instance)
+
+    def terminate(self, instance: str) -> None:
+        self.world.ask(f"TerminateInstances InstanceIds={instance}")
+        until(lambda: self.world.ask(*reaches("terminated", instance)), "termination")
+
+    def test_an_instance_shows_what_its_launch_asked_for(self) -> None:
+        primary, listed = self.launch()
+        self.assertRegex(str(primary), "^2001:db8:")
+        self.assertEqual(listed, [primary])
+        primary, listed = self.launch("EnablePrimaryIpv6=false")
+        self.assertEqual((primary, len(listed)), (None, 1))
+        self.assertEqual(self.launch("Ipv6AddressCount=0"), (None, []))
+
+    def test_a_member_follows_its_template(self) -> None:
+        self.world.ask(
+            """CreateLaunchTemplateVersion LaunchTemplateId=@template SourceVersion=1
+            LaunchTemplateData.NetworkInterfaces.Ipv6AddressCount=0"""
+        )
+        self.world.known["fleet"] = "web"
+        self.world.ask(
+            """autoscaling:CreateAutoScalingGroup AutoScalingGroupName=@fleet
+            MinSize=0 MaxSize=1 VPCZoneIdentifier=@subnet
+            LaunchTemplate.LaunchTemplateId=@template LaunchTemplate.Version=2"""
+        )
+        self.assertEqual(self.addresses("@member"), (None, []))
 
 
 class Summary(unittest.TestCase):

@@ -44,7 +44,6 @@ fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
         ("volumes", !it.volumes.is_empty()),
         ("ip", !it.ip.is_empty()),
         ("expose", !it.expose.is_empty()),
-        ("without_public_ipv6", it.without_public_ipv6),
         ("node", !it.node.is_empty()),
         ("if_revision", it.if_revision != 0),
         ("delete_protection", it.delete_protection),
@@ -140,6 +139,8 @@ fn template(
         root_disk_labels: field::labels("template.root_disk_labels", &asked.root_disk_labels)?,
         port_labels: field::labels("template.port_labels", &asked.port_labels)?,
         places,
+        // `options` drops it without a prefix, but the operator may add one later.
+        without_public_ipv6: asked.without_public_ipv6,
     };
     Ok(Template {
         instance_type: each.instance_type,

@@ -75,6 +75,8 @@ pub struct Extras {
     pub places: Vec<(Option<String>, Option<SubnetId>)>,
     #[n(6)]
     pub sleep_policy: Option<nube_types::sleep::Policy>,
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub without_public_ipv6: bool,
 }
 
 impl Extras {

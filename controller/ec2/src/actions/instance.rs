@@ -337,7 +337,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         vpcId: VPC.of(&instance.network_id),
         subnetId: &instance.subnet_id,
         privateIpAddress: &instance.private_ip,
-        ipv6Address: instance.public_ipv6.then_some(&instance.ipv6),
+        ipv6Address: option::has_primary_ipv6(instance).then_some(&instance.ipv6),
         privateDnsName: interface::dns_name(instance),
         ipAddress: some(&instance.elastic_address),
         sourceDestCheck: true,

@@ -18,8 +18,6 @@ use crate::zones::{self, Zones};
 /// The values of EC2's options that describe every instance here.
 const FIXED: &[(&str, &str)] = &[
     ("DisableApiStop", "false"),
-    ("EnablePrimaryIpv6", "false"),
-    ("Ipv6AddressCount", "0"),
     ("Placement.Tenancy", "default"),
     ("EnclaveOptions.Enabled", "false"),
     ("MaintenanceOptions.AutoRecovery", "default"),
@@ -49,12 +47,13 @@ fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()>
             ("NetworkCardIndex", "0"),
             ("DeleteOnTermination", "true"),
             ("InterfaceType", "interface"),
-            ("Ipv6AddressCount", "0"),
         ])?;
         request.public_address = interface.flag("AssociatePublicIpAddress")?;
         description = interface.line("Description")?;
     }
     for params in interfaces.iter().chain([params]) {
+        params.only(&[("Ipv6AddressCount", "0")])?;
+        request.without_public_ipv6 |= params.text("Ipv6AddressCount").is_some();
         if let Some(subnet) = params.optional_id("SubnetId", &SUBNET)? {
             request.subnet = subnet;
         }
@@ -280,4 +279,42 @@ pub async fn run(call: &Call<'_>) -> Result<Xml> {
     Ok(instance::reservations(shown.collect())
         .pop()
         .unwrap_or(Xml::Absent))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    fn parsed(query: &str) -> Result<LaunchInstancesRequest> {
+        read(&Form::parse(query.as_bytes(), b"")?)
+    }
+
+    #[test]
+    fn a_count_of_zero_declines_the_public_ipv6_address() {
+        for (query, expected) in [
+            ("", Some(false)),
+            ("Ipv6AddressCount=", Some(false)),
+            ("Ipv6AddressCount=0", Some(true)),
+            ("Ipv6AddressCount=1", None),
+            ("NetworkInterface.1.Ipv6AddressCount=0", Some(true)),
+            ("NetworkInterface.1.Ipv6AddressCount=1", None),
+            ("EnablePrimaryIpv6=false", Some(false)),
+            ("EnablePrimaryIpv6=true", None),
+        ] {
+            let declines = parsed(query).ok().map(|it| it.without_public_ipv6);
+            assert_eq!(declines, expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn a_public_ipv6_address_is_primary_unless_the_launch_declined_that() {
+        for (query, expected) in [("", true), ("EnablePrimaryIpv6=False", false)] {
+            let launched = v1::Instance {
+                labels: parsed(query).expect("a request").labels,
+                public_ipv6: true,
+                ..Default::default()
+            };
+            assert_eq!(option::has_primary_ipv6(&launched), expected, "{query}");
+        }
+    }
 }

@@ -24,6 +24,7 @@ const MONITORED: &str = "aws:monitoring";
 const HIBERNATES: &str = "aws:hibernation";
 const CREDIT: &str = "aws:cpu-credits";
 const PREFERENCE: &str = "aws:capacity-reservation";
+const PRIMARY_IPV6: &str = "aws:primary-ipv6";
 
 fn credit<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
     params.either("CpuCredits", "standard", "unlimited")?;
@@ -36,8 +37,18 @@ fn preference<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
     Ok(params.text(name))
 }
 
+fn primary_ipv6(params: &Params<'_>) -> Result<Option<&'static str>> {
+    params.only(&[("EnablePrimaryIpv6", "false")])?;
+    Ok(params.text("EnablePrimaryIpv6").map(|_| "false"))
+}
+
+/// In EC2, an instance's own `Ipv6Address` is its primary one.
+pub fn has_primary_ipv6(it: &v1::Instance) -> bool {
+    it.public_ipv6 && tags::parsed(&it.labels, PRIMARY_IPV6) != Some(false)
+}
+
 /// The attributes of a launch.
-pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>); 5]> {
+pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>); 6]> {
     let flag = |name| params.is_true(name).map(|it| it.then_some("true"));
     Ok([
         (OPTIMIZED, flag("EbsOptimized")?),
@@ -45,6 +56,7 @@ pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>);
         (HIBERNATES, flag("HibernationOptions.Configured")?),
         (CREDIT, credit(&params.below("CreditSpecification"))?),
         (PREFERENCE, preference(params)?),
+        (PRIMARY_IPV6, primary_ipv6(params)?),
     ])
 }
 

@@ -72,6 +72,7 @@ pub(super) fn launch_of(
             disk: template.disk,
             behavior: extras.behavior,
             public_address: extras.public_address,
+            without_public_ipv6: extras.without_public_ipv6,
             ..LaunchOptions::default()
         }),
         expose: None,

@@ -109,6 +109,7 @@ fn extended() -> Vec<Command> {
         port_labels: routes::team(),
         places: vec![(Some("a".to_owned()), Some(SubnetId(NETWORK.0)))],
         sleep_policy: None,
+        without_public_ipv6: false,
     };
     vec![
         launch(|it| it.new_volumes = Some(vec![storage::new_volume(false)])),

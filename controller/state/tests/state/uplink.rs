@@ -3,6 +3,7 @@
 use nube_billing::EXPOSED_PORT;
 use nube_state::command::{ApplyPrices, PowerAction};
 use nube_state::exposed_port::{ExposePort, Service};
+use nube_state::scaling_group::Extras;
 use nube_state::uplink::external::Lan;
 use nube_state::uplink::port_range::Ports;
 use nube_state::uplink::{Change, Links, Survey};
@@ -11,7 +12,7 @@ use nube_types::net::PublicPrefix;
 use nube_types::{ExposedPortId, InstanceId, NetworkId, NodeId, ProjectId};
 
 use crate::fixture::networks::range;
-use crate::fixture::{self, NETWORK, OTHER, PROJECT, TestCluster, name};
+use crate::fixture::{self, NETWORK, OTHER, PROJECT, TestCluster, groups, name};
 
 const EDGE: NodeId = NodeId(1);
 const HOST: NodeId = NodeId(2);
@@ -227,4 +228,21 @@ fn a_price_book_without_exposed_ports_keeps_their_price() {
         cluster.state.prices.versions[1].entries[EXPOSED_PORT],
         price
     );
+}
+
+#[test]
+fn a_scaling_group_can_decline_public_ipv6() {
+    for without_public_ipv6 in [false, true] {
+        let (mut cluster, mut template) = (cluster(), groups::template());
+        template.extras = Some(Box::new(Extras {
+            without_public_ipv6,
+            ..Extras::default()
+        }));
+        let first = subnet::first_id(NETWORK);
+        cluster.done(Command::SetSubnetPublicIpv6(PROJECT, first, true));
+        cluster.done(groups::create(1, |it| it.template = template.clone()));
+        cluster.done(groups::step(&template, &[(5, HOST.0)], false));
+        let member = cluster.instance(InstanceId(5));
+        assert_eq!(member.public_ipv6.is_none(), without_public_ipv6);
+    }
 }
