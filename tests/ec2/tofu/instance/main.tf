@@ -1,4 +1,4 @@
-# An instance with every option that Nube accepts, and one from a launch template.
+# An instance with many of the options that Nube accepts, and one from a launch template.
 
 variable "changed" { type = bool }
 
