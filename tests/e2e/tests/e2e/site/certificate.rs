@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -16,16 +17,19 @@ const NAME: &str = "cloud.nube.test";
 /// A renewal is due after two thirds of it.
 const VALID_SECONDS: u32 = 60;
 
-/// Starts a cluster that trusts the certificate of Pebble's own API.
-fn trusting_cloud() -> Result<Cloud> {
-    let cloud = Cloud::empty(SIZE)?;
+/// Writes a self-signed certificate for loopback as `NAME.pem`, and its key as `NAME.key`.
+pub fn self_signed(cloud: &Cloud, name: &str) -> Result<PathBuf> {
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-    let trusted = cloud.scratch().join("pebble.pem");
-    fs::write(&trusted, own.cert.pem())?;
-    fs::write(
-        trusted.with_extension("key"),
-        own.signing_key.serialize_pem(),
-    )?;
+    let path = cloud.scratch().join(format!("{name}.pem"));
+    fs::write(&path, own.cert.pem())?;
+    fs::write(path.with_extension("key"), own.signing_key.serialize_pem())?;
+    Ok(path)
+}
+
+/// Starts a cluster that trusts `trusted.pem` in its scratch directory.
+pub fn trusting_cloud() -> Result<Cloud> {
+    let cloud = Cloud::empty(SIZE)?;
+    let trusted = self_signed(&cloud, "trusted")?;
     let mut up = cloud.command(&["up", "--controllers", "3", "--nodes", "1"])?;
     up.args(["--base-port", &cloud.base_port().to_string()]);
     run(up
@@ -48,8 +52,8 @@ fn authority(cloud: &Cloud, port: u16, challenged: u16) -> Result<[Running; 2]> 
     let config = json!({ "pebble": {
         "listenAddress": at(port),
         "managementListenAddress": management,
-        "certificate": "pebble.pem",
-        "privateKey": "pebble.key",
+        "certificate": "trusted.pem",
+        "privateKey": "trusted.key",
         "tlsPort": challenged,
         "certificateValidityPeriod": VALID_SECONDS,
     }});
@@ -61,7 +65,7 @@ fn authority(cloud: &Cloud, port: u16, challenged: u16) -> Result<[Running; 2]> 
     let pebble = Running::listening(pebble.current_dir(dir), port)?;
     let url = format!("https://{management}/roots/0");
     let root = cloud.until("Pebble has a root", || {
-        run(curl(&dir.join("pebble.pem")).args(["--fail", &url]))?.ok()
+        run(curl(&dir.join("trusted.pem")).args(["--fail", &url]))?.ok()
     })?;
     fs::write(dir.join("root.pem"), root)?;
     Ok([pebble, names])

@@ -4,10 +4,19 @@ use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
 use nube_harness::{Cloud, Cloudctl, run};
 
-use super::mailbox::Mailbox;
+use super::certificate::{self_signed, trusting_cloud};
+use super::mailbox::{Mailbox, PASSWORD};
 use super::{SIZE, curl, kill_leader};
 
 const INVITED: &str = "ada@example.com";
+
+fn until_none_waits(cloud: &Cloud) -> Result<()> {
+    cloud.until("no mail waits", || {
+        let listed = cloud.json(&["mail", "list"])?;
+        ensure!(listed["mail"][0].is_null(), "{listed}");
+        Ok(())
+    })
+}
 
 #[test]
 #[ignore = "suite customers"]
@@ -37,11 +46,7 @@ fn an_invitation_outlives_an_outage_and_the_leader() -> Result<()> {
     mailbox.listen()?;
     let letter = mailbox.wait(INVITED, "invitation to Wölkchen")?;
     ensure!(letter.pdf.is_empty(), "an invitation has an attachment");
-    cloud.until("no mail waits", || {
-        let listed = cloud.json(&["mail", "list"])?;
-        ensure!(listed["mail"][0].is_null(), "{listed}");
-        Ok(())
-    })?;
+    until_none_waits(&cloud)?;
 
     cloud.start()?;
     let link = letter.body.lines().find(|it| it.starts_with(&url));
@@ -51,4 +56,46 @@ fn an_invitation_outlives_an_outage_and_the_leader() -> Result<()> {
         ensure!(page.contains(INVITED), "{page}");
         Ok(())
     })
+}
+
+/// Each change of the server retries the mail that has failed.
+fn set_server(cloud: &Cloud, mailbox: &Mailbox, password: &str) -> Result<()> {
+    let file = cloud.scratch().join("password");
+    std::fs::write(&file, password)?;
+    let mut set = cloud.command(&["site", "mail", &mailbox.url()])?;
+    set.args(["--from", "cloud@example.com", "--user", "cloud"]);
+    run(set.arg("--password-file").arg(file))?.ok()?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "suite customers"]
+fn both_kinds_of_tls_need_a_trusted_certificate_and_the_password() -> Result<()> {
+    let cloud = trusting_cloud()?;
+    for scheme in ["smtp", "smtps"] {
+        let fails_with = |words: &str| {
+            cloud.until(&format!("{scheme} fails with `{words}`"), || {
+                let cause = text(&cloud.json(&["mail", "list"])?["mail"][0], "last_error")?;
+                ensure!(cause.contains(words), "{cause}");
+                Ok(())
+            })
+        };
+        let untrusted = Mailbox::with_tls(scheme, self_signed(&cloud, "untrusted")?)?;
+        set_server(&cloud, &untrusted, PASSWORD)?;
+        cloud.ctl(&["mail", "test", INVITED])?;
+        fails_with("certificate")?;
+
+        let mailbox = Mailbox::with_tls(scheme, cloud.scratch().join("trusted.pem"))?;
+        set_server(&cloud, &mailbox, "wrong")?;
+        fails_with("credentials invalid")?;
+        ensure!(
+            untrusted.is_empty() && mailbox.is_empty(),
+            "it was delivered"
+        );
+
+        set_server(&cloud, &mailbox, PASSWORD)?;
+        mailbox.wait(INVITED, "Test message")?;
+        until_none_waits(&cloud)?;
+    }
+    Ok(())
 }

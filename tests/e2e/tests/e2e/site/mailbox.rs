@@ -1,6 +1,7 @@
 //! A real mail server, aiosmtpd, and what it has received.
 
 use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,6 +12,9 @@ use serde_json::Value;
 
 use super::server::{Running, free_port};
 
+/// Of the user `cloud`.
+pub const PASSWORD: &str = "correct horse";
+
 pub struct Letter {
     pub body: String,
     /// Empty without an attachment.
@@ -19,14 +23,26 @@ pub struct Letter {
 
 pub struct Mailbox {
     port: u16,
+    /// The URL's scheme, and the certificate.
+    tls: Option<(&'static str, PathBuf)>,
     received: Arc<Mutex<Vec<Value>>>,
     server: Option<Running>,
 }
 
 impl Mailbox {
     pub fn start() -> Result<Self> {
+        Self::new(None)
+    }
+
+    /// Requires TLS and a login. The key is beside the certificate, with the extension `key`.
+    pub fn with_tls(scheme: &'static str, certificate: PathBuf) -> Result<Self> {
+        Self::new(Some((scheme, certificate)))
+    }
+
+    fn new(tls: Option<(&'static str, PathBuf)>) -> Result<Self> {
         let mut mailbox = Self {
             port: free_port()?,
+            tls,
             received: Arc::default(),
             server: None,
         };
@@ -38,6 +54,9 @@ impl Mailbox {
         // Another Python on the path lacks Debian's modules.
         let mut python = Command::new("/usr/bin/python3");
         python.args(["-Ic", include_str!("mailbox.py"), &self.port.to_string()]);
+        if let Some((scheme, certificate)) = &self.tls {
+            python.arg(scheme).arg(certificate).arg(PASSWORD);
+        }
         let server = Running::listening(python.stdout(Stdio::piped()), self.port)?;
         let out = self.server.insert(server).0.stdout.take();
         let lines = BufReader::new(out.context("no output")?).lines();
@@ -56,7 +75,13 @@ impl Mailbox {
     }
 
     pub fn url(&self) -> String {
-        format!("smtp+plain://127.0.0.1:{}", self.port)
+        let scheme = self.tls.as_ref().map_or("smtp+plain", |it| it.0);
+        format!("{scheme}://127.0.0.1:{}", self.port)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        let all = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        all.is_empty()
     }
 
     /// Returns the newest match, and keeps it.
