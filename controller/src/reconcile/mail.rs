@@ -225,3 +225,58 @@ pub async fn remind_and_warn(context: SharedContext) {
         }
     }
 }
+
+#[cfg(test)]
+mod test {
+    use nube_state::command::AddCredit;
+    use nube_state::version::RaiseClusterVersion;
+
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
+
+    fn credit(cents: i64) -> Command {
+        Command::AddCredit(AddCredit {
+            project: PROJECT,
+            amount: Nanos(cents * 10_000_000),
+            is_granted: false,
+            note: "order 7".to_owned(),
+        })
+    }
+
+    #[test]
+    fn low_credit_causes_one_warning_and_ample_credit_none() {
+        let mut cluster = ClusterFixture::new();
+        cluster.launch("web", 1, NETWORK, &[]);
+        let server = MailServer {
+            url: "smtps://mail.example".to_owned(),
+            from: "cloud@example.com".to_owned(),
+            user: "cloud".to_owned(),
+            password_sealed: vec![1_u8].into(),
+            reminds: true,
+        };
+        for command in [
+            Command::RaiseClusterVersion(RaiseClusterVersion { version: 2 }),
+            Command::UpdateSite(vec![site::Setting::Mail(Some(server))]),
+            credit(10),
+            Command::SetPrepaid(PROJECT, true),
+        ] {
+            cluster.done(command);
+        }
+        let warning = plan(&cluster.state).pop().expect("a warning");
+        // A new leader may propose it again.
+        cluster.done(warning.clone());
+        cluster.done(warning);
+        let topics = Vec::from_iter(cluster.state.mail.iter().map(|it| it.topic.clone()));
+        assert!(
+            matches!(topics.as_slice(), [mail::Topic::LowFunds(it)] if it.is_credit),
+            "{topics:?}"
+        );
+        assert!(plan(&cluster.state).is_empty());
+
+        // New credit ends the pause between warnings.
+        cluster.done(credit(1));
+        assert_eq!(plan(&cluster.state).len(), 1);
+        cluster.done(credit(10_000));
+        assert!(plan(&cluster.state).is_empty());
+    }
+}

@@ -10,6 +10,7 @@ use crate::fixture;
 use nube_billing::{Subject, UsageInterval};
 use nube_state::command::PowerAction;
 use nube_state::instance::DesiredState;
+use nube_state::mail::Topic;
 use nube_state::node::NodeUse;
 use nube_state::operation::Status;
 use nube_state::operation::moves::Task;
@@ -345,4 +346,21 @@ fn a_schedule_deletes_only_its_own_oldest_backups_and_only_after_a_success() {
         (schedule.problem.as_str(), schedule.next_at),
         ("why", retry_at)
     );
+}
+
+#[test]
+fn a_failed_backup_is_mailed_but_not_the_retries_of_a_schedule() {
+    let run = |id: u64| Command::RunBackupSchedule(ORIGIN, OperationId(id));
+    let fail = |id: u64, why: &str| Command::FailOperation(OperationId(id), why.to_owned());
+    let mut cluster = attached();
+    cluster.all([fixture::raise_version(2), fixture::site::configure()]);
+    cluster.all([storage::start_backup(1), fail(1, "manual")]);
+    cluster.all([storage::schedule(2), run(2), fail(2, "scheduled")]);
+    cluster.pass(60_000);
+    cluster.all([run(3), fail(3, "retried")]);
+    let schedule = cluster.state.backup_schedules.get(&ORIGIN).expect("set");
+    assert_eq!(schedule.failures, 2);
+    let topic = |why: &str| Topic::BackupFailed(cluster.volume().name.clone(), why.to_owned());
+    let topics = Vec::from_iter(cluster.state.mail.iter().map(|it| it.topic.clone()));
+    assert_eq!(topics, [topic("manual"), topic("scheduled")]);
 }
