@@ -1,6 +1,7 @@
-//! The site's certificate, mail and identity provider, against real servers.
+//! The site's certificate, logo, mail and identity provider, against real servers.
 
 mod certificate;
+mod logo;
 mod mail;
 pub mod mailbox;
 mod provider;
