@@ -1,6 +1,7 @@
 //! What a page is made of. Pages only fill in these types; the templates write all markup and
 //! escape all text.
 
+mod advice;
 mod field;
 mod form;
 mod frame;
@@ -13,6 +14,7 @@ use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
 use nube_client::error::{Error, Exit};
 
+pub use self::advice::for_browser;
 pub use self::field::{Choice, Control, Field};
 pub use self::form::{Command, Filled, Form};
 pub use self::frame::respond;
@@ -34,7 +36,7 @@ impl Problem {
     pub fn of(error: &Error) -> Self {
         Self {
             lines: error.lines().map(for_browser).collect(),
-            next_step: error.next_step().unwrap_or_default().to_owned(),
+            next_step: for_browser(error.next_step().unwrap_or_default()),
             field: error.field().to_owned(),
         }
     }
@@ -69,12 +71,6 @@ pub fn default_site() -> nube_proto::v1::SiteProfile {
         name: "Nube".to_owned(),
         ..Default::default()
     }
-}
-
-/// Replaces the commands in the API's messages for which customers have a page.
-pub fn for_browser(text: &str) -> String {
-    text.replace("see `cloudctl budget show`", "see Bill, then Budget")
-        .replace("with `cloudctl budget set`", "under Bill, then Budget")
 }
 
 pub fn html(status: StatusCode, template: &impl Template) -> Response {

@@ -28,6 +28,7 @@ pub async fn show(visit: Visit) -> Result<Page> {
         page = page.card(Card::untitled().note(tone, crate::view::for_browser(&instance.reason)));
     }
     for note in nube_present::hardware::notes(&instance) {
+        let note = crate::view::for_browser(&note);
         page =
             page.card(Card::untitled().note(Tone::Warning, nube_present::text::capitalized(&note)));
     }
