@@ -5,11 +5,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use nube_proto::agent::v1::WarmImages;
 use nube_state::change_log::Scope;
 use nube_state::{State, network};
 use nube_types::{NetworkId, NodeId};
 use tokio::time::{Instant, sleep_until};
 
+use super::desired;
 use crate::context::SharedContext;
 
 /// So many hosts are woken for their networks at a time, and each delays the next turn by `PER_HOST`.
@@ -54,20 +56,36 @@ impl Waiting {
     }
 }
 
+/// The likely images, which are the only ones that concern every host.
+#[derive(Default)]
+struct Warm {
+    /// Of the images table when the list was built.
+    digest: [u64; 4],
+    list: WarmImages,
+}
+
+impl Warm {
+    /// Returns whether the list has changed.
+    fn refresh(&mut self, state: &State) -> bool {
+        std::mem::replace(&mut self.digest, state.images.digest()) != self.digest
+            && std::mem::replace(&mut self.list, desired::warm_images(state)) != self.list
+    }
+}
+
 pub async fn run(context: SharedContext) {
     let (mut views, mut raft) = (context.views.clone(), context.raft.watch_status());
     let (mut waiting, mut next_turn) = (Waiting::default(), Instant::now());
-    let (mut seen, mut for_all) = (0, None);
+    let (mut seen, mut for_all, mut warm) = (0, None, Warm::default());
     loop {
         let role = {
             let status = raft.borrow_and_update();
             (status.leader_ready, status.term)
         };
         let state = views.take();
-        let tables = (state.members.digest(), state.images.digest());
-        let now = Some((role, state.cluster.is_some(), tables));
+        let now = Some((role, state.cluster.is_some(), state.members.digest()));
+        let has_new_list = role.0 && warm.refresh(&state);
         let has_gap = role.0 && !state.derived.changes.reaches(seen);
-        if std::mem::replace(&mut for_all, now) != now || has_gap {
+        if std::mem::replace(&mut for_all, now) != now || has_new_list || has_gap {
             context.agents.wake_all();
         } else if role.0 {
             context.agents.wake(waiting.note(&state, seen));
@@ -93,8 +111,25 @@ pub async fn run(context: SharedContext) {
 
 #[cfg(test)]
 mod test {
+    use nube_state::Command;
+    use nube_types::ImageId;
+
     use super::*;
-    use crate::fixture::{ClusterFixture, NETWORK};
+    use crate::fixture::{self, ClusterFixture, NETWORK};
+
+    #[test]
+    fn only_a_likely_image_concerns_every_host() {
+        let (mut cluster, mut warm) = (ClusterFixture::new(), Warm::default());
+        let first = cluster.state.images.iter().next().expect("an image");
+        let mut spec = first.spec.clone();
+        for (id, cmdline, wakes) in [(2, "", false), (3, "nube.moment", true), (4, "", false)] {
+            (spec.id, spec.cmdline) = (ImageId(id), cmdline.to_owned());
+            spec.name = fixture::name(&format!("system-{id}"));
+            cluster.done(Command::RegisterImage(spec.clone()));
+            assert_eq!(warm.refresh(&cluster.state), wakes, "image {id}");
+            assert!(!warm.refresh(&cluster.state));
+        }
+    }
 
     #[test]
     fn only_the_hosts_of_a_change_are_woken_and_its_own_host_first() {
