@@ -7,16 +7,18 @@ use crate::tree::TextFile;
 
 const LIST: &str = "tests/e2e/tests/e2e/randomized/methods.txt";
 
-/// The methods whose request has a `request_id`.
+/// The first words of methods that only read, or open a stream to a guest.
+const READS: &str =
+    "Check Download Exec Explain Export Get List Open Preview Read Verify Watch Who";
+
+/// All other methods. A `request_id` does not identify them: logins and uploads have none.
 fn mutations(protos: &str) -> BTreeSet<&str> {
-    let has_id = |request: &str| {
-        let message = protos.split_once(&format!("\nmessage {request} {{\n"));
-        let fields = message.and_then(|(_, rest)| rest.split("\n}").next());
-        fields.is_some_and(|it| it.contains("string request_id ="))
-    };
     let methods = protos.lines().filter_map(|line| {
-        let (name, rest) = line.trim().strip_prefix("rpc ")?.split_once('(')?;
-        has_id(rest.split(')').next()?).then_some(name)
+        let (name, _) = line.trim().strip_prefix("rpc ")?.split_once('(')?;
+        let mut rests = READS.split(' ').filter_map(|it| name.strip_prefix(it));
+        rests
+            .all(|it| it.starts_with(char::is_lowercase))
+            .then_some(name)
     });
     methods.collect()
 }
@@ -60,8 +62,7 @@ mod test {
             path: path.to_owned(),
             text: text.to_owned(),
         };
-        let api = "  rpc Get(A) returns (A)\n  rpc Set(B) returns (A)\n\
-                   message A {\n  string name = 1;\n}\nmessage B {\n  string request_id = 1;\n}\n";
+        let api = "  rpc Get(A) returns (A)\n  rpc Set(stream B) returns (A)\n";
         let count = |list| check(&[file("proto/nube/v1/a.proto", api), file(LIST, list)]).len();
         assert_eq!(["played: Set", "", "why: Set Get"].map(count), [0, 1, 1]);
     }

@@ -8,19 +8,25 @@ mod check;
 mod disks;
 mod guests;
 mod hosts;
+mod imports;
 mod model;
 mod networks;
+mod options;
+mod people;
+mod settings;
 mod world;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 
 use self::world::{Played, World};
 
 type Action = fn(&mut World) -> Result<Played>;
+/// A named action that applies to any model.
+type Once = (&'static str, fn(&mut World) -> Result<()>);
 
 /// Each with its weight.
 const ACTIONS: [(u32, Action); 36] = [
@@ -90,16 +96,41 @@ const RARE: [(&str, Action); 23] = [
     ("MoveInstance EvacuateNode", hosts::relocate),
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
+/// A new history has each of these once, in a random order between its steps.
+const ONCE: [Once; 16] = [
+    ("cancel_invitation", people::cancel_invitation),
+    ("change_password", people::change_password),
+    ("reset_password", people::reset_password),
+    ("log_in_terminal", people::log_in_terminal),
+    ("rotate_key", people::rotate_key),
+    ("interrupt_mail", people::interrupt_mail),
+    ("rename_site", settings::rename_site),
+    ("lower_ceiling", settings::lower_ceiling),
+    ("prepare_invoice", settings::prepare_invoice),
+    ("download", imports::download),
+    ("upload", imports::upload),
+    ("limit_waking", options::limit_waking),
+    ("expose_more", options::expose_more),
+    ("revoke_lan", options::revoke_lan),
+    ("power_off", options::power_off),
+    ("grow_group", aws::grow_group),
+];
+const STEPS_BETWEEN_ONCE: usize = 3;
 const EXTRA_STEPS_MAX: usize = 120;
 const STEPS_BETWEEN_FULL_CHECKS: usize = 15;
 const STEPS_BETWEEN_REPAIRS: usize = 25;
 
-fn steps(world: &mut World, count: usize) -> Result<()> {
+fn steps(world: &mut World, count: usize, mut once: Vec<Once>) -> Result<()> {
     for step in 1..=count {
         if world.vms_max > 0 && step % STEPS_BETWEEN_REPAIRS == 1 {
             guests::repair(world).with_context(|| format!("before step {step}"))?;
         }
         any_action(world).with_context(|| format!("step {step}"))?;
+        if step % STEPS_BETWEEN_ONCE == 0
+            && let Some((name, action)) = once.pop()
+        {
+            action(world).with_context(|| format!("{name} after step {step}"))?;
+        }
         if step % STEPS_BETWEEN_FULL_CHECKS == 0 || step == count {
             check::everything(world).with_context(|| format!("after step {step}"))?;
         }
@@ -108,6 +139,14 @@ fn steps(world: &mut World, count: usize) -> Result<()> {
         play_the_rest(world).context("after the last step")?;
     }
     check::nothing_is_left(world)
+}
+
+fn new_history(world: &mut World) -> Result<()> {
+    let mut once = ONCE.to_vec();
+    once.shuffle(&mut world.random);
+    people::join(world)?;
+    steps(world, 60, once)?;
+    networks::disconnect(world)
 }
 
 fn any_action(world: &mut World) -> Result<()> {
@@ -139,10 +178,15 @@ fn play_the_rest(world: &mut World) -> Result<()> {
 }
 
 /// Returns the methods that the controllers have served.
-fn play(seed: u64, count: usize, vms: usize, awaits_collection: bool) -> Result<BTreeSet<String>> {
+fn play(
+    seed: u64,
+    vms: usize,
+    awaits_collection: bool,
+    history: fn(&mut World) -> Result<()>,
+) -> Result<BTreeSet<String>> {
     let (begun, mut world) = (Instant::now(), World::new(seed, vms)?);
     let shared = check::stored(&world)?;
-    let played = steps(&mut world, count).and_then(|()| match awaits_collection {
+    let played = history(&mut world).and_then(|()| match awaits_collection {
         true => check::store_has_only(&world, &shared),
         false => Ok(()),
     });
@@ -151,7 +195,7 @@ fn play(seed: u64, count: usize, vms: usize, awaits_collection: bool) -> Result<
         eprintln!("--- the commands of seed {seed}\n{}", world.script());
         return Err(error.context(format!("seed {seed}; replay it with NUBE_SEED={seed}")));
     }
-    println!("seed {seed}: {count} steps in {:.0?}", begun.elapsed());
+    println!("seed {seed}: played in {:.0?}", begun.elapsed());
     world.note_methods()?;
     Ok(world.methods)
 }
@@ -165,13 +209,36 @@ fn setting(name: &str) -> Result<Option<u64>> {
 
 #[test]
 fn a_short_history_of_containers_matches_the_model() -> Result<()> {
-    play(1, 10, 0, false).map(drop)
+    play(1, 0, false, |world| steps(world, 10, Vec::new())).map(drop)
 }
 
 #[test]
 #[ignore = "suite randomized"]
 fn a_longer_history_of_containers_matches_the_model() -> Result<()> {
-    play(1, 30, 0, false).map(drop)
+    play(1, 0, false, |world| steps(world, 30, Vec::new())).map(drop)
+}
+
+/// In a new history, it is left to chance whether a fault follows them.
+#[test]
+#[ignore = "suite randomized"]
+fn single_actions_outlast_the_leader_and_a_restore() -> Result<()> {
+    let history = |world: &mut World| {
+        people::join(world)?;
+        guests::launch_from(world, "default/micro-container", model::Guest::default())?;
+        let mut failures = Vec::new();
+        for (name, action) in ONCE {
+            if let Err(error) = action(world) {
+                failures.push(format!("{name}: {error:#}"));
+            }
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+        let leader = format!("controller-{}", world.cloud.leader()?);
+        hosts::restart(world, &leader)?;
+        hosts::restore_cluster(world)?.context("no guest")?;
+        check::nothing_is_left(world)?;
+        networks::disconnect(world)
+    };
+    play(1, 1, false, history).map(drop)
 }
 
 #[test]
@@ -181,9 +248,9 @@ fn new_histories_match_the_model() -> Result<()> {
     let play = |seed: u64, is_first| {
         play(
             seed,
-            60,
             if seed.is_multiple_of(4) { 2 } else { 0 },
             is_first,
+            new_history,
         )
     };
     if let Some(seed) = setting("NUBE_SEED")? {

@@ -1,10 +1,10 @@
 //! Actions that begin in an AWS tool.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use super::check;
 use super::model::{Guest, KEYS};
 use super::world::{Played, World, or_skip};
+use super::{check, guests};
 
 /// Adds a version to the template, and launches from any of its versions.
 pub fn launch_template(world: &mut World) -> Result<Played> {
@@ -39,6 +39,22 @@ pub fn launch_template(world: &mut World) -> Result<Played> {
         keys: [key].into(),
         ..Guest::default()
     })
+}
+
+/// Adds a member to the group through Auto Scaling.
+pub fn grow_group(world: &mut World) -> Result<()> {
+    if !world.has_room(false) {
+        guests::delete(world)?;
+    }
+    if !world.model.has_group {
+        guests::scale(world)?.context("no room for a group")?;
+    }
+    let size = world.model.guests.iter().filter(|it| it.is_member).count() + 1;
+    world.boto3(&format!(
+        "boto3.client('autoscaling')\
+         .set_desired_capacity(AutoScalingGroupName='pool', DesiredCapacity={size})"
+    ))?;
+    guests::follow_group(world, size, 0).map(drop)
 }
 
 /// Removes an entry from the ACL of a guest's network, and opens it again.

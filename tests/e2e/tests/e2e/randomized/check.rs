@@ -68,7 +68,7 @@ pub fn lists(world: &World) -> Result<()> {
     Ok(())
 }
 
-fn ssh(world: &World, guest: &Guest, key: &str, script: &str) -> Result<String> {
+pub fn ssh(world: &World, guest: &Guest, key: &str, script: &str) -> Result<String> {
     let (key, name) = (world.file(key), &guest.name);
     let line = format!(
         "ssh -i {key} --boot-wait 180 {name} -- {}",
@@ -171,6 +171,13 @@ pub fn public(port: &serde_json::Value) -> Result<String> {
     ))
 }
 
+pub fn read_banner(to: SocketAddr) -> std::io::Result<()> {
+    let patience = Duration::from_secs(2);
+    let mut stream = TcpStream::connect_timeout(&to, patience)?;
+    stream.set_read_timeout(Some(patience))?;
+    stream.read_exact(&mut [0; 4])
+}
+
 /// Exposed ports and LAN addresses stay as they are, and lead to their guests. The test is the
 /// hosts' router.
 fn outside(world: &World) -> Result<()> {
@@ -199,11 +206,7 @@ fn outside(world: &World) -> Result<()> {
                     to.ip(),
                     to.port()
                 ))?;
-                let patience = Duration::from_secs(2);
-                let greeted = TcpStream::connect_timeout(&to, patience).and_then(|mut it| {
-                    it.set_read_timeout(Some(patience))?;
-                    it.read_exact(&mut [0; 4])
-                });
+                let greeted = read_banner(to);
                 ensure!(greeted.is_ok() == why["passes"], "{greeted:?}, but {why:#}");
                 Ok(())
             },
@@ -270,6 +273,8 @@ pub fn everything(world: &mut World) -> Result<()> {
     }
     lists(world)?;
     paths(world)?;
+    super::people::check(world)?;
+    super::settings::check(world)?;
     until("the hosts have what the state has", || {
         let found = world.json("cluster differences")?;
         ensure!(found["differences"] == serde_json::json!([]), "{found:#}");

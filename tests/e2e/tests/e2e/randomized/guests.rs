@@ -345,7 +345,7 @@ pub fn scale(world: &mut World) -> Result<Played> {
 }
 
 /// Waits until the group has its size, and takes its members into the model.
-fn follow_group(world: &mut World, size: usize, deleted: usize) -> Result<Played> {
+pub fn follow_group(world: &mut World, size: usize, deleted: usize) -> Result<Played> {
     let listed = super::check::until("the group has its size", || {
         let listed = world.json("scaling-group members pool")?["members"].take();
         let listed = listed.as_array().context("members")?.iter();

@@ -49,12 +49,16 @@ pub fn kill(world: &mut World) -> Result<Played> {
     if let Some(guest) = &rebooted {
         world.ok(&format!("reboot {}", guest.name))?;
     }
+    restart(world, &member).map(Some)
+}
+
+pub fn restart(world: &mut World, member: &str) -> Result<()> {
     world.comment(&format!(
         "kill -9 $(cut -d' ' -f1 $dir/{member}/pid); cloudctl up"
     ));
-    world.cloud.process(&member)?.kill()?;
+    world.cloud.process(member)?.kill()?;
     world.cloud.start()?;
-    check::everything(world).map(Some)
+    check::everything(world)
 }
 
 /// Changes that a restore forgets, and that the hosts still show.
@@ -118,6 +122,10 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
             text(it, "node_name")?,
             text(it, "id")?
         ))?;
+    }
+    if world.person.is_some() {
+        super::people::confirm(world)?;
+        super::settings::confirm_number(world)?;
     }
     check::everything(world)?;
     // Every guest obeys again.

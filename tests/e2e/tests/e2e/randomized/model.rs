@@ -57,6 +57,15 @@ pub enum Backup {
     Volume(Volume),
 }
 
+/// What the operator has set for a month's invoice. Amounts are in whole units.
+#[derive(Debug)]
+pub struct Invoicing {
+    pub month: String,
+    pub charge: u64,
+    pub rate: u64,
+    pub number: String,
+}
+
 #[derive(Debug, Default)]
 pub struct Model {
     /// In the order of their launch, so that a seed chooses the same ones whatever their ids.
@@ -83,6 +92,12 @@ pub struct Model {
     pub rule: Option<String>,
     /// The ids of everything that has run or been stored.
     pub billed: BTreeSet<String>,
+    /// The file for `--config` with the rotated access key.
+    pub key_config: Option<String>,
+    pub site_name: Option<String>,
+    /// The host with a ceiling.
+    pub limited_host: Option<&'static str>,
+    pub invoicing: Option<Invoicing>,
 }
 
 impl Guest {

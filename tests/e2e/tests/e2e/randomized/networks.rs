@@ -1,6 +1,6 @@
 //! Actions on rules, addresses and the load balancer.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
 
 use super::check;
@@ -30,6 +30,17 @@ pub fn connect(world: &World) -> Result<()> {
         world.ok(&format!(
             "security-group add-rule default --protocol tcp --port 22 --from {from}"
         ))?;
+    }
+    Ok(())
+}
+
+/// Undoes [`connect`], which is refused if a deleted guest or network still counts as a user.
+pub fn disconnect(world: &World) -> Result<()> {
+    world.admin("uplink remove-ipv6 2001:db8::/64")?;
+    world.admin("uplink remove-network lan")?;
+    let left = world.cloud.json(&["uplink", "show"])?;
+    for list in ["ipv6_prefixes", "external_networks"] {
+        ensure!(left[list] == serde_json::json!([]), "{left}");
     }
     Ok(())
 }

@@ -14,6 +14,8 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
 use super::model::{Guest, KEYS, Model};
+use super::people::Person;
+use crate::site::mailbox::Mailbox;
 
 /// `None` if the model has nothing that the action applies to.
 pub type Played = Option<()>;
@@ -47,6 +49,8 @@ pub struct World {
     first_day: String,
     /// The names of the methods in the controllers' logs.
     pub methods: BTreeSet<String>,
+    pub person: Option<Person>,
+    pub mailbox: Option<Mailbox>,
     aws: Option<Aws>,
     names: u32,
     script: RefCell<Vec<String>>,
@@ -66,6 +70,8 @@ impl World {
             vms_max,
             first_day: today.trim().to_owned(),
             methods: BTreeSet::new(),
+            person: None,
+            mailbox: None,
             aws: None,
             names: 0,
             script: RefCell::new(vec![format!(
