@@ -62,7 +62,7 @@ const PHRASES: &[(&str, &str)] = &[
 /// Replaces the commands for which customers have a page.
 pub fn for_browser(text: &str) -> String {
     let mut text = text.to_owned();
-    // Every cell of a table passes through here.
+    // Each row of a list passes through here.
     if text.contains("`cloudctl ") {
         for (phrase, advice) in PHRASES {
             text = replaced(&text, phrase, advice).unwrap_or(text);

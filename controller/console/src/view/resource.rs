@@ -6,21 +6,24 @@ use super::{Button, Part, Table, Value};
 use crate::sitemap::place_of;
 use crate::visit::base_of;
 
+/// The facts that hold a message of Nube's, and never a user's text.
+const MESSAGES: [&str; 2] = ["Problem", "ACL"];
+
 impl Value {
     pub fn of(value: view::Value) -> Self {
         let text = value.brief.unwrap_or(value.text);
         // A dash is how a terminal shows that there is no value.
         let is_shown = text != "-" && value.items.is_empty();
         Self {
-            text: if is_shown {
-                super::for_browser(&text)
-            } else {
-                String::new()
-            },
+            text: if is_shown { text } else { String::new() },
             path: value.link.map(|(kind, id)| place_of(kind, &id)),
             badge: value.tone,
             is_code: value.is_code,
-            detail: super::for_browser(&value.detail),
+            // Below a state is its reason. Other details can be a user's text.
+            detail: match value.tone {
+                Some(_) => super::for_browser(&value.detail),
+                None => value.detail,
+            },
             chips: value.items,
             ..Self::default()
         }
@@ -29,8 +32,13 @@ impl Value {
 
 impl From<Fields> for Part {
     fn from(details: Fields) -> Self {
-        let facts = details.0.into_iter();
-        let facts = facts.filter_map(|(name, value)| Some((name.label()?, Value::of(value))));
+        let facts = details.0.into_iter().filter_map(|(name, mut value)| {
+            let label = name.label()?;
+            if MESSAGES.contains(&label.as_str()) {
+                value.text = super::for_browser(&value.text);
+            }
+            Some((label, Value::of(value)))
+        });
         Self::Facts(facts.filter(|it| !it.1.is_empty()).collect())
     }
 }
@@ -82,5 +90,26 @@ impl Table {
     ) -> Self {
         let actions = all.iter().map(|it| Value::buttons(buttons(it)));
         Self::of(label, all).column("Actions", actions)
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_command_is_replaced_in_a_message_but_not_in_a_description() {
+        let (text, advice) = ("try `cloudctl start web`", "try the Start button");
+        let Part::Facts(facts) = Part::from(Fields::of("problem", text).with("description", text))
+        else {
+            panic!("no facts");
+        };
+        assert_eq!([&facts[0].1.text, &facts[1].1.text], [advice, text]);
+        let state = view::Value::new("failed", view::Tone::Bad).detail(text);
+        assert_eq!(Value::of(state).detail, advice);
+        assert_eq!(
+            Value::of(view::Value::from("tcp").detail(text)).detail,
+            text
+        );
     }
 }
