@@ -92,10 +92,13 @@ pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
 
 /// Whether the cluster is about to raise its version, as a new one does after its first entry.
 pub fn is_upgrading(cluster: &Cluster) -> bool {
-    let supported = cluster.members.iter().map(|it| it.cluster_version_max);
-    supported
-        .min()
-        .is_none_or(|it| it > cluster.cluster_version)
+    // A member that has not been asked yet shows 0, as a first release does.
+    let known = cluster.members.iter().filter(|it| !it.version.is_empty());
+    match known.map(|it| it.cluster_version_max).min() {
+        Some(supported) => supported > cluster.cluster_version,
+        // A controller of this build is still asking, but one of the first releases never does.
+        None => cluster.members.is_empty() || cluster.version == nube_os::version::text(),
+    }
 }
 
 /// Like [`get`], but probes every controller, because only the leader knows which are reachable.
@@ -218,5 +221,35 @@ pub mod test {
             "{text}"
         );
         crate::golden::check("cluster_status", &text);
+    }
+
+    #[test]
+    fn a_member_of_unknown_version_is_not_taken_for_an_old_one() {
+        let (new, old, unknown) = (("0.3.0", 2), ("0.2.0", 1), ("", 0));
+        for (members, cluster_version, expected) in [
+            (vec![], 0, true),
+            (vec![new, unknown], 0, true),
+            (vec![new, unknown], 2, false),
+            (vec![new, new], 1, true),
+            (vec![new, old], 1, false),
+            (vec![unknown, unknown], 0, true),
+        ] {
+            let member = |it: &(&str, u32)| Member {
+                version: it.0.to_owned(),
+                cluster_version_max: it.1,
+                ..Member::default()
+            };
+            let cluster = Cluster {
+                members: members.iter().map(member).collect(),
+                cluster_version,
+                version: nube_os::version::text().to_owned(),
+                ..Cluster::default()
+            };
+            assert_eq!(
+                is_upgrading(&cluster),
+                expected,
+                "{members:?} at {cluster_version}"
+            );
+        }
     }
 }
