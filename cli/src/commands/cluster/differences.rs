@@ -18,10 +18,15 @@ use crate::commands::{App, node};
 
 /// After this long, the host goes on by itself.
 const CLEANUP: Duration = Duration::from_secs(60);
+/// The controller waits for a host that hangs as long as an ordinary call may take.
+const LIST_MAX: Duration = Duration::from_secs(120);
 
 pub async fn list(client: &Client) -> Result<ListDifferencesResponse> {
     let request = ListDifferencesRequest {};
-    client.call("list differences", request).await
+    client
+        .slow(LIST_MAX)
+        .call("list differences", request)
+        .await
 }
 
 pub async fn show(app: &App) -> Result<()> {
