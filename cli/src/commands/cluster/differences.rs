@@ -18,7 +18,7 @@ use crate::commands::{App, node};
 
 /// After this long, the host goes on by itself.
 const CLEANUP: Duration = Duration::from_secs(60);
-/// The controller waits for a host that hangs as long as an ordinary call may take.
+/// One host that hangs delays the answer by 10 s, which is the whole default timeout.
 const LIST_MAX: Duration = Duration::from_secs(120);
 
 pub async fn list(client: &Client) -> Result<ListDifferencesResponse> {
