@@ -2,6 +2,7 @@
 //! second. This reveals an instance that runs twice (C1) or reboots (C12).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -96,8 +97,7 @@ impl Guest {
 
     /// Reads the serial log from the host's data directory.
     fn serial(&self, lab: &Lab, host: &str) -> String {
-        let hex = self.id.trim_start_matches("i-");
-        let dir = lab.dir(host).join("data/instances").join(hex);
+        let dir = instance_dir(&lab.dir(host), &self.id);
         let mut text = String::new();
         for file in ["serial.log.1", "serial.log"] {
             let bytes = std::fs::read(dir.join(file)).unwrap_or_default();
@@ -117,6 +117,11 @@ impl Guest {
             Ok(life)
         })
     }
+}
+
+fn instance_dir(host: &Path, id: &str) -> PathBuf {
+    let hex = id.trim_start_matches("i-");
+    host.join("data/instances").join(hex)
 }
 
 /// Parses the boots in a serial log. A gap is an error that includes the output in between.
@@ -195,15 +200,24 @@ struct Seen {
 }
 
 impl Trace {
-    pub fn start() -> Self {
+    pub fn start(lab: &Lab) -> Self {
+        let hosts: Vec<PathBuf> = lab.real_hosts().iter().map(|host| lab.dir(host)).collect();
         let (over, seen) = (
             Arc::new(AtomicBool::new(false)),
             Arc::<Mutex<Seen>>::default(),
         );
         let (done, into) = (Arc::clone(&over), Arc::clone(&seen));
         let looker = std::thread::spawn(move || {
+            let mut own = BTreeSet::new();
             while !done.load(Ordering::Relaxed) {
-                let now = machines();
+                // Another cluster on this machine has two processes for a VM that it moves.
+                let mut now = machines();
+                for (id, _) in &now {
+                    if hosts.iter().any(|host| instance_dir(host, id).exists()) {
+                        own.insert(id.clone());
+                    }
+                }
+                now.retain(|(id, _)| own.contains(id));
                 into.lock()
                     .unwrap_or_else(PoisonError::into_inner)
                     .look(now);

@@ -15,7 +15,7 @@ const NAME: &str = "replaced";
 
 /// Cuts the host of a `replace` guest off until the guest runs elsewhere.
 pub fn play(lab: &mut Lab) -> anyhow::Result<()> {
-    let trace = Trace::start();
+    let trace = Trace::start(lab);
     let guest = guests::launch(lab, NAME, &["--on-host-failure", "replace"])?;
     let kept = guests::launch_on(lab, "kept", &guest.host)?;
     let before = kept.lives(lab)?.pop().context("a beacon")?;

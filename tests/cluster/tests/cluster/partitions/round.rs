@@ -54,7 +54,7 @@ impl<'a> Rounds<'a> {
         runtime: &'a Runtime,
         controllers: &'a Controllers,
     ) -> anyhow::Result<Self> {
-        let trace = Trace::start();
+        let trace = Trace::start(lab);
         let mut guests = Vec::new();
         for number in 1..=GUESTS {
             let guest = guests::launch(lab, &format!("guest-{number}"), &[])?;
