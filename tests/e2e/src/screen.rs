@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nube_harness::storage::text;
@@ -138,8 +139,13 @@ impl Screen {
     }
 
     pub fn wait_for(&mut self, background: [u8; 3]) -> Result<()> {
+        let mut pause = Duration::ZERO;
         eventually(&format!("the screen is {background:?}"), BOOT_LIMIT, || {
+            // Continuous captures would take a whole core from the guests that are booting.
+            std::thread::sleep(pause);
+            let begun = Instant::now();
             let picture = self.capture()?;
+            pause = begun.elapsed() * 3;
             ensure!(picture.is_mostly(background), "{picture:?}");
             Ok(())
         })
