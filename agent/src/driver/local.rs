@@ -234,9 +234,11 @@ impl LocalDriver {
             .ok_or(DriverError::Absent(instance))
     }
 
-    fn context(&self, instance: InstanceId) -> Context {
+    fn context(&self, spec: &GuestSpec) -> Context {
+        let instance = spec.instance;
         Context {
             instance,
+            is_vm: sleep::is_vm(spec),
             directory: self.host.directory(instance).path().to_owned(),
             port: self.port(instance),
             cgroups: self.host.cgroups.clone(),

@@ -30,12 +30,11 @@ impl Scratch {
 
     pub fn with_hosts(ordinal: u8, count: usize) -> Self {
         assert!(rustix::process::geteuid().is_root(), "needs root");
-        let process = std::process::id() & 0xfff;
+        let number = (std::process::id() & 0x7ff) << 5 | u32::from(ordinal);
         // Devices are named by the first four digits.
-        let cluster = format!("{process:03x}{ordinal:x}feed");
+        let cluster = format!("{number:04x}feed");
         let nodes: Vec<String> = (0..count).map(|n| format!("scratch-{n}")).collect();
         let hosts = testbed::create(&cluster, &nodes, subnet(ordinal)).expect("testbed");
-        let number = process << 4 | u32::from(ordinal);
         Self {
             cluster,
             host: hosts[0].clone(),

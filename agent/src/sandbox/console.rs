@@ -4,15 +4,15 @@
 //! ```text
 //!                    ┌─► buffer (memfd, bounded) ─────┐
 //!  guest ─► QEMU ────┤                                ├─► port ─► ring (1 MiB on disk)
-//!                    └─► socket: signals new output ──┘            │ ▲
+//!                    └─► socket (while connected) ───┘            │ ▲
 //!                          ▲                                       ▼ │ positions
 //!                          └────── one console's keystrokes    followers, console
 //! ```
 //!
 //! QEMU writes the guest's output to a memfd of fixed size (`buffer`), even while no agent runs.
-//! `pump` copies it into the ring file. The console and the log's followers read the ring at their
-//! own speed. A slow reader skips a part and gets a notice; it delays neither the guest nor the
-//! log.
+//! `pump` copies the output into the ring file. The console and the log's followers read the ring
+//! at their own speed. A slow reader skips a part and gets a notice; it delays neither the guest
+//! nor the log.
 
 pub mod buffer;
 pub mod port;

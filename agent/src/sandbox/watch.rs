@@ -55,6 +55,7 @@ pub struct GuestEnded {
 #[derive(Debug, Clone)]
 pub struct Context {
     pub instance: InstanceId,
+    pub is_vm: bool,
     pub directory: PathBuf,
     pub port: Arc<Port>,
     /// To distinguish an OOM kill from other exits.
@@ -163,6 +164,7 @@ impl Live {
             run: context.port.begin(),
             buffer,
             adopted,
+            is_vm: context.is_vm,
             failing: false,
         };
         let (directory, stop) = (context.directory.clone(), context.stop.clone());

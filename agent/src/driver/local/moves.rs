@@ -262,7 +262,7 @@ impl LocalDriver {
             Arc::new(self.slot(spec.instance).await),
             self.record(spec.instance)?,
         );
-        let context = self.context(spec.instance);
+        let context = self.context(&spec);
         let live = self
             .qemu
             .await_arrival(

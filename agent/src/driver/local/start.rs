@@ -60,7 +60,7 @@ impl LocalDriver {
             let growing = host::blocking(move || grow::resting(&disk.file, disk.spec.size_mib));
             growing.await.map_err(fault("grow volume"))?;
         }
-        let mut context = self.context(instance);
+        let mut context = self.context(&record.spec);
         context.continues = slot.continues.take();
         let lock = Arc::new(slot);
         let live = self
@@ -104,7 +104,7 @@ impl LocalDriver {
                 continue;
             };
             let runtime = self.runtime(&record.spec);
-            if let Some(live) = runtime.adopt(process, self.context(instance)).await? {
+            if let Some(live) = runtime.adopt(process, self.context(&record.spec)).await? {
                 tpm::bind(&self.host, record, &live);
                 return Ok(Some(slot.live.insert(live).run.clone()));
             }

@@ -138,6 +138,23 @@ impl Buffer {
         Ok(())
     }
 
+    /// All unread output. Consumes nothing.
+    pub fn unread(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; self.written()?.saturating_sub(self.mark) as usize];
+        let count = self.file.read_at(&mut bytes, self.mark)?;
+        bytes.truncate(count);
+        Ok(bytes)
+    }
+
+    /// Discards output that the caller reads from the socket instead, and frees its space.
+    pub fn skip(&mut self, bytes_max: usize) -> io::Result<()> {
+        self.set_mark(self.written()?.min(self.mark + bytes_max as u64))?;
+        if self.mark - START >= REWIND_BYTES {
+            self.rewind(&mut |_| Ok(()))?;
+        }
+        Ok(())
+    }
+
     /// Whether the guest has printed this text. Consumes nothing.
     pub fn holds(&self, text: &str) -> io::Result<bool> {
         let mut printed = vec![0; (self.written()? - START) as usize];

@@ -1,8 +1,9 @@
 //! The task that copies one run's serial output into the ring.
 //!
-//! Data on the socket only signals new output in the buffer, which has all of it, even from before
-//! this agent started. Reading the socket slowly throttles a guest that floods its console, without
-//! blocking the host.
+//! The buffer has all output, even from before this agent started. But QEMU also logs each byte
+//! that a full socket refuses, and logs it again when it retries. So a VM's output comes from the
+//! socket while that is connected. Reading the socket slowly throttles a guest that floods its
+//! console, without blocking the host.
 
 use std::io;
 use std::path::Path;
@@ -10,8 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nube_types::InstanceId;
-use tokio::io::AsyncReadExt;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
 use tokio::net::UnixStream;
+use tokio::net::unix::OwnedReadHalf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -38,6 +42,21 @@ const SOCKET_RETRY: Duration = Duration::from_millis(500);
 const AGENT_WAS_AWAY: &[u8] =
     b"\r\n[cloud-agent was restarted: output of that time is not in this log]\r\n";
 
+/// Where the output is taken from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// Data on the socket only signals new output.
+    Buffer,
+    /// The buffer, until data on the socket shows that QEMU has accepted the connection.
+    Joining,
+    Socket,
+}
+
+struct Connection {
+    reader: OwnedReadHalf,
+    source: Source,
+}
+
 #[derive(Debug)]
 pub struct Pump {
     pub instance: InstanceId,
@@ -48,6 +67,8 @@ pub struct Pump {
     pub run: u64,
     /// Started by an agent before this one.
     pub adopted: bool,
+    /// A container's shim logs each byte once, and does not send its final output to the socket.
+    pub is_vm: bool,
     /// The last try to write the log failed.
     pub failing: bool,
 }
@@ -62,13 +83,16 @@ impl Pump {
     ) {
         let run = self.run;
         if self.buffer.is_none() && self.adopted {
-            self.append(AGENT_WAS_AWAY);
+            self.note(self.port.append(AGENT_WAS_AWAY));
         }
+        let mut connection = None;
         let copying = async {
             loop {
                 self.look();
                 if let Ok(stream) = socket::connect(directory, socket::SERIAL).await {
-                    self.copy(run, stream).await;
+                    let connected = connection.insert(self.connect(stream));
+                    self.copy(connected).await;
+                    connection = None;
                 }
                 self.port.connect(run, None);
                 tokio::time::sleep(SOCKET_RETRY).await;
@@ -84,33 +108,88 @@ impl Pump {
             () = copying => {}
         }
         // Collect what it printed just before it exited.
+        if let Some(connection) = &mut connection {
+            self.step(connection);
+        }
         self.look();
         self.port.end(run);
     }
 
+    fn connect(&self, stream: UnixStream) -> Connection {
+        let (reader, writer) = stream.into_split();
+        self.port.connect(self.run, Some(writer));
+        let source = match self.buffer {
+            None => Source::Socket,
+            Some(_) if self.is_vm => Source::Joining,
+            Some(_) => Source::Buffer,
+        };
+        Connection { reader, source }
+    }
+
     /// Until the socket ends.
-    async fn copy(&mut self, run: u64, stream: UnixStream) {
-        let (mut reader, writer) = stream.into_split();
-        self.port.connect(run, Some(writer));
-        let mut chunk = vec![0; CHUNK_BYTES];
+    async fn copy(&mut self, connection: &mut Connection) {
         let mut patience = SECOND_CHECK;
         loop {
-            let count = match timeout(patience, reader.read(&mut chunk)).await {
-                Ok(Ok(0) | Err(_)) => return,
-                Ok(Ok(count)) => count,
-                Err(_quiet) => {
-                    patience = SLOW_POLL;
-                    self.look();
-                    continue;
+            let stream = connection.reader.as_ref();
+            let peek = || Ok(recv(stream, &mut [0; 1], RecvFlags::PEEK)?);
+            // The next read finds the data, the silence or the end of the socket.
+            let _ = timeout(patience, stream.async_io(Interest::READABLE, peek)).await;
+            match self.step(connection) {
+                None => return,
+                Some(0) => patience = SLOW_POLL,
+                Some(count) => {
+                    patience = SECOND_CHECK;
+                    tokio::time::sleep(if count == CHUNK_BYTES { PAUSE } else { BATCH }).await;
                 }
-            };
-            patience = SECOND_CHECK;
-            match self.buffer {
-                Some(_) => self.look(),
-                None => self.append(&chunk[..count]),
             }
-            let pause = if count == CHUNK_BYTES { PAUSE } else { BATCH };
-            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Logs new output. Returns the number of bytes on the socket, or `None` at its end.
+    fn step(&mut self, Connection { reader, source }: &mut Connection) -> Option<usize> {
+        // QEMU sends a byte before it logs it. So the socket, read second, is never behind.
+        let logged = match &self.buffer {
+            Some(buffer) if *source != Source::Buffer => buffer.unread(),
+            _ => Ok(Vec::new()),
+        };
+        let mut chunk = [0; CHUNK_BYTES];
+        let count = match rustix::io::read(reader.as_ref(), &mut chunk) {
+            Err(Errno::AGAIN) => Some(0),
+            Ok(0) | Err(_) => None,
+            Ok(count) => Some(count),
+        };
+        let sent = &chunk[..count.unwrap_or(0)];
+        match (*source, logged) {
+            (Source::Buffer, _) => self.look(),
+            (_, Ok(logged)) if logged.is_empty() && sent.is_empty() => {}
+            (Source::Joining, _) if sent.is_empty() => self.look(),
+            (_, logged) => {
+                let copied = logged.and_then(|logged| self.copy_sent(*source, &logged, sent));
+                *source = match (&copied, &self.buffer) {
+                    // Only the buffer keeps the output until the disk has space again.
+                    (Err(_), Some(_)) => Source::Buffer,
+                    _ => Source::Socket,
+                };
+                self.note(copied);
+            }
+        }
+        count
+    }
+
+    /// Logs the socket's data in place of the buffer's.
+    fn copy_sent(&mut self, source: Source, logged: &[u8], sent: &[u8]) -> io::Result<()> {
+        let output = match source {
+            Source::Joining => &[unsent(logged, sent), sent].concat(),
+            _ => sent,
+        };
+        for chunk in output.chunks(CHUNK_BYTES) {
+            self.port.append(chunk)?;
+        }
+        match &mut self.buffer {
+            None => Ok(()),
+            // The socket has more.
+            Some(buffer) if sent.len() == CHUNK_BYTES => buffer.skip(output.len()),
+            Some(buffer) => buffer.skip(output.len().max(logged.len())),
         }
     }
 
@@ -123,11 +202,6 @@ impl Pump {
         self.note(taken);
     }
 
-    fn append(&mut self, bytes: &[u8]) {
-        let appended = self.port.append(bytes);
-        self.note(appended);
-    }
-
     /// Logs only the first failure of a series, because a guest can cause any number of them.
     fn note(&mut self, result: io::Result<()>) {
         if let Err(error) = &result
@@ -136,5 +210,65 @@ impl Pump {
             tracing::warn!(instance = %self.instance, %error, "cannot write the serial log");
         }
         self.failing = result.is_err();
+    }
+}
+
+/// The part of the buffer from before QEMU accepted the connection whose first data is `sent`.
+fn unsent<'a>(logged: &'a [u8], sent: &[u8]) -> &'a [u8] {
+    // A drained socket lacks at most the one byte that it refused.
+    let is_drained = sent.len() < CHUNK_BYTES;
+    let earliest = logged.len().saturating_sub(sent.len() + 1);
+    let start = if is_drained { earliest } else { 0 };
+    let overlaps = |at: &usize| sent.starts_with(&logged[*at..]) || logged[*at..].starts_with(sent);
+    let end = (start..logged.len()).take(CHUNK_BYTES).find(overlaps);
+    &logged[..end.unwrap_or(logged.len())]
+}
+
+#[cfg(test)]
+mod test {
+    use std::fs::File;
+    use std::io::Write;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn each_byte_is_logged_once_before_during_and_after_a_connection() {
+        // What QEMU logs and sends before each step.
+        let cases: [&[(&str, &str)]; 5] = [
+            &[("hel", "hel"), ("llloo", "lo")],
+            &[("h", ""), ("ell", "ll"), ("oo", "o")],
+            &[("he", "l"), ("llo", "lo")],
+            &[("hel", "he"), ("llo", "llo")],
+            &[("hell", "hello"), ("o", "")],
+        ];
+        for steps in cases {
+            let directory = tempfile::tempdir().expect("directory");
+            let port = Arc::new(Port::of(directory.path()));
+            let (buffer, log) = Buffer::create().expect("buffer");
+            let mut log = File::from(log);
+            let mut pump = Pump {
+                instance: "i-0000000000000001".parse().expect("id"),
+                run: port.begin(),
+                port,
+                buffer: Some(buffer),
+                adopted: false,
+                is_vm: true,
+                failing: false,
+            };
+            let (stream, qemu) = UnixStream::pair().expect("sockets");
+            let mut qemu = qemu.into_std().expect("socket");
+            let mut connection = pump.connect(stream);
+            for (logged, sent) in steps {
+                qemu.write_all(sent.as_bytes()).expect("sent");
+                log.write_all(logged.as_bytes()).expect("logged");
+                assert_eq!(pump.step(&mut connection), Some(sent.len()));
+            }
+            drop(qemu);
+            assert_eq!(pump.step(&mut connection), None);
+            log.write_all(b" again").expect("logged");
+            pump.look();
+            let ring = pump.port.tail(100).expect("ring");
+            assert_eq!(String::from_utf8_lossy(&ring), "hello again", "{steps:?}");
+        }
     }
 }

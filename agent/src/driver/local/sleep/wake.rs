@@ -126,7 +126,7 @@ impl Tended<'_> {
                 .await?;
         }
         driver.reserve(&record.spec)?;
-        let (lock, mut context) = (Arc::new(slot), driver.context(self.id));
+        let (lock, mut context) = (Arc::new(slot), driver.context(&record.spec));
         context.continues.clone_from(&lock.continues);
 
         let loaded = async {

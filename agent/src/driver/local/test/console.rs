@@ -12,6 +12,11 @@ const ECHO: &[u8] = &[
 ];
 /// Sends 0 to 255 on COM1, for ever, as fast as it can.
 const FLOOD: &[u8] = &[0xba, 0xf8, 0x03, 0xee, 0xfe, 0xc0, 0xeb, 0xfb];
+/// The same, but waits for the port before each byte, as a driver does.
+const COUNT: &[u8] = &[
+    0xba, 0xfd, 0x03, 0xec, 0xa8, 0x20, 0x74, 0xf8, 0xba, 0xf8, 0x03, 0x88, 0xd8, 0xee, 0x43, 0xeb,
+    0xef,
+];
 
 fn boot_sector(directory: &Path, program: &[u8]) -> (ImageSpec, ImageFiles) {
     let (image, files) = empty_image(directory);
@@ -132,6 +137,32 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     ));
     assert_eq!(log.next().await, None);
     assert_eq!(bench.leftovers().await, Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_stalled_agent_logs_each_byte_once() {
+    let bench = Bench::new(16);
+    let (image, files) = boot_sector(bench.directory.path(), COUNT);
+    let spec = spec(1, image);
+    let driver = bench.driver();
+    driver.prepare(&spec, &files).await.expect("prepared");
+    driver.start(spec.instance).await.expect("started");
+    let mut log = driver.follow_log(spec.instance, 0).await.expect("log");
+    let mut read = Vec::new();
+    let reading = async {
+        // Past a rewind of the buffer.
+        while read.len() < 80_000 {
+            read.extend(log.next().await.expect("it goes on"));
+            // Blocks the runtime's only thread, so that the socket fills.
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    };
+    tokio::time::timeout(LIMIT, reading).await.expect("read");
+    driver.remove(spec.instance).await.expect("removed");
+    let after_firmware = read.windows(2).skip_while(|pair| pair[0] != 0xff);
+    let steps: Vec<_> = after_firmware.map(|it| it[1].wrapping_sub(it[0])).collect();
+    assert!(steps.len() > 70_000, "{}", steps.len());
+    assert_eq!(steps.iter().filter(|step| **step != 1).count(), 0);
 }
 
 /// Memory allocated to the VM's serial buffer.

@@ -171,8 +171,8 @@ fn beacon(line: &str) -> Option<(String, u64, u64)> {
         .then(|| (boot.to_owned(), count, at_s))
 }
 
-/// Parses the expected beacon with one byte duplicated. QEMU logs a byte again whenever its socket
-/// is not drained, as happens while the agent is paused.
+/// Parses the expected beacon with one byte duplicated. A restarted agent can repeat the byte that
+/// was in transit.
 fn doubled(line: &str, due: (&str, u64)) -> Option<(String, u64, u64)> {
     let bytes = line.as_bytes();
     let twice = (1..bytes.len()).filter(|at| bytes[*at] == bytes[at - 1]);
