@@ -235,11 +235,11 @@ mod test {
     async fn each_byte_is_logged_once_before_during_and_after_a_connection() {
         // What QEMU logs and sends before each step.
         let cases: [&[(&str, &str)]; 5] = [
-            &[("hel", "hel"), ("llloo", "lo")],
-            &[("h", ""), ("ell", "ll"), ("oo", "o")],
-            &[("he", "l"), ("llo", "lo")],
-            &[("hel", "he"), ("llo", "llo")],
-            &[("hell", "hello"), ("o", "")],
+            &[("jel", "jel"), ("llloo", "lo")],
+            &[("j", ""), ("ell", "ll"), ("oo", "o")],
+            &[("je", "l"), ("llo", "lo")],
+            &[("jel", "je"), ("llo", "llo")],
+            &[("jell", "jello"), ("o", "")],
         ];
         for steps in cases {
             let directory = tempfile::tempdir().expect("directory");
@@ -268,7 +268,7 @@ mod test {
             log.write_all(b" again").expect("logged");
             pump.look();
             let ring = pump.port.tail(100).expect("ring");
-            assert_eq!(String::from_utf8_lossy(&ring), "hello again", "{steps:?}");
+            assert_eq!(String::from_utf8_lossy(&ring), "jello again", "{steps:?}");
         }
     }
 }
