@@ -4,7 +4,7 @@
 //! ```text
 //!                    ┌─► buffer (memfd, bounded) ─────┐
 //!  guest ─► QEMU ────┤                                ├─► port ─► ring (1 MiB on disk)
-//!                    └─► socket (while connected) ───┘            │ ▲
+//!                    └─► socket (while connected) ────┘            │ ▲
 //!                          ▲                                       ▼ │ positions
 //!                          └────── one console's keystrokes    followers, console
 //! ```

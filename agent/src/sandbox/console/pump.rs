@@ -132,7 +132,7 @@ impl Pump {
         loop {
             let stream = connection.reader.as_ref();
             let peek = || Ok(recv(stream, &mut [0; 1], RecvFlags::PEEK)?);
-            // The next read finds the data, the silence or the end of the socket.
+            // A timeout means no output. After a reset, `step` reads the end of the socket.
             let _ = timeout(patience, stream.async_io(Interest::READABLE, peek)).await;
             match self.step(connection) {
                 None => return,
