@@ -231,6 +231,25 @@ mod test {
 
     use super::*;
 
+    /// Also returns QEMU's ends of the socket and the buffer.
+    fn connected(directory: &Path) -> (Pump, Connection, std::os::unix::net::UnixStream, File) {
+        let port = Arc::new(Port::of(directory));
+        let (buffer, log) = Buffer::create().expect("buffer");
+        let pump = Pump {
+            instance: "i-0000000000000001".parse().expect("id"),
+            run: port.begin(),
+            port,
+            buffer: Some(buffer),
+            adopted: false,
+            is_vm: true,
+            failing: false,
+        };
+        let (stream, qemu) = UnixStream::pair().expect("sockets");
+        let qemu = qemu.into_std().expect("socket");
+        let connection = pump.connect(stream);
+        (pump, connection, qemu, log.into())
+    }
+
     #[tokio::test]
     async fn each_byte_is_logged_once_before_during_and_after_a_connection() {
         // What QEMU logs and sends before each step.
@@ -243,21 +262,7 @@ mod test {
         ];
         for steps in cases {
             let directory = tempfile::tempdir().expect("directory");
-            let port = Arc::new(Port::of(directory.path()));
-            let (buffer, log) = Buffer::create().expect("buffer");
-            let mut log = File::from(log);
-            let mut pump = Pump {
-                instance: "i-0000000000000001".parse().expect("id"),
-                run: port.begin(),
-                port,
-                buffer: Some(buffer),
-                adopted: false,
-                is_vm: true,
-                failing: false,
-            };
-            let (stream, qemu) = UnixStream::pair().expect("sockets");
-            let mut qemu = qemu.into_std().expect("socket");
-            let mut connection = pump.connect(stream);
+            let (mut pump, mut connection, mut qemu, mut log) = connected(directory.path());
             for (logged, sent) in steps {
                 qemu.write_all(sent.as_bytes()).expect("sent");
                 log.write_all(logged.as_bytes()).expect("logged");
@@ -270,5 +275,24 @@ mod test {
             let ring = pump.port.tail(100).expect("ring");
             assert_eq!(String::from_utf8_lossy(&ring), "jello again", "{steps:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn output_waits_in_the_buffer_while_the_log_cannot_be_written() {
+        let directory = tempfile::tempdir().expect("directory");
+        let (mut pump, mut connection, mut qemu, mut log) = connected(directory.path());
+        let mut print = |text: &str| {
+            qemu.write_all(text.as_bytes()).expect("sent");
+            log.write_all(text.as_bytes()).expect("logged");
+            assert_eq!(pump.step(&mut connection), Some(text.len()));
+            !pump.failing
+        };
+        assert!(print("one "));
+        let away = directory.path().with_extension("away");
+        std::fs::rename(&directory, &away).expect("moved");
+        assert!(!print("two ") && !print("three "));
+        std::fs::rename(&away, &directory).expect("moved back");
+        assert!(print("four"));
+        assert_eq!(pump.port.tail(100).expect("ring"), b"one two three four");
     }
 }
