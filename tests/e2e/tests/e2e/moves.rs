@@ -9,7 +9,13 @@ use serde_json::Value;
 
 const SUCCEEDED: &str = "OPERATION_STATE_SUCCEEDED";
 const PAUSE_S: f32 = 0.1;
-const SOURCE_POINTS: [&str; 4] = ["move-offered", "move-mirrored", "move-paused", "move-sent"];
+const SOURCE_POINTS: [&str; 5] = [
+    "move-offered",
+    "move-mirroring",
+    "move-mirrored",
+    "move-paused",
+    "move-sent",
+];
 const TARGET_POINTS: [&str; 5] = [
     "move-prepared",
     "move-listening",

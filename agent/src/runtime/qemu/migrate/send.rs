@@ -66,7 +66,7 @@ impl Convergence {
 }
 
 /// Of the process, which keeps its version when the package is upgraded.
-async fn version(control: &Qmp) -> Result<String, qmp::Error> {
+pub(super) async fn version(control: &Qmp) -> Result<String, qmp::Error> {
     let version = &control.ask("query-version").await?["qemu"];
     let [major, minor, micro] =
         ["major", "minor", "micro"].map(|it| version[it].as_u64().unwrap_or(0));
@@ -219,16 +219,15 @@ impl Qemu {
 pub(super) async fn undo(control: &Qmp) -> Result<(), qmp::Error> {
     control.ask("migrate_cancel").await?;
     loop {
-        let has_no_jobs = mirror::cancel(control).await?;
         let status = control.ask("query-migrate").await?;
         let has_ended = matches!(
             status["status"].as_str(),
             None | Some("completed" | "cancelled" | "failed")
         );
-        // The migration's thread sets the run state last.
-        if has_no_jobs
-            && has_ended
+        // The migration's thread sets the run state last, and could resume the guest under the jobs.
+        if has_ended
             && control.ask("query-status").await?["status"] != "finish-migrate"
+            && mirror::cancel(control).await?
         {
             break;
         }
@@ -251,7 +250,7 @@ struct Sender<'a> {
 impl Sender<'_> {
     async fn run(&mut self, target: &Target, nodes: Vec<(String, &str)>) -> Result<(), qmp::Error> {
         let control = self.control;
-        for (number, (node, sync)) in nodes.iter().enumerate() {
+        for (number, (node, _)) in nodes.iter().enumerate() {
             let name = mirror::name(number);
             self.connect(target, &name).await?;
             let nbd = json!({
@@ -259,9 +258,9 @@ impl Sender<'_> {
                 "server": { "type": "fd", "str": name },
             });
             control.execute("blockdev-add", nbd, None).await?;
-            self.mirrors.start(node, sync).await?;
         }
         self.connect(target, MEMORY).await?;
+        self.mirrors.start(&nodes).await?;
         self.await_mirrors().await?;
         nube_failpoint::reach("move-mirrored");
         let capabilities = [

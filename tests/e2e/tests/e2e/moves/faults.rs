@@ -137,6 +137,7 @@ impl<'a> Setup<'a> {
     fn cut_link(&self) -> Result<()> {
         for (point, result) in [
             ("move-listening", FAILED),
+            ("move-mirroring", FAILED),
             ("move-mirrored", FAILED),
             ("move-paused", FAILED),
             ("move-sent", FAILED),
