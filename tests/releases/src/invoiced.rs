@@ -2,6 +2,7 @@
 //! month, and closes that month when it starts again with the real time.
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use nube_harness::{eventually, run};
@@ -12,8 +13,6 @@ use crate::listings::Listings;
 use crate::scenario::{lines, write_inputs, write_price_book};
 
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
-/// Always in an earlier month, which is recent enough to close by itself.
-const OFFSET: &str = "-32d";
 
 /// The instances are deleted, because a month waits for a silent host that has any.
 const USAGE: &str = "
@@ -32,10 +31,17 @@ const CORRECTIONS: &str = "
     invoice paid INV-000001
     invoice credit INV-000002 --amount 0.01 --reason outage";
 
+/// To the middle of the month before yesterday's. That month closes by itself, and enough of it
+/// remains for charges that do not round to zero.
+fn clock_offset() -> Result<String> {
+    let day = run(Command::new("date").args(["-u", "-d", "yesterday", "+%d"]))?.ok()?;
+    Ok(format!("-{}d", day.trim().parse::<u32>()? + 15))
+}
+
 /// The processes that `up` starts inherit the clock.
-fn ctl_in_the_past(cluster: &Cluster, line: &str) -> Result<String> {
+fn ctl_in_the_past(cluster: &Cluster, offset: &str, line: &str) -> Result<String> {
     let mut command = cluster.command(&cluster.programs, "cloudctl", line);
-    command.env("LD_PRELOAD", FAKETIME).env("FAKETIME", OFFSET);
+    command.env("LD_PRELOAD", FAKETIME).env("FAKETIME", offset);
     run(command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1"))?.ok()
 }
 
@@ -46,7 +52,8 @@ pub fn populate(cluster: &Cluster, controllers: u32, nodes: u32) -> Result<Listi
         Path::new(FAKETIME).exists(),
         "needs the package libfaketime"
     );
-    let past = |line: &str| ctl_in_the_past(cluster, line);
+    let offset = clock_offset()?;
+    let past = |line: &str| ctl_in_the_past(cluster, &offset, line);
     past(&format!("up {}", cluster.sizes(controllers, nodes)?))?;
     past("project create shop")?;
     write_inputs(cluster)?;
