@@ -52,14 +52,14 @@ pub fn check(dir: &Path, cluster: &LocalCluster, starts_fresh: bool) -> Report {
     }
     let programs = programs_missing();
     for Missing { proof, purpose, .. } in &programs {
-        report.missing.push(format!("{proof}, which {purpose}"));
+        report
+            .missing
+            .push(format!("missing: {proof}, which {purpose}"));
     }
     if !programs.is_empty() {
         // The first guest also needs an image.
         let command = needs::install_command(&[Use::Host, Use::Image]);
-        report
-            .missing
-            .push(format!("the package of each program: {command}"));
+        report.missing.push(format!("install them with: {command}"));
     }
     for name in ["cloud-controller", "cloud-agent"] {
         if let Err(error) = binary(name) {
