@@ -200,15 +200,11 @@ fn a_command_in_a_guest_has_streams_and_an_exit_code_of_its_own() {
 
 #[test]
 fn up_names_missing_programs_and_how_to_install_them() {
-    let empty = tempfile::tempdir().expect("a directory");
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_cloudctl"))
-        .args(["up", "--check"])
-        .env("PATH", empty.path())
-        .env("NUBE_DIR", empty.path())
-        .output()
-        .expect("cloudctl starts");
-    let err = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{err}");
+    let cloud = Cloud::start();
+    let dir = cloud.path("cluster").display().to_string();
+    // The command runs without a PATH.
+    let (code, _, err) = cloud.run(&["up", "--check", "--dir", &dir]);
+    assert_eq!(code, 1, "{err}");
     assert!(err.contains("missing: qemu-system-x86_64,"), "{err}");
     let next = "install them with: cloudctl install-packages host image\n";
     assert!(err.contains(next), "{err}");
