@@ -77,8 +77,6 @@ pub struct SubnetView {
     pub range: Ipv4Prefix,
     /// Every host responds on this address.
     pub gateway: Ipv4Addr,
-    /// Unallocated addresses, including those in quarantine.
-    pub free: u32,
     pub created_at: TimestampMs,
     /// Log index of the last change.
     pub revision: u64,
@@ -99,22 +97,24 @@ pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
     let mut further: Vec<_> = further(state, network.id).cloned().collect();
     further.sort_by_key(|subnet| (subnet.created_at, subnet.id));
     let all = first(network).into_iter().chain(further);
-    all.map(|subnet| subnet.view(state)).collect()
+    all.map(|subnet| subnet.view()).collect()
+}
+
+/// Unallocated addresses, including those in quarantine. It visits every allocated one, so it is
+/// not a part of [`SubnetView`], which each launch reads.
+pub fn count_free(state: &State, network: NetworkId, range: Ipv4Prefix) -> u32 {
+    let sharing = external::siblings(state, network).chain([network]);
+    let held = sharing.flat_map(|id| holders(state, id, range)).count();
+    network::usable(range).saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
 }
 
 impl Subnet {
-    pub fn view(&self, state: &State) -> SubnetView {
-        let sharing = external::siblings(state, self.network).chain([self.network]);
-        let held = sharing
-            .flat_map(|id| holders(state, id, self.range))
-            .count();
-        let held = u32::try_from(held).unwrap_or(u32::MAX);
+    pub fn view(&self) -> SubnetView {
         SubnetView {
             id: self.id,
             name: self.name.to_string(),
             range: self.range,
             gateway: gateway(self.range),
-            free: network::usable(self.range).saturating_sub(held),
             created_at: self.created_at,
             revision: self.revision,
             zone: self.zone.clone(),

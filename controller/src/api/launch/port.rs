@@ -2,7 +2,7 @@
 
 use nube_proto::v1;
 use nube_state::exposed_port::Service;
-use nube_state::network::SubnetView;
+use nube_state::subnet::{SubnetView, count_free};
 use nube_state::{State, network};
 use nube_types::{Name, NetworkId, ProjectId, SecurityGroupId, SubnetId};
 use tonic::Status;
@@ -39,7 +39,8 @@ fn choose(
         Ok(address) => it.range.has(address),
         Err(_) => {
             let is_near = |zone: &Name| request.zone.is_empty() || zone.as_str() == request.zone;
-            it.free >= request.count.max(1) && it.zone.as_ref().is_none_or(is_near)
+            it.zone.as_ref().is_none_or(is_near)
+                && count_free(state, network, it.range) >= request.count.max(1)
         }
     };
     let at = subnets.iter().position(suits).unwrap_or(0);

@@ -62,7 +62,7 @@ pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -
         name: subnet.name.clone(),
         cidr: subnet.range.to_string(),
         gateway: subnet.gateway.to_string(),
-        addresses_free: subnet.free,
+        addresses_free: state::subnet::count_free(state, network, subnet.range),
         created_at_ms: subnet.created_at.0,
         revision: subnet.revision,
         labels: labels(state, Kind::Subnet, subnet.id.0),
@@ -77,11 +77,11 @@ pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -
 
 /// Converts an additional subnet's record. A deleted subnet has no free addresses.
 pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
-    let mut view = record.view(state);
+    let mut message = subnet(state, record.network, &record.view());
     if state.subnets.get(&record.id).is_none() {
-        view.free = 0;
+        message.addresses_free = 0;
     }
-    subnet(state, record.network, &view)
+    message
 }
 
 /// The subnet that an address of a network lies in.

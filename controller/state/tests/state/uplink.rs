@@ -200,6 +200,16 @@ fn hosts_with_an_older_agent_or_without_the_interface_are_refused() {
 }
 
 #[test]
+fn a_launch_takes_a_free_address_and_leaves_the_subnet_views_unchanged() {
+    let mut cluster = cluster();
+    let views = subnet::subnets(&cluster.state, LAN);
+    assert_eq!(subnet::count_free(&cluster.state, LAN, views[0].range), 11);
+    cluster.done(launch(2, |it| it.network = Some(LAN)));
+    assert_eq!(subnet::count_free(&cluster.state, LAN, views[0].range), 10);
+    assert_eq!(subnet::subnets(&cluster.state, LAN), views);
+}
+
+#[test]
 fn an_address_that_answers_on_the_lan_is_skipped() {
     let (mut cluster, first) = (cluster(), u32::from_be_bytes([192, 168, 1, 20]));
     cluster.done(Command::SurveyLinks(Survey {
