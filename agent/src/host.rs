@@ -34,6 +34,8 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
+    // Without the box, the compiler would copy tokio's task code for each caller.
+    let work: Box<dyn FnOnce() -> std::io::Result<T> + Send> = Box::new(work);
     tokio::task::spawn_blocking(work).await?
 }
 

@@ -114,6 +114,12 @@ impl Subject {
 }
 
 impl KeyBytes for Subject {
+    type Plain = Self;
+
+    fn plain(&self) -> Self::Plain {
+        *self
+    }
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         let (kind, number) = match self {
             Self::Instance(id) => (0, id.0),

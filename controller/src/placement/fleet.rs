@@ -50,16 +50,17 @@ impl Kept {
     /// every placement.
     fn refresh(&mut self, state: &State) {
         let used = &state.derived.node_use;
-        let changed = self.nodes.differences(&state.nodes);
-        for id in BTreeSet::from_iter(changed.chain(table::differences(&self.used, used))) {
-            let node = state.nodes.get(id);
+        let mut changed = BTreeSet::from_iter(self.nodes.differences(&state.nodes));
+        changed.extend(table::differences(&self.used, used));
+        for id in changed {
+            let node = state.nodes.get(&id);
             match node.is_some_and(|it| !it.trust.gone && !hardware::has_current_agent(it)) {
-                true => self.old_agents.insert(*id),
-                false => self.old_agents.remove(id),
+                true => self.old_agents.insert(id),
+                false => self.old_agents.remove(&id),
             };
             match node {
                 Some(node) => self.fleet.upsert(placement::host(state, node)),
-                None => drop(self.fleet.remove(*id)),
+                None => drop(self.fleet.remove(id)),
             }
         }
         (self.nodes, self.used) = (state.nodes.clone(), used.clone());

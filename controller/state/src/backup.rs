@@ -70,6 +70,12 @@ impl std::str::FromStr for Origin {
 }
 
 impl KeyBytes for Origin {
+    type Plain = Self;
+
+    fn plain(&self) -> Self::Plain {
+        *self
+    }
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Instance(id) => (0_u32, *id).append_to(bytes),

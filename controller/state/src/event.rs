@@ -85,6 +85,12 @@ impl fmt::Display for EventId {
 }
 
 impl KeyBytes for EventId {
+    type Plain = (u64, u64);
+
+    fn plain(&self) -> Self::Plain {
+        (self.0, self.1).plain()
+    }
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         (self.0, self.1).append_to(bytes);
     }

@@ -46,6 +46,12 @@ impl FromStr for MailId {
 }
 
 impl KeyBytes for MailId {
+    type Plain = (Option<u64>, u64);
+
+    fn plain(&self) -> Self::Plain {
+        (self.0, self.1).plain()
+    }
+
     fn append_to(&self, bytes: &mut Vec<u8>) {
         (self.0, self.1).append_to(bytes);
     }

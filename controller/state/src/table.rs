@@ -4,13 +4,14 @@
 //! and the list of changes for the store, so that they cannot drift apart. The digest is a sum of record hashes, so equal
 //! contents give equal digests regardless of their history.
 
-use std::sync::Arc;
+mod records;
 
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use minicbor::{Decode, Encode};
 use nube_types::{KeyBytes, ProjectId};
 
+use self::records::{PlainKey, Records};
 use crate::project::ProjectUse;
 use crate::reference::{OnDelete, Reference, Referrer, Target};
 use crate::state::State;
@@ -31,7 +32,9 @@ pub trait Listed: Sized {
     }
 }
 
-pub trait Record: Listed + Clone + Encode<()> + for<'b> Decode<'b, ()> {
+pub trait Record:
+    Listed + Clone + Send + Sync + 'static + Encode<()> + for<'b> Decode<'b, ()>
+{
     type Key: Ord + Clone + KeyBytes;
     const LABELS: Option<crate::label::Access> = None;
     /// Must not change while the record exists.
@@ -72,18 +75,18 @@ pub struct Change {
 /// Records of one kind. `clone` is O(1) once the changes were taken.
 #[derive(Debug, Clone)]
 pub struct Table<R: Record> {
-    records: OrdMap<R::Key, Arc<R>>,
+    records: Records<R>,
     digest: [u64; 4],
     taken: OrdMap<ProjectId, Taken>,
     /// The records that may block the delete of each resource.
-    users: OrdMap<Target, OrdSet<R::Key>>,
+    users: OrdMap<Target, OrdSet<PlainKey<R>>>,
     changes: Vec<Change>,
 }
 
 impl<R: Record> Default for Table<R> {
     fn default() -> Self {
         Self {
-            records: OrdMap::new(),
+            records: Records::new(),
             digest: [0; 4],
             taken: OrdMap::new(),
             users: OrdMap::new(),
@@ -94,7 +97,7 @@ impl<R: Record> Default for Table<R> {
 
 impl<R: Record> Table<R> {
     pub fn get(&self, key: &R::Key) -> Option<&R> {
-        self.records.get(key).map(Arc::as_ref)
+        self.records.get(&key.plain())
     }
 
     pub fn put(&mut self, record: R) {
@@ -103,9 +106,9 @@ impl<R: Record> Table<R> {
         let bytes = encode(&record);
         let (owner, takes) = (record.owner(), record.takes());
         let blocked = blocked_by(&record);
-        let old = self.records.insert(key.clone(), Arc::new(record));
+        let old = self.records.insert(record);
         let was_blocked = old.as_deref().map(blocked_by).unwrap_or_default();
-        self.index_users(&key, &was_blocked, &blocked);
+        self.index_users(&key.plain(), &was_blocked, &blocked);
         if let Some(old) = old {
             self.subtract(&store_key, &encode(old.as_ref()));
             self.give_back(old.as_ref());
@@ -125,8 +128,8 @@ impl<R: Record> Table<R> {
     }
 
     pub fn remove(&mut self, key: &R::Key) {
-        if let Some(old) = self.records.remove(key) {
-            self.index_users(key, &blocked_by(old.as_ref()), &[]);
+        if let Some(old) = self.records.remove(&key.plain()) {
+            self.index_users(&key.plain(), &blocked_by(old.as_ref()), &[]);
             let store_key = store_key::<R>(key);
             let bytes = encode(old.as_ref());
             self.subtract(&store_key, &bytes);
@@ -152,25 +155,23 @@ impl<R: Record> Table<R> {
 
     /// All records in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &R> {
-        self.records.values().map(Arc::as_ref)
+        self.records.iter()
     }
 
     /// Records from a key on, in key order.
     pub fn range_from(&self, key: R::Key) -> impl Iterator<Item = &R> {
-        self.records.range(key..).map(|(_, record)| record.as_ref())
+        self.records.range_from(key.plain())
     }
 
     /// The last record whose key is at most `key`.
     pub fn last_up_to(&self, key: R::Key) -> Option<&R> {
-        let last = self.records.get_prev(&key);
-        last.map(|(_, record)| record.as_ref())
+        self.records.last_up_to(&key.plain())
     }
 
     /// Every record as the store keeps it, in key order.
     pub fn rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        self.records
-            .iter()
-            .map(|(key, record)| (store_key::<R>(key), encode(record.as_ref())))
+        self.iter()
+            .map(|record| (store_key::<R>(&record.key()), encode(record)))
     }
 
     pub fn len(&self) -> usize {
@@ -178,7 +179,7 @@ impl<R: Record> Table<R> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty()
+        self.len() == 0
     }
 
     pub fn digest(&self) -> [u64; 4] {
@@ -190,11 +191,11 @@ impl<R: Record> Table<R> {
     }
 
     /// The keys whose records differ in another version of this table. Shared parts are skipped.
-    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a R::Key>
+    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = R::Key>
     where
         R: Eq,
     {
-        differences(&self.records, &other.records)
+        self.records.differences(&other.records)
     }
 
     /// Moves the noted changes out, oldest first.
@@ -206,14 +207,14 @@ impl<R: Record> Table<R> {
     pub(crate) fn users(&self, target: Target) -> impl Iterator<Item = (Referrer, OnDelete)> {
         let keys = self.users.get(&target).into_iter().flatten();
         keys.filter_map(move |key| {
-            let record = self.get(key)?;
+            let record = self.records.get(key)?;
             let mut references = record.references().into_iter();
             let found = references.find(|it| it.target == target && it.may_block())?;
             Some((record.referrer(), found.on_delete))
         })
     }
 
-    fn index_users(&mut self, key: &R::Key, before: &[Target], after: &[Target]) {
+    fn index_users(&mut self, key: &PlainKey<R>, before: &[Target], after: &[Target]) {
         for target in before.iter().filter(|it| !after.contains(it)) {
             let users = self.users.entry(*target).or_default();
             users.remove(key);
@@ -336,6 +337,21 @@ mod test {
         assert_ne!(a.digest(), b.digest());
         b.update(&"b".to_owned(), |size| size.vcpus = 2);
         assert_eq!(a.digest(), b.digest());
+    }
+
+    #[test]
+    fn differences_are_the_keys_whose_records_are_not_equal() {
+        let mut before = Table::default();
+        for name in ["changed", "kept", "removed", "rewritten"] {
+            before.put(size(name, 1));
+        }
+        let mut after = before.clone();
+        after.put(size("added", 1));
+        after.put(size("changed", 2));
+        after.remove(&"removed".to_owned());
+        after.put(size("rewritten", 1));
+        let keys: Vec<String> = before.differences(&after).collect();
+        assert_eq!(keys, ["added", "changed", "removed"]);
     }
 
     #[test]

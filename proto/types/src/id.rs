@@ -167,6 +167,12 @@ macro_rules! typed_id {
         }
 
         impl crate::KeyBytes for $name {
+            type Plain = u64;
+
+            fn plain(&self) -> Self::Plain {
+                self.0
+            }
+
             fn append_to(&self, bytes: &mut Vec<u8>) {
                 self.0.append_to(bytes);
             }
