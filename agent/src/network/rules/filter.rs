@@ -444,7 +444,8 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
             (Protocol::Tcp, _) => Some("tcp"),
             (Protocol::Udp, _) => Some("udp"),
             (Protocol::Icmp | Protocol::IcmpType(..), 4) => Some("icmp"),
-            (Protocol::Icmp | Protocol::IcmpType(..), _) => Some("ipv6-icmp"),
+            // nft finds the name `ipv6-icmp` only in /etc/protocols, which a minimal host lacks.
+            (Protocol::Icmp | Protocol::IcmpType(..), _) => Some("icmpv6"),
         };
         statements.extend(protocol.map(|word| matches(meta("l4proto"), json!(word))));
         statements.extend(numbers(rule.protocol, family, mirrored));
