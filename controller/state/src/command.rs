@@ -1,6 +1,9 @@
 //! The list of all commands. Variants and fields are numbered and append-only: a number is
 //! never reused, and a new field is optional.
 
+mod list;
+
+use list::commands;
 use minicbor::{Decode, Encode};
 use nube_billing::UtcMonth;
 use nube_billing::invoice::InvoiceNumber;
@@ -136,358 +139,327 @@ pub(crate) enum When {
     After,
 }
 
-/// Generates [`Command`] and its dispatch. Each entry is `NUMBER Name(c: Type)`, or
-/// `NUMBER Name { 0 field: Type, … }`, followed by `=> effect` and, unless only the control
-/// plane sends it, `, When audit`.
-///
-/// An effect checks first, and then makes changes that cannot fail.
-///
-/// An entry without an effect does not match this macro, so it does not compile.
-macro_rules! commands {
-    ($(
-        $(#[$doc:meta])*
-        $number:literal $name:ident
-        $(($command:ident: $type:ty))?
-        $({ $($index:literal $field:ident: $field_type:ty),+ })?
-        => $effect:path $(, $when:ident $audit:path)?;
-    )*) => {
-        #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-        pub enum Command {$(
-            $(#[$doc])*
-            #[n($number)]
-            $name($(#[n(0)] $type)? $($(#[n($index)] $field_type),+)?),
-        )*}
-
-        /// The highest number of a [`Command`]. Numbers have no gaps.
-        pub const COMMAND_MAX: u64 = [$($number),*].len() as u64 - 1;
-
-        impl Command {
-            pub fn number(&self) -> u64 {
-                match self {$(Self::$name { .. } => $number,)*}
-            }
-
-            pub(crate) fn run(&self, state: &mut State) -> Result<Outcome, Refusal> {
-                match self {$(
-                    Self::$name($($command)? $($($field),+)?) => {
-                        $effect(state, $($command)? $($(Clone::clone($field)),+)?)
-                    }
-                )*}
-            }
-
-            #[allow(unused_variables, reason = "some commands have no audit record")]
-            pub(crate) fn note(&self, state: &State, when: When) -> Option<Note> {
-                match self {$(
-                    Self::$name($($command)? $($($field),+)?) => commands!(
-                        @note when (state, $($command)? $($(Clone::clone($field)),+)?)
-                        $($when $audit)?
-                    ),
-                )*}
-            }
-        }
-    };
-    (@note $now:ident $arguments:tt) => { None };
-    (@note $now:ident ($($argument:tt)*) $when:ident $audit:path) => {
-        if $now == When::$when { $audit($($argument)*).into() } else { None }
-    };
-}
-
 commands! {
     /// The first entry of a cluster; refused when repeated.
-    0 InitCluster(c: InitCluster) => state::init;
-    1 Tick(c: Tick) => tick::advance;
-    2 ImportSshKey(c: ImportSshKey) => ssh_key::import, After ssh_key::note_import;
+    0 since 0 InitCluster(c: InitCluster) => state::init;
+    1 since 0 Tick(c: Tick) => tick::advance;
+    2 since 0 ImportSshKey(c: ImportSshKey) => ssh_key::import, After ssh_key::note_import;
     /// Guests keep the key.
-    3 DeleteSshKey { 0 project: ProjectId, 1 id: SshKeyId }
+    3 since 0 DeleteSshKey { 0 project: ProjectId, 1 id: SshKeyId }
         => ssh_key::delete, Before ssh_key::note_delete;
-    4 RegisterImage(c: RegisterImage) => image::register, After image::command::note_register;
+    4 since 0 RegisterImage(c: RegisterImage)
+        => image::register, After image::command::note_register;
     /// Refused while its own project uses it.
-    5 DeleteImage { 0 project: ProjectId, 1 id: ImageId }
+    5 since 0 DeleteImage { 0 project: ProjectId, 1 id: ImageId }
         => image::delete, Before image::command::note_delete;
     /// An agent connected, or its facts changed.
-    6 RegisterNode(c: NodeFacts) => node::register;
-    7 SetNodeReachable(c: SetNodeReachable) => node::set_reachable;
-    8 SetNodeDrained { 0 id: NodeId, 1 drained: bool }
+    6 since 0 RegisterNode(c: NodeFacts) => node::register;
+    7 since 0 SetNodeReachable(c: SetNodeReachable) => node::set_reachable;
+    8 since 0 SetNodeDrained { 0 id: NodeId, 1 drained: bool }
         => node::set_drained, After node::command::note_drained;
     /// Creates all of the instances, or none.
-    9 LaunchInstances(c: LaunchInstances)
+    9 since 0 LaunchInstances(c: LaunchInstances)
         => instance::launch::launch, After instance::command::note_launch;
-    10 ChangeInstance(c: ChangeInstance)
+    10 since 0 ChangeInstance(c: ChangeInstance)
         => instance::power::change, After instance::command::note_change;
-    11 ReportInstances(c: ReportInstances) => instance::observe::report;
+    11 since 0 ReportInstances(c: ReportInstances) => instance::observe::report;
     /// Also creates its default network.
-    12 CreateProject(c: CreateProject) => project::create, After project::command::note_create;
+    12 since 0 CreateProject(c: CreateProject)
+        => project::create, After project::command::note_create;
     /// Existing resources stay, even above the quota.
-    13 SetProjectQuota { 0 id: ProjectId, 1 quota: Quota }
+    13 since 0 SetProjectQuota { 0 id: ProjectId, 1 quota: Quota }
         => project::set_quota, After project::command::note_quota;
     /// Refused while anything is left in it.
-    14 DeleteProject { 0 id: ProjectId } => project::delete, Before project::command::note_delete;
-    15 CreatePrincipal(c: CreatePrincipal) => principal::create, After principal::note_create;
-    16 SetRole(c: SetRole) => principal::set_role, After principal::note_role;
+    14 since 0 DeleteProject { 0 id: ProjectId }
+        => project::delete, Before project::command::note_delete;
+    15 since 0 CreatePrincipal(c: CreatePrincipal)
+        => principal::create, After principal::note_create;
+    16 since 0 SetRole(c: SetRole) => principal::set_role, After principal::note_role;
     /// Also deletes its access keys.
-    17 DeletePrincipal { 0 id: PrincipalId } => principal::delete, Before principal::note_delete;
-    18 CreateAccessKey(c: CreateAccessKey) => access_key::create, After access_key::note_create;
-    19 DeleteAccessKey { 0 id: AccessKeyId } => access_key::delete, Before access_key::note_delete;
-    20 SetNodeLabels(c: SetNodeLabels) => node::set_labels, After node::command::note_labels;
-    21 CreateJoinToken(c: CreateJoinToken) => join_token::create, After join_token::note_create;
-    22 RedeemJoinToken(c: RedeemJoinToken) => join_token::redeem;
+    17 since 0 DeletePrincipal { 0 id: PrincipalId }
+        => principal::delete, Before principal::note_delete;
+    18 since 0 CreateAccessKey(c: CreateAccessKey)
+        => access_key::create, After access_key::note_create;
+    19 since 0 DeleteAccessKey { 0 id: AccessKeyId }
+        => access_key::delete, Before access_key::note_delete;
+    20 since 0 SetNodeLabels(c: SetNodeLabels)
+        => node::set_labels, After node::command::note_labels;
+    21 since 0 CreateJoinToken(c: CreateJoinToken)
+        => join_token::create, After join_token::note_create;
+    22 since 0 RedeemJoinToken(c: RedeemJoinToken) => join_token::redeem;
     /// The initial members, from the first leader's configuration.
-    23 RegisterMembers(c: RegisterMembers) => member::register;
-    24 RemoveMember(c: RemoveMember) => member::remove, After member::note_remove;
+    23 since 0 RegisterMembers(c: RegisterMembers) => member::register;
+    24 since 0 RemoveMember(c: RemoveMember) => member::remove, After member::note_remove;
     /// Replicas compare their state at an index; one that differs exits.
-    25 CheckStateHash(c: CheckStateHash) => hash_check::check;
+    25 since 0 CheckStateHash(c: CheckStateHash) => hash_check::check;
     /// No replaceable instance runs on this host any more.
-    26 FenceNode(c: FenceNode) => eviction::fence;
+    26 since 0 FenceNode(c: FenceNode) => eviction::fence;
     /// An instance of a fenced host starts on another one, with a new disk.
-    27 ReplaceInstance(c: ReplaceInstance) => eviction::replace;
+    27 since 0 ReplaceInstance(c: ReplaceInstance) => eviction::replace;
     /// Also creates its first subnet.
-    28 CreateNetwork(c: CreateNetwork) => network::create, After network::command::note_create;
-    29 SetInternetGateway { 0 project: ProjectId, 1 id: NetworkId, 2 attached: bool }
+    28 since 0 CreateNetwork(c: CreateNetwork)
+        => network::create, After network::command::note_create;
+    29 since 0 SetInternetGateway { 0 project: ProjectId, 1 id: NetworkId, 2 attached: bool }
         => network::set_gateway, After network::command::note_gateway;
     /// Refused while anything is in it.
-    30 DeleteNetwork { 0 project: ProjectId, 1 id: NetworkId }
+    30 since 0 DeleteNetwork { 0 project: ProjectId, 1 id: NetworkId }
         => network::delete, Before network::command::note_delete;
-    31 CreateSubnet(c: CreateSubnet) => subnet::create, After subnet::note_create;
+    31 since 0 CreateSubnet(c: CreateSubnet) => subnet::create, After subnet::note_create;
     /// Refused while one of its addresses is in use.
-    32 DeleteSubnet { 0 project: ProjectId, 1 id: SubnetId }
+    32 since 0 DeleteSubnet { 0 project: ProjectId, 1 id: SubnetId }
         => subnet::delete, Before subnet::note_delete;
     /// A new group allows all egress and no ingress.
-    33 CreateSecurityGroup(c: CreateSecurityGroup)
+    33 since 0 CreateSecurityGroup(c: CreateSecurityGroup)
         => security_group::create, After security_group::command::note_create;
-    34 AddSecurityRule(c: AddSecurityRule)
+    34 since 0 AddSecurityRule(c: AddSecurityRule)
         => security_group::add_rule, After security_group::command::note_add_rule;
-    35 RemoveSecurityRule { 0 project: ProjectId, 1 id: SecurityGroupId, 2 rule: SecurityRuleId }
+    35 since 0 RemoveSecurityRule { 0 project: ProjectId, 1 id: SecurityGroupId, 2 rule: SecurityRuleId }
         => security_group::remove_rule, After security_group::command::note_remove_rule;
     /// An empty list means the default group.
-    36 SetInstanceSecurityGroups { 0 project: ProjectId, 1 id: InstanceId, 2 groups: Vec<SecurityGroupId> }
+    36 since 0 SetInstanceSecurityGroups { 0 project: ProjectId, 1 id: InstanceId, 2 groups: Vec<SecurityGroupId> }
         => security_group::set_of_instance, After security_group::command::note_of_instance;
     /// Refused while instances or rules refer to it.
-    37 DeleteSecurityGroup { 0 project: ProjectId, 1 id: SecurityGroupId }
+    37 since 0 DeleteSecurityGroup { 0 project: ProjectId, 1 id: SecurityGroupId }
         => security_group::delete, Before security_group::command::note_delete;
-    38 AddAddressPool { 0 range: Ipv4Prefix }
+    38 since 0 AddAddressPool { 0 range: Ipv4Prefix }
         => address::add, After address::command::note_add_pool;
     /// Refused while one of its addresses is allocated.
-    39 RemoveAddressPool { 0 range: Ipv4Prefix }
+    39 since 0 RemoveAddressPool { 0 range: Ipv4Prefix }
         => address::remove, After address::command::note_remove_pool;
     /// Billing starts here.
-    40 AllocateAddress(c: AllocateAddress)
+    40 since 0 AllocateAddress(c: AllocateAddress)
         => address::allocate, After address::command::note_allocate;
-    41 AssociateAddress(c: AssociateAddress)
+    41 since 0 AssociateAddress(c: AssociateAddress)
         => address::associate, After address::command::note_associate;
-    42 DisassociateAddress { 0 project: ProjectId, 1 id: AddressId }
+    42 since 0 DisassociateAddress { 0 project: ProjectId, 1 id: AddressId }
         => address::disassociate, After address::command::note_disassociate;
     /// Refused while it is associated. Billing ends here.
-    43 ReleaseAddress { 0 project: ProjectId, 1 id: AddressId }
+    43 since 0 ReleaseAddress { 0 project: ProjectId, 1 id: AddressId }
         => address::release, Before address::command::note_release;
-    44 CreateLoadBalancer(c: CreateLoadBalancer)
+    44 since 0 CreateLoadBalancer(c: CreateLoadBalancer)
         => load_balancer::create, After load_balancer::command::note_create;
-    45 SetTargetDraining(c: SetTargetDraining)
+    45 since 0 SetTargetDraining(c: SetTargetDraining)
         => load_balancer::drain, After load_balancer::command::note_drain;
     /// Also disassociates its elastic address.
-    46 DeleteLoadBalancer { 0 project: ProjectId, 1 id: LoadBalancerId }
+    46 since 0 DeleteLoadBalancer { 0 project: ProjectId, 1 id: LoadBalancerId }
         => load_balancer::delete, Before load_balancer::command::note_delete;
-    47 ReportTraffic(c: ReportTraffic) => traffic::report;
+    47 since 0 ReportTraffic(c: ReportTraffic) => traffic::report;
     /// Targets that are not listed lose their health status.
-    48 ReportTargetHealth(c: ReportTargetHealth) => load_balancer::report;
-    49 RemoveNode(c: RemoveNode) => trust::remove, After trust::note_remove;
+    48 since 0 ReportTargetHealth(c: ReportTargetHealth) => load_balancer::report;
+    49 since 0 RemoveNode(c: RemoveNode) => trust::remove, After trust::note_remove;
     /// An upload of a project has started or finished.
-    50 NoteUpload(c: NoteUpload) => upload::record, Before upload::note_upload;
-    51 CreateSnapshot(c: CreateSnapshot) => snapshot::create, After snapshot::note_create;
-    52 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
+    50 since 0 NoteUpload(c: NoteUpload) => upload::record, Before upload::note_upload;
+    51 since 0 CreateSnapshot(c: CreateSnapshot) => snapshot::create, After snapshot::note_create;
+    52 since 0 RestoreSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
         => snapshot::restore, After snapshot::note_restore;
     /// Always accepted; its file stays while instances are based on it.
-    53 DeleteSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
+    53 since 0 DeleteSnapshot { 0 project: ProjectId, 1 id: SnapshotId }
         => snapshot::delete, Before snapshot::note_delete;
     /// A key that a restore suspended is accepted again.
-    54 ConfirmAccessKey { 0 id: AccessKeyId }
+    54 since 0 ConfirmAccessKey { 0 id: AccessKeyId }
         => access_key::confirm, After access_key::note_confirm;
     /// The disk grows at once; the type changes at the next start.
-    55 ResizeInstance(c: ResizeInstance)
+    55 since 0 ResizeInstance(c: ResizeInstance)
         => instance::resize::resize, Before instance::resize::note;
     /// Audits a command that is about to run in a guest.
-    56 NoteExec(c: NoteExec) => exec::check, Before exec::note;
+    56 since 0 NoteExec(c: NoteExec) => exec::check, Before exec::note;
     /// Existing instances stay where they are.
-    57 SetProjectIsolation(c: SetProjectIsolation)
+    57 since 0 SetProjectIsolation(c: SetProjectIsolation)
         => project::set_isolation, After project::command::note_isolation;
-    58 OfferImage(c: OfferImage) => image::offer::offer, Before image::offer::note;
+    58 since 0 OfferImage(c: OfferImage) => image::offer::offer, Before image::offer::note;
     /// All or none: refused while one of them is in use.
-    59 DeleteImageVersions(c: DeleteImageVersions)
+    59 since 0 DeleteImageVersions(c: DeleteImageVersions)
         => image::delete_versions, Before image::note_delete_versions;
     /// Proposed by the leader once every controller supports the version.
-    60 RaiseClusterVersion(c: RaiseClusterVersion) => version::raise, Before version::note;
+    60 since 0 RaiseClusterVersion(c: RaiseClusterVersion) => version::raise, Before version::note;
     /// All that were issued so far, except the caller's.
-    61 RevokeOperatorCertificates(c: RevokeOperatorCertificates)
+    61 since 1 RevokeOperatorCertificates(c: RevokeOperatorCertificates)
         => operator::revoke, Before operator::note;
-    62 ApplyPrices(c: ApplyPrices) => price::apply, After price::note_apply;
+    62 since 1 ApplyPrices(c: ApplyPrices) => price::apply, After price::note_apply;
     /// Removes the price versions that have not started.
-    63 CancelPrices => price::cancel, After price::note_cancel;
-    64 CreateInstanceType { 0 size: InstanceType, 1 price: u64 }
+    63 since 1 CancelPrices => price::cancel, After price::note_cancel;
+    64 since 1 CreateInstanceType { 0 size: InstanceType, 1 price: u64 }
         => instance_type::create, After instance_type::note_create;
-    65 SetInstanceTypeRetired { 0 name: String, 1 retired: bool }
+    65 since 1 SetInstanceTypeRetired { 0 name: String, 1 retired: bool }
         => instance_type::set_retired, After instance_type::note_retired;
-    66 SetNodeOvercommit { 0 id: NodeId, 1 percent: Overcommit }
+    66 since 1 SetNodeOvercommit { 0 id: NodeId, 1 percent: Overcommit }
         => overcommit::set, After overcommit::note;
-    67 SetSeller(c: Box<Seller>) => account::set_seller, After account::note_seller;
-    68 SetBuyer { 0 project: ProjectId, 1 buyer: Box<Party> }
+    67 since 1 SetSeller(c: Box<Seller>) => account::set_seller, After account::note_seller;
+    68 since 1 SetBuyer { 0 project: ProjectId, 1 buyer: Box<Party> }
         => account::set_buyer, After account::note_buyer;
-    69 SetVatRate { 0 project: ProjectId, 1 rate: Option<u32> }
+    69 since 1 SetVatRate { 0 project: ProjectId, 1 rate: Option<u32> }
         => account::set_vat_rate, After account::note_vat_rate;
-    70 AddCredit(c: AddCredit) => account::add_credit, After account::note_credit;
-    71 SetPrepaid { 0 project: ProjectId, 1 is_prepaid: bool }
+    70 since 1 AddCredit(c: AddCredit) => account::add_credit, After account::note_credit;
+    71 since 1 SetPrepaid { 0 project: ProjectId, 1 is_prepaid: bool }
         => account::set_prepaid, After account::note_prepaid;
     /// `None` removes it.
-    72 SetBudget { 0 project: ProjectId, 1 budget: Option<Budget> }
+    72 since 1 SetBudget { 0 project: ProjectId, 1 budget: Option<Budget> }
         => budget::set, After budget::note_set;
     /// Does nothing unless a limit was newly reached.
-    73 EnforceBudget { 0 project: ProjectId } => budget::enforce;
+    73 since 1 EnforceBudget { 0 project: ProjectId } => budget::enforce;
     /// Lets the months up to this one close without further checks.
-    74 ConfirmMonth { 0 month: UtcMonth } => closing::confirm, After closing::note_confirm;
-    75 SealMonth { 0 month: UtcMonth } => closing::seal;
-    76 IssueInvoices(c: IssueInvoices) => closing::issue;
-    77 CreditInvoice(c: CreditInvoice) => invoice::credit::credit, After invoice::credit::note;
-    78 SetInvoicePaid { 0 number: InvoiceNumber, 1 is_paid: bool }
+    74 since 1 ConfirmMonth { 0 month: UtcMonth } => closing::confirm, After closing::note_confirm;
+    75 since 1 SealMonth { 0 month: UtcMonth } => closing::seal;
+    76 since 1 IssueInvoices(c: IssueInvoices) => closing::issue;
+    77 since 1 CreditInvoice(c: CreditInvoice)
+        => invoice::credit::credit, After invoice::credit::note;
+    78 since 1 SetInvoicePaid { 0 number: InvoiceNumber, 1 is_paid: bool }
         => invoice::set_paid, After invoice::note_paid;
-    79 ArchiveRows(c: ArchiveRows) => archive::apply;
-    80 CreateWebhook(c: CreateWebhook) => webhook::create, After webhook::note_create;
-    81 DeleteWebhook { 0 key: WebhookKey } => webhook::delete, Before webhook::note_delete;
-    82 TestWebhook { 0 key: WebhookKey, 1 project: ProjectId }
+    79 since 1 ArchiveRows(c: ArchiveRows) => archive::apply;
+    80 since 1 CreateWebhook(c: CreateWebhook) => webhook::create, After webhook::note_create;
+    81 since 1 DeleteWebhook { 0 key: WebhookKey } => webhook::delete, Before webhook::note_delete;
+    82 since 1 TestWebhook { 0 key: WebhookKey, 1 project: ProjectId }
         => webhook::test, After webhook::note_test;
-    83 RecordDelivery(c: RecordDelivery) => webhook::record;
-    84 AllowWebhookNetworks { 0 networks: Vec<IpPrefix> }
+    83 since 1 RecordDelivery(c: RecordDelivery) => webhook::record;
+    84 since 1 AllowWebhookNetworks { 0 networks: Vec<IpPrefix> }
         => webhook::allow, After webhook::note_allow;
-    85 SetLabels(c: SetLabels) => label::set, After label::note;
-    86 UpdateInstance(c: UpdateInstance) => instance::update::update, Before instance::update::note;
+    85 since 1 SetLabels(c: SetLabels) => label::set, After label::note;
+    86 since 1 UpdateInstance(c: UpdateInstance)
+        => instance::update::update, Before instance::update::note;
     /// A new placement on the same host, with a new disk.
-    87 RebuildInstance(c: RebuildInstance)
+    87 since 1 RebuildInstance(c: RebuildInstance)
         => instance::rebuild::rebuild, After instance::rebuild::note;
     /// The key is an OpenSSH line, because it need not be registered any more.
-    88 RevokeSshKey(c: RevokeSshKey) => instance::keys::revoke, Before instance::keys::note_revoke;
-    89 ReportKeys(c: ReportKeys) => instance::keys::report;
+    88 since 1 RevokeSshKey(c: RevokeSshKey)
+        => instance::keys::revoke, Before instance::keys::note_revoke;
+    89 since 1 ReportKeys(c: ReportKeys) => instance::keys::report;
     /// A project, its first user and an access key, or none of them.
-    90 OnboardProject(c: Box<OnboardProject>) => onboarding::onboard, After onboarding::note;
-    91 CreateScalingGroup(c: Box<CreateScalingGroup>)
+    90 since 1 OnboardProject(c: Box<OnboardProject>)
+        => onboarding::onboard, After onboarding::note;
+    91 since 1 CreateScalingGroup(c: Box<CreateScalingGroup>)
         => scaling_group::change::create, After scaling_group::change::note_create;
-    92 UpdateScalingGroup(c: Box<UpdateScalingGroup>)
+    92 since 1 UpdateScalingGroup(c: Box<UpdateScalingGroup>)
         => scaling_group::change::update, After scaling_group::change::note_update;
     /// Also deletes its members.
-    93 DeleteScalingGroup { 0 project: ProjectId, 1 id: ScalingGroupId }
+    93 since 1 DeleteScalingGroup { 0 project: ProjectId, 1 id: ScalingGroupId }
         => scaling_group::change::delete, Before scaling_group::change::note_delete;
-    94 StepScalingGroup(c: StepScalingGroup) => scaling_group::step::step;
-    95 AutoscaleGroup(c: AutoscaleGroup) => scaling_group::autoscale::apply;
-    96 CreateVolume(c: CreateVolume) => volume::change::create, After volume::change::note_create;
-    97 UpdateVolume(c: UpdateVolume) => volume::change::update, After volume::change::note_update;
+    94 since 1 StepScalingGroup(c: StepScalingGroup) => scaling_group::step::step;
+    95 since 1 AutoscaleGroup(c: AutoscaleGroup) => scaling_group::autoscale::apply;
+    96 since 1 CreateVolume(c: CreateVolume)
+        => volume::change::create, After volume::change::note_create;
+    97 since 1 UpdateVolume(c: UpdateVolume)
+        => volume::change::update, After volume::change::note_update;
     /// Refused while it is attached.
-    98 DeleteVolume { 0 project: ProjectId, 1 id: VolumeId }
+    98 since 1 DeleteVolume { 0 project: ProjectId, 1 id: VolumeId }
         => volume::change::delete, Before volume::change::note_delete;
-    99 AttachVolume(c: AttachVolume) => volume::attach::attach, After volume::attach::note_attach;
-    100 DetachVolume { 0 project: ProjectId, 1 id: VolumeId }
+    99 since 1 AttachVolume(c: AttachVolume)
+        => volume::attach::attach, After volume::attach::note_attach;
+    100 since 1 DetachVolume { 0 project: ProjectId, 1 id: VolumeId }
         => volume::attach::detach, After volume::attach::note_detach;
-    101 LaunchWithVolumes(c: Box<LaunchWithVolumes>)
+    101 since 1 LaunchWithVolumes(c: Box<LaunchWithVolumes>)
         => volume::attach::launch, After volume::attach::note_launch;
-    102 ReportStorage(c: ReportStorage) => volume::host::report;
-    103 MoveInstance(c: MoveInstance) => begin::queue, After begin::note_queue;
+    102 since 1 ReportStorage(c: ReportStorage) => volume::host::report;
+    103 since 1 MoveInstance(c: MoveInstance) => begin::queue, After begin::note_queue;
     /// Also drains the node.
-    104 EvacuateNode(c: EvacuateNode) => begin::evacuate, After begin::note_evacuate;
+    104 since 1 EvacuateNode(c: EvacuateNode) => begin::evacuate, After begin::note_evacuate;
     /// Reserves capacity on the target.
-    105 BeginMove { 0 id: OperationId, 1 to: NodeId } => begin::begin;
-    106 CancelOperation { 0 project: ProjectId, 1 id: OperationId }
+    105 since 1 BeginMove { 0 id: OperationId, 1 to: NodeId } => begin::begin;
+    106 since 1 CancelOperation { 0 project: ProjectId, 1 id: OperationId }
         => operation::cancel, After operation::note_cancel;
-    107 FailOperation { 0 id: OperationId, 1 problem: String } => operation::fail;
-    108 StartBackup(c: StartBackup) => backup::job::start, After backup::job::note_start;
-    109 AnnounceBackup { 0 id: OperationId, 1 files: Files } => backup::job::announce;
-    110 ReportBackupProgress { 0 id: OperationId, 1 done_bytes: u64 } => backup::job::progress;
-    111 FinishBackup { 0 id: OperationId, 1 index: Blob } => backup::job::finish;
-    112 DeleteBackup { 0 project: ProjectId, 1 id: BackupId }
+    107 since 1 FailOperation { 0 id: OperationId, 1 problem: String } => operation::fail;
+    108 since 1 StartBackup(c: StartBackup) => backup::job::start, After backup::job::note_start;
+    109 since 1 AnnounceBackup { 0 id: OperationId, 1 files: Files } => backup::job::announce;
+    110 since 1 ReportBackupProgress { 0 id: OperationId, 1 done_bytes: u64 }
+        => backup::job::progress;
+    111 since 1 FinishBackup { 0 id: OperationId, 1 index: Blob } => backup::job::finish;
+    112 since 1 DeleteBackup { 0 project: ProjectId, 1 id: BackupId }
         => backup::delete, Before backup::note_delete;
-    113 SetBackupSchedule(c: SetBackupSchedule)
+    113 since 1 SetBackupSchedule(c: SetBackupSchedule)
         => backup::schedule::set, After backup::schedule::note_set;
-    114 RunBackupSchedule { 0 origin: Origin, 1 operation: OperationId } => backup::schedule::run;
+    114 since 1 RunBackupSchedule { 0 origin: Origin, 1 operation: OperationId }
+        => backup::schedule::run;
     /// Revokes a session token.
-    115 EndSession { 0 key: AccessKeyId, 1 login: Session } => session::end, After session::note_end;
+    115 since 1 EndSession { 0 key: AccessKeyId, 1 login: Session }
+        => session::end, After session::note_end;
     /// Its audit record is that of the command in it.
-    116 Labeled(c: Box<Labeled>) => label::along::run;
-    117 SetSubnetPublicAddresses { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
+    116 since 1 Labeled(c: Box<Labeled>) => label::along::run;
+    117 since 1 SetSubnetPublicAddresses { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
         => subnet::set_public_addresses, After subnet::note_public_addresses;
-    118 ChangeSecurityRules(c: ChangeSecurityRules)
+    118 since 1 ChangeSecurityRules(c: ChangeSecurityRules)
         => security_group::change_rules, After security_group::command::note_change_rules;
-    119 CreateGateway { 0 project: ProjectId, 1 id: GatewayId }
+    119 since 1 CreateGateway { 0 project: ProjectId, 1 id: GatewayId }
         => gateway::create, After gateway::note_create;
     /// `None` detaches it.
-    120 AttachGateway { 0 project: ProjectId, 1 id: GatewayId, 2 network: Option<NetworkId> }
+    120 since 1 AttachGateway { 0 project: ProjectId, 1 id: GatewayId, 2 network: Option<NetworkId> }
         => gateway::attach, After gateway::note_attach;
     /// Refused while it is attached.
-    121 DeleteGateway { 0 project: ProjectId, 1 id: GatewayId }
+    121 since 1 DeleteGateway { 0 project: ProjectId, 1 id: GatewayId }
         => gateway::delete, Before gateway::note_delete;
-    122 CreateRouteTable { 0 project: ProjectId, 1 id: RouteTableId, 2 network: NetworkId }
+    122 since 1 CreateRouteTable { 0 project: ProjectId, 1 id: RouteTableId, 2 network: NetworkId }
         => route_table::create, After route_table::note_create;
     /// `None` removes the route.
-    123 SetDefaultRoute { 0 project: ProjectId, 1 id: RouteTableId, 2 gateway: Option<GatewayId> }
+    123 since 1 SetDefaultRoute { 0 project: ProjectId, 1 id: RouteTableId, 2 gateway: Option<GatewayId> }
         => route_table::set_route, After route_table::note_route;
     /// `None` returns the subnet to the main table.
-    124 SetSubnetRouteTable { 0 project: ProjectId, 1 subnet: SubnetId, 2 table: Option<RouteTableId> }
+    124 since 1 SetSubnetRouteTable { 0 project: ProjectId, 1 subnet: SubnetId, 2 table: Option<RouteTableId> }
         => route_table::associate, After route_table::note_associate;
     /// Refused while subnets are associated with it.
-    125 DeleteRouteTable { 0 project: ProjectId, 1 id: RouteTableId }
+    125 since 1 DeleteRouteTable { 0 project: ProjectId, 1 id: RouteTableId }
         => route_table::delete, Before route_table::note_delete;
     /// `None` removes the alias.
-    126 SetInstanceTypeAlias { 0 alias: String, 1 name: Option<String> }
+    126 since 1 SetInstanceTypeAlias { 0 alias: String, 1 name: Option<String> }
         => instance_type::set_alias, After instance_type::note_alias;
     /// Ends what a gap in cluster time holds back.
-    127 ConfirmClock => clock::confirm, After clock::note_confirm;
+    127 since 2 ConfirmClock => clock::confirm, After clock::note_confirm;
     /// The state follows what a host has.
-    128 AdoptInstance(c: Box<AdoptInstance>)
+    128 since 2 AdoptInstance(c: Box<AdoptInstance>)
         => adoption::adopt_instance, After adoption::note_instance;
-    129 AdoptVolume(c: Box<AdoptVolume>) => adoption::adopt_volume, After adoption::note_volume;
+    129 since 2 AdoptVolume(c: Box<AdoptVolume>)
+        => adoption::adopt_volume, After adoption::note_volume;
     /// A host deletes an instance or a volume that the state does not place on it.
-    130 DiscardDisk(c: DiscardDisk) => adoption::discard, After adoption::note_discard;
+    130 since 2 DiscardDisk(c: DiscardDisk) => adoption::discard, After adoption::note_discard;
     /// Replaces the bounds that are set in it.
-    131 SetNodeCeiling { 0 id: NodeId, 1 ceiling: Ceiling }
+    131 since 2 SetNodeCeiling { 0 id: NodeId, 1 ceiling: Ceiling }
         => trust::set_ceiling, After trust::note_ceiling;
     /// Like `SetBuyer`, but details that lower VAT only wait for that. `None` drops those that wait.
-    132 RequestBuyer { 0 project: ProjectId, 1 buyer: Option<Box<Party>> }
+    132 since 2 RequestBuyer { 0 project: ProjectId, 1 buyer: Option<Box<Party>> }
         => account::request_buyer, After account::note_request;
-    133 SetExchangeRate { 0 month: UtcMonth, 1 rate: Nanos }
+    133 since 2 SetExchangeRate { 0 month: UtcMonth, 1 rate: Nanos }
         => invoice::vat::set_exchange_rate, After invoice::vat::note_exchange_rate;
-    134 SetNextInvoiceNumber { 0 number: InvoiceNumber }
+    134 since 2 SetNextInvoiceNumber { 0 number: InvoiceNumber }
         => invoice::numbering::set_next, After invoice::numbering::note_next;
     /// Audits that a caller gets the AWS secret of a key other than its own.
-    135 RevealAwsSecret { 0 id: AccessKeyId } => access_key::reveal, After access_key::note_reveal;
-    136 ChangeMedia(c: ChangeMedia) => instance::media::change, After instance::media::note;
-    137 UpdateSite { 0 settings: Vec<site::Setting> } => site::update, After site::note_update;
-    138 RecordOrder(c: RecordOrder) => site::record_order;
-    139 Invite(c: Invite) => invitation::invite, After invitation::note_invite;
-    140 CancelInvitation { 0 key: InvitationKey }
+    135 since 2 RevealAwsSecret { 0 id: AccessKeyId }
+        => access_key::reveal, After access_key::note_reveal;
+    136 since 2 ChangeMedia(c: ChangeMedia) => instance::media::change, After instance::media::note;
+    137 since 2 UpdateSite { 0 settings: Vec<site::Setting> }
+        => site::update, After site::note_update;
+    138 since 2 RecordOrder(c: RecordOrder) => site::record_order;
+    139 since 2 Invite(c: Invite) => invitation::invite, After invitation::note_invite;
+    140 since 2 CancelInvitation { 0 key: InvitationKey }
         => invitation::close, After invitation::note_cancel;
-    141 LogIn(c: LogIn) => person::login::log_in;
-    142 ChangePerson { 0 id: PrincipalId, 1 change: ChangePerson }
+    141 since 2 LogIn(c: LogIn) => person::login::log_in;
+    142 since 2 ChangePerson { 0 id: PrincipalId, 1 change: ChangePerson }
         => person::change::change, After person::change::note;
-    143 RefuseLogin { 0 cause: String } => site::refuse_login;
-    144 ChangeMail { 0 change: ChangeMail } => mail::change, After mail::note;
-    145 SuspendProject { 0 project: ProjectId, 1 reason: Option<String> }
+    143 since 2 RefuseLogin { 0 cause: String } => site::refuse_login;
+    144 since 2 ChangeMail { 0 change: ChangeMail } => mail::change, After mail::note;
+    145 since 2 SuspendProject { 0 project: ProjectId, 1 reason: Option<String> }
         => account::suspend, After account::note_suspend;
-    146 SetCharge { 0 project: ProjectId, 1 description: String, 2 amount: Nanos }
+    146 since 2 SetCharge { 0 project: ProjectId, 1 description: String, 2 amount: Nanos }
         => account::charge::set, After account::charge::note;
-    147 RotateAccessKey { 0 old: AccessKeyId, 1 new: CreateAccessKey }
+    147 since 2 RotateAccessKey { 0 old: AccessKeyId, 1 new: CreateAccessKey }
         => access_key::rotate, Before access_key::note_rotate;
-    148 StartTask(c: StartTask) => task::start, After task::note;
-    149 ReportTask { 0 id: OperationId, 1 report: task::Report } => task::report;
-    150 ChangeUplink(c: uplink::Change) => uplink::change, After uplink::note;
-    151 SurveyLinks { 0 survey: uplink::Survey } => uplink::record_survey;
-    152 ExposePort(c: ExposePort) => exposed_port::expose, After exposed_port::note_expose;
-    153 UnexposePort { 0 project: ProjectId, 1 id: ExposedPortId }
+    148 since 2 StartTask(c: StartTask) => task::start, After task::note;
+    149 since 2 ReportTask { 0 id: OperationId, 1 report: task::Report } => task::report;
+    150 since 2 ChangeUplink(c: uplink::Change) => uplink::change, After uplink::note;
+    151 since 2 SurveyLinks { 0 survey: uplink::Survey } => uplink::record_survey;
+    152 since 2 ExposePort(c: ExposePort) => exposed_port::expose, After exposed_port::note_expose;
+    153 since 2 UnexposePort { 0 project: ProjectId, 1 id: ExposedPortId }
         => exposed_port::unexpose, Before exposed_port::note_unexpose;
-    154 SetSubnetPublicIpv6 { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
+    154 since 2 SetSubnetPublicIpv6 { 0 project: ProjectId, 1 id: SubnetId, 2 on: bool }
         => subnet::set_public_ipv6, After subnet::note_public_ipv6;
-    155 ChangeNatGateway { 0 project: ProjectId, 1 id: NatGatewayId, 2 c: nat_gateway::Change }
+    155 since 2 ChangeNatGateway { 0 project: ProjectId, 1 id: NatGatewayId, 2 c: nat_gateway::Change }
         => nat_gateway::change, Before nat_gateway::note;
-    156 SetNatRoute { 0 project: ProjectId, 1 id: RouteTableId, 2 via: NatGatewayId }
+    156 since 2 SetNatRoute { 0 project: ProjectId, 1 id: RouteTableId, 2 via: NatGatewayId }
         => route_table::set_nat, After route_table::note_nat;
-    157 ChangePrefixList { 0 project: ProjectId, 1 id: PrefixListId, 2 c: prefix_list::Change }
+    157 since 2 ChangePrefixList { 0 project: ProjectId, 1 id: PrefixListId, 2 c: prefix_list::Change }
         => prefix_list::change, Before prefix_list::note;
-    158 ChangeTemplate { 0 project: ProjectId, 1 id: LaunchTemplateId, 2 c: launch_template::Change }
+    158 since 2 ChangeTemplate { 0 project: ProjectId, 1 id: LaunchTemplateId, 2 c: launch_template::Change }
         => launch_template::change, Before launch_template::note;
-    159 SetAclEntry(c: network::acl::SetAclEntry) => network::acl::set, After network::acl::note;
-    160 UpdateAwsSettings(c: aws::AwsSettings) => aws::update, After aws::note;
-    161 RequestSleep { 0 project: ProjectId, 1 id: InstanceId, 2 c: instance::sleep::Request }
+    159 since 2 SetAclEntry(c: network::acl::SetAclEntry)
+        => network::acl::set, After network::acl::note;
+    160 since 2 UpdateAwsSettings(c: aws::AwsSettings) => aws::update, After aws::note;
+    161 since 2 RequestSleep { 0 project: ProjectId, 1 id: InstanceId, 2 c: instance::sleep::Request }
         => instance::sleep::request, After instance::sleep::note;
-    162 ReportSleep(c: instance::sleep::ReportSleep) => instance::sleep::report;
+    162 since 2 ReportSleep(c: instance::sleep::ReportSleep) => instance::sleep::report;
 }

@@ -6,6 +6,7 @@
 //! | 0 | everything in storage format 3 as first released |
 //! | 1 | revoked operator certificates; paused VMs; hints of images; metering of storage migrated from format 1; prices, invoices, budgets, webhooks, archives and overcommit; editable labels and SSH keys, rebuilds, delete protection, expiry, onboarding, scaling groups, volumes, backups, moves and image layers; login sessions; networks with a range, gateways, route tables, addresses at launch, rule descriptions and type aliases |
 //! | 2 | hardware versions, devices, UEFI variables and TPMs; config drives; CD drives and rescue; moves that scaling groups and load balancers allow for; root volumes of withdrawn images; placements that are newer than a restored state, and their adoption; gaps in cluster time that need a confirmation; backups that block deletes, record their instance or take all of its disks; a container's root as data; changes of a host's ceiling; billing until a guest has stopped; kept files; reserved images; limits on history; disk limits of types; approved buyers, VAT territories, exchange rates, cumulative credit notes and archived invoices; labels of a new project; the generation of a failed start; people, the site, mail, suspensions, one-off charges, rotated keys and tasks; the uplink, exposed ports and bandwidth limits; NAT gateways, ACLs, prefix lists, launch templates, settings for AWS tools, instances' behavior, volumes of a launch, and backups of unused volumes; sleep |
+//! | 3 | the commands and rules that are new in 0.4.0 |
 
 use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
@@ -21,7 +22,7 @@ use crate::security_group::{Only, Peer, SecurityRule};
 use crate::state::State;
 
 /// The highest version that this program supports.
-pub const MAX: u32 = 2;
+pub const MAX: u32 = 3;
 /// The version that enables [`InstanceStage::Paused`].
 pub const PAUSED: u32 = 1;
 /// The version that enables [`crate::image::Hints`].
@@ -29,7 +30,7 @@ pub const IMAGE_HINTS: u32 = 1;
 /// The version that enables logouts. No session starts before it.
 pub const SESSIONS: u32 = 1;
 
-/// The version that enables commands from 62 on, and keeps the names of deleted resources for bills.
+/// The version that enables billing, and keeps the names of deleted resources for bills.
 pub const BILLING: u32 = 1;
 /// The version that enables [`crate::hardware`].
 pub const HARDWARE: u32 = 2;
@@ -60,19 +61,21 @@ pub fn of(state: &State) -> u32 {
 
 /// The lowest version in which a command may enter the log.
 pub fn needed(command: &Command) -> u32 {
+    command.since().max(needed_by_fields(command))
+}
+
+/// The highest version that a value in the command needs. An older controller would fail to decode
+/// such a value, or ignore it. The arms of higher versions come first.
+fn needed_by_fields(command: &Command) -> u32 {
     match command {
         Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => 2,
-        Command::Labeled(it) => needed(&it.command).max(1),
+        Command::Labeled(it) => needed(&it.command),
         _ if has_hardware(command) => HARDWARE,
-        _ if command.number() >= 127 => CONTINUITY,
         _ if has_uplink(command) => UPLINK,
         _ if is_for_tools(command) => TOOLS,
         _ if has_sleep(command) => SLEEP,
         _ if takes_all_disks(command) => CONTINUITY,
         _ if has_accounting(command) => ACCOUNTING,
-        Command::RevokeOperatorCertificates(_) => 1,
-        Command::EndSession(..) => SESSIONS,
-        _ if command.number() >= 62 => BILLING,
         Command::LaunchInstances(launch) if launch.options.is_some() => 1,
         Command::LaunchInstances(launch) if launch.labels.len() > LABELS_MAX => 1,
         Command::CreateNetwork(it) if it.without_subnet => 1,
