@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use nube_agent::sandbox::fencer::{Deadline, SUBCOMMAND};
 
 #[test]
+#[ignore = "tests/run"]
 fn the_program_ends_a_guest_whose_deadline_is_over() {
     let dir = tempfile::tempdir().expect("dir");
     let deadline = Deadline::open(dir.path(), "test").expect("open");

@@ -80,6 +80,7 @@ fn cached(home: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "CI"]
 fn hostile_files_are_refused_each_with_its_own_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let canary = dir.path().join("canary");
@@ -104,6 +105,7 @@ fn hostile_files_are_refused_each_with_its_own_error() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn one_disk_is_the_same_image_from_every_format() {
     let dir = tempfile::tempdir().expect("a directory");
     let raw = dir.path().join("disk.raw");
@@ -158,6 +160,7 @@ fn one_disk_is_the_same_image_from_every_format() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn undetectable_properties_require_options() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("Some_Disk.raw");
@@ -211,6 +214,7 @@ fn a_raw_disk_with_a_header_in_it_is_no_raw_disk() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_download_goes_on_where_it_broke_off() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = craft::bootable(1 << 20);
@@ -242,6 +246,7 @@ fn a_download_goes_on_where_it_broke_off() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_download_is_cached_only_if_a_retry_can_use_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let (address, asked) = web::serve(craft::bootable(1 << 20), Fault::None);
@@ -379,6 +384,7 @@ fn a_registry_that_lies_is_left_with_an_error_of_its_own() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_converter_has_memory_for_all_threads_of_qemu_img() {
     let script = "import threading; all = threading.Barrier(65)\n\
                   for _ in range(64): threading.Thread(target=all.wait, daemon=True).start()\n\

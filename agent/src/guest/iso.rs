@@ -155,6 +155,7 @@ mod test {
     use std::process::Command;
 
     #[test]
+    #[ignore = "CI"]
     fn xorriso_reads_both_trees() {
         let files = [
             ("user_data", vec![7; 5000]),

@@ -132,6 +132,7 @@ mod test {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_working_host_has_no_problem_and_a_missing_qemu_is_one() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         assert_eq!(host(Path::new("qemu-system-x86_64"), false).await, []);

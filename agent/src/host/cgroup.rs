@@ -498,6 +498,7 @@ mod test {
     }
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_cgroup_is_made_twice_and_removed_twice() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let node = format!("test{:08x}", std::process::id());

@@ -295,6 +295,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn the_kernel_returns_the_flows_that_were_restored_and_who_opened_them() {
         let mut flows = vec![
             flow(

@@ -99,7 +99,7 @@ mod test {
 
     /// Halting at the first instruction works even with emulated KVM.
     #[test]
-    #[ignore = "needs /dev/kvm"]
+    #[ignore = "tests/run; needs /dev/kvm"]
     fn a_processor_that_halts_at_once_halts() {
         let took = run(&[0xf4]).expect("needs /dev/kvm");
         assert!(took < Duration::from_secs(1));

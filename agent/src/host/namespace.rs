@@ -129,13 +129,15 @@ where
     F: FnOnce() -> io::Result<T> + Send + 'static,
 {
     let (answer, answered) = tokio::sync::oneshot::channel();
+    // Without the box, the compiler would copy the code that starts a thread for each caller.
+    let inside: Box<dyn FnOnce() + Send> = Box::new(move || {
+        let entered = target.as_ref().map_or(Ok(()), move_into);
+        // The receiver is gone if the caller was cancelled.
+        let _ = answer.send(entered.and_then(|()| work()));
+    });
     std::thread::Builder::new()
         .name("namespace".to_owned())
-        .spawn(move || {
-            let entered = target.as_ref().map_or(Ok(()), move_into);
-            // The receiver is gone if the caller was cancelled.
-            let _ = answer.send(entered.and_then(|()| work()));
-        })?;
+        .spawn(inside)?;
     answered
         .await
         .map_err(|_| io::Error::other("the work inside the namespace panicked"))?
@@ -209,6 +211,7 @@ mod test {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn create_run_delete_may_be_repeated() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let name = format!("nbtest-{}", std::process::id());

@@ -284,6 +284,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn a_testbed_is_made_twice_and_removed_twice() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let cluster = format!("{:08x}", 0xfe00_0000_u32 | std::process::id() & 0xff_ffff);

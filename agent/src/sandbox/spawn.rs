@@ -355,6 +355,7 @@ mod test {
     }
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn the_process_is_no_child_and_has_its_own_uid() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let launched = start("/bin/sleep", &["60"]).expect("launched");
@@ -373,6 +374,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn a_program_that_is_missing_is_an_error() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let error = start("/nonexistent/qemu", &[]).expect_err("missing");
@@ -380,6 +382,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn its_standard_error_can_be_read() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let launched = start("/bin/ls", &["/nonexistent"]).expect("launched");

@@ -151,6 +151,7 @@ fn compare_with_umoci(seed: u64) {
 }
 
 #[test]
+#[ignore = "CI"]
 fn layers_are_flattened_as_umoci_does() {
     with_own_cache("layers_are_flattened_as_umoci_does", || {
         (0..36).for_each(compare_with_umoci);
@@ -158,7 +159,7 @@ fn layers_are_flattened_as_umoci_does() {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn many_layers_are_flattened_as_umoci_does() {
     with_own_cache("many_layers_are_flattened_as_umoci_does", || {
         (36..1036).for_each(compare_with_umoci);
@@ -196,6 +197,7 @@ fn members(archive: &Path) -> String {
 }
 
 #[test]
+#[ignore = "CI"]
 fn exports_keep_owners_links_and_attributes() {
     with_own_cache("exports_keep_owners_links_and_attributes", compare_exports);
 }

@@ -71,6 +71,7 @@ fn described(digest: &str) -> [(&str, &str); 3] {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_other_disks_of_an_ovf_package_are_converted() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("vm/boot.vmdk", STREAM);
@@ -85,6 +86,7 @@ fn the_other_disks_of_an_ovf_package_are_converted() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn an_ovf_package_is_taken_however_it_is_packed() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("vm/disk.vmdk", STREAM);
@@ -122,6 +124,7 @@ fn an_ovf_package_is_taken_however_it_is_packed() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn manifests_are_verified() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("vm/disk.vhd", "vpc -o force_size=on");
@@ -160,6 +163,7 @@ fn manifests_are_verified() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn descriptors_determine_hardware_and_architecture() {
     let (folder, _) = Folder::with_disk();
     // Either firmware can start it; the disk alone suggests UEFI.
@@ -190,6 +194,7 @@ fn descriptors_determine_hardware_and_architecture() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn vmware_folders_are_taken() {
     let (folder, digest) = Folder::with_disk();
     for kind in [
@@ -221,6 +226,7 @@ fn vmware_folders_are_taken() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn virtualbox_folders_are_taken() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("vm/my vm.vdi", "vdi");
@@ -237,6 +243,7 @@ fn virtualbox_folders_are_taken() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn vagrant_boxes_are_taken() {
     let folder = Folder::new();
     folder.write("disk.raw", crate::craft::bootable(1 << 20));
@@ -273,6 +280,7 @@ fn vagrant_boxes_are_taken() {
 
 /// The canary is a good disk, so an import that reached it would succeed.
 #[test]
+#[ignore = "CI"]
 fn a_descriptor_names_only_regular_files_beside_it() {
     let folder = Folder::new();
     let canary = crate::craft::Craft(crate::craft::bootable(4 << 20));

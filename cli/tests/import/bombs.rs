@@ -54,19 +54,20 @@ fn check_disk_bomb(tool: &str, byte: u8, mib: usize) {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn zeros_are_bounded() {
     check_disk_bomb("zstd", 0, 16 << 10);
 }
 
 #[test]
+#[ignore = "CI"]
 fn repeated_bytes_are_bounded() {
     check_disk_bomb("zstd", 7, 4 << 10);
     check_disk_bomb("gzip", 7, 512);
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn slow_compressions_are_bounded() {
     for tool in ["xz", "bzip2"] {
         check_disk_bomb(tool, 0, 8 << 10);
@@ -76,7 +77,7 @@ fn slow_compressions_are_bounded() {
 
 /// gzip alone stays below the ratio for zeros.
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn nesting_gains_nothing() {
     let folder = Folder::new();
     let head = craft::bootable(1 << 20);
@@ -87,6 +88,7 @@ fn nesting_gains_nothing() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_header_cannot_ask_for_memory() {
     let folder = Folder::new();
     folder.write("disk.raw", craft::bootable(1 << 20));
@@ -99,7 +101,7 @@ fn a_header_cannot_ask_for_memory() {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn a_zip_member_is_bounded() {
     let folder = Folder::new();
     let head = craft::bootable(1 << 20);
@@ -110,7 +112,7 @@ fn a_zip_member_is_bounded() {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn a_squashfs_is_bounded() {
     let folder = Folder::new();
     folder.write("tree/sbin/init", vec![7; PIECE_MIB << 20]);
@@ -123,7 +125,7 @@ fn a_squashfs_is_bounded() {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn layers_are_bounded() {
     let folder = Folder::new();
     let header = craft::member(&Member {

@@ -13,6 +13,7 @@ fn system(folder: &Folder, root: &str) {
 }
 
 #[test]
+#[ignore = "CI"]
 fn root_file_systems_are_taken() {
     let folder = Folder::new();
     system(&folder, "rootfs");
@@ -41,6 +42,7 @@ fn root_file_systems_are_taken() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn incus_containers_are_taken() {
     let folder = Folder::new();
     system(&folder, "rootfs");
@@ -62,6 +64,7 @@ fn incus_containers_are_taken() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn incus_vms_are_taken() {
     let (folder, digest) = Folder::with_disk();
     let same = [("sha256", &*digest)];
@@ -107,6 +110,7 @@ fn application(folder: &Folder, tag: &str) {
 }
 
 #[test]
+#[ignore = "CI"]
 fn an_application_is_one_image_from_every_transport() {
     let folder = Folder::new();
     folder.run("umoci init --layout layout");

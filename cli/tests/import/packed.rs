@@ -4,6 +4,7 @@ use crate::folder::Folder;
 use crate::web::{self, Fault};
 
 #[test]
+#[ignore = "CI"]
 fn every_compression_gives_the_same_image() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("disk.qcow2", "qcow2");
@@ -24,6 +25,7 @@ fn every_compression_gives_the_same_image() {
 
 /// Parallel compressors write such files.
 #[test]
+#[ignore = "CI"]
 fn all_streams_of_a_file_are_read() {
     let (folder, digest) = Folder::with_disk();
     folder.run("split -b 1200000 -d disk.raw part");
@@ -38,6 +40,7 @@ fn all_streams_of_a_file_are_read() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn every_archive_gives_the_same_image() {
     let (folder, digest) = Folder::with_disk();
     folder.convert("disk.vhd", "vpc -o force_size=on");
@@ -71,6 +74,7 @@ fn every_archive_gives_the_same_image() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn pipes_and_urls_are_checked_as_published() {
     let (folder, digest) = Folder::with_disk();
     let same = [("sha256", &*digest)];
@@ -99,6 +103,7 @@ fn pipes_and_urls_are_checked_as_published() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_name_is_checked_before_any_work() {
     let (folder, _) = Folder::with_disk();
     folder.takes("disk.raw --name ubuntu-24.04", &[("name", "ubuntu-24.04")]);
@@ -106,6 +111,7 @@ fn a_name_is_checked_before_any_work() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn four_levels_are_taken_and_five_are_not() {
     let (folder, digest) = Folder::with_disk();
     folder.run("zstd -q disk.raw -o 1");

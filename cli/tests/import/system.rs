@@ -4,6 +4,7 @@ use crate::craft::Craft;
 use crate::folder::{Folder, cloud_config, program};
 
 #[test]
+#[ignore = "CI"]
 fn thin_disks_are_taken_up_to_2_tib() {
     let (folder, _) = Folder::with_disk();
     folder.convert("thin.qcow2", "qcow2");
@@ -19,6 +20,7 @@ fn thin_disks_are_taken_up_to_2_tib() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_thin_disk_is_one_image_in_every_format() {
     let (folder, _) = Folder::with_disk();
     folder.run("truncate -s 20G disk.raw");
@@ -32,6 +34,7 @@ fn a_thin_disk_is_one_image_in_every_format() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_current_state_of_a_disk_with_snapshots_is_taken() {
     let (folder, before) = Folder::with_disk();
     folder.convert("disk.qcow2", "qcow2 -c");
@@ -46,6 +49,7 @@ fn the_current_state_of_a_disk_with_snapshots_is_taken() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_login_user_is_the_one_that_cloud_init_creates() {
     let (folder, _) = Folder::with_disk();
     folder.takes("disk.raw", &[("user", "tester")]);
@@ -66,6 +70,7 @@ fn the_login_user_is_the_one_that_cloud_init_creates() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn partition_types_determine_firmware_and_architecture() {
     let folder = Folder::new();
     let disk = |root: &str| {
@@ -82,6 +87,7 @@ fn partition_types_determine_firmware_and_architecture() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn programs_and_labels_determine_the_architecture() {
     let folder = Folder::new();
     folder.write("tree/usr/bin/env", program(183));
@@ -100,6 +106,7 @@ fn programs_and_labels_determine_the_architecture() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_cloud_init_that_will_not_read_the_seed_is_reported() {
     let (folder, _) = Folder::with_disk();
     let reads = [("user_data_support", "USER_DATA_SUPPORT_CLOUD_INIT")];
@@ -128,6 +135,7 @@ fn a_cloud_init_that_will_not_read_the_seed_is_reported() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_descriptor_chooses_the_devices_and_an_unknown_one_is_named() {
     let (folder, _) = Folder::with_disk();
     folder.convert("vm/vm.vmdk", "vmdk");

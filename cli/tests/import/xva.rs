@@ -77,6 +77,7 @@ fn pack(folder: &Folder, names: &[String]) -> &'static str {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_boot_disk_is_assembled_from_its_blocks() {
     let folder = Folder::new();
     let source = pack(&folder, &export(&folder));

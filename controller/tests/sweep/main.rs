@@ -59,11 +59,13 @@ fn sweep(kinds: &[Kind]) {
 }
 
 #[test]
+#[ignore = "CI"]
 fn b1_b4_b5_no_damaged_log_superblock_or_snapshot_is_served() {
     sweep(&[Kind::Segment, Kind::Superblock, Kind::Snapshot, Kind::Spare]);
 }
 
 #[test]
+#[ignore = "CI"]
 fn b1_b5_no_damaged_store_is_served() {
     sweep(&[Kind::Store]);
 }

@@ -5,6 +5,7 @@
 //! `tests/bench` and the scheduler's `place_rate` example do the measuring. Nothing passes or
 //! fails, because results depend on the machine.
 
+mod build_time;
 mod machine;
 mod placement;
 mod report;
@@ -87,9 +88,11 @@ enum Name {
     Console,
     /// EC2's DescribeInstances with 1,000 instances, compared with moto's server
     Ec2,
+    /// The unoptimized build of the quick start, and of all tests after it
+    Build,
 }
 
-const ALL: [Name; 22] = [
+const ALL: [Name; 23] = [
     Name::Memory,
     Name::Placement,
     Name::Launch,
@@ -112,6 +115,7 @@ const ALL: [Name; 22] = [
     Name::Ledger,
     Name::Console,
     Name::Ec2,
+    Name::Build,
 ];
 
 impl Name {
@@ -139,6 +143,7 @@ impl Name {
             Self::Ledger => "ledger",
             Self::Console => "console",
             Self::Ec2 => "ec2",
+            Self::Build => "build",
         }
     }
 }
@@ -151,6 +156,7 @@ pub fn run(args: &Args) -> Result<()> {
     let scratch = tempfile::tempdir().context("create a scratch directory")?;
     let mut bench = Bench {
         release: root.join("target/release"),
+        root,
         answer: scratch.path().join("results.json"),
         quick: args.quick,
     };
@@ -200,9 +206,12 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
         command.env_remove("CARGO_MANIFEST_DIR");
         process::run(command.current_dir(root))
     };
-    let mut packages = Vec::new();
-    for package in ["nube-controller", "nube-agent", "nube-cli", "nube-bench"] {
-        packages.extend(["-p", package]);
+    // Every part needs this program, which also measures the disk.
+    let mut packages = vec!["-p", "nube-bench"];
+    if names != [Name::Build] {
+        for package in ["nube-controller", "nube-agent", "nube-cli"] {
+            packages.extend(["-p", package]);
+        }
     }
     release(&packages)?;
     if names.contains(&Name::Placement) {
@@ -246,6 +255,7 @@ fn build(root: &Path, names: &[Name]) -> Result<()> {
 }
 
 struct Bench {
+    root: PathBuf,
     release: PathBuf,
     /// The file that the program writes its results to.
     answer: PathBuf,
@@ -258,6 +268,7 @@ impl Bench {
         let begun = Instant::now();
         let measurements = match name {
             Name::Placement => self.placement()?,
+            Name::Build => build_time::measure(&self.root)?,
             other => self.measure(other.word())?,
         };
         let seconds = begun.elapsed().as_secs();

@@ -69,7 +69,7 @@ fn build(root: &Path, profile: &str) -> Result<()> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
     command.args(["build", "--locked", "--profile", profile]);
-    if profile == "test" {
+    if profile != "release" {
         // Gives the libraries the features that they have in the tests, so nothing is rebuilt.
         command.arg("--workspace");
         command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));

@@ -4,15 +4,12 @@
 //! users.
 
 mod bench;
-mod check;
 mod deb;
 mod fuzz;
 mod image;
 mod mutants;
 mod release;
 mod sim;
-mod suites;
-mod tests;
 mod workspace;
 
 use clap::{Parser, Subcommand};
@@ -31,15 +28,6 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check the formatting and run clippy with warnings as errors
-    Check,
-    /// Run the test suites (tests/run)
-    Test(tests::Args),
-    /// Run the compiled test programs of one kind
-    Programs(tests::ProgramArgs),
-    /// Show when each test suite last passed
-    #[command(subcommand)]
-    Suites(suites::Args),
     /// Run the benchmarks: launches, writes, failover, placement, memory, scale
     Bench(bench::Args),
     /// Fuzz the parsers of untrusted input with libFuzzer
@@ -72,10 +60,6 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Check => check::run(),
-        Command::Test(args) => tests::run(&args),
-        Command::Programs(args) => tests::run_programs(&args),
-        Command::Suites(args) => suites::run(&args),
         Command::Bench(args) => bench::run(&args),
         Command::Fuzz(args) => fuzz::run(&args),
         Command::Sim(args) => sim::run(&args),

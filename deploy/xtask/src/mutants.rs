@@ -27,12 +27,6 @@ pub struct Args {
     /// Only those whose name contains this (the canary always)
     #[arg(long)]
     only: Option<String>,
-    /// Only those from this one on, as `12` (the canary always)
-    #[arg(long)]
-    from: Option<String>,
-    /// Only those before this one
-    #[arg(long)]
-    to: Option<String>,
     /// Seeds to run against each bug
     #[arg(long, default_value_t = 500)]
     count: u64,
@@ -47,12 +41,6 @@ pub fn run(args: &Args) -> Result<()> {
     let mut mutants = mutant::all(&root)?;
     if let Some(only) = &args.only {
         mutants.retain(|mutant| mutant.is_canary() || mutant.name.contains(only));
-    }
-    if let Some(from) = &args.from {
-        mutants.retain(|mutant| mutant.is_canary() || mutant.name >= *from);
-    }
-    if let Some(to) = &args.to {
-        mutants.retain(|mutant| mutant.name < *to);
     }
     if args.list {
         for mutant in &mutants {
@@ -169,6 +157,7 @@ mod test {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run"]
     fn all_patches_apply_together_and_each_uses_its_own_number() -> Result<()> {
         let root = workspace::root()?;
         let mutants = mutant::all(&root)?;

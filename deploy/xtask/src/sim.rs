@@ -41,8 +41,8 @@ pub fn run(args: &Args) -> Result<()> {
         cargo.args(["--profile", "sim"]);
         "sim/sim"
     } else {
-        cargo.args(["--profile", "test"]);
-        "debug/sim"
+        cargo.args(["--profile", "ci"]);
+        "ci/sim"
     };
     process::run(&mut cargo)?;
     let mut sim = Command::new(target.join(built));

@@ -21,8 +21,12 @@ pub enum Use {
     Image,
     /// Making full Debian systems and bootable disks.
     System,
-    /// Running the tests.
+    /// Running plain `tests/run`.
     Test,
+    /// Running the further tests of CI, and the suites.
+    Ci,
+    /// Running `tests/lint`.
+    Lint,
 }
 
 /// A package in the list.
@@ -63,6 +67,8 @@ fn parse(line: &'static str) -> Option<Need> {
         "image" => Use::Image,
         "system" => Use::System,
         "test" => Use::Test,
+        "ci" => Use::Ci,
+        "lint" => Use::Lint,
         _ => return None,
     };
     let (package, proofs) = (word()?, word()?.split(',').collect());

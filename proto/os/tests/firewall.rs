@@ -136,6 +136,7 @@ fn with_chains(body: &str) -> String {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn nftables_with_a_drop_policy() {
     check(
         "nft",
@@ -144,11 +145,13 @@ fn nftables_with_a_drop_policy() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn nftables_with_a_final_drop_rule() {
     check("nft", &with_chains("tcp dport 22 accept; counter drop"));
 }
 
 #[test]
+#[ignore = "CI"]
 fn iptables_as_docker_leaves_it() {
     let closing = "
         iptables-nft -N DOCKER-USER; iptables-nft -A DOCKER-USER -j RETURN
@@ -159,17 +162,20 @@ fn iptables_as_docker_leaves_it() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn iptables_legacy() {
     let closing = "iptables-legacy -P FORWARD DROP; iptables-legacy -P INPUT DROP";
     check("iptables-legacy", closing);
 }
 
 #[test]
+#[ignore = "CI"]
 fn ufw() {
     check("ufw", "ufw logging off; ufw --force enable");
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn dropped_ipv6_is_reported_only_where_public_ipv6_is_routed() {
     let helper = "close_ipv6_and_follow_the_advice";
     run_helper(

@@ -1,3 +1,3 @@
 //! Depends on every library of the workspace. Cargo chooses a library's features from the selected
-//! packages, so `cargo test -p nube-features -p CRATE` reuses the workspace's build, where
-//! `-p CRATE` alone would compile many libraries again.
+//! packages, and leaves out what only tests depend on. With this crate selected, the quick start
+//! and the tests get the same features, and so share one build.

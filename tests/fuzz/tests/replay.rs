@@ -1,6 +1,7 @@
 //! Replays the corpus without a fuzzer: each file, then a bounded number of seeded mutations.
 //! `UPDATE_CORPUS=1` rewrites the `seed-*` files and keeps the others, which fuzzers found.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
@@ -70,24 +71,43 @@ fn replay(name: &str) {
 }
 
 macro_rules! replays {
-    ($($target:ident),+) => {
+    ($($(#[$level:meta])? $target:ident),+) => {
         $(#[test]
+        $(#[$level])?
         fn $target() {
             replay(stringify!($target));
         })+
 
         #[test]
         fn every_target_is_replayed() {
-            let replayed = [$(stringify!($target)),+];
-            let known: Vec<&str> = TARGETS.iter().map(|(name, _)| *name).collect();
-            assert_eq!(replayed.as_slice(), known);
+            let replayed = BTreeSet::from([$(stringify!($target)),+]);
+            let known: BTreeSet<&str> = TARGETS.iter().map(|(name, _)| *name).collect();
+            assert_eq!(replayed, known);
         }
     };
 }
 
 replays!(
-    log_record, snapshot, envelope, apply, outcome, peer, grpc, backup, config, join_token,
-    ssh_key, option, seed, qmp, metadata, addresses, names, disk
+    #[ignore = "CI"]
+    snapshot,
+    #[ignore = "CI"]
+    apply,
+    log_record,
+    envelope,
+    outcome,
+    peer,
+    grpc,
+    backup,
+    config,
+    join_token,
+    ssh_key,
+    option,
+    seed,
+    qmp,
+    metadata,
+    addresses,
+    names,
+    disk
 );
 
 #[test]

@@ -2,6 +2,8 @@
 
 mod shared;
 
+pub use shared::SHARED_CLUSTER;
+
 use std::ffi::OsStr;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -15,7 +17,7 @@ use serde_json::Value;
 use crate::host::Process;
 use crate::run::{Finished, eventually, run};
 use crate::storage::text;
-use crate::{Cloudctl, lab, shell};
+use crate::{Cloudctl, TestDir, lab, shell};
 
 /// Fits a dozen micro guests, but not an n1.large.
 const NODE_MEMORY_MIB: &str = "3072";
@@ -37,7 +39,7 @@ impl Default for Size {
 
 /// A running cluster. Dropping it removes everything that it created.
 pub struct Cloud {
-    home: tempfile::TempDir,
+    home: TestDir,
     dir: PathBuf,
     size: Size,
     base_port: u16,
@@ -45,17 +47,32 @@ pub struct Cloud {
     project: Option<String>,
 }
 
-/// Finds a binary of the same build. Test executables are in `deps/`, one level below the binaries.
-pub(crate) fn bin(name: &str) -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let dir = own
-        .parent()
-        .context("the executable has no parent directory")?;
-    let dir = match dir.ends_with("deps") {
-        true => dir.parent().context("`deps` has no parent directory")?,
-        false => dir,
-    };
-    let path = dir.join(name);
+/// The root of the checkout.
+pub fn workspace() -> PathBuf {
+    let harness = Path::new(env!("CARGO_MANIFEST_DIR"));
+    harness.ancestors().nth(2).unwrap_or(harness).to_owned()
+}
+
+/// The directory with this build's binaries. Test executables are in its `deps/`.
+fn binaries() -> anyhow::Result<PathBuf> {
+    let mut directory = std::env::current_exe()?;
+    directory.pop();
+    if directory.ends_with("deps") {
+        directory.pop();
+    }
+    Ok(directory)
+}
+
+/// Cargo's target directory for this build.
+pub fn target_directory() -> anyhow::Result<PathBuf> {
+    let mut directory = binaries()?;
+    directory.pop();
+    Ok(directory)
+}
+
+/// Finds a binary of the same build.
+pub fn bin(name: &str) -> anyhow::Result<PathBuf> {
+    let path = binaries()?.join(name);
     anyhow::ensure!(
         path.exists(),
         "{} is missing: run `cargo build`",
@@ -104,8 +121,7 @@ pub fn micro_image() -> anyhow::Result<PathBuf> {
 
 /// The directory that `cargo xtask image NAME` builds.
 pub fn image(name: &str) -> anyhow::Result<PathBuf> {
-    let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/images");
-    let dir = images.join(name).canonicalize();
+    let dir = workspace().join("target/images").join(name).canonicalize();
     dir.with_context(|| format!("no such image: run `cargo xtask image {name}`"))
 }
 
@@ -132,11 +148,7 @@ impl Cloud {
 
     /// Like [`Self::empty`], in the given parent directory.
     pub fn empty_in(place: impl AsRef<Path>, size: Size) -> anyhow::Result<Self> {
-        // By the pid, the test runner finds what a test that it killed has left.
-        let home = tempfile::Builder::new()
-            .prefix(&format!("nube-test-{}-", std::process::id()))
-            .rand_bytes(4)
-            .tempdir_in(place)?;
+        let home = TestDir::create_in(place.as_ref(), "cloud")?;
         Ok(Self {
             dir: home.path().join("cell"),
             home,

@@ -123,6 +123,7 @@ mod test {
     use super::*;
 
     #[test]
+    #[ignore = "CI"]
     fn the_scripts_pass_shellcheck() -> anyhow::Result<()> {
         let mut shellcheck = Command::new("shellcheck");
         run(shellcheck.args(files(scripts())?))?.ok().map(drop)

@@ -103,6 +103,19 @@ fn processes() -> impl Iterator<Item = (u32, String)> {
         })
 }
 
+/// The named network namespaces whose names start with `prefix`.
+pub(crate) fn namespaces(prefix: &str) -> anyhow::Result<Vec<String>> {
+    let directory = Path::new("/run/netns");
+    let mut names = Vec::new();
+    if directory.exists() {
+        for entry in fs::read_dir(directory)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+    }
+    names.retain(|name| name.starts_with(prefix));
+    Ok(names)
+}
+
 /// Finds the QEMU process of a VM.
 pub fn guest_of(instance_id: &str) -> anyhow::Result<Process> {
     let hex = instance_id.trim_start_matches("i-");

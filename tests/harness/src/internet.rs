@@ -12,6 +12,7 @@ use crate::run::run;
 
 /// The host's end of the veth pair (TEST-NET-2, RFC 5737).
 const MACHINE: &str = "198.51.100.1";
+const NAMESPACE_PREFIX: &str = "nube-internet-";
 
 /// The namespace is removed on drop.
 #[derive(Debug)]
@@ -26,13 +27,31 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
     run(Command::new("ip").args(args))?.ok()
 }
 
+fn lock_file() -> std::io::Result<File> {
+    File::create(std::env::temp_dir().join("nube-internet.lock"))
+}
+
+/// Removes the mock internet of a killed test, whose route would mislead the next one.
+pub(crate) fn remove_abandoned() -> anyhow::Result<()> {
+    if crate::host::namespaces(NAMESPACE_PREFIX)?.is_empty() {
+        return Ok(());
+    }
+    let turn = lock_file()?;
+    if turn.try_lock().is_ok() {
+        for namespace in crate::host::namespaces(NAMESPACE_PREFIX)? {
+            ip(&["netns", "del", &namespace])?;
+        }
+    }
+    Ok(())
+}
+
 impl Internet {
     /// The only address in the mock internet.
     pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 
     /// Blocks until no other test on this host has a mock internet.
     pub fn create() -> anyhow::Result<Self> {
-        let turn = File::create(std::env::temp_dir().join("nube-internet.lock"))?;
+        let turn = lock_file()?;
         turn.lock()?;
         Self::make(Some(turn))
     }
@@ -42,7 +61,7 @@ impl Internet {
         let pid = std::process::id();
         let internet = Self {
             _turn: turn,
-            name: format!("nube-internet-{pid}"),
+            name: format!("{NAMESPACE_PREFIX}{pid}"),
             link: format!("nin{pid}"),
         };
         let (name, link) = (internet.name.as_str(), internet.link.as_str());

@@ -57,7 +57,7 @@ pub struct Plan {
 pub struct Lab {
     run: String,
     plan: Plan,
-    home: tempfile::TempDir,
+    home: crate::TestDir,
     daemons: BTreeMap<String, Daemon>,
     slow: Vec<Slow>,
     network: Network,
@@ -94,8 +94,7 @@ pub fn within(
 
 impl Lab {
     fn new(run: &str, plan: Plan) -> anyhow::Result<Self> {
-        let prefix = format!("nube-lab-{run}-");
-        let home = tempfile::Builder::new().prefix(&prefix).tempdir()?;
+        let home = crate::TestDir::create(&format!("lab-{run}"))?;
         // The guests' uids need search permission to reach their files.
         fs::set_permissions(
             home.path(),
@@ -264,6 +263,11 @@ impl Lab {
         self.home.path()
     }
 
+    /// What the names of the lab's directory, namespaces and processes contain.
+    pub fn mark(&self) -> String {
+        format!("lab-{}", self.run)
+    }
+
     /// The address at which the members reach a server that the test starts.
     pub fn hub_address() -> String {
         format!("{}.1", network::SUBNET)
@@ -386,26 +390,51 @@ impl Drop for Lab {
             }
         }
         for host in self.real_hosts() {
-            if let Err(error) = self.clean(&host) {
+            if let Err(error) = remove_guests(self.home.path(), &self.run, &host) {
                 eprintln!("guests of {host} were not removed: {error:#}");
             }
         }
     }
 }
 
-impl Lab {
-    /// Removes a host's instances with `cloud-agent clean`.
-    fn clean(&self, host: &str) -> anyhow::Result<()> {
-        let config = self.dir(host).join("agent.toml");
-        if !config.exists() {
-            return Ok(());
-        }
-        let mut command = Command::new(bin("cloud-agent")?);
-        command.arg("clean").arg("--config").arg(config);
-        command.args(["--netns", &self.network.namespace(host)]);
-        run(&mut command)?.ok().map(|_| ())
+/// Removes a host's instances with `cloud-agent clean`.
+fn remove_guests(home: &Path, lab_run: &str, host: &str) -> anyhow::Result<()> {
+    let config = home.join(host).join("agent.toml");
+    if !config.exists() {
+        return Ok(());
     }
+    let mut command = Command::new(bin("cloud-agent")?);
+    command.arg("clean").arg("--config").arg(config);
+    command.args(["--netns", &network::namespace(lab_run, host)]);
+    run(&mut command)?.ok().map(drop)
+}
 
+/// The `RUN` of a test directory that is labelled `lab-RUN-…`.
+pub(crate) fn run_of_label(label: &str) -> Option<&str> {
+    label.strip_prefix("lab-")?.split('-').next()
+}
+
+/// Removes the guests and namespaces of a lab whose test was killed.
+pub(crate) fn remove_abandoned(home: &Path, lab_run: &str) -> anyhow::Result<()> {
+    let prefix = network::namespace(lab_run, "");
+    for namespace in crate::host::namespaces(&prefix)? {
+        // Its controller or agent is still there if only the test itself was killed.
+        let pids = run(Command::new("ip").args(["netns", "pids", &namespace]))?.ok()?;
+        for pid in pids.lines() {
+            if let Ok(process) = crate::Process::find(pid.parse()?)
+                && let Err(error) = process.kill()
+                && process.is_alive()
+            {
+                return Err(error);
+            }
+        }
+        remove_guests(home, lab_run, &namespace[prefix.len()..])?;
+        run(Command::new("ip").args(["netns", "del", &namespace]))?.ok()?;
+    }
+    Ok(())
+}
+
+impl Lab {
     /// Prints the tail of each log, so that a failure can be diagnosed from the test output.
     pub fn print_logs(&self) {
         const LINES: usize = 30;

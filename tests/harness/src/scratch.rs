@@ -5,19 +5,20 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::TestDir;
 use crate::run::run;
 
 /// Unmounted and removed on drop.
 #[derive(Debug)]
 pub struct Scratch {
-    home: tempfile::TempDir,
+    home: TestDir,
 }
 
 impl Scratch {
     /// `size` uses the syntax of `truncate --size`.
     pub fn make(size: &str) -> anyhow::Result<Self> {
         let scratch = Self {
-            home: tempfile::Builder::new().prefix("nube-room-").tempdir()?,
+            home: TestDir::create("room")?,
         };
         let file = scratch.home.path().join("disk");
         run(Command::new("truncate").args(["--size", size]).arg(&file))?.ok()?;

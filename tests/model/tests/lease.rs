@@ -86,6 +86,7 @@ fn walk(name: &str, rules: Rules, bounds: Bounds) -> Explored {
 }
 
 #[test]
+#[ignore = "CI"]
 fn no_instance_runs_twice_and_each_can_be_replaced() {
     let mut reached = BTreeSet::new();
     for (name, bounds) in [
@@ -108,6 +109,7 @@ fn no_instance_runs_twice_and_each_can_be_replaced() {
 type Breaks = fn(&mut Rules);
 
 #[test]
+#[ignore = "CI"]
 fn every_broken_rule_is_found() {
     let without_drift = Bounds {
         leader_tick_ms: LEASE_MS / 3,

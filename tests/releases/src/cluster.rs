@@ -7,14 +7,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use nube_harness::{Finished, Process, eventually, run};
+use nube_harness::{Finished, Process, RECORDED_HOME, TestDir, eventually, run};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde_json::Value;
 
 use crate::programs::Programs;
 
-/// Agent records and disks contain absolute paths, so a fixture's guests start only here.
-const RECORDED_HOME: &str = "/tmp/nube-release";
 /// The subnet index also selects the guests' user ids, which no namespace separates. Other
 /// tests take the lowest free index.
 const RECORDED_SUBNET: u8 = 199;
@@ -47,7 +45,7 @@ fn lock_file(subnet: u8) -> Result<File> {
 /// Stopped and removed when dropped.
 pub struct Cluster {
     pub programs: Programs,
-    home: PathBuf,
+    home: TestDir,
     /// The index and the lock on it; absent if the cluster runs no agents.
     subnet: Option<(u8, File)>,
 }
@@ -77,43 +75,39 @@ impl Cluster {
     }
 
     fn temporary(programs: Programs, place: &Path, subnet: Option<(u8, File)>) -> Result<Self> {
-        let home = tempfile::Builder::new().prefix("nube-").tempdir_in(place)?;
         Ok(Self {
             programs,
-            home: home.keep(),
+            home: TestDir::create_in(place, "release")?,
             subnet,
         })
     }
 
-    /// The empty directory in which fixtures are recorded. Waits until it is free.
+    /// The empty directory in which fixtures are recorded. Agent records and disks contain absolute
+    /// paths, so a fixture's guests start only there. Waits until it is free.
     pub fn at_recorded_path(programs: Programs) -> Result<Self> {
         let lock = lock_file(RECORDED_SUBNET)?;
         lock.lock()?;
-        let cluster = Self {
+        Ok(Self {
             programs,
-            home: RECORDED_HOME.into(),
+            home: TestDir::at_recorded_path()?,
             subnet: Some((RECORDED_SUBNET, lock)),
-        };
-        // A killed test may have left its cluster.
-        cluster.remove()?;
-        fs::create_dir(&cluster.home)?;
-        Ok(cluster)
+        })
     }
 
     /// `HOME` and working directory of every command.
     pub fn home(&self) -> &Path {
-        &self.home
+        self.home.path()
     }
 
     pub fn dir(&self) -> PathBuf {
-        self.home.join("cluster")
+        self.home().join("cluster")
     }
 
     /// One of `programs`, with the words of `line` as its arguments.
     pub fn command(&self, programs: &Programs, name: &str, line: &str) -> Command {
         let mut command = programs.command(name);
         command.args(line.split_whitespace());
-        command.current_dir(&self.home).env("HOME", &self.home);
+        command.current_dir(self.home()).env("HOME", self.home());
         command.env("NUBE_DIR", self.dir());
         command
     }
@@ -245,9 +239,6 @@ impl Cluster {
             }
         } else if self.dir().join("nube.cell").exists() {
             self.ctl("down --purge --yes")?;
-        }
-        if self.home.exists() {
-            fs::remove_dir_all(&self.home)?;
         }
         Ok(())
     }

@@ -6,13 +6,13 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{eventually, run};
+use nube_harness::{eventually, run, workspace};
 use sha2::{Digest, Sha256};
 
 use crate::cluster::{Cluster, PATIENCE, isolated};
 use crate::interface::{self, Facts};
 use crate::listings::{self, Listings, number};
-use crate::programs::{Programs, workspace};
+use crate::programs::Programs;
 use crate::scenario::Scenario;
 use crate::{encodings, invoiced};
 
@@ -95,6 +95,19 @@ pub fn record(commit: &str) -> Result<()> {
     let programs = Programs::release(commit)?;
     let out = tempfile::tempdir_in(workspace().join("target/releases"))?;
     let mut facts = interface::declared(&programs)?;
+    isolated(|| {
+        Cluster::at_recorded_path(programs.clone())?.check(|cluster| {
+            let listings = invoiced::populate(cluster, 1, 1)?;
+            pack(cluster, &listings, &out.path().join(INVOICED))
+        })
+    })?;
+    facts.extend(isolated(|| {
+        Cluster::new(programs.clone())?.check(|cluster| {
+            let mut served = interface::ec2::facts(cluster)?;
+            served.extend(interface::routes::facts(cluster)?);
+            Ok(served)
+        })
+    })?);
     for (name, controllers) in [(SINGLE, 1), (THREE, 3)] {
         isolated(|| {
             Cluster::at_recorded_path(programs.clone())?.check(|cluster| {
@@ -109,12 +122,6 @@ pub fn record(commit: &str) -> Result<()> {
             })
         })?;
     }
-    isolated(|| {
-        Cluster::at_recorded_path(programs.clone())?.check(|cluster| {
-            let listings = invoiced::populate(cluster, 1, 1)?;
-            pack(cluster, &listings, &out.path().join(INVOICED))
-        })
-    })?;
     for (file, facts) in [
         ("interface.txt", facts),
         ("encodings.txt", encodings::facts(&programs.source)?),

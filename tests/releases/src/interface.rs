@@ -3,9 +3,11 @@
 
 pub mod cli;
 pub mod config;
+pub mod ec2;
 pub mod metrics;
 pub mod output;
 pub mod protobuf;
+pub mod routes;
 
 use std::collections::BTreeSet;
 

@@ -68,7 +68,12 @@ pub fn populate(cluster: &Cluster, controllers: u32, nodes: u32) -> Result<Listi
     cluster.start_controllers()?;
     let field = |name: &str| draft[name].as_str().unwrap_or_default();
     let invoices = format!("invoice list --all-projects --month {}", field("month"));
+    let needs_confirmation = cluster.programs.has_sleep()?;
     eventually("the invoices", PATIENCE, || {
+        // From 0.3.0 on, no month closes after a gap in cluster time until that is confirmed.
+        if needs_confirmation {
+            cluster.ctl("cluster confirm-clock --yes")?;
+        }
         let listed = cluster.json(&invoices)?;
         ensure!(listed["invoices"][1].is_object(), "{listed}");
         Ok(())

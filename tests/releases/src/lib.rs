@@ -4,8 +4,10 @@
 pub mod cluster;
 pub mod encodings;
 pub mod fixture;
+mod https;
 pub mod interface;
 pub mod invoiced;
 pub mod listings;
+pub mod person;
 pub mod programs;
 pub mod scenario;

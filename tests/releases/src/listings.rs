@@ -2,6 +2,7 @@
 //! current one prints. Every recorded field must be equal; new fields are allowed.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value};
@@ -51,18 +52,33 @@ const OF_PROJECT_SINCE_0_2_0: [&str; 9] = [
     "budget show",
     "webhook list",
 ];
+const SINCE_0_3_0: [&str; 10] = [
+    "site show",
+    "user list",
+    "user invitations",
+    "user invitations --project shop",
+    "uplink show",
+    "expose",
+    "prefix-list list",
+    "nat-gateway list",
+    "launch-template list",
+    "aws alias",
+];
 const BILLS: [&str; 3] = ["bill --by line", "bill --by day", "bill --by instance"];
 
 /// Fields that change with time or because the agent is not running.
-const VOLATILE: [&str; 19] = [
+const VOLATILE: [&str; 22] = [
     ".revision",
     ".as_of_ms",
     ".instances[].node_reachable",
+    ".instances[].exposed_ports[].host_unreachable",
+    ".exposed_ports[].host_unreachable",
     ".nodes[].state",
     ".nodes[].revision",
     ".nodes[].last_seen_at_ms",
     // The sum of the lines, some of which are open.
     ".total_nanos",
+    ".saved_by_sleep_nanos",
     // A budget and credit in the current month.
     ".month",
     ".spent_nanos",
@@ -113,6 +129,9 @@ pub fn record(cluster: &Cluster, scenario: &mut Scenario<'_>) -> Result<Listings
     let has_volumes = cluster.programs.has_volumes()?;
     if has_volumes {
         lines.extend(OF_CLUSTER_SINCE_0_2_0.map(String::from));
+    }
+    if cluster.programs.has_sleep()? {
+        lines.extend(SINCE_0_3_0.map(String::from));
     }
     let mut tables = Vec::new();
     for project in ["--project default", "--project shop"] {
@@ -245,9 +264,11 @@ fn walk_list(path: &str, recorded: &[Value], current: &[Value], found: &mut Vec<
         }
         return;
     }
-    // A deleted instance is listed for one hour.
+    // A deleted instance is listed for one hour, and an invitation until it expires.
     let is_expected = |item: &&Value| {
-        item["state"] != "INSTANCE_STATE_DELETED" || current.iter().any(|c| c["id"] == item["id"])
+        let may_be_gone =
+            item["state"] == "INSTANCE_STATE_DELETED" || path == ".invitations" && is_expired(item);
+        !may_be_gone || current.iter().any(|c| c["id"] == item["id"])
     };
     let recorded: Vec<&Value> = recorded.iter().filter(is_expected).collect();
     if recorded.len() != current.len() {
@@ -260,6 +281,11 @@ fn walk_list(path: &str, recorded: &[Value], current: &[Value], found: &mut Vec<
         let now = same.filter(|_| path == ".instances").unwrap_or(now);
         walk(&item_path, item, now, found);
     }
+}
+
+fn is_expired(invitation: &Value) -> bool {
+    let expiry = number(&invitation["expires_at_ms"]).map(Duration::from_millis);
+    expiry.is_ok_and(|expiry| UNIX_EPOCH + expiry <= SystemTime::now())
 }
 
 fn is_billed_name(path: &str) -> bool {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use nube_harness::{clean_command, run};
+use nube_harness::{clean_command, run, workspace};
 
 pub const NAMES: [&str; 3] = ["cloudctl", "cloud-controller", "cloud-agent"];
 
@@ -15,11 +15,6 @@ pub struct Programs {
     pub source: PathBuf,
     binaries: PathBuf,
     images: PathBuf,
-}
-
-pub fn workspace() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.ancestors().nth(2).unwrap_or(here).to_owned()
 }
 
 impl Programs {
@@ -78,6 +73,11 @@ impl Programs {
     /// Volumes came in 0.2.0, with invoices, scaling groups and all else of cluster version 1.
     pub fn has_volumes(&self) -> Result<bool> {
         Ok(run(self.command("cloudctl").args(["volume", "--help"]))?.code == Some(0))
+    }
+
+    /// Sleep came in 0.3.0, with people, the uplink and all else of cluster version 2.
+    pub fn has_sleep(&self) -> Result<bool> {
+        Ok(run(self.command("cloudctl").args(["sleep", "--help"]))?.code == Some(0))
     }
 
     /// Such as `0.2.0`, without the build ID.

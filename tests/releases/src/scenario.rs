@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::cluster::{Cluster, PATIENCE};
-use crate::interface::{Facts, metrics, output};
+use crate::interface::{Facts, ec2, metrics, output};
+use crate::person;
 
 const TENANTS: &str = "
     project create shop --instances 1 --vcpus 4
@@ -167,6 +168,57 @@ const QUERIES_OF_0_2_0: &str = "
     bill feed
     price apply book.toml --dry-run";
 
+/// No mail server is set, so nothing is sent.
+const PEOPLE: &str = "
+    site set --name Hosting --support help@example.org
+    invite dana@example.org --project shop --role member --print
+    invite erin@example.org --new-project studio --print
+    project create paused
+    customer suspend paused --reason unpaid
+    invoice charge 2.50 setup --project acme
+    invoice next-number 500
+    principal create deployer --service
+    principal role deployer member --project shop
+    node ceiling node-1 --vcpus 64";
+
+const UPLINK: &str = "
+    uplink add-ports 192.0.2.14 20000-20099
+    uplink set-mtu 1480
+    expose web 80
+    prefix-list create offices 192.0.2.0/24
+    prefix-list update offices --add 198.51.100.0/24
+    address allocate outbound
+    nat-gateway create exit --address outbound --subnet public --network vpc
+    aws prepare --image stand-in";
+
+/// The guests are left out of the fixtures, but their records in the agent are not.
+const HARDWARE_AND_SLEEP: &str = "
+    launch stand-in --name legacy --type t3.nano --disk-bus sata --network-card e1000e --clock local --tpm on --wait running
+    stop legacy --force --wait
+    update legacy --metadata-tokens optional --metadata-hops 2
+    launch micro-container --name napping --sleep-after 1h --wake-ports 22
+    sleep napping
+    wake napping
+    sleep napping --until-woken";
+
+/// Only the EC2 endpoint creates these.
+const THROUGH_EC2: &str = "
+    DescribeImages Filter.1.Name=name Filter.1.Value.1=stand-in* -> image=imageId
+    CreateLaunchTemplate LaunchTemplateName=web LaunchTemplateData.ImageId=$image
+    DescribeNetworkAcls -> acl=networkAclId
+    CreateNetworkAclEntry NetworkAclId=$acl RuleNumber=90 Protocol=-1 RuleAction=allow Egress=false CidrBlock=0.0.0.0/0";
+
+const QUERIES_OF_0_3_0: &str = "
+    launch-template show web
+    customer list
+    credit list
+    mail list
+    image catalog
+    uplink suggest
+    cluster differences
+    show napping
+    show legacy";
+
 /// Their output changes by itself, so only its fields are compared.
 const QUERIES: &str = "
     status
@@ -268,6 +320,9 @@ impl<'a> Scenario<'a> {
         if cluster.programs.has_volumes()? {
             scenario.add_resources_of_0_2_0()?;
         }
+        if cluster.programs.has_sleep()? {
+            scenario.add_resources_of_0_3_0()?;
+        }
         scenario.steps(QUERIES)?;
         lines(FAILURES).try_for_each(|line| scenario.exit_code(line))?;
         let bill = cluster.json("bill")?;
@@ -345,6 +400,25 @@ impl<'a> Scenario<'a> {
         let header = export.lines().next().unwrap_or_default();
         self.facts.insert(format!("csv bill export: {header}"));
         Ok(())
+    }
+
+    fn add_resources_of_0_3_0(&mut self) -> Result<()> {
+        self.steps(PEOPLE)?;
+        self.accept_invitation()?;
+        let create = "access-key create --principal deployer --role member --project shop";
+        let created = self.step(create)?;
+        let key = created["access_key"]["id"].as_str().context("a key")?;
+        self.step(&format!("access-key rotate {key}"))?;
+        self.steps(UPLINK)?;
+        self.steps(HARDWARE_AND_SLEEP)?;
+        ec2::Client::new(self.cluster)?.play(THROUGH_EC2)?;
+        self.steps(QUERIES_OF_0_3_0)
+    }
+
+    /// Gives the cluster a person with a password.
+    fn accept_invitation(&mut self) -> Result<()> {
+        let invited = self.step(&format!("invite {} --role member --print", person::EMAIL))?;
+        person::set_password(self.cluster, &invited)
     }
 
     /// Gateways and route tables have no names.

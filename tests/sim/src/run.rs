@@ -398,3 +398,21 @@ impl World {
         self.agents.iter().map(effects).collect()
     }
 }
+
+#[cfg(test)]
+mod test {
+    use super::*;
+    use crate::cut::Cut;
+
+    /// CI runs many more, with an optimized build.
+    #[test]
+    #[ignore = "tests/run"]
+    fn a_few_seeds_keep_every_invariant() {
+        for seed in 1..=3 {
+            match run(Scenario::draw(seed, &Cut::default()), false) {
+                Ok(summary) => assert!(summary.events > 0, "seed {seed}"),
+                Err(broken) => panic!("seed {seed}: {} broken: {}", broken.invariant, broken.text),
+            }
+        }
+    }
+}

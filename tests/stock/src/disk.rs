@@ -97,7 +97,7 @@ fn bootstrap(release: Release, packages: &str, directory: &Path) -> Result<()> {
 }
 
 fn packages() -> Result<String> {
-    let needs = fs::read_to_string(paths::workspace().join("deploy/needs.txt"))?;
+    let needs = fs::read_to_string(nube_harness::workspace().join("deploy/needs.txt"))?;
     let needed = needs.lines().filter_map(|line| {
         let mut columns = line.split_whitespace();
         let (purpose, package) = (columns.next()?, columns.next()?);

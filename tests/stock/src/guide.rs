@@ -17,7 +17,7 @@ const IMAGES: [&str; 3] = ["micro", "micro-container", "cache"];
 
 /// The `sh` blocks under a heading of the guide.
 pub fn commands(heading: &str) -> Result<String> {
-    let text = fs::read_to_string(paths::workspace().join(GUIDE)).context(GUIDE)?;
+    let text = fs::read_to_string(nube_harness::workspace().join(GUIDE)).context(GUIDE)?;
     let commands = extract(&text, heading);
     ensure!(
         !commands.is_empty(),

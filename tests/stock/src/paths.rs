@@ -4,10 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
-
-pub fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
+use nube_harness::workspace;
 
 fn target() -> PathBuf {
     workspace().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
@@ -36,7 +33,7 @@ pub fn package() -> Result<PathBuf> {
     };
     ensure!(
         path.is_file(),
-        "{} is missing: run `cargo xtask deb --profile test`, or set NUBE_PACKAGE",
+        "{} is missing: run `cargo xtask deb --profile ci`, or set NUBE_PACKAGE",
         path.display()
     );
     Ok(path)

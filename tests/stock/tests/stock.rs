@@ -13,7 +13,7 @@ const ONLINE: Hardware = Hardware {
 };
 
 #[test]
-#[ignore = "suite kvm"]
+#[ignore = "CI"]
 fn debian_12_follows_the_install_guide() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut debian_12(&mut test)?;
@@ -23,32 +23,11 @@ fn debian_12_follows_the_install_guide() -> Result<()> {
     test.finish()
 }
 
+/// One host serves all these checks, because its boot, the installation and the first guests cost
+/// more than most of them.
 #[test]
-#[ignore = "suite stock_uplink"]
-fn debian_12_connects_guests_to_a_vlan() -> Result<()> {
-    let mut test = Scenario::start()?;
-    let host = &mut debian_12(&mut test)?;
-    test.require("guide: the first instances", host, guide::first_instances)?;
-    test.require("a VLAN", host, uplink::client_reaches_guest_in_vlan)?;
-    test.check("port and IPv6", host, uplink::client_reaches_port_and_ipv6);
-    test.finish()
-}
-
-#[test]
-#[ignore = "suite stock_sleep"]
-fn a_vm_under_kvm_sleeps_and_wakes() -> Result<()> {
-    let mut test = Scenario::start()?;
-    let host = &mut debian_12(&mut test)?;
-    test.require("guide: the first instances", host, guide::first_instances)?;
-    test.check("vhost-net", host, guests::vm_uses_vhost_net);
-    test.require("start an outside server", host, outside::start)?;
-    test.check("sleep and wake", host, sleep::vm_wakes_on_a_request);
-    test.finish()
-}
-
-#[test]
-#[ignore = "suite stock_changes"]
-fn debian_12_survives_changes_to_the_host() -> Result<()> {
+#[ignore = "suite stock"]
+fn debian_12_survives_changes_and_serves_its_guests() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut debian_12(&mut test)?;
     first_instances(&mut test, host)?;
@@ -56,6 +35,13 @@ fn debian_12_survives_changes_to_the_host() -> Result<()> {
     test.check("second init", host, init::second_run_changes_nothing);
     test.check("nft flush", host, firewall::flush_keeps_the_host_closed);
     test.check("FORWARD DROP", host, firewall::forward_drop_is_diagnosed);
+    test.require("public ports", host, uplink::add_suggested_ports)?;
+    test.check("sleep and wake", host, sleep::vm_wakes_on_a_request);
+    test.require("a VLAN", host, uplink::client_reaches_guest_in_vlan)?;
+    test.check("port and IPv6", host, uplink::client_reaches_port_and_ipv6);
+    test.require("start a mirror", host, catalog::start_mirror)?;
+    test.require("image pull", host, catalog::pull_debian)?;
+    test.check("cloud image", host, catalog::debian_boots_under_kvm);
     test.require("poweroff", host, |host| {
         power::shutdown_stops_guests_first(host, "poweroff")
     })?;
@@ -63,8 +49,8 @@ fn debian_12_survives_changes_to_the_host() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite stock_13"]
-fn debian_13_follows_the_install_guide() -> Result<()> {
+#[ignore = "suite stock"]
+fn debian_13_follows_the_install_guide_and_builds_the_debian_image() -> Result<()> {
     let mut test = Scenario::start()?;
     let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
     test.require("guide: the first host", host, guide::first_host)?;
@@ -72,39 +58,18 @@ fn debian_13_follows_the_install_guide() -> Result<()> {
     slow_checks(&mut test, host);
     test.check("Docker", host, firewall::works_beside_docker);
     test.check("ufw", host, firewall::works_beside_ufw);
-    test.finish()
-}
-
-#[test]
-#[ignore = "suite stock_debian"]
-fn debian_13_builds_and_boots_the_debian_image() -> Result<()> {
-    let mut test = Scenario::start()?;
-    let host = &mut test.host("h1", Release::Debian13, ONLINE)?;
-    test.require("guide: the first host", host, guide::first_host)?;
     test.check("debian-12", host, guests::debian_builds_and_boots);
     test.finish()
 }
 
 #[test]
-#[ignore = "suite stock_cloud_image"]
-fn a_stock_cloud_image_is_pulled_and_boots_under_kvm() -> Result<()> {
-    let mut test = Scenario::start()?;
-    let host = &mut test.host("h1", Release::Debian12, Hardware::default())?;
-    test.require("guide: the first host", host, guide::first_host)?;
-    test.require("start a mirror", host, catalog::start_mirror)?;
-    test.require("image pull", host, catalog::pull_debian)?;
-    test.require("launch and log in", host, catalog::debian_boots_under_kvm)?;
-    test.finish()
-}
-
-#[test]
-#[ignore = "suite stock_move_12"]
+#[ignore = "suite stock"]
 fn debian_12_moves_a_vm_live_under_kvm() -> Result<()> {
     live_move(Release::Debian12, Hardware::default())
 }
 
 #[test]
-#[ignore = "suite stock_move_13"]
+#[ignore = "suite stock"]
 fn debian_13_moves_a_vm_live_under_kvm() -> Result<()> {
     live_move(Release::Debian13, ONLINE)
 }
@@ -134,7 +99,7 @@ fn live_move(release: Release, hardware: Hardware) -> Result<()> {
 
 /// One test, because each new cluster costs several minutes.
 #[test]
-#[ignore = "suite stock_cluster"]
+#[ignore = "suite stock"]
 fn a_cluster_survives_faults_and_grows() -> Result<()> {
     let mut test = Scenario::start()?;
     let [a, b] = Lan::pair()?;

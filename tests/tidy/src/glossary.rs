@@ -257,7 +257,7 @@ mod test {
             "tests/ec2/tenant.py",
             "tests/releases/Cargo.toml",
             "tests/releases/src/lib.rs",
-            "tests/suites.sh",
+            "deploy/jobs.sh",
         ] {
             assert_eq!(lines(path, "\n# A kept moment.\n"), [2], "{path}");
         }

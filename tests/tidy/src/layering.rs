@@ -218,6 +218,11 @@ pub const CRATES: &[Crate] = &[
         must_not_reach: NO_REPLICA,
     },
     Crate {
+        package: "nube-runner",
+        may_know: &["nube-os", "nube-harness"],
+        must_not_reach: NO_REPLICA,
+    },
+    Crate {
         // Measures clouds from outside, and runs the pure crates and the agent's hub in its own process.
         package: "nube-bench",
         may_know: &[

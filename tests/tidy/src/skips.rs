@@ -7,21 +7,21 @@ use crate::tree::TextFile;
 
 /// This crate: its samples contain what it forbids.
 const OWN_FOLDER: &str = "tests/tidy/";
-/// How a reason for `#[ignore]` starts. `cargo xtask programs` decides by it when the test runs.
-const REASONS: &[&str] = &["suite ", "helper: "];
-/// The requirements that `cargo xtask programs` detects. It skips a test with any other.
-const NEEDS: &[&str] = &[
-    "needs /dev/kvm",
-    "needs CAP_SYS_RESOURCE",
-    "needs micromamba",
-];
-/// The crates of its kinds `clouds` and `guests`.
+/// The script whose line `SUITES=(…)` names the suites.
+const TEST_COMMAND: &str = "tests/run";
+/// The requirements that the runner detects.
+const NEEDS: &[&str] = &["/dev/kvm", "CAP_SYS_RESOURCE", "micromamba"];
+/// The crates whose ignored tests start clusters.
 const WITH_CLUSTERS: &[&str] = &[
     "tests/billing/",
     "tests/cluster/",
     "tests/e2e/",
     "tests/releases/",
+    "tests/runner/",
+    "tests/stock/",
 ];
+/// How many of those plain `tests/run` may have. It stays quick only if the list stays short.
+const SCENARIOS_MAX: usize = 14;
 /// Test programs with one module per file. Cargo does not notice a file that is not declared.
 const PROGRAMS: &[&str] = &[
     "controller/billing/tests/rating/",
@@ -33,10 +33,17 @@ const PROGRAMS: &[&str] = &[
     "tests/releases/tests/releases/",
     "tests/tidy/tests/rules/",
 ];
-const SUITES: &str = "tests/suites.sh";
+
+/// The suites that the test command offers.
+pub fn suites(files: &[TextFile]) -> Vec<&str> {
+    let script = files.iter().filter(|file| file.path == TEST_COMMAND);
+    let mut lines = script.flat_map(|file| file.text.lines());
+    let list = lines.find_map(|line| line.strip_prefix("SUITES=(")?.strip_suffix(')'));
+    list.unwrap_or_default().split_whitespace().collect()
+}
 
 /// Checks one Rust file for printed skips and for `#[ignore]` without a known reason.
-pub fn check(file: &TextFile) -> Vec<Finding> {
+pub fn check(file: &TextFile, suites: &[&str]) -> Vec<Finding> {
     if file.path.starts_with(OWN_FOLDER) {
         return Vec::new();
     }
@@ -49,70 +56,53 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
         let is_printed = near.any(|code| code.contains("println!(") || code.contains("print!("));
         if is_printed && literal.to_lowercase().starts_with("skip") {
             let what = format!("a test passes after printing `{literal}`");
-            let advice = "assert the prerequisite, or use `#[ignore = \"needs …\"]`";
+            let advice = "assert the prerequisite, or use `#[ignore = \"LEVEL; needs …\"]`";
             findings.push(Finding::new(&file.path, *line, "silent-skip", what, advice));
         }
     }
     for (line, _) in (1..).zip(&code).filter(|(_, c)| c.contains("#[ignore")) {
         let reason = parts.literals.iter().find(|(at, _)| *at == line);
-        if !reason.is_some_and(|(_, reason)| is_known(reason)) {
+        if !reason.is_some_and(|(_, reason)| is_known(reason, suites)) {
             let what = "`#[ignore]` without a known reason";
-            let advice = format!("give one of {NEEDS:?}, or start with one of {REASONS:?}");
+            let advice = format!(
+                "write `tests/run`, `CI` or `suite NAME` with one of {suites:?}, then perhaps \
+                 `; needs` and one of {NEEDS:?}; or start with `helper: `"
+            );
             findings.push(Finding::new(&file.path, line, "ignore", what, advice));
         }
     }
     findings
 }
 
-fn is_known(reason: &str) -> bool {
-    NEEDS.contains(&reason) || REASONS.iter().any(|start| reason.starts_with(start))
-}
-
-/// Whether the suite runs the kind of tests that the file at `path` has.
-fn suite_runs(script: &str, name: &str, path: &str) -> bool {
-    let Some((_, rest)) = script.split_once(&format!("\nsuite_{name}() {{")) else {
-        return false;
+fn is_known(reason: &str, suites: &[&str]) -> bool {
+    let (level, need) = match reason.split_once("; needs ") {
+        Some((level, need)) => (level, Some(need)),
+        None => (reason, None),
     };
-    let body = rest.split("\nsuite_").next().unwrap_or_default();
-    if path.starts_with("tests/stock/") {
-        return body.contains("on_stock_hosts") || body.contains("stock_tests");
-    }
-    let has_clusters = WITH_CLUSTERS.iter().any(|it| path.starts_with(it));
-    body.contains("own_tests") && (has_clusters || body.contains("kinds+=(unit)"))
+    let is_level = match level.strip_prefix("suite ") {
+        Some(suite) => suites.contains(&suite),
+        None => level == "tests/run" || level == "CI",
+    };
+    reason.starts_with("helper: ") || is_level && need.is_none_or(|need| NEEDS.contains(&need))
 }
 
-fn suite_name(line: &str) -> Option<&str> {
-    line.strip_prefix("#[ignore = \"suite ")?.split('"').next()
-}
-
-/// Finds the tests whose suite does not run them, and tests on stock hosts that name no suite.
-pub fn without_suite(files: &[TextFile]) -> Vec<Finding> {
-    let script = files.iter().find(|file| file.path == SUITES);
-    let script = script.map_or("", |file| &file.text);
-    let mut findings = Vec::new();
-    for file in files
+/// Fails if plain `tests/run` has too many tests with clusters.
+pub fn too_many_scenarios(files: &[TextFile]) -> Option<Finding> {
+    let has_clusters = |file: &&TextFile| {
+        let mut folders = WITH_CLUSTERS.iter();
+        folders.any(|folder| file.path.starts_with(folder))
+    };
+    let lines = files
         .iter()
-        .filter(|file| !file.path.starts_with(OWN_FOLDER))
-    {
-        let needs_suite = file.path.starts_with("tests/stock/tests/");
-        let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
-        for (index, &text) in lines.iter().enumerate() {
-            let is_test = text == "#[test]" || text.starts_with("#[tokio::test");
-            let next = lines.get(index + 1).copied().and_then(suite_name);
-            let what = match suite_name(text) {
-                Some(name) if !suite_runs(script, name, &file.path) => {
-                    format!("the suite `{name}` runs no tests of this crate")
-                }
-                None if needs_suite && is_test && next.is_none() => {
-                    "a test on stock hosts names no suite on its next line".to_owned()
-                }
-                _ => continue,
-            };
-            let advice = format!("name a suite of {SUITES} that runs this kind of test");
-            findings.push(Finding::new(&file.path, index + 1, "suite", what, advice));
-        }
-    }
-    findings
+        .filter(has_clusters)
+        .flat_map(|file| file.text.lines());
+    let is_scenario = |line: &&str| line.trim().starts_with("#[ignore = \"tests/run");
+    let scenarios = lines.filter(is_scenario).count();
+    (scenarios > SCENARIOS_MAX).then(|| {
+        let what = format!("{scenarios} tests with clusters, at most {SCENARIOS_MAX}");
+        let advice = "give the new one, or one that it replaces, the level `CI`";
+        Finding::new(TEST_COMMAND, 0, "scenarios", what, advice)
+    })
 }
 
 /// Finds the files of a test program that its `main.rs` does not declare.
@@ -150,7 +140,7 @@ mod test {
     }
 
     fn rules(text: &str) -> Vec<&'static str> {
-        let findings = check(&file("a/src/b.rs", text));
+        let findings = check(&file("a/src/b.rs", text), &["site"]);
         findings.iter().map(|finding| finding.rule).collect()
     }
 
@@ -174,37 +164,33 @@ mod test {
     #[test]
     fn an_ignored_test_gives_a_known_reason() {
         assert_eq!(rules("#[ignore]\n"), ["ignore"]);
-        assert_eq!(rules("#[ignore = \"flaky\"]\n"), ["ignore"]);
-        assert_eq!(rules("#[ignore = \"long: boots Debian\"]\n"), ["ignore"]);
-        assert_eq!(rules("#[ignore = \"needs a GPU\"]\n"), ["ignore"]);
-        assert_eq!(rules("#[ignore = \"needs /dev/kvm too\"]\n"), ["ignore"]);
-        assert!(rules("#[ignore = \"suite debian\"]\n").is_empty());
-        assert!(rules("#[ignore = \"needs /dev/kvm\"]\n").is_empty());
-    }
-
-    fn lines_without_suite(path: &str, text: &str) -> Vec<usize> {
-        let script = "\nsuite_vms() { own_tests; }\nsuite_moves() { kinds+=(unit); own_tests; }\n\
-                      suite_kvm() { stock_tests; }\nsuite_stock() { on_stock_hosts; }\n\
-                      suite_mutants() { mutate; }\n";
-        let findings = without_suite(&[file(SUITES, script), file(path, text)]);
-        findings.iter().map(|finding| finding.line).collect()
-    }
-
-    #[test]
-    fn a_suite_must_exist_and_run_the_kind_of_its_tests() {
-        let names = ["vms", "moves", "kvm", "stock", "mutants", "move"];
-        let tests = names.map(|it| format!("#[ignore = \"suite {it}\"]\n"));
-        let lines = |path: &str| lines_without_suite(path, &tests.concat());
-        assert_eq!(lines("agent/src/a.rs"), [1, 3, 4, 5, 6]);
-        assert_eq!(lines("tests/e2e/tests/e2e/a.rs"), [3, 4, 5, 6]);
-        assert_eq!(lines("tests/stock/tests/a.rs"), [1, 2, 5, 6]);
+        let with = |reason: &str| rules(&format!("#[ignore = \"{reason}\"]\n"));
+        for bad in ["flaky", "suite sight", "needs /dev/kvm", "CI; needs a GPU"] {
+            assert_eq!(with(bad), ["ignore"], "{bad}");
+        }
+        for good in [
+            "tests/run",
+            "CI; needs /dev/kvm",
+            "suite site",
+            "helper: why",
+        ] {
+            assert!(with(good).is_empty(), "{good}");
+        }
     }
 
     #[test]
-    fn a_test_on_stock_hosts_must_name_a_suite() {
-        let text = "#[test]\nfn a() {}\n#[test]\n#[ignore = \"suite kvm\"]\nfn b() {}\n";
-        assert_eq!(lines_without_suite("tests/stock/tests/a.rs", text), [1]);
-        assert!(lines_without_suite("tests/stock/src/a.rs", text).is_empty());
+    fn the_suites_are_those_of_the_test_command() {
+        let files = [file(TEST_COMMAND, "set -e\nSUITES=(site stock)\n")];
+        assert_eq!(suites(&files), ["site", "stock"]);
+    }
+
+    #[test]
+    fn only_tests_with_clusters_count_as_scenarios() {
+        let tests = |count| "#[ignore = \"tests/run\"]\n".repeat(count);
+        let is_found = |path, count| too_many_scenarios(&[file(path, &tests(count))]).is_some();
+        assert!(is_found("tests/e2e/tests/e2e/a.rs", SCENARIOS_MAX + 1));
+        assert!(!is_found("tests/e2e/tests/e2e/a.rs", SCENARIOS_MAX));
+        assert!(!is_found("agent/src/a.rs", SCENARIOS_MAX + 1));
     }
 
     #[test]

@@ -240,6 +240,7 @@ async fn banner(driver: &LocalDriver, instance: InstanceId) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_vm_outlives_its_agent_and_leaves_nothing() {
     let bench = Bench::new(1);
     let (image, files) = empty_image(bench.directory.path());
@@ -380,6 +381,7 @@ fn a_version_1_disk_serves_both_releases_until_the_placement_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_crash_at_any_step_leaves_what_recovery_finds() {
     let bench = Bench::new(2);
     let (image, files) = empty_image(bench.directory.path());
@@ -446,6 +448,7 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn concurrent_starts_survive_a_cancelled_one() {
     let bench = Bench::new(5);
     let (image, files) = empty_image(bench.directory.path());
@@ -491,6 +494,7 @@ async fn concurrent_starts_survive_a_cancelled_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_failed_start_reports_the_cause_and_leaves_nothing() {
     let bench = Bench::new(3);
     let (image, files) = empty_image(bench.directory.path());
@@ -554,6 +558,7 @@ async fn ssh(bench: &Bench, spec: &GuestSpec, user: &Path, host: &str, command: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_real_guest_boots_answers_and_powers_off() {
     let (image, files) = micro_image();
     let bench = Bench::new(4);

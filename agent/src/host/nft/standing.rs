@@ -148,6 +148,7 @@ mod test {
     use crate::host::nft;
 
     #[test]
+    #[ignore = "tests/run"]
     fn installed_tables_are_read_from_the_kernel() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         // The thread's network namespace is destroyed when it exits.

@@ -6,6 +6,7 @@ use super::Lab;
 use super::wire::balancer;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn verdicts_and_last_totals_reach_the_leader() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;

@@ -22,6 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const DAY_S: u64 = 24 * 60 * 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn only_a_hosts_own_key_speaks_for_it() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -81,6 +82,7 @@ async fn only_a_hosts_own_key_speaks_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn keys_change_under_a_connection() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -110,6 +112,7 @@ async fn keys_change_under_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn the_way_between_hosts_comes_back_after_its_process_died() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -140,6 +143,7 @@ async fn the_way_between_hosts_comes_back_after_its_process_died() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn hosts_join_change_keys_and_leave_while_others_lose_nothing() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;

@@ -9,6 +9,7 @@ use super::guest::dial;
 use super::{Lab, wire};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn networks_with_equal_ranges_never_meet() {
     let mut lab = Lab::new(&[3, 4]).await;
     let mut guests = Vec::new();
@@ -43,6 +44,7 @@ async fn networks_with_equal_ranges_never_meet() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
     let mut lab = Lab::new(&[3]).await;
     let moved = lab.guest(3, 0, 11, &[1]).await;
@@ -77,6 +79,7 @@ async fn a_host_that_lost_a_guest_sends_as_it_in_vain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_port_without_a_policy_passes_nothing_but_its_hosts_tunnel() {
     let mut lab = Lab::new(&[3]).await;
     let known = lab.guest(3, 0, 11, &[1]).await;

@@ -6,6 +6,7 @@ use super::wire::{self, group, members, range, rule};
 use crate::network::kernel::Changes;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn guests_of_a_network_reach_each_other_across_hosts() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -39,6 +40,7 @@ async fn guests_of_a_network_reach_each_other_across_hosts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn rules_take_effect_at_once_and_cut_both_directions() {
     let mut lab = Lab::new(&[3]).await;
     let web = |lab: &mut Lab, rules| {
@@ -90,6 +92,7 @@ async fn rules_take_effect_at_once_and_cut_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn what_may_leave_is_a_rule_as_well() {
     let mut lab = Lab::new(&[3]).await;
     let narrow = vec![
@@ -129,6 +132,7 @@ async fn what_may_leave_is_a_rule_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -164,6 +168,7 @@ async fn a_restarted_agent_changes_nothing_and_cuts_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn changes_write_only_themselves_and_leave_nothing_to_repair() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;

@@ -12,6 +12,7 @@ use crate::network::meter::Meter;
 use crate::network::port::Networks;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_guest_has_a_conntrack_limit() {
     let mut lab = Lab::new(&[3]).await;
     let greedy = lab.guest(3, 0, 11, &[1]).await;
@@ -56,6 +57,7 @@ async fn a_guest_has_a_conntrack_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_network_that_the_operator_closed_is_not_reached() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;

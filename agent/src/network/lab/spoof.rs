@@ -167,6 +167,7 @@ fn honest(own: Ipv6Addr) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn every_kind_of_forgery_is_dropped_and_counted() {
     let mut lab = Lab::new(&[3]).await;
     let mut guest = lab.guest(3, 0, 11, &[1]).await;

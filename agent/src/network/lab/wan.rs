@@ -21,6 +21,7 @@ fn open(lab: &mut Lab) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn the_world_is_reached_through_a_gateway_only() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;
@@ -46,6 +47,7 @@ async fn the_world_is_reached_through_a_gateway_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_private_subnet_has_no_internet_while_a_public_one_has() {
     let mut lab = Lab::new(&[3]).await;
     open(&mut lab);
@@ -79,6 +81,7 @@ async fn a_private_subnet_has_no_internet_while_a_public_one_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn an_elastic_address_leads_in_and_out_and_moves() {
     let mut lab = Lab::new(&[3]).await;
     let one = lab.guest(3, 0, 11, &[1]).await;
@@ -144,6 +147,7 @@ async fn an_elastic_address_leads_in_and_out_and_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_balancer_spreads_drains_and_refuses() {
     let mut lab = Lab::new(&[3]).await;
     let client = lab.guest(3, 0, 11, &[1]).await;
@@ -222,6 +226,7 @@ async fn a_balancer_spreads_drains_and_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn every_byte_to_and_from_the_world_is_counted_once() {
     let mut lab = Lab::new(&[3]).await;
     let guest = lab.guest(3, 0, 11, &[1]).await;

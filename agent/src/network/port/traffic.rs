@@ -268,6 +268,7 @@ impl Drop for World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_guest_reaches_what_it_may_and_nothing_else() {
     let scratch = Scratch::new(8);
     let networks = networks(&scratch);
@@ -346,6 +347,7 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn networks_with_the_same_addresses_stay_apart() {
     let scratch = Scratch::new(10);
     let networks = networks(&scratch);
@@ -392,6 +394,7 @@ async fn networks_with_the_same_addresses_stay_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_revoked_rule_goes_even_if_a_route_fails() {
     let scratch = Scratch::new(0);
     let networks = networks(&scratch);

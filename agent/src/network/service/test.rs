@@ -377,6 +377,7 @@ async fn resolve(world: &World, name: &str) -> (u8, [u8; 4]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_guest_reaches_every_service_over_its_network() {
     let world = World::new().await;
     let resolv_conf = tempfile::NamedTempFile::new().expect("a file");

@@ -293,6 +293,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn a_file_that_only_a_device_has_open_gets_no_second_one() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let path = tempfile::NamedTempFile::new()

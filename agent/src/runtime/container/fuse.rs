@@ -242,6 +242,7 @@ mod test {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run"]
     fn files_are_made_when_they_are_read() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         // The thread's mount namespace is destroyed when it exits.

@@ -103,6 +103,7 @@ mod test {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run"]
     fn a_disk_grows_before_a_start_and_keeps_what_it_holds() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("disk");
@@ -117,7 +118,7 @@ mod test {
 
     /// Mounts and enlarges it in a mount namespace that ends with this thread.
     #[test]
-    #[ignore = "needs CAP_SYS_RESOURCE"]
+    #[ignore = "tests/run; needs CAP_SYS_RESOURCE"]
     fn a_disk_grows_while_it_is_mounted() {
         let rights = rustix::thread::capabilities(None)
             .expect("rights")

@@ -115,6 +115,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn the_maps_are_those_of_the_range() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let spaces = Spaces::create(first_uid(70_000)).expect("made");

@@ -182,6 +182,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn what_is_packed_and_unpacked_is_the_same() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("directory"));

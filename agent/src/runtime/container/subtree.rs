@@ -95,6 +95,7 @@ mod test {
     use crate::host::cgroup::{Cgroups, Limits};
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_process_in_the_subtree_is_found_by_the_host() {
         assert!(rustix::process::geteuid().is_root(), "needs root");
         let node = format!("subtree{:08x}", std::process::id());

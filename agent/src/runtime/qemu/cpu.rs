@@ -173,6 +173,7 @@ mod test {
 
     /// `max` is to emulation what `host` is to KVM.
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_host_with_more_features_gives_a_vm_the_cpu_that_it_had() {
         for source in [
             "max,avx2=off,model=60,model-id=An older one",
@@ -187,6 +188,7 @@ mod test {
     }
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_feature_that_only_the_targets_qemu_knows_stays_off() {
         let mut guest = cpu("max").await;
         assert_eq!(guest.properties.remove("movbe"), Some(true.into()));
@@ -195,6 +197,7 @@ mod test {
     }
 
     #[tokio::test]
+    #[ignore = "tests/run"]
     async fn a_refusal_names_what_the_target_lacks() {
         let max = cpu("max").await;
         let with = |name: &str, value: Value| {

@@ -189,6 +189,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn qemu_finds_nothing_wrong_with_our_files() {
         let directory = tempfile::tempdir().expect("directory");
         let base = raw_base(directory.path());
@@ -216,6 +217,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn an_empty_disk_is_an_image_of_its_own() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("empty.qcow2");
@@ -239,6 +241,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn a_guest_sees_the_base_and_then_zeros() {
         let directory = tempfile::tempdir().expect("directory");
         let base = raw_base(directory.path());

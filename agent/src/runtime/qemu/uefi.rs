@@ -111,6 +111,7 @@ mod test {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run"]
     fn variables_reach_a_new_flash_and_an_existing_one_is_kept() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("variables.fd");
@@ -126,6 +127,7 @@ mod test {
     }
 
     #[test]
+    #[ignore = "tests/run"]
     fn secure_boot_adds_the_certificates_once_and_keeps_boot_entries() {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path().join("variables.fd");

@@ -176,6 +176,7 @@ impl Drop for Agent {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_guest_lives_as_long_as_it_is_prolonged_and_outlives_a_killed_agent_to_the_deadline() {
     require_root();
     let mut agent = Agent::begin();
@@ -194,6 +195,7 @@ fn a_guest_lives_as_long_as_it_is_prolonged_and_outlives_a_killed_agent_to_the_d
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_stopped_agent_prolongs_nothing() {
     require_root();
     let agent = Agent::begin();
@@ -207,6 +209,7 @@ fn a_stopped_agent_prolongs_nothing() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_killed_fencer_takes_its_guest_along() {
     require_root();
     let (_dir, deadline) = fresh(FAR_MS);
@@ -223,6 +226,7 @@ fn a_killed_fencer_takes_its_guest_along() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_guest_that_ends_lets_its_fencer_go() {
     require_root();
     let (_dir, deadline) = fresh(FAR_MS);
@@ -234,6 +238,7 @@ fn a_guest_that_ends_lets_its_fencer_go() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn c1_without_a_deadline_in_force_nothing_begins() {
     require_root();
     let (_dir, over) = fresh(0);
@@ -246,6 +251,7 @@ fn c1_without_a_deadline_in_force_nothing_begins() {
 
 /// A guest does not survive a fencer that fails to start.
 #[test]
+#[ignore = "tests/run"]
 fn a_fencer_that_does_not_fence_takes_its_guest_along() {
     require_root();
     let (_dir, deadline) = fresh(FAR_MS);
@@ -277,6 +283,7 @@ fn a_fencer_that_does_not_fence_takes_its_guest_along() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_program_that_is_missing_is_an_error_and_leaves_no_fencer() {
     require_root();
     let (_dir, deadline) = fresh(FAR_MS);

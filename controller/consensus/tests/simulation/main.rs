@@ -52,6 +52,7 @@ fn run(seed: u64, faults: Faults) -> World {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a1_a2_a6_hold_under_loss_reordering_duplication_partitions_crashes_and_pauses() {
     let (mut acked, mut reads, mut crashes, mut snapshots) = (0, 0, 0, 0);
     let (mut failed, mut full) = (0, 0);
@@ -72,6 +73,7 @@ fn a1_a2_a6_hold_under_loss_reordering_duplication_partitions_crashes_and_pauses
 /// One of three voters has a disk with bit rot, lost writes and misdirected writes. Either its
 /// recovery detects the damage or no data was affected. All invariants hold on the other two.
 #[test]
+#[ignore = "CI"]
 fn b1_b4_a_voter_with_a_lying_disk_harms_no_other_member() {
     let (mut acked, mut lost, mut struck) = (0, 0, 0);
     for seed in seeds(40) {
@@ -110,6 +112,7 @@ fn b4_b5_a_member_that_went_back_in_time_is_quarantined() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a7_membership_changes_under_faults_keep_every_invariant() {
     let mut changes = 0;
     for seed in seeds(25) {
@@ -162,6 +165,7 @@ fn a4_the_same_seed_gives_the_same_trace() {
 /// limits are what 3000 seeds showed (median 560, p99 860, 0.4 % above 1 s, worst 1870) and some
 /// margin. It takes more than a second only when votes are split twice in a row.
 #[test]
+#[ignore = "CI"]
 fn a10_a_killed_leader_is_replaced_mostly_within_a_second_and_always_within_three() {
     let seeds = seeds(300);
     let mut slow = Vec::new();
@@ -189,6 +193,7 @@ fn a10_a_killed_leader_is_replaced_mostly_within_a_second_and_always_within_thre
 }
 
 #[test]
+#[ignore = "CI"]
 fn a10_a_quiet_cluster_keeps_its_leader() {
     for seed in seeds(30) {
         let _named = Named(seed);

@@ -189,6 +189,7 @@ mod test {
     }
 
     #[tokio::test]
+    #[ignore = "CI"]
     async fn a_bucket_keeps_files_as_a_directory_does() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(dir.path().join("images")).expect("a bucket");

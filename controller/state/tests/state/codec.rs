@@ -1036,6 +1036,7 @@ fn damaged_entries_are_refused_or_are_other_entries_but_never_a_panic() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn damaged_snapshots_never_panic() {
     for state in [
         full_state(),

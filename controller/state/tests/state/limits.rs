@@ -82,6 +82,7 @@ fn keys_are_counted_per_project_and_per_instance() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_oldest_request_is_forgotten_first() {
     let mut cluster = large_cluster();
     let mut remembered = request(0, 0);
@@ -235,6 +236,7 @@ fn a_flood_of_events_spares_other_projects() {
 
 /// A project's flood of requests does not displace another project's remembered ones.
 #[test]
+#[ignore = "CI"]
 fn a_flood_of_requests_spares_other_projects() {
     let mut cluster = large_cluster();
     cluster.done(fixture::project(OTHER, "other", None));

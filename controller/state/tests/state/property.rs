@@ -763,6 +763,7 @@ proptest! {
     ))]
 
     #[test]
+    #[ignore = "CI"]
     fn every_history_keeps_every_invariant(history in history(), cut in any::<prop::sample::Index>()) {
         let first = begun();
         let cut = cut.index(history.len());
@@ -817,6 +818,7 @@ proptest! {
 
 /// A strategy whose commands are all refused finds nothing.
 #[test]
+#[ignore = "CI"]
 fn every_command_takes_effect_somewhere() {
     let mut runner = TestRunner::deterministic();
     let mut effects: BTreeMap<u64, (u32, u32)> = BTreeMap::new();

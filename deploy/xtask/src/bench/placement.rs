@@ -62,12 +62,7 @@ fn measurement(name: String, unit: &str, value: f64, at_least: Option<f64>) -> M
     Measurement {
         name,
         unit: unit.to_owned(),
-        ours: Spread {
-            median: value,
-            min: value,
-            max: value,
-            samples: 1,
-        },
+        ours: Spread::single(value),
         peer: None,
         ratio: None,
         aim: at_least.map(Aim::AtLeast),

@@ -38,6 +38,18 @@ pub struct Spread {
     pub samples: usize,
 }
 
+impl Spread {
+    /// The spread of one sample.
+    pub fn single(value: f64) -> Self {
+        Self {
+            median: value,
+            min: value,
+            max: value,
+            samples: 1,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Peer {
     pub name: String,

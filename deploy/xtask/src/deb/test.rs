@@ -18,6 +18,7 @@ fn sources(place: &Path) -> Sources {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_package_is_whole_and_the_same_sources_give_the_same_bytes() {
     let place = tempfile::tempdir().expect("a directory");
     let sources = sources(place.path());
@@ -51,6 +52,7 @@ fn a_package_is_whole_and_the_same_sources_give_the_same_bytes() {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_missing_program_fails_by_its_name() {
     let place = tempfile::tempdir().expect("a directory");
     let sources = sources(place.path());

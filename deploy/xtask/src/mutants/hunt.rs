@@ -87,7 +87,7 @@ pub fn hunt(
 /// The command that should notice a bug. The simulator runs `count` seeds from `seed` on.
 fn checker(tree: &Path, mutant: &Mutant, seed: u64, count: u64) -> Command {
     let mut command = match mutant.checker {
-        Checker::Simulator => Command::new(tree.join("target/debug/sim")),
+        Checker::Simulator => Command::new(tree.join("target/ci/sim")),
         _ => cargo(tree, "test"),
     };
     match &mutant.checker {
@@ -95,9 +95,12 @@ fn checker(tree: &Path, mutant: &Mutant, seed: u64, count: u64) -> Command {
             .args([format!("--seed={seed}"), format!("--count={count}")])
             .arg("--shorten=false")
             .env("RUST_BACKTRACE", "0"),
-        Checker::Model => command.args(["--workspace", "--test=lease", "no_instance_runs_twice"]),
+        Checker::Model => command
+            .args(["--workspace", "--test=lease", "--", "--include-ignored"])
+            .arg("no_instance_runs_twice"),
         Checker::Consensus => command
             .args(CONSENSUS)
+            .args(["--", "--include-ignored"])
             .arg(format!("{}_", mutant.invariant.to_lowercase())),
         Checker::EndToEnd { test, .. } => command
             .args(["--workspace", "--test=e2e", "--", "--include-ignored"])
@@ -110,7 +113,7 @@ fn cargo(tree: &Path, verb: &str) -> Command {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
     command
-        .args([verb, "--locked", "--profile=test"])
+        .args([verb, "--locked", "--profile=ci"])
         .current_dir(tree)
         .env("CARGO_TARGET_DIR", tree.join("target"))
         .env("CARGO_INCREMENTAL", "0")

@@ -110,6 +110,7 @@ fn the_ledger_equals_the_model_in_any_calendar() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_leader_issues_an_invoice_and_a_tenant_downloads_it_in_the_console() -> Result<()> {
     let month = UtcMonth(current_month()?.0 - 1);
     let year = Year::with_an_address(month)?;
@@ -125,7 +126,7 @@ fn the_leader_issues_an_invoice_and_a_tenant_downloads_it_in_the_console() -> Re
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite billing"]
 fn a_year_of_ledger_invoices_and_offline_checks_agrees() -> Result<()> {
     let python = Python::find("ubl", "tests/billing/tools")?;
     let year = past_year()?;
@@ -154,7 +155,7 @@ fn a_year_of_ledger_invoices_and_offline_checks_agrees() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite billing"]
 fn the_focus_validator_accepts_every_month() -> Result<()> {
     let python = Python::find("focus", "tests/billing/tools --focus")?;
     let year = past_year()?;

@@ -98,7 +98,7 @@ fn rss_kib(cloud: &Cloud) -> anyhow::Result<Vec<u64>> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_hostile_network_costs_neither_memory_nor_leadership() -> anyhow::Result<()> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let files = getrlimit(Resource::Nofile).maximum;

@@ -322,6 +322,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
+#[ignore = "CI"]
 fn every_method_refuses_every_wrong_identity_and_every_bad_value() -> anyhow::Result<()> {
     // rustls panics if several providers are compiled in and none is installed.
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -65,6 +65,7 @@ fn call_as(
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
     let size = Size {
         controllers: 3,
@@ -204,7 +205,7 @@ fn outsiders(old: &Cloud, new: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_lost_majority_is_survived_by_what_the_last_controller_has() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 3,

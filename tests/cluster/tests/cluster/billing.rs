@@ -97,6 +97,7 @@ fn apply_now(cloud: &Cloud, book: impl AsRef<[u8]>) -> Result<String> {
 const MICRO: &str = "\"c1.micro\"";
 
 #[test]
+#[ignore = "CI"]
 fn prices_are_changed_through_a_file() -> Result<()> {
     let cloud = up()?;
     let book = ctl(&cloud, "price show")?;
@@ -184,6 +185,7 @@ fn a_tenant_sees_only_its_own_discount(cloud: &Cloud, book: &str) -> Result<()> 
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_currency_is_chosen_at_setup() -> Result<()> {
     let cloud = Cloud::empty(ONE)?;
     cloud.start_with(&["--currency", "pln"])?;
@@ -193,6 +195,7 @@ fn the_currency_is_chosen_at_setup() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_large_type_is_launched_overcommitted_and_retired() -> Result<()> {
     let cloud = up()?;
     cloud.import("micro")?;
@@ -230,6 +233,7 @@ fn a_large_type_is_launched_overcommitted_and_retired() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn credit_falls_live_and_limits_refuse_launches() -> Result<()> {
     let cloud = up()?;
     // One unit a second, from the first second on.

@@ -83,6 +83,7 @@ const VENDORS: [(&str, &str, &str, &str); 6] = [
 ];
 
 #[test]
+#[ignore = "CI"]
 fn images_are_pulled_by_name_and_verified() -> Result<()> {
     let cloud = Cloud::up_bare(SIZE)?;
     let (root, catalog) = (

@@ -394,7 +394,7 @@ fn row(what: &str, share: &str, got: &str, waited: &[String]) {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite identity"]
 fn a_greedy_tenant_does_not_starve_others() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let cloud = Cloud::empty(Size {

@@ -79,6 +79,7 @@ fn files(server: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_cloud_moves_its_images_into_a_bucket() -> anyhow::Result<()> {
     let runtime = Runtime::new()?;
     let cloud = Cloud::up(SIZE)?;

@@ -21,6 +21,7 @@ fn appliance(cloud: &Cloud) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn an_image_keeps_its_name_and_its_memory() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let source = appliance(&cloud)?;
@@ -48,6 +49,7 @@ fn an_image_keeps_its_name_and_its_memory() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_dry_run_refuses_what_the_import_would_before_any_upload() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let source = appliance(&cloud)?;
@@ -81,6 +83,7 @@ fn a_dry_run_refuses_what_the_import_would_before_any_upload() -> anyhow::Result
 }
 
 #[test]
+#[ignore = "CI"]
 fn rules_take_port_lists_and_refuse_nobody() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     cloud.ctl(&["security-group", "create", "Web_v1.2"])?;
@@ -108,6 +111,7 @@ fn rules_take_port_lists_and_refuse_nobody() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn labels_sizes_and_snapshot_names_are_taken_as_typed() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro-container"])?;
     let launch = ["launch", "micro-container", "--name", "box"];
@@ -129,6 +133,7 @@ fn labels_sizes_and_snapshot_names_are_taken_as_typed() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_client_s_files_work_as_windows_saves_them() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let (home, who) = (cloud.scratch(), format!("Ann.{}", cloud.project()));

@@ -39,6 +39,7 @@ fn import_with_a_crash(cloud: &Cloud, name: &str, file: &str) -> anyhow::Result<
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 3,
@@ -74,6 +75,7 @@ fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_repeated_request_has_one_effect_and_a_reused_id_is_refused() -> anyhow::Result<()> {
     const ID: &str = "5a5a5a5a-0000-4000-8000-000000000001";
     let cloud = Cloud::up_bare(Size {

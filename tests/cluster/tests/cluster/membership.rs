@@ -211,7 +211,7 @@ fn under_load(
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     cluster.widen_client()?;
@@ -247,7 +247,7 @@ fn five_grow_from_three_and_shrink_again_without_a_failed_call() -> anyhow::Resu
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_rolling_restart_of_all_controllers_fails_no_call() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     under_load(&cluster, || {
@@ -262,7 +262,7 @@ fn a_rolling_restart_of_all_controllers_fails_no_call() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     let process = cluster.process(3)?;
@@ -307,6 +307,7 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "CI"]
 fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     let refused = |finished: Finished| -> anyhow::Result<String> {
@@ -351,6 +352,7 @@ fn tokens_are_for_one_newcomer_of_one_role() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_removal_that_would_stop_the_cluster_is_refused() -> anyhow::Result<()> {
     let cluster = TestCluster::up()?;
     let leader = cluster.cloud.leader()?;
@@ -379,6 +381,7 @@ fn the_removal_that_would_stop_the_cluster_is_refused() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "CI"]
 async fn a_dry_run_changes_neither_the_members_nor_the_leader() -> anyhow::Result<()> {
     use nube_proto::v1::cluster_service_client::ClusterServiceClient;
     use nube_proto::v1::{ChangeMemberRequest, TransferLeadershipRequest};

@@ -52,6 +52,7 @@ fn number(name: &str, default: u64) -> anyhow::Result<u64> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_cluster_keeps_its_promises_when_it_is_split() -> anyhow::Result<()> {
     let halves = faults::KINDS
         .iter()
@@ -60,7 +61,7 @@ fn a_cluster_keeps_its_promises_when_it_is_split() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite partitions"]
+#[ignore = "suite cluster"]
 fn a_cluster_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
     let (seed, rounds) = (number("NUBE_SEED", 0)?, number("NUBE_ROUNDS", ROUNDS)?);
     let replaces = number("NUBE_REPLACE", 1)? > 0;

@@ -151,6 +151,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "CI"]
 fn people_get_only_their_roles_and_each_link_and_code_works_once() -> Result<()> {
     // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -32,7 +32,7 @@ fn moved(cloud: &Cloud, name: &str, from: &str) -> anyhow::Result<Value> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_lost_host_is_fenced_and_its_instance_begins_again_elsewhere() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 3,

@@ -15,6 +15,7 @@ use crate::changes::{column, ctl, json, refused, up};
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "CI"]
 fn a_group_keeps_its_size_and_its_spread() -> Result<()> {
     let cloud = up(&["a", "a", "b"])?;
     // A blocked group tries again after 10 seconds, so the other checks run meanwhile.

@@ -11,6 +11,7 @@ use nube_proto::v1::watch_service_client::WatchServiceClient;
 use tonic::Code;
 
 #[test]
+#[ignore = "CI"]
 fn a_logout_holds_at_every_controller_and_closes_streams() -> anyhow::Result<()> {
     // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -46,7 +46,7 @@ fn wait_for(cloud: &Cloud, state: &str, not_on: &str) -> anyhow::Result<Value> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -138,6 +138,7 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_public_name_is_everybodys_and_means_the_newest_version_that_is_public() -> anyhow::Result<()> {
     // Three controllers, so that calls may reach one that lags.
     let cloud = Cloud::up(Size {

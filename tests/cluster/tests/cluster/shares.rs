@@ -28,6 +28,7 @@ fn log_index(cloud: &Cloud) -> anyhow::Result<u64> {
 
 /// Anyone can read the CA's fingerprint from the TLS chain and guess the rest of a token.
 #[test]
+#[ignore = "CI"]
 fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
     const TOKENS: u64 = 2_000;
     let cloud = up()?;
@@ -66,6 +67,7 @@ fn made_up_join_tokens_leave_the_log_where_it_was() -> anyhow::Result<()> {
 /// The server rejects these calls before reading them, and HTTP/2 closes a connection that has too
 /// many stream errors.
 #[test]
+#[ignore = "CI"]
 fn refusals_leave_the_connection_to_the_other_calls() -> anyhow::Result<()> {
     let cloud = up()?;
     let api = Api::outsider(&cloud)?;

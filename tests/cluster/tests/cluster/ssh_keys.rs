@@ -3,6 +3,7 @@
 use nube_harness::{Cloud, run};
 
 #[test]
+#[ignore = "CI"]
 fn every_usual_kind_of_key_is_registered_under_its_fingerprint() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     for (name, kind, bits) in [
@@ -55,7 +56,7 @@ fn tool(cloud: &Cloud, words: &str) -> anyhow::Result<String> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite identity"]
 fn a_key_is_the_same_in_every_form() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let file = cloud.scratch().join("saved").display().to_string();
@@ -96,6 +97,7 @@ fn a_key_is_the_same_in_every_form() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_file_s_keys_are_taken_together_and_nothing_else_is_sent() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let read = |name: &str| std::fs::read_to_string(cloud.scratch().join(name));

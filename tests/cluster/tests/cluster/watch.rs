@@ -91,6 +91,7 @@ async fn follow(api: &Api, number: usize, seen: &mut Seen, count: usize) -> anyh
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
 -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -149,6 +150,7 @@ fn a_watcher_that_is_cut_off_fifty_times_misses_nothing_and_sees_nothing_twice()
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_revision_that_is_no_longer_kept_is_called_compacted() -> anyhow::Result<()> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let cloud = Cloud::up_bare(Size {

@@ -36,12 +36,13 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "CI"]
 fn small_containers_are_changed_and_reached() -> anyhow::Result<()> {
     is_changed_and_reached("micro-container", "box")
 }
 
 #[test]
-#[ignore = "suite vms"]
+#[ignore = "suite identity"]
 fn small_vms_are_changed_and_reached() -> anyhow::Result<()> {
     is_changed_and_reached("micro", "vm")
 }
@@ -192,7 +193,7 @@ const LAUNCH: [&str; 4] = ["launch", "debian-12", "--wait-timeout", "1800"];
 const WITHOUT_AGENT: &str = "sudo systemctl mask --now qemu-guest-agent";
 
 #[test]
-#[ignore = "suite debian_keys"]
+#[ignore = "suite identity"]
 fn copies_of_debian_refuse_a_revoked_key() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = crate::debian::cloud(4096, 64 * 1024)?;

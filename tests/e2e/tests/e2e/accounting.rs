@@ -63,6 +63,7 @@ pub fn stop_is_billed(
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_guest_is_billed_until_it_has_shut_down() -> Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     let json = |line: &str| cloud.json(&Vec::from_iter(line.split(' ')));
@@ -77,7 +78,7 @@ fn a_guest_is_billed_until_it_has_shut_down() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite vms"]
+#[ignore = "suite compute"]
 fn a_type_limits_its_disk_from_a_boot_and_from_a_resume() -> Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -140,6 +140,7 @@ fn values<'a>(array: &'a Value, key: &str) -> BTreeSet<&'a str> {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_tenant_launches_watches_and_reads_the_bill() -> Result<()> {
     // Not the shared cluster: a public image would appear in the other tests' projects.
     let cloud = Cloud::up_bare(Size {

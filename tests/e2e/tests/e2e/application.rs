@@ -68,6 +68,7 @@ fn add<W: std::io::Write>(to: &mut Builder<W>, name: &str, bytes: &[u8]) -> anyh
 }
 
 #[test]
+#[ignore = "CI"]
 fn an_application_serves_its_neighbours_and_reports_its_exit() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = Cloud::up(Size {
@@ -138,7 +139,7 @@ fn an_application_serves_its_neighbours_and_reports_its_exit() -> anyhow::Result
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn what_others_have_built_comes_from_a_registry() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = Cloud::up(Size {

@@ -57,6 +57,7 @@ fn stored(cloud: &Cloud) -> anyhow::Result<BTreeSet<String>> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn an_altered_backup_is_detected() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 1,
@@ -140,6 +141,7 @@ fn are_in_step(cloud: &Cloud, guest: &str, files: [&str; 2]) -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_container_comes_back_whole_from_one_instant() -> anyhow::Result<()> {
     let cloud = &nube_e2e::containers(1)?;
     // It needs cluster version 1, which a new cluster has at once.

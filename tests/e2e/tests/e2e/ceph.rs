@@ -78,6 +78,7 @@ fn request(socket: &Path, request: &str) -> anyhow::Result<Finished> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn synced_records_survive_a_lost_host_that_cannot_write_again() -> anyhow::Result<()> {
     lab::within(PLAN, |lab| {
         let ceph = Ceph::start(&lab.scratch().join("ceph"), &Lab::hub_address())?;
@@ -139,7 +140,7 @@ fn guests_with_ceph_volumes_move_and_keep_their_data() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite storage"]
 fn a_delete_finishes_after_an_interrupted_removal() -> anyhow::Result<()> {
     lab::within(Plan { hosts: 1, ..PLAN }, |lab| {
         let ceph = Ceph::start(&lab.scratch().join("ceph"), &Lab::hub_address())?;

@@ -63,7 +63,7 @@ fn identity_matches(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String
 }
 
 #[test]
-#[ignore = "suite vms"]
+#[ignore = "suite compute"]
 fn clones_of_a_running_vm_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

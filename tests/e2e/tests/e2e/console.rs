@@ -108,7 +108,7 @@ fn print_without_an_agent(cloud: &Cloud, guest: Process) -> anyhow::Result<Strin
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite compute"]
 fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -151,6 +151,7 @@ fn the_console_and_the_log_outlive_agents_and_controllers() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "CI"]
 fn the_second_client_takes_over_and_the_terminal_is_restored() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("web")?;

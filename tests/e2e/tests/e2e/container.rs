@@ -29,6 +29,7 @@ fn shim(record: &serde_json::Value) -> anyhow::Result<Process> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_container_and_a_machine_are_neighbours() -> anyhow::Result<()> {
     let cloud = cloud(Size {
         controllers: 1,
@@ -131,6 +132,7 @@ fn one_group(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let record = launch(&cloud, "box", &[])?;
@@ -235,6 +237,7 @@ fn own_machine(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_container_s_greed_is_its_own_trouble() -> anyhow::Result<()> {
     let cloud = cloud(ONE)?;
     let greedy_shim = shim(&launch(&cloud, "greedy", &[])?)?;

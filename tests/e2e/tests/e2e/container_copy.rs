@@ -52,6 +52,7 @@ pub fn may_grow_mounted() -> anyhow::Result<bool> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
     let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &["echo written before >/srv/kept"])?;
@@ -236,6 +237,7 @@ fn identity(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn copies_of_a_container_are_containers_of_their_own() -> anyhow::Result<()> {
     let (cloud, id) = cloud(2)?;
     cloud.ssh("box", &[PLANT])?;

@@ -18,6 +18,7 @@ const PORT: &str = "7000";
 const OWN: &str = "ALLOWED write /sys/fs/cgroup/cgroup.procs";
 
 #[test]
+#[ignore = "CI"]
 fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -42,7 +43,7 @@ fn nobody_gets_out_of_a_container() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn nobody_gets_out_of_a_system_container() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

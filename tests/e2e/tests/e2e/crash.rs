@@ -27,7 +27,7 @@ fn usage(cloud: &Cloud, id: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let before = cloud.launch("before")?;
@@ -76,7 +76,7 @@ fn the_leader_dies_during_a_launch() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 3,
@@ -111,7 +111,7 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn everything_dies_at_once() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let (kept, lost) = (

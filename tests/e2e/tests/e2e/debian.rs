@@ -46,7 +46,7 @@ const WHO: &str = "echo machine-id=$(cat /etc/machine-id); \
 pub const KEPT_WITHIN: Duration = Duration::from_secs(900);
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Result<()> {
     let cloud = cloud(3072, 30 * 1024)?;
     let openssh = OpenSsh::configure(&cloud)?;
@@ -94,7 +94,7 @@ fn debian_starts_as_a_vm_from_a_boot_snapshot_and_as_a_container() -> anyhow::Re
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn debian_is_a_whole_system() -> anyhow::Result<()> {
     let cloud = cloud(3072, 30 * 1024)?;
     let script = cloud.scratch().join("user-data");
@@ -167,7 +167,7 @@ const ALSO: &str = "echo dbus-id=$(cat /var/lib/dbus/machine-id || cat /etc/mach
 
 /// Clones of a running web server also serve, and each has its own identity.
 #[test]
-#[ignore = "suite debian_clones"]
+#[ignore = "suite compute"]
 fn twenty_clones_of_a_web_server_are_themselves() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = cloud(16 * 1024, 256 * 1024)?;
@@ -241,7 +241,7 @@ fn check_reported_identity(
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn debian_runs_the_kernel_that_it_installed() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = cloud(3072, 40 * 1024)?;

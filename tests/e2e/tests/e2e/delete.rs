@@ -21,7 +21,7 @@ fn nothing_is_left(cloud: &Cloud, id: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn in_every_state_and_while_the_host_is_down() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -23,6 +23,7 @@ exec sleep 600
 ";
 
 #[test]
+#[ignore = "CI"]
 fn an_image_from_a_private_registry_runs_as_under_docker() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
     let base = image("micro-container")?.join("root.tar");
@@ -168,7 +169,7 @@ fn publish_servers(scratch: &Path, registry: &Registry) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn databases_and_a_web_server_answer_queries() -> anyhow::Result<()> {
     let cloud = Cloud::empty(Size {
         controllers: 1,

@@ -69,12 +69,13 @@ fn nothing_is_left(cloud: &Cloud) -> Result<()> {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn boto3_manages_every_resource_and_bad_input_has_no_effect() -> Result<()> {
     cases(None)
 }
 
 #[test]
-#[ignore = "suite modules"]
+#[ignore = "suite site"]
 fn every_parameter_of_the_model_reads_back_or_is_unsupported() -> Result<()> {
     cases(Some("model"))
 }
@@ -101,7 +102,7 @@ fn cases(module: Option<&str>) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn the_aws_cli_launches_and_terminates() -> Result<()> {
     with_cluster(&[Host::Simulated], |cloud, aws, _| {
         let cli = |line: &str| {
@@ -151,7 +152,7 @@ fn the_aws_cli_launches_and_terminates() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn libcloud_manages_a_node_with_a_volume_and_an_address() -> Result<()> {
     with_cluster(&[Host::Simulated], |cloud, aws, _| {
         output(aws.command("libcloud", "python")?.arg("libcloud_job.py"))?;
@@ -160,7 +161,7 @@ fn libcloud_manages_a_node_with_a_volume_and_an_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn ansible_changes_nothing_in_its_second_run() -> Result<()> {
     with_cluster(&[Host::Simulated], |cloud, aws, _| {
         let playbook = |file: &str| {
@@ -177,7 +178,7 @@ fn ansible_changes_nothing_in_its_second_run() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn packer_builds_an_image_over_ssh() -> Result<()> {
     with_cluster(&[Host::Real], |cloud, aws, _| {
         let mut packer = aws.command("packer", "packer")?;

@@ -26,6 +26,7 @@ fn exec(cloud: &Cloud, options: &[&str], script: &str) -> anyhow::Result<Finishe
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_command_has_streams_and_a_code_of_its_own() -> anyhow::Result<()> {
     let cloud = cloud()?;
     let said = exec(&cloud, &[], "echo out; echo err >&2; exit 7")?;
@@ -98,6 +99,7 @@ fn nobody_reads(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_command_has_no_more_rights_than_its_container() -> anyhow::Result<()> {
     let cloud = cloud()?;
     // Capabilities, cgroups and namespaces match those of PID 1.
@@ -128,6 +130,7 @@ fn a_command_has_no_more_rights_than_its_container() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_terminal_has_the_size_of_its_window() -> anyhow::Result<()> {
     let cloud = cloud()?;
     let command = cloud.command(&["exec", "box", "ash", "-c"])?;
@@ -236,7 +239,7 @@ fn key(cloud: &Cloud) -> anyhow::Result<(PathBuf, String)> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite compute"]
 fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -21,7 +21,7 @@ fn launch(cloud: &Cloud, name: &str, more: &[&str]) -> anyhow::Result<String> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn a_host_whose_starts_fail_is_reported_and_avoided() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up(Size {

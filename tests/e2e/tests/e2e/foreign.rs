@@ -38,20 +38,21 @@ fn boots(
 
 /// Its GRUB also needs a display adapter.
 #[test]
+#[ignore = "CI"]
 fn a_vmware_folder_with_sata_and_e1000e_boots() -> anyhow::Result<()> {
     let pack = |disk: &Path, to: &Path| export::vmware(disk, to, export::VMX_SATA);
     boots(SATA, pack, "SATA E1000E", "ahci e1000e")
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_bare_disk_with_a_graphical_grub_boots() -> anyhow::Result<()> {
     let bare = |disk: &Path, _: &Path| Ok(disk.to_owned());
     boots(VIRTIO, bare, "VIRTIO VIRTIO Q35", "virtio-pci virtio-pci")
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_vmware_folder_with_pvscsi_and_vmxnet3_boots() -> anyhow::Result<()> {
     let pack = |disk: &Path, to: &Path| export::vmware(disk, to, export::VMX_PVSCSI);
     let modules = "vmw_pvscsi sd_mod vmxnet3";
@@ -59,7 +60,7 @@ fn a_vmware_folder_with_pvscsi_and_vmxnet3_boots() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_vmware_folder_with_lsi_sas_boots() -> anyhow::Result<()> {
     let pack = |disk: &Path, to: &Path| export::vmware(disk, to, export::VMX_LSI_SAS);
     let modules = "mptsas sd_mod e1000";
@@ -67,14 +68,14 @@ fn a_vmware_folder_with_lsi_sas_boots() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_virtualbox_ova_boots() -> anyhow::Result<()> {
     let modules = "ahci sd_mod e1000";
     boots(modules, export::virtualbox, "SATA E1000", "ahci e1000")
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn an_xva_with_ide_drivers_boots() -> anyhow::Result<()> {
     let modules = "ata_piix sd_mod e1000";
     boots(modules, export::xen, "IDE E1000 I440FX", "ata_piix e1000")

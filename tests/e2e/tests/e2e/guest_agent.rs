@@ -29,6 +29,7 @@ fn exec(cloud: &Cloud, options: &[&str], script: &str) -> anyhow::Result<Finishe
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
     let cloud = cloud()?;
     let said = exec(&cloud, &[], "echo out; echo err >&2; exit 7")?;
@@ -89,6 +90,7 @@ fn a_machine_takes_commands_and_files() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_container_takes_files_without_a_program_for_it() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro-container"])?;
     cloud.ctl(&[

@@ -9,7 +9,7 @@ const FLAGS: [&str; 7] = [
 ];
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn a_built_image_boots_on_an_x86_64_v2_processor() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up_bare(Size {

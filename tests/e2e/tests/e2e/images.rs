@@ -63,13 +63,13 @@ fn boot(cloud: &Cloud, image: &str, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn a_disk_from_elsewhere_comes_starts_and_leaves() -> anyhow::Result<()> {
     import_and_move(&["ova"], false)
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn every_format_boots_before_and_after_its_export() -> anyhow::Result<()> {
     import_and_move(&["ova", "vmdk", "vdi", "vhd"], true)
 }
@@ -120,7 +120,7 @@ fn exports_are_whole(cloud: &Cloud, raw: &Path) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn the_second_disk_of_an_ova_becomes_a_volume() -> anyhow::Result<()> {
     let cloud = Cloud::up(SMALL)?;
     let scratch = cloud.scratch();

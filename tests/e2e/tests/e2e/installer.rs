@@ -70,7 +70,7 @@ fn disc(scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn a_disc_installs_a_system_that_starts_from_then_on() -> anyhow::Result<()> {
     let cloud = Cloud::up_bare(Size {
         controllers: 1,

@@ -35,6 +35,7 @@ fn who(cloud: &Cloud, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -95,7 +96,7 @@ fn resumed_vms_have_their_own_identity() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite compute"]
 fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -121,7 +122,7 @@ fn a_snapshot_that_is_not_whole_is_not_used() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite compute"]
 fn the_first_vm_on_an_idle_host_resumes() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -43,6 +43,7 @@ fn a_drain_keeps_connections(
 }
 
 #[test]
+#[ignore = "CI"]
 fn connections_are_spread_over_what_is_healthy_and_not_draining() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = containers(2)?;

@@ -56,6 +56,7 @@ impl Leased {
 }
 
 #[test]
+#[ignore = "CI"]
 fn leased_guests_of_a_stopped_agent_end_and_begin_again_on_another_host() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let image = nube_harness::image("micro-container")?;
@@ -118,7 +119,7 @@ fn leased_guests_of_a_stopped_agent_end_and_begin_again_on_another_host() -> any
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn without_controllers_only_leased_guests_end_and_they_come_back() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -25,6 +25,7 @@ const OWN: [&str; 10] = [
 ];
 
 #[test]
+#[ignore = "CI"]
 fn a_broken_machine_process_finds_nothing_of_its_host() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -23,6 +23,7 @@ fn ask(cloud: &Cloud, probe: &Probe, guest: &str, args: &[&str]) -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "CI"]
 fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     let one = launch(&cloud, "one", &[])?;
@@ -87,7 +88,7 @@ fn a_spoofed_source_gets_no_reply(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite compute"]
 fn an_image_that_knows_ec2_alone_gets_everything_by_metadata() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro-ec2"])?;
     let script = cloud.scratch().join("setup.sh");

@@ -117,10 +117,11 @@ fn ended(cloud: &Cloud, id: &str) -> anyhow::Result<Value> {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_vm_moves_live_despite_a_crash_and_a_container_is_evacuated() -> anyhow::Result<()> {
     let (cloud, workload) = &start(1)?;
     move_live(cloud, workload)?;
-    // The source dies while the VM is paused. The suite `moves` tries every step.
+    // The source dies while the VM is paused. The suite `compute` tries every step.
     move_with_crash(cloud, "move-paused", false)?;
     goes_on(cloud, workload)?;
     move_live(cloud, workload)?;
@@ -137,7 +138,7 @@ fn a_vm_moves_live_despite_a_crash_and_a_container_is_evacuated() -> anyhow::Res
 
 /// The tap of the first boot has one queue, so the resize replaces it.
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_vm_with_two_vcpus_has_fast_devices_and_keeps_them_when_it_moves() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,
@@ -171,7 +172,7 @@ fn a_vm_with_two_vcpus_has_fast_devices_and_keeps_them_when_it_moves() -> anyhow
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn ten_moves_lose_nothing() -> anyhow::Result<()> {
     let (cloud, workload) = &start(1)?;
     for _ in 0..10 {
@@ -191,19 +192,19 @@ fn crash_at_every_step(controllers: u32, with_leader: bool) -> anyhow::Result<()
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_crash_of_an_agent_at_any_step_loses_nothing() -> anyhow::Result<()> {
     crash_at_every_step(1, false)
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_crash_of_the_leader_at_any_step_loses_nothing() -> anyhow::Result<()> {
     crash_at_every_step(3, true)
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_new_leader_finishes_a_move_from_any_step() -> anyhow::Result<()> {
     let (cloud, workload) = &start(3)?;
     let steps = || {
@@ -219,7 +220,7 @@ fn a_new_leader_finishes_a_move_from_any_step() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_vm_moves_with_the_cpu_and_the_qemu_that_it_was_started_with() -> anyhow::Result<()> {
     let cloud = &Cloud::up(Size {
         controllers: 1,

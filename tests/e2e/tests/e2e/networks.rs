@@ -9,7 +9,9 @@ use anyhow::Context;
 use nube_e2e::Probe;
 use nube_e2e::listener::Listener;
 use nube_e2e::outsider::Outsider;
-use nube_harness::{Cloud, PATIENCE, Size, eventually, micro_image, run};
+use nube_e2e::web::Login;
+use nube_harness::storage::text;
+use nube_harness::{Cloud, PATIENCE, Size, eventually, image, run};
 
 const SIZE: Size = Size {
     controllers: 1,
@@ -29,6 +31,8 @@ const FORBIDDEN: [&str; 10] = [
     "vxlan",
 ];
 
+/// `cloudctl`'s exit code for what does not exist, or is not the caller's.
+const EXIT_NOT_FOUND: i32 = 3;
 /// The second guest of each project.
 const VICTIM: &str = "10.0.0.11";
 const HONEST: &str = "nube-spoof-honest";
@@ -40,6 +44,7 @@ const BLUE: (&str, &str) = ("42", "BBBBBBBBBBBBBBBB");
 struct Tenant<'a> {
     cloud: &'a Cloud,
     project: &'a str,
+    image: &'a str,
 }
 
 impl Tenant<'_> {
@@ -54,7 +59,7 @@ impl Tenant<'_> {
     }
 
     fn settle(&self) -> anyhow::Result<()> {
-        let image = micro_image()?;
+        let image = image(self.image)?;
         self.ctl(&["image", "import", image.to_str().context("a path")?])?;
         self.ctl(&["ssh-key", "generate", "me"])?;
         self.ctl(&["network", "create", "lab", "--cidr", "10.0.0.0/24"])?;
@@ -69,7 +74,7 @@ impl Tenant<'_> {
         let mut hosts = Vec::new();
         for (name, ip) in [("one", "10.0.0.10"), ("two", "10.0.0.11")] {
             let place = ["--network", "lab", "--ip", ip];
-            self.ctl(&[&["launch", "micro", "--name", name], &place[..]].concat())?;
+            self.ctl(&[&["launch", self.image, "--name", name], &place[..]].concat())?;
             let shown = self.ctl(&["show", name, "-o", "json"])?;
             let shown: serde_json::Value = serde_json::from_str(&shown)?;
             assert_eq!(shown["private_ip"], ip);
@@ -129,15 +134,14 @@ impl Tenant<'_> {
     }
 }
 
-#[test]
-#[ignore = "suite vms"]
-fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Result<()> {
-    let cloud = Cloud::up_bare(SIZE)?;
+/// Creates the projects `red` and `blue`, and waits until the two guests of each reach each other.
+fn two_projects<'a>(cloud: &'a Cloud, image: &'a str) -> anyhow::Result<[Tenant<'a>; 2]> {
     cloud.ctl(&["project", "create", "red"])?;
     cloud.ctl(&["project", "create", "blue"])?;
     let tenant = |project| Tenant {
-        cloud: &cloud,
+        cloud,
         project,
+        image,
     };
     let (red, blue) = (tenant("red"), tenant("blue"));
     for side in [&red, &blue] {
@@ -155,6 +159,34 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
             })?;
         }
     }
+    Ok([red, blue])
+}
+
+#[test]
+#[ignore = "tests/run"]
+fn a_project_neither_sees_nor_reaches_the_containers_of_another() -> anyhow::Result<()> {
+    let cloud = Cloud::up_bare(SIZE)?;
+    let [red, blue] = two_projects(&cloud, "micro-container")?;
+    let probe = Probe::build(&cloud)?;
+    red.put(&probe, "two")?;
+    blue.put(&probe, "two")?;
+    each_address_leads_to_the_own_project(&red, &blue)?;
+
+    let login = Login::create(&cloud, "alice", "admin", &["--project", "red"])?;
+    let show = |side: &Tenant<'_>| {
+        let id = text(&side.json(&["show", "one"])?, "id")?;
+        let as_alice = ["--config", &login.config, "--project", side.project];
+        cloud.try_ctl(&[&as_alice[..], &["show", &id]].concat())
+    };
+    show(&red)?.ok()?;
+    show(&blue)?.refused(EXIT_NOT_FOUND).map(drop)
+}
+
+#[test]
+#[ignore = "suite network"]
+fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Result<()> {
+    let cloud = Cloud::up_bare(SIZE)?;
+    let [red, blue] = two_projects(&cloud, "micro")?;
     let probe = Probe::build(&cloud)?;
     for (side, guest) in [(&red, "one"), (&red, "two"), (&blue, "two")] {
         side.put(&probe, guest)?;

@@ -93,7 +93,7 @@ fn has_no_complaints(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn debian_starts_from_a_qcow2_in_xz() -> anyhow::Result<()> {
     let cloud = cloud()?;
     disk(&cloud, "qcow2", "cloud.qcow2")?;
@@ -104,7 +104,7 @@ fn debian_starts_from_a_qcow2_in_xz() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn debian_starts_from_an_ova_with_a_gzipped_disk() -> anyhow::Result<()> {
     let cloud = cloud()?;
     disk(&cloud, "vmdk", "disk.vmdk")?;
@@ -127,7 +127,7 @@ fn debian_starts_from_an_ova_with_a_gzipped_disk() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn debian_starts_from_a_root_file_system_in_xz() -> anyhow::Result<()> {
     let cloud = cloud()?;
     let root = image("debian-12")?.join("container/root.tar");

@@ -208,19 +208,20 @@ fn setting(name: &str) -> Result<Option<u64>> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_short_history_of_containers_matches_the_model() -> Result<()> {
     play(1, 0, false, |world| steps(world, 10, Vec::new())).map(drop)
 }
 
 #[test]
-#[ignore = "suite randomized"]
+#[ignore = "suite simulation"]
 fn a_longer_history_of_containers_matches_the_model() -> Result<()> {
     play(1, 0, false, |world| steps(world, 30, Vec::new())).map(drop)
 }
 
 /// In a new history, it is left to chance whether a fault follows them.
 #[test]
-#[ignore = "suite randomized"]
+#[ignore = "suite simulation"]
 fn single_actions_outlast_the_leader_and_a_restore() -> Result<()> {
     let history = |world: &mut World| {
         people::join(world)?;
@@ -242,7 +243,7 @@ fn single_actions_outlast_the_leader_and_a_restore() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite randomized"]
+#[ignore = "suite simulation"]
 fn new_histories_match_the_model() -> Result<()> {
     // Emulated VMs are slow, so only every fourth seed has some.
     let play = |seed: u64, is_first| {

@@ -13,7 +13,7 @@ fn number(cloud: &Cloud, command: &str) -> anyhow::Result<u64> {
 }
 
 #[test]
-#[ignore = "suite vms"]
+#[ignore = "suite compute"]
 fn a_guest_grows_without_losing_anything() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     let id = cloud.launch("web")?["id"]

@@ -22,7 +22,7 @@ fn id(cloud: &Cloud, show: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite cluster"]
 fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<()> {
     let cloud = &containers(2)?;
     let (file, secret) = (
@@ -128,7 +128,7 @@ fn invoices(cloud: &Cloud) -> Result<usize> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite billing"]
 fn a_clock_that_was_ahead_invoices_nothing_and_locks_nobody_out() -> Result<()> {
     ensure!(std::fs::exists(FAKETIME)?, "needs the package libfaketime");
     let cloud = &containers(1)?;

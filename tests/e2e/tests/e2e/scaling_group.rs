@@ -78,6 +78,7 @@ fn ids(list: &Value, field: &str) -> Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_group_follows_its_load_and_rolls_out_without_a_failed_request() -> Result<()> {
     let cloud = Cloud::shared(&["micro-container"])?;
     json(

@@ -7,6 +7,7 @@ use anyhow::Context;
 use nube_harness::{Cloud, Leftovers, PATIENCE, Size, eventually, guest_of, run};
 
 #[test]
+#[ignore = "tests/run"]
 fn a_newcomer_rents_a_machine_and_checks_the_bill() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
     let status = cloud.ctl(&["status"])?;

@@ -59,6 +59,7 @@ fn types(cloud: &Cloud, file: &str, mut enter: impl FnMut(&str) -> Result<()>) -
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_small_vm_has_a_screen_a_cd_drive_a_tpm_and_a_rescue_system() -> Result<()> {
     let cloud = &cloud(1)?;
     ctl(cloud, "launch micro --name vm --cold --tpm on")?;
@@ -97,7 +98,7 @@ fn a_small_vm_has_a_screen_a_cd_drive_a_tpm_and_a_rescue_system() -> Result<()> 
 
 /// `web::screen` does the same with the virtio tablet.
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn vncdotool_chooses_a_boot_entry_types_and_clicks() -> Result<()> {
     let cloud = &foreign::cloud(1)?;
     foreign::import(cloud, &small_disk(Loader::Menu, WITH_TABLETS)?, "menu")?;
@@ -117,7 +118,7 @@ fn vncdotool_chooses_a_boot_entry_types_and_clicks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_viewer_and_two_discs_stay_through_a_move_and_a_reboot() -> Result<()> {
     let cloud = &cloud(2)?;
     ctl(cloud, "launch micro --name vm --cold")?;
@@ -148,7 +149,7 @@ fn a_viewer_and_two_discs_stay_through_a_move_and_a_reboot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_stopped_vm_takes_a_disc_and_boots_from_it_once() -> Result<()> {
     let cloud = &cloud(1)?;
     foreign::import_disc(cloud, &greeter_disc()?, "greeter")?;
@@ -175,7 +176,7 @@ fn a_stopped_vm_takes_a_disc_and_boots_from_it_once() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn each_cd_controller_of_i440fx_boots_a_disc_and_then_the_disk() -> Result<()> {
     let cloud = &foreign::cloud(1)?;
     foreign::import(

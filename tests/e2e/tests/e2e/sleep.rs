@@ -194,6 +194,7 @@ impl<'a> Server<'a> {
 }
 
 #[test]
+#[ignore = "tests/run"]
 fn a_vm_and_a_container_wake_on_a_request_and_count_on() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {

@@ -63,7 +63,7 @@ fn throttle(cloud: &Cloud) -> anyhow::Result<[Direction; 2]> {
 }
 
 #[test]
-#[ignore = "suite images"]
+#[ignore = "suite storage"]
 fn an_image_and_its_copy_cross_a_slow_link_in_one_session() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up_bare(Size {

@@ -19,7 +19,7 @@ WantedBy=multi-user.target
 ";
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn debian_runs_as_a_container_too() -> anyhow::Result<()> {
     let internet = Internet::create()?;
     let cloud = crate::debian::cloud(3072, 30 * 1024)?;

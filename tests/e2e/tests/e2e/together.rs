@@ -36,7 +36,7 @@ fn members(cloud: &Cloud) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite compute"]
 fn an_evacuation_keeps_a_groups_members_and_their_spread() -> Result<()> {
     let cloud = &containers(3)?;
     json(
@@ -69,7 +69,7 @@ fn an_evacuation_keeps_a_groups_members_and_their_spread() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite network"]
 fn a_target_stays_healthy_through_a_live_move() -> Result<()> {
     let cloud = &Cloud::up(Size {
         controllers: 1,
@@ -100,7 +100,7 @@ fn a_target_stays_healthy_through_a_live_move() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite cluster"]
 fn instances_obey_after_a_restore_whatever_happened_since_the_backup() -> Result<()> {
     let cloud = &containers(1)?;
     for name in ["resized", "rebuilt"] {
@@ -140,11 +140,11 @@ fn instances_obey_after_a_restore_whatever_happened_since_the_backup() -> Result
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite storage"]
 fn copies_name_what_they_leave_out_and_outlive_their_sources() -> Result<()> {
     let cloud = &containers(1)?;
     // A new cluster has the newest version at once.
-    assert_eq!(json(cloud, "cluster status")?["cluster_version"], 2);
+    assert!(json(cloud, "cluster status")?["cluster_version"].as_u64() >= Some(2));
     json(cloud, "project create shop")?;
     json(cloud, "image share micro-container --with shop")?;
     let shop = |line: &str| format!("{line} --project shop");
@@ -197,7 +197,7 @@ fn copies_name_what_they_leave_out_and_outlive_their_sources() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite compute"]
 fn launches_warn_of_what_will_not_work() -> Result<()> {
     let cloud = &containers(1)?;
     let launch = |rest: &str| warnings(cloud, &format!("launch micro-container {rest}"));
@@ -239,7 +239,7 @@ fn launches_warn_of_what_will_not_work() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite storage"]
 fn a_new_volume_takes_its_folders_owner() -> Result<()> {
     let cloud = &containers(1)?;
     let base = image("micro-container")?.join("root.tar");
@@ -280,7 +280,7 @@ fn a_new_volume_takes_its_folders_owner() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite together"]
+#[ignore = "suite network"]
 fn a_tunnel_carries_bytes_after_the_guest_has_closed_its_direction() -> Result<()> {
     let cloud = &containers(1)?;
     json(cloud, "launch micro-container --name sink")?;

@@ -85,25 +85,26 @@ fn with_debian() -> anyhow::Result<Cloud> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_small_image_runs_scripts_and_reports_the_rest() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro-container"])?;
     check(&cloud, &["micro-container"], &FOR_SCRIPTS)
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn cloud_init_reports_from_a_container() -> anyhow::Result<()> {
     check(&with_debian()?, CONTAINER, &FOR_CLOUD_INIT)
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn cloud_init_reports_from_a_vm() -> anyhow::Result<()> {
     check(&with_debian()?, VM, &FOR_CLOUD_INIT[..2])
 }
 
 #[test]
-#[ignore = "suite debian"]
+#[ignore = "suite compute"]
 fn ssh_hints_at_users_without_the_default_one() -> anyhow::Result<()> {
     let cloud = with_debian()?;
     let key = cloud.json(&["ssh-key", "show", "me"])?["public_key"].clone();

@@ -6,6 +6,7 @@ use nube_harness::{Cloud, PATIENCE, Size, eventually};
 use crate::container_copy::may_grow_mounted;
 
 #[test]
+#[ignore = "tests/run"]
 fn a_volume_grows_in_a_running_vm_and_outlives_it() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&["micro"])?;
     cloud.launch("first")?;

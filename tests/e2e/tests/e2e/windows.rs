@@ -32,7 +32,7 @@ fn has_secure_boot(guest: &Guest<'_>) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "suite windows"]
+#[ignore = "suite compute"]
 fn a_signed_disc_and_a_signed_disk_boot_with_secure_boot_and_a_tpm() -> Result<()> {
     let cloud = &cloud(1)?;
     foreign::import_disc(cloud, &signed_media()?.join("disc.iso"), "disc")?;
@@ -56,7 +56,7 @@ fn a_signed_disc_and_a_signed_disk_boot_with_secure_boot_and_a_tpm() -> Result<(
 }
 
 #[test]
-#[ignore = "suite windows"]
+#[ignore = "suite compute"]
 fn an_unsigned_loader_starts_only_without_secure_boot() -> Result<()> {
     let cloud = &foreign::cloud(1)?;
     foreign::import(cloud, &small_disk(Loader::Uefi, SATA)?, "unsigned")?;

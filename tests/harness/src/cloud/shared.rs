@@ -1,8 +1,8 @@
 //! One cluster for all tests that inject no faults, with a project for each. It saves them the
 //! start of a cluster, and their VMs resume from the boot snapshots that its host already has.
 //!
-//! Each test is a process of its own. The first one starts the cluster, and `cargo xtask
-//! programs` removes it after the last.
+//! Each test is a process of its own. The first one starts the cluster, and the runner removes
+//! it after the last.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use anyhow::Context;
 
 use super::{Cloud, NODE_MEMORY_MIB, Size};
 
-/// Names the directory that holds the cluster. Set by `cargo xtask programs`.
-const DIRECTORY: &str = "NUBE_SHARED_CLUSTER";
+/// Names the directory that holds the cluster. The runner sets it.
+pub const SHARED_CLUSTER: &str = "NUBE_SHARED_CLUSTER";
 const SIZE: Size = Size {
     controllers: 1,
     nodes: 1,
@@ -35,7 +35,7 @@ impl Cloud {
     /// host. Under plain `cargo test` the cluster is the test's own.
     pub fn shared(images: &[&str]) -> anyhow::Result<Self> {
         let mut cloud = Self::empty(SIZE)?;
-        let place = std::env::var_os(DIRECTORY);
+        let place = std::env::var_os(SHARED_CLUSTER);
         let place = place.map_or_else(|| cloud.scratch().to_owned(), PathBuf::from);
         // Held to the end: one test at a time starts the cluster and imports images.
         let turn = File::create(place.join("lock"))?;

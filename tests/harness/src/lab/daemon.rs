@@ -1,7 +1,7 @@
 //! A controller or agent of a lab, run as a child process of the test.
 
 use std::fs::OpenOptions;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -57,8 +57,6 @@ impl Daemon {
             command.env(FAILPOINT, point);
         }
         command.stdout(log.try_clone()?).stderr(log);
-        // Ctrl-C then signals only the test.
-        command.process_group(0);
         self.child = Some(network.spawn(&self.member, &mut command)?);
         Ok(())
     }

@@ -27,6 +27,10 @@ pub struct Network {
     members: Vec<(String, u8)>,
 }
 
+pub(super) fn namespace(run: &str, member: &str) -> String {
+    format!("nube-lab-{run}-{member}")
+}
+
 fn ip(args: &[&str]) -> anyhow::Result<String> {
     run(Command::new("ip").args(args))?.ok()
 }
@@ -76,7 +80,7 @@ impl Network {
     }
 
     pub fn namespace(&self, member: &str) -> String {
-        format!("nube-lab-{}-{member}", self.run)
+        namespace(&self.run, member)
     }
 
     pub fn address(&self, member: &str) -> anyhow::Result<String> {

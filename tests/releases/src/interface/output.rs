@@ -7,7 +7,8 @@ use super::Facts;
 /// Commands whose second word is a subcommand, separated by spaces.
 const GROUPS: &str = "access-key address backup bill budget cluster context credit gateway image \
     invoice load-balancer network node operation price principal project route-table \
-    scaling-group security-group snapshot ssh-key subnet type volume webhook";
+    scaling-group security-group snapshot ssh-key subnet type volume webhook \
+    aws cd customer launch-template mail nat-gateway prefix-list site uplink user";
 
 pub fn json_facts(line: &str, output: &Value) -> Facts {
     let words: Vec<&str> = line.split(' ').collect();
@@ -18,9 +19,14 @@ pub fn json_facts(line: &str, output: &Value) -> Facts {
         }
         _ => 1,
     };
-    let mut facts = Facts::new();
     let command = words[..length].join(" ");
-    walk(&format!("json {command} "), output, &mut facts);
+    fields(&format!("json {command} "), output)
+}
+
+/// `PREFIX PATH TYPE` for each field at any depth.
+pub fn fields(prefix: &str, value: &Value) -> Facts {
+    let mut facts = Facts::new();
+    walk(prefix, value, &mut facts);
     facts
 }
 

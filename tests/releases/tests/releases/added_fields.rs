@@ -1,14 +1,17 @@
-//! The client sends no field to a controller of 0.2.0 that the controller would ignore.
+//! The client sends no field to the controller of a release that would ignore it.
 
 use anyhow::Result;
 use nube_client::added;
+use nube_harness::workspace;
 use nube_release_tests::fixture;
 use nube_release_tests::interface::{Facts, protobuf};
-use nube_release_tests::programs::workspace;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
-use crate::VERSION_1;
+use crate::{VERSION_1, VERSION_2};
+
+/// The cluster version of the release that is being developed.
+const NEXT_VERSION: u32 = 3;
 
 const MAY_BE_IGNORED: [&str; 9] = [
     // 0.2.0 also detaches a mounted volume.
@@ -61,18 +64,18 @@ fn sample(kind: Kind) -> Value {
     }
 }
 
-/// For each new field at any depth, its name and a message in which only that field is set.
-fn requests(facts: &Facts, message: &MessageDescriptor) -> Vec<(String, DynamicMessage)> {
+/// Each new field at any depth, and a message in which only that field is set.
+fn requests(facts: &Facts, message: &MessageDescriptor) -> Vec<(FieldDescriptor, DynamicMessage)> {
     let mut found = Vec::new();
     for field in message
         .fields()
         .filter(|it| !MAY_BE_IGNORED.contains(&it.name()))
     {
         if !is_released(facts, &format!("{} =", field.full_name())) {
-            found.push((field.name().to_owned(), with(&field, sample(field.kind()))));
+            found.push((field.clone(), with(&field, sample(field.kind()))));
         } else if let Kind::Message(inner) = field.kind() {
             let nested = requests(facts, &inner).into_iter();
-            found.extend(nested.map(|(name, it)| (name, with(&field, Value::Message(it)))));
+            found.extend(nested.map(|(new, inner)| (new, with(&field, Value::Message(inner)))));
         }
     }
     found
@@ -80,7 +83,15 @@ fn requests(facts: &Facts, message: &MessageDescriptor) -> Vec<(String, DynamicM
 
 #[test]
 fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<()> {
-    let facts = fixture::interface(VERSION_1)?;
+    let known = check_fields_added_after(VERSION_1)?;
+    assert!(known > 30, "{known} fields");
+    check_fields_added_after(VERSION_2).map(drop)
+}
+
+/// Returns how many there are.
+fn check_fields_added_after(release: &str) -> Result<usize> {
+    let facts = fixture::interface(release)?;
+    let of_version_2 = fixture::interface(VERSION_2)?;
     let pool = protobuf::compile(&workspace().join("proto"))?;
     let services = pool.services().filter(|it| it.package_name() == "nube.v1");
     let (mut known, mut unknown) = (0, Vec::new());
@@ -90,10 +101,14 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
         }
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         assert_eq!(added::field(&path, &[]), None, "{path}");
-        for (name, request) in requests(&facts, &method.input()) {
-            match added::field(&path, &request.encode_to_vec()) == Some((name.as_str(), 2)) {
+        for (field, request) in requests(&facts, &method.input()) {
+            let since = match is_released(&of_version_2, &format!("{} =", field.full_name())) {
+                true => 2,
+                false => NEXT_VERSION,
+            };
+            match added::field(&path, &request.encode_to_vec()) == Some((field.name(), since)) {
                 true => known += 1,
-                false => unknown.push(format!("{path} {name}")),
+                false => unknown.push(format!("{path} {} since {since}", field.name())),
             }
         }
     }
@@ -101,6 +116,5 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
         unknown.is_empty(),
         "these need the option `since`: {unknown:#?}"
     );
-    assert!(known > 30, "{known} fields");
-    Ok(())
+    Ok(known)
 }

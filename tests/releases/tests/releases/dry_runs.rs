@@ -4,10 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use nube_harness::workspace;
 use nube_harness::{Finished, run};
 use nube_release_tests::cluster::{Cluster, isolated};
 use nube_release_tests::interface::protobuf;
-use nube_release_tests::programs::{Programs, workspace};
+use nube_release_tests::programs::Programs;
 use serde_json::{Value, json};
 
 use crate::VERSION_1;

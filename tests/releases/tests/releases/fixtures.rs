@@ -8,10 +8,11 @@ use nube_harness::{eventually, guest_of, run};
 use nube_release_tests::cluster::{Cluster, PATIENCE, isolated};
 use nube_release_tests::fixture::{self, INVOICED, KILLED, SINGLE, THREE};
 use nube_release_tests::listings::{self, Listings, differences};
+use nube_release_tests::person;
 use nube_release_tests::programs::Programs;
 use serde_json::Value;
 
-use crate::{FORMAT_1, RELEASES, since_version_1};
+use crate::{FORMAT_1, RELEASES, VERSION_1, since};
 
 /// Runs `test` with a fixture whose controllers are not started yet.
 pub fn with_controllers(
@@ -46,6 +47,9 @@ pub fn assert_intact(cluster: &Cluster, listings: &Listings) -> Result<()> {
     assert_eq!(cluster.json("--config robot.toml show web")?["name"], "web");
     let forbidden = cluster.try_ctl("--config robot.toml delete web")?;
     forbidden.refused(7)?;
+    if listings.contains_key("user list") {
+        person::assert_password_works(cluster)?;
+    }
     cluster.ctl("network create after-upgrade --project shop")?;
     cluster.verify_bill().map(drop)
 }
@@ -85,6 +89,7 @@ fn one_controller_keeps_its_state() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn three_controllers_keep_their_state() -> Result<()> {
     opens_twice(THREE)
 }
@@ -104,8 +109,9 @@ fn killed_controllers_keep_every_acknowledged_write() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn invoices_and_archived_usage_are_unchanged() -> Result<()> {
-    since_version_1().try_for_each(|commit| {
+    since(VERSION_1).try_for_each(|commit| {
         with_controllers(commit, INVOICED, |cluster, listings| {
             cluster.start_controllers()?;
             listings::compare(cluster, listings)?;
@@ -117,6 +123,7 @@ fn invoices_and_archived_usage_are_unchanged() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn backups_are_restored() -> Result<()> {
     for (commit, _) in RELEASES {
         let restore = |cluster: &mut Cluster| {
@@ -129,9 +136,15 @@ fn backups_are_restored() -> Result<()> {
             // Without the agent, which would report that its disks are gone.
             cluster.add_listen_address()?;
             cluster.start_controllers()?;
-            let key = restored["sleeping_keys"][0]["id"].as_str();
-            let key = key.context("no access key is suspended")?;
-            cluster.ctl(&format!("access-key confirm {key}"))?;
+            let keys = restored["sleeping_keys"].as_array().context("keys")?;
+            ensure!(!keys.is_empty(), "no access key is suspended");
+            for key in keys {
+                let id = key["id"].as_str().context("an id")?;
+                cluster.ctl(&format!("access-key confirm {id}"))?;
+            }
+            if listings.contains_key("user list") {
+                cluster.ctl("user confirm --all")?;
+            }
             listings.retain(|line, _| !line.starts_with("access-key list"));
             // The files of disk backups are not part of a cluster's backup.
             listings.retain(|line, _| !line.starts_with("backup verify"));
@@ -144,6 +157,7 @@ fn backups_are_restored() -> Result<()> {
 
 /// `cloudctl up` reads every configuration file, and the agent reads its records.
 #[test]
+#[ignore = "CI"]
 fn up_starts_the_agent_with_its_records() -> Result<()> {
     for (commit, _) in RELEASES {
         let test = |cluster: &mut Cluster| start_with_agent(commit, cluster);
@@ -172,7 +186,7 @@ fn start_with_agent(commit: &str, cluster: &Cluster) -> Result<()> {
     for (path, recorded) in &records {
         let mut current: Value = serde_json::from_slice(&fs::read(path)?)?;
         let spec = &mut current["spec"];
-        if spec["hostname"] == "idle" && since_version_1().any(|release| release == commit) {
+        if spec["hostname"] == "idle" && since(VERSION_1).any(|release| release == commit) {
             // It got a second key while it was stopped, which reaches the record at its start.
             let keys = spec["authorized_keys"].as_array_mut().context("keys")?;
             ensure!(keys.len() == 2, "{keys:?}");
@@ -194,7 +208,7 @@ fn start_with_agent(commit: &str, cluster: &Cluster) -> Result<()> {
     ensure!(!journal.iter().any(is_unreadable), "{journal:?}");
     let node = cluster.json("node show node-1")?;
     assert_eq!(node["unknown_resources"], serde_json::json!([]));
-    if since_version_1().any(|release| release == commit) {
+    if since(VERSION_1).any(|release| release == commit) {
         // The agent fills the volume from the release's backup, and checks the data.
         cluster.ctl("volume attach restored tiny --wait-timeout 180")?;
     }

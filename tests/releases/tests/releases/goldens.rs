@@ -3,16 +3,16 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use nube_harness::workspace;
 use nube_release_tests::encodings::{self, GOLDEN};
 use nube_release_tests::fixture;
-use nube_release_tests::programs::workspace;
 use sha2::{Digest, Sha256};
 
-use crate::since_version_1;
+use crate::{VERSION_1, since};
 
 /// Each log in `history`, which the `upgrade` test of `nube-state` replays, and its SHA-256
 /// digest. Never change a row.
-const LOGS: [(&str, &str); 2] = [
+const LOGS: [(&str, &str); 3] = [
     (
         "0.1.0-dev.txt",
         "94bfb61237727c1ab0fce316559a86708da7abe541c0f29ba29ce50935f374ae",
@@ -20,6 +20,10 @@ const LOGS: [(&str, &str); 2] = [
     (
         "0.2.0.txt",
         "1e8fc058e3beedd4de8b4127ad79c8ca815452ea34784425560cdf2ae349d364",
+    ),
+    (
+        "0.3.0.txt",
+        "2dc2eef43c5ed0931bdce1ab8ae584594db0c51bc8ee6111b2f73e4b4a307c3a",
     ),
 ];
 
@@ -41,7 +45,7 @@ fn no_log_of_a_release_has_been_edited() -> Result<()> {
 #[test]
 fn no_encoding_of_a_release_has_been_regenerated() -> Result<()> {
     let current = encodings::facts(&workspace())?;
-    for commit in since_version_1() {
+    for commit in since(VERSION_1) {
         let recorded = fixture::encodings(commit)?;
         ensure!(!recorded.is_empty(), "{commit} has no encodings");
         let lost: Vec<&String> = recorded.difference(&current).collect();

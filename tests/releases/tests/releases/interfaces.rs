@@ -3,15 +3,24 @@
 use anyhow::{Result, ensure};
 use nube_release_tests::cluster::{Cluster, isolated};
 use nube_release_tests::fixture;
-use nube_release_tests::interface::{Facts, cli, config, output, protobuf};
+use nube_release_tests::interface::{Facts, cli, config, ec2, output, protobuf, routes};
 use nube_release_tests::programs::Programs;
 
-use crate::{FORMAT_1, RELEASES};
+use crate::{FORMAT_1, VERSION_2, since};
 
 /// Fails with each recorded fact of these kinds that does not hold.
 fn check(kinds: &[&str], holds: impl Fn(&str, &str) -> Result<bool>) -> Result<()> {
+    check_since(FORMAT_1, kinds, holds)
+}
+
+/// Like [`check`], for kinds that are recorded from the release `first` on.
+fn check_since(
+    first: &'static str,
+    kinds: &[&str],
+    holds: impl Fn(&str, &str) -> Result<bool>,
+) -> Result<()> {
     let mut broken = Vec::new();
-    for (commit, _) in RELEASES {
+    for commit in since(first) {
         let recorded = fixture::interface(commit)?;
         for kind in kinds {
             let is_of_kind = |fact: &&String| fact.split(' ').next() == Some(kind);
@@ -39,11 +48,13 @@ fn protobuf_descriptors() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn configuration_keys() -> Result<()> {
     check_against("config", &config::facts(&Programs::current()?)?)
 }
 
 #[test]
+#[ignore = "CI"]
 fn commands_and_flags() -> Result<()> {
     let programs = Programs::current()?;
     for (fact, holds) in [
@@ -60,6 +71,22 @@ fn commands_and_flags() -> Result<()> {
     check(&["cli"], |_, fact| {
         Ok(current.contains(fact) || cli::is_accepted(&programs, fact)?)
     })
+}
+
+#[test]
+#[ignore = "CI"]
+fn ec2_answers_and_http_routes() -> Result<()> {
+    let test = |cluster: &mut Cluster| {
+        let current = ec2::facts(cluster)?;
+        check_since(VERSION_2, &["ec2"], |_, fact| Ok(current.contains(fact)))?;
+        for absent in ["route GET /no-such-page", "route PUT /login"] {
+            ensure!(!routes::is_served(cluster, absent)?, "{absent}");
+        }
+        check_since(VERSION_2, &["route"], |_, fact| {
+            routes::is_served(cluster, fact)
+        })
+    };
+    isolated(|| Cluster::new(Programs::current()?)?.check(test))
 }
 
 #[test]

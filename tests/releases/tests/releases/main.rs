@@ -19,9 +19,11 @@ const FORMAT_1: &str = "042676a";
 const FORMAT_3: &str = "4ca8fc2";
 /// Release 0.2.0, the first with cluster version 1.
 const VERSION_1: &str = "1214e685";
+/// Release 0.3.0, the first with cluster version 2.
+const VERSION_2: &str = "7a281577";
 
 /// Each release, and the checksum of its fixtures. Never change a row.
-const RELEASES: [(&str, &str); 3] = [
+const RELEASES: [(&str, &str); 4] = [
     (
         FORMAT_1,
         "aa665e337eeeeae376f0f97370c86bda8a1f20a14b11b5bfa8a1fd18383e25ff",
@@ -34,12 +36,16 @@ const RELEASES: [(&str, &str); 3] = [
         VERSION_1,
         "ca601ff2a5b21c2cf96fd2621f1eb5cac875aaa00e311c410749170a56ead395",
     ),
+    (
+        VERSION_2,
+        "07d0441be5d077095ef54c31bdea7ecc20aeb570a7b6ce960069821efa333eb7",
+    ),
 ];
 
-/// The releases from 0.2.0 on.
-fn since_version_1() -> impl Iterator<Item = &'static str> {
+/// This release and the later ones.
+fn since(first: &'static str) -> impl Iterator<Item = &'static str> {
     let commits = RELEASES.into_iter().map(|(commit, _)| commit);
-    commits.skip_while(|commit| *commit != VERSION_1)
+    commits.skip_while(move |commit| *commit != first)
 }
 
 #[test]

@@ -155,6 +155,7 @@ fn with_newer_format(mut file: Vec<u8>) -> Result<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn data_of_a_newer_release_is_left_alone() -> Result<()> {
     with_controllers(FORMAT_3, SINGLE, |cluster, _| {
         let snapshot = newest(cluster, "raft/snapshots", ".snap")?;
@@ -174,6 +175,7 @@ fn fill(disk: &Scratch, free_bytes: u64) -> Result<PathBuf> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_repeat_finishes_after_a_full_disk() -> Result<()> {
     let disk = Scratch::make("256M")?;
     isolated(|| {
@@ -192,6 +194,7 @@ fn a_repeat_finishes_after_a_full_disk() -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn up_changes_nothing_after_an_unclean_stop() -> Result<()> {
     isolated(|| {
         let cluster = Cluster::at_recorded_path(Programs::current()?)?;

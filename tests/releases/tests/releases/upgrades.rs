@@ -11,7 +11,7 @@ use nube_release_tests::fixture::{self, THREE};
 use nube_release_tests::listings::{self, Listings};
 use nube_release_tests::programs::Programs;
 
-use crate::{FORMAT_1, FORMAT_3, VERSION_1};
+use crate::{FORMAT_1, FORMAT_3, VERSION_1, VERSION_2};
 
 fn create(cluster: &Cluster, nodes: u32) -> Result<()> {
     cluster.ctl(&format!("up {}", cluster.sizes(3, nodes)?))?;
@@ -116,6 +116,12 @@ fn a_stopped_cluster_of_1214e685_is_upgraded() -> Result<()> {
 
 #[test]
 #[ignore = "suite releases"]
+fn a_stopped_cluster_of_7a281577_is_upgraded() -> Result<()> {
+    stop_and_upgrade(VERSION_2)
+}
+
+#[test]
+#[ignore = "suite releases"]
 fn a_running_cluster_of_4ca8fc2_is_upgraded_one_process_at_a_time() -> Result<()> {
     let old = Programs::release(FORMAT_3)?;
     let release = Release {
@@ -135,11 +141,17 @@ fn a_running_cluster_of_4ca8fc2_is_upgraded_one_process_at_a_time() -> Result<()
 
 /// The steps of a rolling upgrade that need no build of the release.
 #[test]
+#[ignore = "CI"]
 fn a_stored_cluster_raises_its_version_and_restarts_one_process_at_a_time() -> Result<()> {
+    restart_stored_cluster(VERSION_1, 1).context(VERSION_1)?;
+    restart_stored_cluster(VERSION_2, 2).context(VERSION_2)
+}
+
+fn restart_stored_cluster(commit: &str, version: u64) -> Result<()> {
     let test = |cluster: &mut Cluster| {
-        fixture::open(VERSION_1, THREE, cluster)?;
+        fixture::open(commit, THREE, cluster)?;
         cluster.ctl("up")?;
-        wait_for_version_above(cluster, 1)?;
+        wait_for_version_above(cluster, version)?;
         // The fixture has this VM's disk, but none of a container.
         cluster.ctl("start idle --project shop --wait")?;
         let instance = cluster.json("show idle --project shop")?;

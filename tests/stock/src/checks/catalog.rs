@@ -41,9 +41,8 @@ pub fn pull_debian(host: &mut Host) -> Result<()> {
 }
 
 /// `cloudctl ssh` accepts only the host key that the cluster issued.
-pub fn debian_boots_under_kvm(host: &mut Host) -> Result<()> {
-    let script = "cloudctl ssh-key generate me
-                  cloudctl launch debian-12 --name deb --wait running --wait-timeout 1800
+pub fn debian_boots_under_kvm(host: &Host) -> Result<()> {
+    let script = "cloudctl launch debian-12 --name deb --wait running --wait-timeout 1800
                   until cloudctl ssh deb -- true; do sleep 20; done";
     let booted = host.try_run_for(script, BOOT_LIMIT);
     if let Err(error) = booted.and_then(|output| output.success()) {
@@ -57,5 +56,5 @@ pub fn debian_boots_under_kvm(host: &mut Host) -> Result<()> {
     let own = "cut -d \" \" -f 1,2 /etc/ssh/ssh_host_ed25519_key.pub";
     let own = cluster::ssh(host, "deb", own)?;
     ensure!(key.starts_with(&own) && !own.is_empty(), "{own}, not {key}");
-    Ok(())
+    host.run("cloudctl delete deb --wait").map(drop)
 }

@@ -6,7 +6,6 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{self, CONTAINER};
 use crate::host::{ADDRESS, Host};
-use crate::paths;
 use crate::process::run;
 
 /// Memory of the type `c1.micro`.
@@ -82,7 +81,7 @@ pub fn escapes_are_refused(host: &Host) -> Result<()> {
     let mut rustc = Command::new("rustc");
     rustc.args(["--edition", "2024", "-C", "target-feature=+crt-static"]);
     rustc.args(["-C", "opt-level=s", "-C", "strip=symbols"]);
-    rustc.arg(paths::workspace().join("tests/e2e/guest/escape.rs"));
+    rustc.arg(nube_harness::workspace().join("tests/e2e/guest/escape.rs"));
     run(rustc.arg("-o").arg(&program))?;
     host.upload(&program, "escape")?;
     host.run(&format!(

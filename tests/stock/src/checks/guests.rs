@@ -155,8 +155,7 @@ pub fn snapshot_and_clone_keep_the_session(host: &Host) -> Result<()> {
 }
 
 pub fn debian_builds_and_boots(host: &Host) -> Result<()> {
-    let script = "cloudctl ssh-key generate me
-                  cloudctl image build debian-12
+    let script = "cloudctl image build debian-12
                   cloudctl launch debian-12 --name deb --wait running --wait-timeout 1800
                   until cloudctl ssh deb -- true; do sleep 20; done";
     host.try_run_for(script, DEBIAN_LIMIT)?.success()?;

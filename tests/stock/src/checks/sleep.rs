@@ -13,7 +13,6 @@ const COUNTER: &str = r##"mkdir /tmp/cgi-bin && cd /tmp/cgi-bin &&
 pub fn vm_wakes_on_a_request(host: &Host) -> Result<()> {
     host.run(&format!(
         "ip -n outside route replace {ADDRESS} via 198.19.0.1
-         $(cloudctl uplink suggest | grep 'add-ports {ADDRESS}')
          cloudctl security-group add-rule default --protocol tcp --port 8080 --from 0.0.0.0/0
          cloudctl ssh {VM} -- '{COUNTER}'"
     ))?;

@@ -11,6 +11,12 @@ fn greets(host: &Host, address: &serde_json::Value, port: impl std::fmt::Display
         .map(drop)
 }
 
+/// Runs the command that `init` has suggested.
+pub fn add_suggested_ports(host: &mut Host) -> Result<()> {
+    let suggested = format!("$(cloudctl uplink suggest | grep 'add-ports {ADDRESS}')");
+    host.run(&suggested).map(drop)
+}
+
 pub fn client_reaches_guest_in_vlan(host: &mut Host) -> Result<()> {
     host.run(
         "ip netns add office
@@ -24,10 +30,12 @@ pub fn client_reaches_guest_in_vlan(host: &mut Host) -> Result<()> {
          cloudctl security-group add-rule default --protocol tcp --port 22 --from 0.0.0.0/0
          cloudctl launch micro-container --name desk --network office",
     )?;
-    greets(host, &host.json("show desk")?["private_ip"], 22)
+    greets(host, &host.json("show desk")?["private_ip"], 22)?;
+    // Later checks need its share of the host.
+    host.run("cloudctl delete desk --wait").map(drop)
 }
 
-/// Over the untagged link, with the command that `init` has suggested.
+/// The client uses the untagged link.
 pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
     host.run(&format!(
         "ip address add 198.51.100.1/24 dev trunk
@@ -35,7 +43,6 @@ pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
          ip -n office address add 198.51.100.2/24 dev wire
          ip -n office address add 2001:db8::1/64 dev wire nodad
          ip -n office route add {ADDRESS} via 198.51.100.1
-         $(cloudctl uplink suggest | grep 'add-ports {ADDRESS}')
          cloudctl uplink add-ipv6 2001:db8::/64
          cloudctl subnet update default --public-ipv6
          cloudctl security-group add-rule default --protocol tcp --port 22 --from ::/0
@@ -47,5 +54,6 @@ pub fn client_reaches_port_and_ipv6(host: &Host) -> Result<()> {
         &ADDRESS.into(),
         &shown["exposed_ports"][0]["public_port"],
     )?;
-    greets(host, &shown["ipv6"], 22)
+    greets(host, &shown["ipv6"], 22)?;
+    host.run("cloudctl delete shop --wait").map(drop)
 }

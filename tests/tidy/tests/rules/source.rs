@@ -46,8 +46,10 @@ fn pure_crates_have_their_own_clippy_file() -> Result<()> {
 fn no_test_is_skipped_silently() -> Result<()> {
     let files = tree::rust_files()?;
     let mut findings = skips::undeclared(&files);
-    findings.extend(files.iter().flat_map(skips::check));
-    findings.extend(skips::without_suite(&tree::text_files()?));
+    let text_files = tree::text_files()?;
+    let suites = skips::suites(&text_files);
+    findings.extend(files.iter().flat_map(|file| skips::check(file, &suites)));
+    findings.extend(skips::too_many_scenarios(&files));
     assert_clean(findings);
     Ok(())
 }

@@ -4,6 +4,7 @@ use super::*;
 use crate::runtime::qemu::boot_snapshot::test::{are_ready, spoil};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "CI"]
 async fn a_guest_resumes_from_a_boot_snapshot_or_boots() {
     let (image, files) = micro_image();
     let bench = Bench::new(15);

@@ -87,6 +87,7 @@ async fn echo_without_an_agent(directory: &Directory, text: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     let bench = Bench::new(6);
     let (image, files) = boot_sector(bench.directory.path(), ECHO);
@@ -140,6 +141,7 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
 }
 
 #[tokio::test]
+#[ignore = "tests/run"]
 async fn a_stalled_agent_logs_each_byte_once() {
     let bench = Bench::new(16);
     let (image, files) = boot_sector(bench.directory.path(), COUNT);
@@ -178,6 +180,7 @@ fn kept_bytes(run: &Run) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "CI"]
 async fn a_flood_stays_small_with_and_without_an_agent() {
     let bench = Bench::new(7);
     let (image, files) = boot_sector(bench.directory.path(), FLOOD);

@@ -48,6 +48,7 @@ fn check(directory: &Path, mut copy: DiskCopy) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "CI"]
 async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
     let bench = Bench::new(9);
     let directory = bench.directory.path();
@@ -118,6 +119,7 @@ async fn a_disk_is_copied_whether_its_guest_runs_or_not() {
 
 /// The first placement's disk is kept until the second one's, from another image, exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn another_placement_has_another_disk() {
     let bench = Bench::new(10);
     let directory = bench.directory.path();
@@ -173,6 +175,7 @@ async fn another_placement_has_another_disk() {
 
 /// Checks the size of a copy, which is the size that the guest sees.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "CI"]
 async fn a_disk_grows_whether_its_guest_runs_or_not() {
     let bench = Bench::new(11);
     let directory = bench.directory.path();

@@ -28,6 +28,7 @@ fn prolong(deadline: Arc<Deadline>) -> Arc<AtomicBool> {
 }
 
 #[tokio::test]
+#[ignore = "tests/run"]
 async fn a_leased_vm_is_adopted_and_ends_with_the_lease() {
     let mut bench = Bench::new(13);
     let deadline = Arc::new(Deadline::open(bench.directory.path(), "test").expect("deadline"));
@@ -91,6 +92,7 @@ async fn a_leased_vm_is_adopted_and_ends_with_the_lease() {
 }
 
 #[tokio::test]
+#[ignore = "tests/run"]
 async fn without_a_fencer_no_leased_vm_starts() {
     let bench = Bench::new(14);
     let (image, files) = empty_image(bench.directory.path());

@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "tests/run"]
 async fn a_vm_that_requires_kvm_is_never_emulated_and_a_dying_qemu_is_quoted() {
     let mut bench = Bench::new(12);
     let (image, files) = empty_image(bench.directory.path());

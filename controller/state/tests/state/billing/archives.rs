@@ -89,6 +89,7 @@ fn busy_month() -> TestCluster {
 }
 
 #[test]
+#[ignore = "CI"]
 fn archived_usage_gives_the_same_answers() {
     let mut cluster = busy_month();
     // 2,100 × 2,101 ÷ 2 MiB-minutes are 35.906 GiB-hours; half a GiB; twice 35 hours.

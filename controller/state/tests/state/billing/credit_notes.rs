@@ -160,6 +160,7 @@ fn conserved(cluster: &TestCluster, added: [i64; 2]) -> Result<(), TestCaseError
 
 proptest! {
     #[test]
+    #[ignore = "CI"]
     fn top_ups_invoices_credit_notes_and_reissues_conserve_money(
         rate in prop::sample::select(vec![550, 1_900, 2_300, 2_550]),
         steps in prop::collection::vec(step(), 1..30),

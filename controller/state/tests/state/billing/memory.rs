@@ -14,7 +14,7 @@ use crate::fixture::billing::{NOVEMBER, cents, credit_note};
 use crate::fixture::{self, BEGIN_MS, OTHER, PROJECT, settings, storage};
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite billing"]
 fn deleted_resources_fill_a_limit_of_their_own_project_until_they_are_archived() {
     let mut cluster = accounted_cloud();
     let quota = Quota {

@@ -320,6 +320,7 @@ fn at_the_quota_an_outage_of_all_members_costs_one_batch() {
 }
 
 #[test]
+#[ignore = "CI"]
 fn members_that_crash_after_their_warm_up_are_replaced_ever_more_slowly() {
     let mut cluster = serving(1, None);
     let mut seen = BTreeSet::new();

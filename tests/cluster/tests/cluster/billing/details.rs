@@ -103,6 +103,7 @@ fn quotes_are_what_the_tenant_pays(cloud: &Cloud, file: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_tenants_details_quotes_budget_and_credit() -> Result<()> {
     let cloud = up()?;
     let file = onboard(&cloud)?;

@@ -100,6 +100,7 @@ fn wait_for_error(cloud: &Cloud, cause: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn messages_are_signed_retried_and_sent_only_where_allowed() -> Result<()> {
     isolated(|_| {
         let cloud = up()?;

@@ -83,7 +83,7 @@ async fn may_call_nothing_else(api: &Api) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn an_expired_host_comes_back_and_a_removed_one_stays_out() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up_bare(Size {

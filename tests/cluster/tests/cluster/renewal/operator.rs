@@ -106,7 +106,7 @@ fn an_access_key_revokes_all(cloud: &Cloud) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite faults"]
+#[ignore = "suite cluster"]
 fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyhow::Result<()> {
     isolated(|_| {
         let cloud = Cloud::up_bare(SIZE)?;

@@ -53,7 +53,7 @@ fn applies(name: &str, check: impl FnOnce(&Cloud, &[Value]) -> Result<()> + Send
 }
 
 #[test]
-#[ignore = "suite modules"]
+#[ignore = "suite site"]
 fn a_vpc_with_its_defaults_a_nat_gateway_and_prefix_lists() -> Result<()> {
     applies("network", |cloud, _| {
         let tables = cloud.json(&["route-table", "list"])?;
@@ -69,7 +69,7 @@ fn a_vpc_with_its_defaults_a_nat_gateway_and_prefix_lists() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite modules"]
+#[ignore = "suite site"]
 fn instances_with_every_option() -> Result<()> {
     applies("instance", |_, all| {
         let full = all
@@ -85,7 +85,7 @@ fn instances_with_every_option() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite modules"]
+#[ignore = "suite site"]
 fn a_group_from_a_launch_template_scales_over_three_zones() -> Result<()> {
     applies("group", |cloud, all| {
         let distinct = |path| {

@@ -171,7 +171,7 @@ impl Site<'_> {
 }
 
 #[test]
-#[ignore = "needs micromamba"]
+#[ignore = "CI; needs micromamba"]
 fn a_container_is_applied_and_destroyed() -> Result<()> {
     // The provider would wait another 40 seconds for the volume.
     let options =
@@ -195,7 +195,7 @@ fn a_container_is_applied_and_destroyed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn opentofu_applies_changes_and_destroys_the_example() -> Result<()> {
     with_cluster(&[Host::Real], |cloud, aws, internet| {
         let site = Site {

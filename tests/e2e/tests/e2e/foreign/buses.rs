@@ -136,7 +136,7 @@ impl Bus {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn virtio_on_i440fx() -> anyhow::Result<()> {
     let bus = Bus {
         options: "--machine i440fx",
@@ -148,7 +148,7 @@ fn virtio_on_i440fx() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn pvscsi() -> anyhow::Result<()> {
     let bus = Bus {
         options: "--disk-bus pvscsi --network-card vmxnet3",
@@ -160,7 +160,7 @@ fn pvscsi() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn sata() -> anyhow::Result<()> {
     let bus = Bus {
         options: "--disk-bus sata --network-card e1000e",
@@ -172,7 +172,7 @@ fn sata() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn ide() -> anyhow::Result<()> {
     let bus = Bus {
         options: "--disk-bus ide --network-card e1000",
@@ -184,7 +184,7 @@ fn ide() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn lsi_sas() -> anyhow::Result<()> {
     let bus = Bus {
         options: "--disk-bus lsi-sas --network-card e1000",
@@ -196,7 +196,7 @@ fn lsi_sas() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign_buses"]
+#[ignore = "suite storage"]
 fn a_third_volume_needs_another_bus_than_ide() -> anyhow::Result<()> {
     let cloud = &cloud(1)?;
     let volumes = ["one", "two", "three", "four"];

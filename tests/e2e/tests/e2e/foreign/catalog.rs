@@ -8,7 +8,7 @@ use nube_harness::storage::text;
 use nube_harness::{hide_own_cluster, run};
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn stock_debian_is_pulled_by_name_and_lets_its_user_log_in() -> anyhow::Result<()> {
     let port = mirror::on_loopback(debian_mirror()?)?;
     let cloud = foreign::cloud(1)?;

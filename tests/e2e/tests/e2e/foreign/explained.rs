@@ -47,7 +47,7 @@ fn wait_in_vain(cloud: &Cloud, cases: [(&str, (&str, &str)); 2]) -> anyhow::Resu
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn launch_and_why_report_how_far_a_boot_got() -> anyhow::Result<()> {
     let cloud = &foreign::cloud(1)?;
     // `int 18h` returns to the BIOS, as an MBR does that finds no active partition.

@@ -22,7 +22,7 @@ fn address_of_card(guest: &Guest<'_>) -> anyhow::Result<String> {
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_switch_to_virtio_keeps_the_address_of_the_network_card() -> anyhow::Result<()> {
     let cloud = &cloud()?;
     let image = cloud.json(&["image", "show", "system"])?;
@@ -48,7 +48,7 @@ fn a_switch_to_virtio_keeps_the_address_of_the_network_card() -> anyhow::Result<
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_local_clock_shows_the_time_zone_of_the_host() -> anyhow::Result<()> {
     let cloud = &cloud()?;
     cloud.process("node-1")?.kill()?;
@@ -70,7 +70,7 @@ fn a_local_clock_shows_the_time_zone_of_the_host() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_host_without_emulated_devices_takes_only_virtio_on_q35() -> anyhow::Result<()> {
     let cloud = &cloud()?;
     let all = "system --disk-bus sata --network-card e1000 --machine i440fx";

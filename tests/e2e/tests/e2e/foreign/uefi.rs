@@ -13,7 +13,7 @@ fn boots_by<'a>(cloud: &'a Cloud, name: &'a str, entry: &str) -> anyhow::Result<
 }
 
 #[test]
-#[ignore = "suite foreign"]
+#[ignore = "suite compute"]
 fn a_system_without_a_fallback_loader_boots_and_so_do_its_copies() -> anyhow::Result<()> {
     let cloud = &foreign::cloud(1)?;
     foreign::import(cloud, &small_disk(Loader::Uefi, VIRTIO)?, "installed")?;

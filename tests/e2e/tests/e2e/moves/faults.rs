@@ -177,7 +177,7 @@ impl<'a> Setup<'a> {
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn full_disks_and_a_cut_link_lose_nothing() -> Result<()> {
     let disk = Scratch::make("4G")?;
     let cloud = cluster()?;
@@ -202,7 +202,7 @@ fn memory_limit_mib(id: &str) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 fn a_resumed_vm_keeps_its_raised_memory_limit_after_an_aborted_move() -> Result<()> {
     let cloud = cluster()?;
     cloud.launch("first")?;

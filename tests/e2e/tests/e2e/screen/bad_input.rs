@@ -10,7 +10,7 @@ use nube_harness::{Cloudctl, Process, guest_of};
 use super::{BOOT_ID, cloud, data_disc, types};
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_screen_needs_a_member_with_a_valid_key_and_an_unused_password() -> Result<()> {
     let cloud = &cloud(1)?;
     ctl(cloud, "launch micro --name vm --cold")?;
@@ -66,7 +66,7 @@ fn heap_kib(process: Process) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn four_viewers_share_a_screen_while_some_flood_stall_or_send_garbage() -> Result<()> {
     let cloud = &cloud(1)?;
     let id = text(&nube_e2e::launch(cloud, "vm", &["--cold"])?, "id")?;

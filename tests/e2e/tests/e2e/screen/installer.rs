@@ -11,7 +11,7 @@ const ASKS_FOR_LANGUAGE: &str = "INPUT critical localechooser/languagelist";
 const ASKS_FOR_LOCATION: &str = "INPUT critical localechooser/shortlist";
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_click_takes_debians_installer_to_its_second_page() -> Result<()> {
     let disc = installer_disc()?;
     let cloud = &foreign::cloud(1)?;

@@ -10,7 +10,7 @@ use nube_harness::storage::{as_root, device, text};
 use super::{BOOT_ID, cloud, data_disc};
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_broken_fstab_is_repaired() -> Result<()> {
     let cloud = &foreign::cloud(1)?;
     cloud.import("rescue")?;
@@ -51,7 +51,7 @@ fn a_broken_fstab_is_repaired() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn rescue_is_refused_during_a_move_and_a_rescued_vm_moves() -> Result<()> {
     let cloud = &cloud(2)?;
     data_disc(cloud, "disc")?;

@@ -88,7 +88,7 @@ fn presented(cloud: &Cloud, controllers: &[u16]) -> Result<String> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite site"]
 fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
     let (cloud, port) = (trusting_cloud()?, free_port()?);
     let follower = u16::try_from(cloud.leader()? % 3 + 1)?;

@@ -31,7 +31,7 @@ fn linked(cloud: &Cloud, controller: u16) -> Result<Option<String>> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite site"]
 fn every_controller_serves_it_until_it_is_removed() -> Result<()> {
     let cloud = Cloud::up_bare(SIZE)?;
     let file = cloud.scratch().join("logo.png");

@@ -19,7 +19,7 @@ fn until_none_waits(cloud: &Cloud) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite site"]
 fn an_invitation_outlives_an_outage_and_the_leader() -> Result<()> {
     let (cloud, mut mailbox) = (Cloud::up_bare(SIZE)?, Mailbox::start()?);
     let url = format!("https://{}", cloud.console_address(1));
@@ -69,7 +69,7 @@ fn set_server(cloud: &Cloud, mailbox: &Mailbox, password: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite site"]
 fn both_kinds_of_tls_need_a_trusted_certificate_and_the_password() -> Result<()> {
     let cloud = trusting_cloud()?;
     for scheme in ["smtp", "smtps"] {

@@ -146,7 +146,7 @@ impl Person<'_> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite identity"]
 fn a_person_has_the_mapped_role_until_the_provider_removes_the_account() -> Result<()> {
     let cloud = &Cloud::up_bare(SIZE)?;
     let _provider = start_provider(cloud)?;
@@ -177,7 +177,7 @@ fn a_person_has_the_mapped_role_until_the_provider_removes_the_account() -> Resu
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite identity"]
 fn an_unverified_address_is_refused() -> Result<()> {
     let cloud = &Cloud::up_bare(SIZE)?;
     let _provider = start_provider(cloud)?;

@@ -48,7 +48,7 @@ fn crash_at(vm: &Server, point: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn a_crash_at_any_step_keeps_the_memory() -> Result<()> {
     let cloud = &cluster(1)?;
     let vm = &Server::launch(cloud, "vm", "micro")?;
@@ -66,7 +66,7 @@ fn a_crash_at_any_step_keeps_the_memory() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn saved_memory_survives_restarts_is_encrypted_and_is_not_used_if_damaged() -> Result<()> {
     let cloud = &cluster(1)?;
     let container = Server::launch(cloud, "box", "micro-container")?;
@@ -102,7 +102,7 @@ fn saved_memory_survives_restarts_is_encrypted_and_is_not_used_if_damaged() -> R
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn a_full_disk_prevents_a_sleep_and_loses_nothing() -> Result<()> {
     isolated(|_| {
         let scratch = Scratch::make("4G")?;

@@ -22,7 +22,7 @@ fn wakes_briefly(vm: &Server, line: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn keys_clock_copies_volumes_and_moves_work_while_it_sleeps() -> Result<()> {
     let cloud = &cluster(2)?;
     let vm = &Server::launch(cloud, "vm", "micro --node node-1")?;
@@ -67,7 +67,7 @@ fn nothing_is_billed(it: &Server) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn a_stop_a_suspension_and_a_delete_end_the_sleep() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {
@@ -103,7 +103,7 @@ fn a_stop_a_suspension_and_a_delete_end_the_sleep() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn a_vm_whose_memory_was_sold_waits_to_wake() -> Result<()> {
     let cloud = &Cloud::empty(Size {
         controllers: 1,

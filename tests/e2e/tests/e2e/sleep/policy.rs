@@ -33,7 +33,7 @@ fn ignores(vm: &Server, to: SocketAddr) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn only_admitted_traffic_wakes() -> Result<()> {
     let cloud = &cluster(1)?;
     let neighbor = text(&launch_container(cloud, "neighbor", &[])?, "private_ip")?;
@@ -66,7 +66,7 @@ fn only_admitted_traffic_wakes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn an_idle_target_sleeps_stays_healthy_and_wakes_through_its_balancer() -> Result<()> {
     let cloud = &cluster(1)?;
     let vm = Server::launch(
@@ -107,7 +107,7 @@ fn an_idle_target_sleeps_stays_healthy_and_wakes_through_its_balancer() -> Resul
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn without_controllers_it_sleeps_wakes_and_is_billed_at_the_real_times() -> Result<()> {
     let cloud = &cluster(1)?;
     let vm = Server::launch(cloud, "vm", "micro")?;

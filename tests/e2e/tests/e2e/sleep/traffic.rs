@@ -11,7 +11,7 @@ use nube_harness::PATIENCE;
 use super::{Server, admit, cluster, expose};
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn a_hundred_wakes_lose_no_request() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {
@@ -36,7 +36,7 @@ fn request(to: SocketAddr) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "suite sleep"]
+#[ignore = "suite compute"]
 fn one_datagram_and_a_thousand_connections_arrive_once() -> Result<()> {
     let cloud = &cluster(1)?;
     admit(cloud, "udp", 80)?;

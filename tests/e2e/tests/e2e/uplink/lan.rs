@@ -24,6 +24,7 @@ fn plug_in(site: &Site<'_>, bridge: &str, address: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
     site(|site| {
         let lan = &site.lan;
@@ -96,7 +97,7 @@ fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
 
 /// Like a VLAN: the hosts have no address in it, and the client is its router.
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_guest_keeps_its_address_in_a_second_lan_through_a_live_move() -> Result<()> {
     site(|site| {
         shell("ip link add office up type bridge")?;

@@ -30,6 +30,7 @@ fn upload(site: &Site<'_>, to: SocketAddr, bytes: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn old_and_new_guests_send_large_transfers_over_links_of_1420_bytes() -> Result<()> {
     site(|site| {
         site.open_to("0.0.0.0/0")?;
@@ -74,7 +75,7 @@ fn old_and_new_guests_send_large_transfers_over_links_of_1420_bytes() -> Result<
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_limited_guest_stays_within_a_tenth_of_its_limit() -> Result<()> {
     const LIMIT_MBIT: f64 = 5.0;
     site(|site| {
@@ -137,6 +138,7 @@ fn bird(site: &Site<'_>, (number, task): (u32, &str), protocols: &str) -> Result
 }
 
 #[test]
+#[ignore = "CI"]
 fn bird_learns_an_elastic_address_and_its_new_host() -> Result<()> {
     site(|site| {
         let (lan, mut birds) = (&site.lan, Vec::new());

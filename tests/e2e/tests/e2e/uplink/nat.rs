@@ -64,6 +64,7 @@ fn leaves_as(site: &Site<'_>, guest: &str, to: SocketAddr, address: &str) -> Res
 }
 
 #[test]
+#[ignore = "CI"]
 fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() -> Result<()> {
     site(|site| {
         let (table, server) = (private_guests(site)?, mirror(site)?);
@@ -110,7 +111,7 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn prefix_lists_and_acls_decide_who_gets_in() -> Result<()> {
     site(|site| {
         site.launch(
@@ -154,7 +155,7 @@ fn prefix_lists_and_acls_decide_who_gets_in() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_vm_gets_imdsv1_and_a_further_disk_and_is_deleted_with_it_at_its_shutdown() -> Result<()> {
     site(|site| {
         site.cloud.import("micro")?;

@@ -22,6 +22,7 @@ fn rent(site: &Site<'_>) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn a_host_forwards_its_port_and_its_prefix_to_a_guest_on_another() -> Result<()> {
     site(|site| {
         rent(site)?;
@@ -67,7 +68,7 @@ fn a_host_forwards_its_port_and_its_prefix_to_a_guest_on_another() -> Result<()>
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn connections_survive_live_moves_and_a_restart_of_the_edges_agent() -> Result<()> {
     site(|site| {
         rent(site)?;
@@ -106,7 +107,7 @@ fn connections_survive_live_moves_and_a_restart_of_the_edges_agent() -> Result<(
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_prefix_on_the_link_follows_its_guest_and_only_where_a_subnet_opts_in() -> Result<()> {
     site(|site| {
         site.refuses("subnet update default --public-ipv6", "add-ipv6")?;
@@ -154,7 +155,7 @@ fn a_prefix_on_the_link_follows_its_guest_and_only_where_a_subnet_opts_in() -> R
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_balancers_port_on_a_pool_address_is_billed_and_outlives_its_edge() -> Result<()> {
     site(|site| {
         let pooled = site.lan.replace("10.213", "198.18") + ".0";
@@ -213,7 +214,7 @@ fn a_balancers_port_on_a_pool_address_is_billed_and_outlives_its_edge() -> Resul
 }
 
 #[test]
-#[ignore = "suite uplink"]
+#[ignore = "suite network"]
 fn a_removed_port_range_stays_removed_after_up() -> Result<()> {
     let cloud = Cloud::up(Size {
         controllers: 1,

@@ -36,6 +36,7 @@ fn log_out(visitor: &Visitor) -> Result<()> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn bad_requests_change_nothing_and_nothing_happens_twice() -> Result<()> {
     let cloud = &Cloud::up_bare(THREE_CONTROLLERS)?;
     let login = &Login::create(cloud, "alice", "member", &[])?;

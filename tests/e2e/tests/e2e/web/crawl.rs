@@ -336,7 +336,7 @@ impl Inspection {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn every_link_works_in_every_role_and_pages_are_accessible() -> Result<()> {
     let cloud = &one_of_each()?;
     let before = revisions(cloud)?;
@@ -368,7 +368,7 @@ fn every_link_works_in_every_role_and_pages_are_accessible() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn every_page_is_accessible_in_every_variant() -> Result<()> {
     let cloud = &one_of_each()?;
     // Only a stopped instance offers some of the forms.

@@ -274,7 +274,7 @@ impl Tour<'_> {
 }
 
 #[test]
-#[ignore = "suite customers"]
+#[ignore = "suite site"]
 fn the_owner_and_a_customer_need_only_a_browser() -> Result<()> {
     let cloud = &up_with_a_catalog()?;
     let screenshots = std::env::var_os("NUBE_SCREENSHOTS").map(PathBuf::from);

@@ -185,6 +185,7 @@ impl Tenant<'_> {
 }
 
 #[test]
+#[ignore = "CI"]
 fn first_steps_at_a_controller_until_the_key_is_revoked() -> Result<()> {
     let cloud = &Cloud::shared(&["micro"])?;
     let login = Login::create(cloud, cloud.project(), "admin", &[])?;
@@ -216,7 +217,7 @@ fn first_steps_at_a_controller_until_the_key_is_revoked() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite clients"]
+#[ignore = "suite site"]
 fn first_steps_through_cloudctl_web_while_controllers_are_killed() -> Result<()> {
     let cloud = &Cloud::up(THREE_CONTROLLERS)?;
     let web = Loopback::start(cloud, &Login::create(cloud, "alice", "admin", &[])?)?;

@@ -20,7 +20,7 @@ const SHOWS_MENU: &str = "[...document.querySelectorAll('#terminal canvas')].som
 const DOWN: &str = "\u{e015}";
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn chromium_chooses_a_boot_entry_types_and_clicks() -> Result<()> {
     let cloud = &foreign::cloud(2)?;
     foreign::import(cloud, &small_disk(Loader::Menu, WITH_TABLETS)?, "menu")?;
@@ -67,7 +67,7 @@ fn chromium_chooses_a_boot_entry_types_and_clicks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite screens"]
+#[ignore = "suite compute"]
 fn a_member_sees_a_thumbnail_boots_a_disc_and_rescues() -> Result<()> {
     let cloud = &Cloud::up(Size {
         controllers: 1,

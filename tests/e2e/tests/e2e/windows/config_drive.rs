@@ -45,7 +45,7 @@ fn only_members_read(cloud: &Cloud, id: &str, password: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite windows"]
+#[ignore = "suite compute"]
 fn cloudbase_init_reads_name_network_keys_user_data_and_password() -> Result<()> {
     let cloud = &super::cloud(1)?;
     let script = cloud.scratch().join("setup.ps1");

@@ -38,7 +38,7 @@ fn exits(cloud: &Cloud, tpm: Process) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite windows"]
+#[ignore = "suite compute"]
 fn a_secret_opens_after_a_live_move_and_restores_but_not_in_a_clone() -> Result<()> {
     let cloud = &cloud(2)?;
     let (guest, id) = with_secret(cloud)?;
@@ -101,7 +101,7 @@ fn is_sandboxed(cloud: &Cloud, id: &str, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "suite windows"]
+#[ignore = "suite compute"]
 fn swtpm_is_sandboxed_and_a_secret_outlives_its_death() -> Result<()> {
     let cloud = &cloud(2)?;
     let (guest, id) = with_secret(cloud)?;

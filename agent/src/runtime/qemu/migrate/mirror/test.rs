@@ -114,12 +114,13 @@ async fn no_write_is_lost(qemu: &str) {
 }
 
 #[tokio::test]
+#[ignore = "tests/run"]
 async fn writes_during_the_first_scan_arrive() {
     no_write_is_lost("qemu-system-x86_64").await;
 }
 
 #[tokio::test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 async fn writes_during_the_first_scan_arrive_with_the_qemu_of_backports() {
     no_write_is_lost(&backports()).await;
 }
@@ -210,19 +211,20 @@ async fn a_writing_guest_survives(qemu: &str, rounds: u32) {
 }
 
 #[tokio::test]
+#[ignore = "tests/run"]
 async fn a_writing_guest_survives_cancelled_and_failed_mirrors() {
     a_writing_guest_survives("qemu-system-x86_64", 30).await;
 }
 
 /// Without the pause, QEMU 7.2 crashes only once in a few hundred starts.
 #[tokio::test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 async fn a_writing_guest_survives_many_mirrors() {
     a_writing_guest_survives("qemu-system-x86_64", 1000).await;
 }
 
 #[tokio::test]
-#[ignore = "suite moves"]
+#[ignore = "suite compute"]
 async fn a_writing_guest_survives_with_the_qemu_of_backports() {
     a_writing_guest_survives(&backports(), 200).await;
 }

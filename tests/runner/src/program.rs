@@ -6,45 +6,26 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use nube_os::process;
 use serde::Deserialize;
 
-use crate::process;
-
-/// What the tests of a package start on the machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Kind {
-    /// A process or two; some need root, QEMU and the micro image
-    Unit,
-    /// Clusters of real processes
-    Clouds,
-    /// Clusters with guests; the guest images must have been built
-    Guests,
-    /// A stock Debian host in a VM
-    Stock,
-}
-
-const PACKAGES: [(&str, Kind); 5] = [
-    ("nube-billing-tests", Kind::Clouds),
-    ("nube-cluster-tests", Kind::Clouds),
-    ("nube-e2e", Kind::Guests),
-    ("nube-release-tests", Kind::Guests),
-    ("nube-stock-tests", Kind::Stock),
+/// The packages whose ignored tests start clusters, hosts or other long commands.
+const WITH_CLUSTERS: [&str; 6] = [
+    "nube-billing-tests",
+    "nube-cluster-tests",
+    "nube-e2e",
+    "nube-release-tests",
+    "nube-runner",
+    "nube-stock-tests",
 ];
-
-impl Kind {
-    fn of_package(name: &str) -> Self {
-        let found = PACKAGES.iter().find(|(package, _)| *package == name);
-        found.map_or(Self::Unit, |(_, kind)| *kind)
-    }
-}
 
 #[derive(Debug)]
 pub struct Program {
     /// `PACKAGE TARGET`.
     pub name: String,
-    pub kind: Kind,
+    pub has_clusters: bool,
     pub executable: PathBuf,
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 #[derive(Debug)]
@@ -62,21 +43,6 @@ impl Program {
             .current_dir(&self.directory)
             .env("CARGO_MANIFEST_DIR", &self.directory);
         command
-    }
-
-    /// Removes the cluster that a test has in `home`, if any.
-    pub fn remove_cluster(&self, home: &Path) -> Result<()> {
-        let cluster = home.join("cell");
-        if !cluster.exists() {
-            return Ok(());
-        }
-        // Test programs are in `deps`, one level below the binaries.
-        let binaries = self.executable.ancestors().nth(2);
-        let mut down = Command::new(binaries.context("find cloudctl")?.join("cloudctl"));
-        down.arg("--dir").arg(&cluster).env("HOME", home);
-        process::capture(down.args(["down", "--purge", "--yes"]))
-            .with_context(|| format!("remove `{}`", cluster.display()))
-            .map(drop)
     }
 
     pub fn tests(&self) -> Result<Vec<Test>> {
@@ -126,14 +92,14 @@ struct Profile {
     test: bool,
 }
 
-/// Builds the test programs of these kinds, or of all if there is none, and what they start. The
-/// libraries get the same features as in the build of `tests/run`, so nothing is compiled again.
-pub fn build(root: &Path, kinds: &[Kind]) -> Result<Vec<Program>> {
+/// Builds all test programs, or only those with clusters, and the programs that they start. The
+/// libraries get the same features as in the quick start's build, so none is compiled again.
+pub fn build(root: &Path, every_program: bool) -> Result<Vec<Program>> {
+    let profile = own_profile()?;
     let cargo = |verb: &str| {
         let mut command = Command::new(env::var_os("CARGO").unwrap_or(OsString::from("cargo")));
-        command
-            .current_dir(root)
-            .args([verb, "--profile=test", "--locked", "--quiet"]);
+        command.current_dir(root);
+        command.args([verb, "--locked", "--quiet", "--profile", &profile]);
         command
     };
     let binaries = [
@@ -145,16 +111,24 @@ pub fn build(root: &Path, kinds: &[Kind]) -> Result<Vec<Program>> {
     process::run(cargo("build").arg("--workspace").args(binaries))?;
     let mut command = cargo("test");
     command.args(["--no-run", "--message-format=json-render-diagnostics"]);
-    if kinds.is_empty() || kinds.contains(&Kind::Unit) {
+    if every_program {
         command.arg("--workspace");
     } else {
-        let packages = PACKAGES.iter().filter(|(_, kind)| kinds.contains(kind));
         command.arg("--package=nube-features");
-        command.args(packages.map(|(name, _)| format!("--package={name}")));
+        command.args(WITH_CLUSTERS.map(|name| format!("--package={name}")));
     }
-    let mut programs = programs(&process::capture_text(&mut command)?)?;
-    programs.retain(|program| kinds.is_empty() || kinds.contains(&program.kind));
-    Ok(programs)
+    programs(&process::capture_text(&mut command)?)
+}
+
+/// The cargo profile that this runner was built with, which names its directory.
+fn own_profile() -> Result<String> {
+    let runner = env::current_exe()?;
+    let directory = runner.parent().and_then(Path::file_name);
+    let directory = directory.context("the runner is in no directory")?;
+    Ok(match directory.to_string_lossy().as_ref() {
+        "debug" => "dev".to_owned(),
+        profile => profile.to_owned(),
+    })
 }
 
 fn programs(messages: &str) -> Result<Vec<Program>> {
@@ -173,7 +147,7 @@ fn programs(messages: &str) -> Result<Vec<Program>> {
             let package = package_name(&manifest)?;
             programs.push(Program {
                 name: format!("{package} {}", target.name),
-                kind: Kind::of_package(&package),
+                has_clusters: WITH_CLUSTERS.contains(&package.as_str()),
                 executable,
                 directory: manifest.parent().unwrap_or(&manifest).to_owned(),
             });
@@ -196,11 +170,11 @@ fn package_name(manifest: &Path) -> Result<String> {
 #[cfg(test)]
 mod test {
     use super::*;
-    use crate::workspace;
+    use nube_harness::workspace;
 
     #[test]
     fn test_programs_are_distinguished_from_other_artifacts() -> Result<()> {
-        let manifest = workspace::root()?.join("tests/e2e/Cargo.toml");
+        let manifest = workspace().join("tests/e2e/Cargo.toml");
         let line = |name: &str, test: bool| {
             format!(
                 r#"{{"reason":"compiler-artifact","manifest_path":"{}","target":{{"name":"{name}"}},"profile":{{"test":{test}}},"executable":"/x/{name}"}}"#,
@@ -212,8 +186,8 @@ mod test {
         let found = programs(&text)?;
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].name, "nube-e2e e2e");
-        assert_eq!(found[0].kind, Kind::Guests);
-        assert_eq!(found[0].directory, workspace::root()?.join("tests/e2e"));
+        assert!(found[0].has_clusters);
+        assert_eq!(found[0].directory, workspace().join("tests/e2e"));
         Ok(())
     }
 
@@ -227,8 +201,8 @@ mod test {
     #[test]
     fn tests_are_listed_with_the_reason_for_ignoring_them() -> Result<()> {
         let program = Program {
-            name: "xtask xtask".to_owned(),
-            kind: Kind::Unit,
+            name: "nube-runner nube-runner".to_owned(),
+            has_clusters: false,
             executable: env::current_exe()?,
             directory: env::current_dir()?,
         };

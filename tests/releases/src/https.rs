@@ -1,0 +1,30 @@
+//! Requests to the first controller's HTTPS listener, with curl.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use nube_harness::run;
+
+use crate::cluster::Cluster;
+
+/// The cluster has a network namespace of its own, and so the default port.
+pub const ORIGIN: &str = "https://127.0.0.1:8101";
+
+pub struct Answer {
+    pub status: u16,
+    pub body: String,
+}
+
+/// `options` are curl's.
+pub fn request(cluster: &Cluster, path: &str, options: &[&str]) -> Result<Answer> {
+    let mut curl = Command::new("curl");
+    curl.args(["--disable", "--silent", "--show-error", "--noproxy", "*"]);
+    curl.args(["--max-time", "60", "--write-out", "\n%{http_code}"]);
+    curl.arg("--cacert").arg(cluster.dir().join("pki/ca.pem"));
+    let output = run(curl.args(options).arg(format!("{ORIGIN}{path}")))?.ok()?;
+    let (body, status) = output.rsplit_once('\n').context("curl printed no status")?;
+    Ok(Answer {
+        status: status.parse()?,
+        body: body.to_owned(),
+    })
+}

@@ -1,0 +1,199 @@
+//! One process of a test program: a single test, or a batch of a program's unit tests.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use nube_harness::{SHARED_CLUSTER, WITHOUT_CLUSTERS, remove_abandoned};
+
+use crate::level::Level;
+use crate::program::Program;
+use crate::schedule::cores;
+use crate::signals;
+use crate::supervise::{Ending, Limits, supervise};
+
+/// A job is killed after this many times its recorded duration.
+const LIMIT_FACTOR: u32 = 4;
+const LIMIT_MIN: Duration = Duration::from_secs(10 * 60);
+/// The limits of jobs without a recorded duration.
+const NEW_JOB_LIMIT: Duration = Duration::from_secs(30 * 60);
+const NEW_SUITE_JOB_LIMIT: Duration = Duration::from_secs(3 * 60 * 60);
+/// How long a test in a batch may go on after libtest has called it slow, which takes one minute.
+const OVERTIME: Duration = Duration::from_secs(9 * 60);
+
+pub struct Job<'a> {
+    pub name: String,
+    pub program: &'a Program,
+    pub level: Level,
+    pub tests: Vec<String>,
+    /// False for a batch of which `--only` may have left tests out. Its result is not kept.
+    pub is_whole: bool,
+    is_batch: bool,
+}
+
+/// What all jobs of a run have in common.
+pub struct Surroundings<'a> {
+    /// Where `Cloud::shared` keeps its cluster.
+    pub shared_cluster: &'a Path,
+    /// Whether output is printed as it arrives, because only one job runs at a time.
+    pub echoes: bool,
+    /// The end of a run that is limited in time.
+    pub deadline: Option<Instant>,
+}
+
+impl Surroundings<'_> {
+    fn has_time_for(&self, duration: Duration) -> bool {
+        let end = Instant::now() + duration;
+        !signals::is_terminated() && self.deadline.is_none_or(|deadline| end < deadline)
+    }
+}
+
+pub enum Outcome {
+    Finished {
+        took: Duration,
+        passed: usize,
+        failed: usize,
+    },
+    /// The run was terminated or out of time, so the job was stopped or not started.
+    Postponed,
+}
+
+impl<'a> Job<'a> {
+    pub fn single(program: &'a Program, level: Level, test: String) -> Self {
+        Self {
+            name: format!("{} {test}", program.name),
+            program,
+            level,
+            tests: vec![test],
+            is_whole: true,
+            is_batch: false,
+        }
+    }
+
+    pub fn batch(program: &'a Program, level: Level, tests: Vec<String>, is_whole: bool) -> Self {
+        Self {
+            name: format!("{} ({level})", program.name),
+            program,
+            level,
+            tests,
+            is_whole,
+            is_batch: true,
+        }
+    }
+
+    /// Prints the output at the end and in one piece, so that the lines of two jobs are never
+    /// mixed.
+    pub fn run(&self, surroundings: &Surroundings, recorded: Option<Duration>) -> Outcome {
+        if !surroundings.has_time_for(recorded.unwrap_or_default()) {
+            return Outcome::Postponed;
+        }
+        let started = Instant::now();
+        let heading = format!("\n-- {}\n", self.name);
+        if surroundings.echoes {
+            print!("{heading}");
+        }
+        let (output, succeeded) = match self.execute(surroundings, recorded) {
+            Ok((output, Ending::Exited(status))) => (output, status.success()),
+            Ok((output, Ending::TimedOut)) => (output, false),
+            Ok((_, Ending::Stopped)) => return Outcome::Postponed,
+            Err(error) => (format!("cannot run it: {error:#}\n"), false),
+        };
+        let took = started.elapsed();
+        let (passed, failed) = count(&output, succeeded, self.tests.len());
+        if !succeeded && let Err(error) = remove_abandoned() {
+            eprintln!("after {}: {error:#}", self.name);
+        }
+        // Single tests print measurements.
+        if !surroundings.echoes && (failed > 0 || !self.is_batch) {
+            print!("{heading}{output}");
+        }
+        Outcome::Finished {
+            took,
+            passed,
+            failed,
+        }
+    }
+
+    fn execute(
+        &self,
+        surroundings: &Surroundings,
+        recorded: Option<Duration>,
+    ) -> Result<(String, Ending)> {
+        let mut command = self.program.command();
+        // What libtest captures is lost when a test is killed.
+        command.args(["--include-ignored", "--nocapture", "--exact"]);
+        command.args(&self.tests);
+        let mut limits = Limits {
+            total: self.limit(recorded),
+            overtime: Duration::MAX,
+        };
+        if self.is_batch {
+            // With one thread, libtest reports no slow tests.
+            command.arg(format!("--test-threads={}", cores().max(2)));
+            command.env(WITHOUT_CLUSTERS, "1");
+            limits.overtime = OVERTIME;
+        } else {
+            command.env(SHARED_CLUSTER, surroundings.shared_cluster);
+        }
+        let must_stop = || !surroundings.has_time_for(Duration::ZERO);
+        Ok(supervise(command, surroundings.echoes, limits, must_stop)?)
+    }
+
+    fn limit(&self, recorded: Option<Duration>) -> Duration {
+        match (recorded, &self.level) {
+            (Some(recorded), _) => LIMIT_MIN.max(recorded * LIMIT_FACTOR),
+            (None, Level::Suite(_)) => NEW_SUITE_JOB_LIMIT,
+            (None, _) => NEW_JOB_LIMIT,
+        }
+    }
+}
+
+/// How many tests passed and failed. Each test that libtest does not report as passed has
+/// failed, whatever the exit status says.
+fn count(output: &str, succeeded: bool, expected: usize) -> (usize, usize) {
+    let reported = output.rsplit_once("test result: ").and_then(|(_, rest)| {
+        let (before, _) = rest.split_once(" passed;")?;
+        before.rsplit(' ').next()?.parse::<usize>().ok()
+    });
+    let passed = reported.unwrap_or(0).min(expected);
+    let failed = (expected - passed).max(usize::from(!succeeded));
+    (expected - failed, failed)
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_job_that_would_outlast_the_run_is_not_started() {
+        let program = Program {
+            name: "p".to_owned(),
+            has_clusters: false,
+            executable: "true".into(),
+            directory: ".".into(),
+        };
+        let job = Job::single(&program, Level::Ci, "a".to_owned());
+        let hour = Duration::from_secs(3600);
+        let surroundings = Surroundings {
+            shared_cluster: Path::new("unused"),
+            echoes: false,
+            deadline: Some(Instant::now() + hour),
+        };
+        let is_postponed =
+            |recorded| matches!(job.run(&surroundings, recorded), Outcome::Postponed);
+        assert!(is_postponed(Some(hour * 2)));
+        assert!(!is_postponed(Some(hour / 2)) && !is_postponed(None));
+    }
+
+    #[test]
+    fn only_what_is_reported_as_passed_has_passed() {
+        let ok = "test result: ok. 3 passed; 0 failed; 0 ignored";
+        let failed = "test result: FAILED. 2 passed; 1 failed; 0 ignored";
+        assert_eq!(count(ok, true, 3), (3, 0));
+        assert_eq!(count(failed, false, 3), (2, 1));
+        assert_eq!(count(&format!("{ok}\n{failed}"), false, 3), (2, 1));
+        assert_eq!(count(ok, true, 4), (3, 1), "one did not run");
+        assert_eq!(count(ok, false, 3), (2, 1), "it crashed at its exit");
+        assert_eq!(count("running 3 tests", true, 3), (0, 3), "it exited early");
+    }
+}
