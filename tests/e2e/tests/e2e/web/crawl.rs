@@ -28,7 +28,6 @@ const OPERATOR_PAGES: [&str; 9] = [
 ];
 /// Links such as "previous month" never end.
 const QUERIES_PER_PATH_MAX: usize = 6;
-const CI_FORMS: [&str; 3] = ["/instances/launch", "/instances/ID/delete", "/ssh-keys/add"];
 /// Name, color scheme and width.
 pub const VARIANTS: [(&str, &str, u32); 4] = [
     ("light-wide", "light", 1280),
@@ -227,7 +226,7 @@ fn assert_hidden(visitor: &Visitor, url: &str) -> Result<()> {
     Ok(())
 }
 
-fn crawl_as(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<(Login, Pages)> {
+fn crawl_as(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<Pages> {
     let login = Login::create(cloud, name, role, scope)?;
     let visitor = Visitor::logged_in(cloud, &login)?;
     let pages = crawl(&visitor).with_context(|| format!("as {name}"))?;
@@ -248,7 +247,7 @@ fn crawl_as(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<(Lo
     let naming = pages.iter().filter(|it| it.1.contains(OTHER));
     let naming: Vec<&String> = naming.map(|it| it.0).collect();
     ensure!(naming.is_empty() == is_tenant, "{name}: {naming:?}");
-    Ok((login, pages))
+    Ok(pages)
 }
 
 fn another_project_sees_none_of(cloud: &Cloud, pages: &Pages) -> Result<()> {
@@ -303,10 +302,10 @@ impl Inspection {
         Ok(inspection)
     }
 
-    fn visit(&mut self, url: &str, variants: &[(&str, &str, u32)]) -> Result<()> {
+    fn visit(&mut self, url: &str) -> Result<()> {
         self.browser.open(url)?;
         wait_until_live(&self.browser)?;
-        self.look(&pattern_of(url), variants)
+        self.look(&pattern_of(url), &VARIANTS)
     }
 
     pub fn look(&mut self, pattern: &str, variants: &[(&str, &str, u32)]) -> Result<()> {
@@ -337,34 +336,26 @@ impl Inspection {
 
 #[test]
 #[ignore = "suite site"]
-fn every_link_works_in_every_role_and_pages_are_accessible() -> Result<()> {
+fn every_link_works_in_every_role() -> Result<()> {
     let cloud = &one_of_each()?;
     let before = revisions(cloud)?;
     crawl_as(cloud, "viewer", "viewer", &[])?;
     crawl_as(cloud, "member", "member", &[])?;
-    let (_, pages) = crawl_as(cloud, "owner", "admin", &[])?;
+    let pages = crawl_as(cloud, "owner", "admin", &[])?;
     for form in ["sleep", "wake", "sleep-policy"] {
         let pattern = format!("/instances/ID/{form}");
         assert!(samples(&pages).contains_key(&pattern), "{pattern}");
     }
     another_project_sees_none_of(cloud, &pages)?;
     crawl_as(cloud, "on-call", "operator", &["--cluster"])?;
-    let (login, pages) = crawl_as(cloud, "chief", "admin", &["--cluster"])?;
+    crawl_as(cloud, "chief", "admin", &["--cluster"])?;
     assert_eq!(revisions(cloud)?, before);
     assert_eq!(cloud.json(&["show", "idle"])?["sleep"]["asleep"], true);
     let events = cloud.json(&["events", "--all-projects", "--last", "1000"])?;
     for event in events["events"].as_array().context("events")? {
         assert!(!text(event, "actor")?.starts_with("user/"), "{event}");
     }
-
-    let mut inspection = Inspection::begin(cloud, &login, None)?;
-    let mut samples = samples(&pages);
-    assert!(CI_FORMS.iter().all(|it| samples.contains_key(*it)));
-    samples.retain(|pattern, url| !is_form(&pages[*url]) || CI_FORMS.contains(&pattern.as_str()));
-    for (url, variant) in samples.values().zip(VARIANTS.chunks(1).cycle()) {
-        inspection.visit(url, variant)?;
-    }
-    inspection.end()
+    Ok(())
 }
 
 #[test]
@@ -379,7 +370,7 @@ fn every_page_is_accessible_in_every_variant() -> Result<()> {
     let screenshots = std::env::var_os("NUBE_SCREENSHOTS").map(PathBuf::from);
     let mut inspection = Inspection::begin(cloud, &login, screenshots)?;
     for url in samples(&pages).values() {
-        inspection.visit(url, &VARIANTS)?;
+        inspection.visit(url)?;
     }
     inspection.end()
 }
