@@ -67,7 +67,7 @@ const SINCE_0_3_0: [&str; 10] = [
 const BILLS: [&str; 3] = ["bill --by line", "bill --by day", "bill --by instance"];
 
 /// Fields that change with time or because the agent is not running.
-const VOLATILE: [&str; 22] = [
+const VOLATILE: [&str; 23] = [
     ".revision",
     ".as_of_ms",
     ".instances[].node_reachable",
@@ -76,8 +76,9 @@ const VOLATILE: [&str; 22] = [
     ".nodes[].state",
     ".nodes[].revision",
     ".nodes[].last_seen_at_ms",
-    // The sum of the lines, some of which are open.
+    // These sum up the lines, some of which are open.
     ".total_nanos",
+    ".adjustment_nanos",
     ".saved_by_sleep_nanos",
     // A budget and credit in the current month.
     ".month",

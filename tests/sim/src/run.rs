@@ -408,8 +408,14 @@ mod test {
     #[test]
     #[ignore = "tests/run"]
     fn a_few_seeds_keep_every_invariant() {
+        // A seed with many hosts would take minutes without optimization.
+        let small = Cut {
+            hosts: Some(4),
+            trouble_ms: Some(20_000),
+            ..Cut::default()
+        };
         for seed in 1..=3 {
-            match run(Scenario::draw(seed, &Cut::default()), false) {
+            match run(Scenario::draw(seed, &small), false) {
                 Ok(summary) => assert!(summary.events > 0, "seed {seed}"),
                 Err(broken) => panic!("seed {seed}: {} broken: {}", broken.invariant, broken.text),
             }

@@ -196,7 +196,7 @@ fn words(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     for token in text
         .split(|c: char| !c.is_alphanumeric() && c != '_')
-        .filter(|token| !is_data(token))
+        .filter(|token| !token.is_empty() && !is_data(token))
     {
         let mut spaced = String::new();
         let mut before = ' ';
