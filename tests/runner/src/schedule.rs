@@ -91,7 +91,7 @@ fn fits(next: &Cost, running: &[Cost], cores: usize) -> bool {
 }
 
 /// Jobs with the same lock run one after another, so each counts as long as all of them together.
-/// A job that needs the whole machine comes last, when it keeps no other job waiting.
+/// A job that needs the whole machine comes first, when nothing else runs yet.
 fn sort_longest_first<J>(jobs: &mut [(Cost, J)]) {
     let costs: Vec<Cost> = jobs.iter().map(|(cost, _)| cost.clone()).collect();
     let with_same_lock = |cost: &Cost| match cost.lock {
@@ -103,7 +103,7 @@ fn sort_longest_first<J>(jobs: &mut [(Cost, J)]) {
     };
     jobs.sort_by_cached_key(|(cost, _)| {
         let is_exclusive = cost.load >= EXCLUSIVE_LOAD;
-        (is_exclusive, Reverse((with_same_lock(cost), cost.duration)))
+        Reverse((is_exclusive, with_same_lock(cost), cost.duration))
     });
 }
 
@@ -163,7 +163,7 @@ mod test {
     fn the_longest_run_first_and_all_run_once() -> Result<()> {
         let schedule = Schedule::parse(SAMPLE)?;
         let jobs = [
-            ("alone", Some(900)),
+            ("alone", Some(9)),
             ("short", Some(20)),
             ("web::a", Some(50)),
             ("web::b", Some(60)),
@@ -181,7 +181,7 @@ mod test {
             names
         };
         let mut in_order = order(0);
-        let expected = "new, a big one, web::b, web::a, waits, short, alone";
+        let expected = "alone, new, a big one, web::b, web::a, waits, short";
         assert_eq!(in_order.join(", "), expected);
         let mut at_once = order(8);
         at_once.sort_unstable();
