@@ -8,6 +8,7 @@ pub mod changes;
 pub mod clock;
 pub mod conntrack;
 pub mod copy;
+pub mod direct_io;
 pub mod fingerprint;
 mod kvm;
 pub mod link;

@@ -10,8 +10,10 @@ pub const REQUIRES_KVM: &str = "requires-kvm";
 pub const LOCAL_VOLUMES: &str = "volume-local";
 /// The driver of a host that is configured for Ceph.
 pub const CEPH_VOLUMES: &str = "volume-ceph";
+/// Capability of an agent from 0.3.0 on: it runs hardware version 2.
+pub const HARDWARE_2: &str = nube_types::hardware::DRIVER;
 /// Capability of an agent: it gives new VMs the latest hardware version.
-pub const LATEST_HARDWARE: &str = nube_types::hardware::DRIVER;
+pub const LATEST_HARDWARE: &str = nube_types::hardware::DRIVER_3;
 /// Capability of an agent with `CAP_SYS_RESOURCE`: it grows a container's mounted file system.
 pub const GROWS_MOUNTED: &str = "grows-mounted";
 /// Capability of an agent that has `cloudctl` and `qemu-img`: it converts imported files.
@@ -30,7 +32,7 @@ pub mod conversion {
 }
 
 /// The capabilities that every agent of this version has.
-pub const CAPABILITIES: [&str; 2] = [REQUIRES_KVM, LATEST_HARDWARE];
+pub const CAPABILITIES: [&str; 3] = [REQUIRES_KVM, HARDWARE_2, LATEST_HARDWARE];
 
 /// Compares versions such as `QEMU 7.2.22` by their first two numbers. QEMU accepts a migration
 /// from its own or an earlier release.

@@ -46,14 +46,6 @@ pub fn cmdline_of_copies(cmdline: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// The account that gets a Windows VM's password. An image that names no user has `root`.
-pub fn windows_user(image_user: &str) -> &str {
-    match image_user {
-        "root" => "Administrator",
-        user => user,
-    }
-}
-
 #[cfg(test)]
 mod test {
     use super::*;

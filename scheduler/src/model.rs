@@ -42,6 +42,10 @@ pub enum Driver {
     Hardware2,
     /// VMs with other devices than virtio on q35, which an operator may forbid.
     EmulatedDevices,
+    /// VMs of hardware version 3.
+    Hardware3,
+    /// VMs of hardware version 3 that have emulated devices.
+    EmulatedDevices3,
 }
 
 /// A set of drivers in one byte, so that hosts stay small in memory.
@@ -126,13 +130,11 @@ impl DriverSet {
 
 impl Driver {
     /// Every driver, in the order in which sets are printed.
-    pub const ALL: [Self; 5] = [
-        Self::Qemu,
+    pub const ALL: [Self; 7] = [ Self::Qemu,
         Self::Container,
         Self::Simulated,
         Self::Hardware2,
-        Self::EmulatedDevices,
-    ];
+        Self::EmulatedDevices, Self::Hardware3, Self::EmulatedDevices3, ];
 
     fn bit(self) -> u8 {
         match self {
@@ -140,7 +142,7 @@ impl Driver {
             Self::Container => 2,
             Self::Simulated => 4,
             Self::Hardware2 => 8,
-            Self::EmulatedDevices => 16,
+            Self::EmulatedDevices => 16,Self::Hardware3 => 32, Self::EmulatedDevices3 => 64,
         }
     }
 }
@@ -179,7 +181,7 @@ impl Isolation {
     pub fn of_driver(self, driver: Driver) -> Self {
         match driver {
             Driver::Container => Self::SharedKernel,
-            Driver::Qemu | Driver::Simulated | Driver::Hardware2 | Driver::EmulatedDevices => self,
+            Driver::Qemu | Driver::Simulated | Driver::Hardware2 | Driver::EmulatedDevices | Driver::Hardware3 | Driver::EmulatedDevices3 => self,
         }
     }
 }
@@ -211,7 +213,7 @@ impl fmt::Display for Driver {
             Self::Container => "container",
             Self::Simulated => "simulated",
             Self::Hardware2 => "hardware version 2",
-            Self::EmulatedDevices => "emulated devices",
+            Self::EmulatedDevices => "emulated devices",Self::Hardware3 => "hardware version 3", Self::EmulatedDevices3 => "emulated devices of hardware version 3",
         })
     }
 }

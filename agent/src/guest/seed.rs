@@ -2,10 +2,11 @@
 //! host, user-supplied text is only here and in the root-only record (`sandbox::record`).
 //!
 //! Seed files are memfds passed to QEMU as descriptors, so they never reach a disk and need no
-//! cleanup. The guest reads them through fw_cfg or, with cloud-init, from a small FAT volume.
+//! cleanup. The guest reads them through fw_cfg or, with cloud-init, from a small volume.
 
 use std::io::{self, Cursor, Write};
 
+use nube_types::hardware::{DiskBus, VERSION_SEED_CD};
 use nube_types::net::{GATEWAY_V6, RESOLVER};
 use serde_json::{Value, json};
 
@@ -116,26 +117,38 @@ pub fn has_volume(spec: &GuestSpec) -> bool {
     is_wanted && !spec.metadata_only && !spec.without_token
 }
 
-/// cloud-init's NoCloud source, or a config drive. It is FAT, but a CD for Windows, where
-/// cloudbase-init needs further programs to read FAT.
-pub fn volume(spec: &GuestSpec) -> io::Result<Vec<u8>> {
-    if spec.config_drive {
-        let (directory, files) = (["openstack", "latest"], config_drive::files(spec));
-        return match spec.windows {
-            Some(_) => Ok(iso::write("config-2", &directory, &files)),
-            None => fat(*b"config-2   ", &directory, files),
-        };
-    }
-    let names = ["meta-data", "network-config", "vendor-data"];
-    let texts = cloud_texts(spec).map(String::into_bytes);
-    let user_data = ("user-data", spec.user_data.clone());
-    let files = names.into_iter().zip(texts).chain([user_data]);
-    fat(*b"CIDATA     ", &[], files.collect())
+/// Whether the seed volume is a CD, which cannot take the name of one of the guest's disks. Windows
+/// always has one, because cloudbase-init needs further programs to read FAT. A directly booted
+/// kernel on virtio keeps its disk: it may have no CD driver, and its root is always the first disk.
+pub fn is_cd(spec: &GuestSpec) -> bool {
+let is_direct_on_virtio = spec.image.boot.is_some() && spec.hardware.devices.disk_bus == DiskBus::Virtio;
+spec.windows.is_some() || (spec.hardware.version >= VERSION_SEED_CD && !is_direct_on_virtio)
 }
 
-fn fat(label: [u8; 11], path: &[&str], files: SeedFiles) -> io::Result<Vec<u8>> {
+/// cloud-init's NoCloud source, or a config drive.
+pub fn volume(spec: &GuestSpec) -> io::Result<Vec<u8>> {
+let (label, directory, files): (_, &[&str], _) = match spec.config_drive {
+true => ("config-2", &["openstack", "latest"], config_drive::files(spec)),
+false => ("CIDATA", &[], nocloud_files(spec)),
+};
+match is_cd(spec) {
+true => Ok(iso::write(label, directory, &files)),
+false => fat(label, directory, files),
+}
+}
+
+fn nocloud_files(spec: &GuestSpec) -> SeedFiles {
+let names = ["meta-data", "network-config", "vendor-data"];
+let texts = cloud_texts(spec).map(String::into_bytes);
+let user_data = ("user-data", spec.user_data.clone());
+names.into_iter().zip(texts).chain([user_data]).collect()
+}
+
+fn fat(label: &str, path: &[&str], files: SeedFiles) -> io::Result<Vec<u8>> {
+let mut padded_label = [b' '; 11];
+padded_label[..label.len()].copy_from_slice(label.as_bytes());
     let mut volume = Cursor::new(vec![0; VOLUME_BYTES]);
-    let options = fatfs::FormatVolumeOptions::new().volume_label(label);
+    let options = fatfs::FormatVolumeOptions::new().volume_label(padded_label);
     fatfs::format_volume(&mut volume, options)?;
     volume.set_position(0);
     {
@@ -193,9 +206,10 @@ pub(crate) fn cloud_network(port: &PortSpec) -> String {
         "type": "physical", "name": "eth0", "mac_address": mac_text(port.mac),
         "mtu": port.mtu, "subnets": subnets,
     });
-    // Talos reads name servers only from an entry of their own.
-    let resolver = domain(port).map(|_| json!({ "type": "nameserver", "address": [RESOLVER] }));
-    let config = Value::from_iter([interface].into_iter().chain(resolver));
+    // Talos reads name servers only from an entry of their own. cloud-init 23.4 lets that entry
+// replace the subnet's search domain.
+let resolver = domain(port).map(|domain| json!({ "type": "nameserver", "address": [RESOLVER], "search": [domain] }));
+let config = Value::from_iter([interface].into_iter().chain(resolver));
     // JSON is YAML.
     format!("version: 1\nconfig: {config}\n")
 }
@@ -223,6 +237,22 @@ fn cloud_network_unnamed(port: &PortSpec) -> String {
     text
 }
 
+/// Writes `resolv.conf` where nothing else does: ifupdown without resolvconf, as on Alpine, ignores
+/// the name servers of a static address. A file that names a server is left alone, unless this
+/// script wrote it.
+fn resolver_script(domain: &str) -> String {
+    format!(
+        "#!/bin/sh
+file=/etc/resolv.conf
+mark='# Written by Nube. Remove this line to keep your changes.'
+[ ! -L $file ] || exit 0
+grep -qsxF \"$mark\" $file || ! grep -qs '^nameserver' $file || exit 0
+printf '%s\\n' \"$mark\" 'nameserver {RESOLVER}' 'search {domain}' >$file
+chmod 644 $file
+"
+    )
+}
+
 /// Vendor data for cloud-init, because user-data belongs to the tenant: the host key that the
 /// control plane published, and boothooks that run at each boot, before the SSH server.
 pub(crate) fn cloud_vendor_data(spec: &GuestSpec, ssh_host_private_key: Option<&str>) -> String {
@@ -237,8 +267,8 @@ pub(crate) fn cloud_vendor_data(spec: &GuestSpec, ssh_host_private_key: Option<&
         for line in key.lines() {
             text.push_str(&format!("    {line}\n"));
         }
-        parts.push(json!({ "type": "text/cloud-config", "content": text }));
-    }
+        parts.push(json!({ "type": "text/cloud-config", "content": text })); }
+parts.extend(domain(&spec.port).map(|domain| hook(&resolver_script(&domain))));
     // JSON is YAML.
     format!("#cloud-config-archive\n{}\n", Value::from(parts))
 }
@@ -292,7 +322,7 @@ pub(super) mod test {
             without_token: false,
             requires_kvm: false,
             project: None,
-            disk_limits: None,
+            disk_limits: None, without_nesting: false,
             login: crate::guest::keys::Login::default(),
             config_drive: false,
             hardware: nube_types::hardware::Hardware::default(),
@@ -327,7 +357,7 @@ pub(super) mod test {
             { "type": "static6", "address": "fd00::5/128", "gateway": "fe80::1" },
         ]);
         assert_eq!(config[0]["subnets"], expected);
-        let resolver = json!({ "type": "nameserver", "address": ["169.254.169.253"] });
+        let resolver = json!({ "type": "nameserver", "address": ["169.254.169.253"], "search": ["lab.internal"] });
         assert_eq!(config[1], resolver);
     }
 

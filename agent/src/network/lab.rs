@@ -333,7 +333,7 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         without_token: false,
         requires_kvm: false,
         project: None,
-        disk_limits: None,
+        disk_limits: None, without_nesting: false,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

@@ -92,12 +92,18 @@ impl Qemu {
         agent
     }
 
-    /// For a VM that moves here.
-    pub(crate) async fn limit_disk(spec: &GuestSpec, live: &Live) {
-        volume::limit_own_disk(spec, live).await;
-    }
+    /// Updates the SSH keys with the guest agent's own commands, if it forbids running programs.
+/// Returns false if it allows that.
+pub(crate) async fn update_keys_without_exec(&self, spec: &GuestSpec, locked: Locked) -> Result<bool, guest_agent::Error> {
+let agent = self.guest_agent(spec.instance, locked, Duration::ZERO).await?;
+if agent.allows("guest-exec").await? {
+return Ok(false);
+}
+guest_agent::keys::update(&agent, spec).await?;
+Ok(true)
+}
 
-    pub(crate) async fn mount_point(
+pub(crate) async fn mount_point(
         &self,
         instance: InstanceId,
         locked: Locked,
@@ -230,7 +236,6 @@ impl Runtime for Qemu {
     ) -> Result<Live, DriverError> {
         let live = self.resume_or_boot(record, context, lock).await?;
         tpm::bind(&self.host, record, &live);
-        volume::limit_own_disk(&record.spec, &live).await;
         self.attach_guest_agent(record.spec.instance, &live);
         if live.run.resumed && self.host.config.accelerator() == Accelerator::Kvm {
             live.resumed.notify_one();

@@ -34,7 +34,7 @@ pub enum Event {
     },
     /// The guest rebooted, and the process keeps running.
     Reset,
-    /// The vCPUs were paused.
+    /// The vCPUs were paused, or the guest has suspended itself.
     Stop,
     /// The connection ended; there will be no more events.
     Closed,
@@ -245,7 +245,7 @@ fn event(message: &Value) -> Option<Event> {
             reason: data["reason"].as_str().unwrap_or("unknown").to_owned(),
         }),
         "RESET" => Some(Event::Reset),
-        "STOP" => Some(Event::Stop),
+        "STOP" | "SUSPEND" => Some(Event::Stop),
         _ => None,
     }
 }

@@ -5,7 +5,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -275,6 +275,16 @@ fn forward((qmp, mut incoming): Connection, events: &mpsc::Sender<Event>) -> Qmp
     qmp
 }
 
+/// Kills a VM that cannot continue, and leaves the reason in `broken`. QEMU has written back its
+/// caches when it stopped the VM.
+async fn end_if_broken(breakdown: impl Future<Output = &'static str>, watched: Arc<Watched>, broken: Arc<OnceLock<&'static str>>) {
+let reason = breakdown.await;
+broken.get_or_init(|| reason);
+if let Err(error) = watched.kill() {
+tracing::warn!(%error, reason, "cannot end a VM that has stopped");
+}
+}
+
 struct RunWatch {
     retired: Arc<AtomicBool>,
     stopped: Arc<Notify>,
@@ -290,10 +300,12 @@ struct RunWatch {
 impl RunWatch {
     async fn until_gone(
         mut self,
-        resuming: impl Future<Output = ()> + Send + 'static,
+        resuming: impl Future<Output = &'static str> + Send + 'static,
         tell_gone: watch::Sender<bool>,
     ) {
-        let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
+        let broken = Arc::new(OnceLock::new());
+let resuming = end_if_broken(resuming, Arc::clone(&self.watched), Arc::clone(&broken));
+let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
         let mut shutdown = None;
         let stop = self.context.stop.clone();
         loop {
@@ -313,7 +325,7 @@ impl RunWatch {
             }
         }
         resuming.abort();
-        // Its only outcome is the cancellation; after that it reports no pause any more.
+        // After its cancellation, it reports no pause any more.
         drop(resuming.await);
         pause::set(&self.context, false);
         if shutdown.is_none() {
@@ -323,7 +335,10 @@ impl RunWatch {
             // The process may have exited before its standard error was read.
             let _ = tokio::time::timeout(LAST_WORDS, listening).await;
         }
-        let exit = self.exit(shutdown);
+        let exit = match broken.get() {
+Some(reason) => GuestExit::Crashed((*reason).to_owned()),
+None => self.exit(shutdown),
+};
         let ended = GuestEnded {
             instance: self.context.instance,
             run: self.run.clone(),

@@ -98,14 +98,17 @@ fn describe(
         .filter(|wanted| system.firmwares.contains(wanted));
     let os = hardware::family(machine, system, options.hardware);
     let uefi = hardware::preferred(os, options.hardware).filter(|it| system.firmwares.contains(it));
-    let firmware = options.firmware.or(described).or(uefi);
+    // A kernel that the host starts runs under the BIOS.
+let for_kernel = options.has_kernel.then_some(Firmware::Bios);
+let firmware = for_kernel.or(options.firmware).or(described).or(uefi);
     let firmware = firmware
         .or(system.firmwares.first().copied())
         .or(machine.firmware);
     let firmware = firmware.ok_or_else(|| {
         missing(
             "nothing on this disk can be started: no boot sector, no EFI partition",
-            "if it boots elsewhere, pass --firmware bios or --firmware uefi",
+            "for a bare file system, pass its kernel with --kernel and --initrd; if the disk boots \
+             elsewhere by itself, pass --firmware bios or --firmware uefi",
         )
     })?;
     let user = options.user.as_deref().or(system.user.as_deref());
@@ -164,7 +167,8 @@ fn usual_user(
 ) -> Option<&'static str> {
     let is_installed = machine.disk_controller.is_some() || system.drivers.initramfs.is_some();
     let user = match os {
-        Os::Windows => "Administrator",
+        // Windows 10 and 11 disable `Administrator`. cloudbase-init creates this account.
+Os::Windows => "Admin",
         _ if is_installed && system.user_data != v1::UserDataSupport::CloudInit => "root",
         _ => return None,
     };

@@ -15,7 +15,7 @@ use nube_client::{Client, wait};
 use nube_present::hardware::runs_windows;
 use nube_present::resource::exposed_port;
 use nube_present::text::{money, plural};
-use nube_proto::v1::{
+use nube_proto::v1::{DiskFormat, Image, 
     DiskFormat, GetSubnetRequest, HostFailurePolicy, Instance, InstanceKind, InstanceStage,
     InstanceState, IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse,
     PlacementStrategy,
@@ -121,22 +121,20 @@ pub async fn follow_all(
     if let Some(error) = failure {
         return Err(error);
     }
-    let ports = exposed_ports(client, &answer).await;
+    let image = launched_image(client, &answer).await;
     app.output.message(&answer, |style| {
         let table = crate::output::table::list(style, &answer.instances);
-        table + &epilogue(&answer, &ports)
+        table + &epilogue(&answer, &image)
     })
 }
 
-/// The ports that a new application's image exposes. Errors are ignored.
-async fn exposed_ports(client: &Client, answer: &LaunchInstancesResponse) -> Vec<String> {
-    match answer.instances.first() {
-        Some(first) if first.kind() == InstanceKind::Application => {
-            let image = image::get(client, first.image_id.clone()).await;
-            image.map(|image| image.exposed_ports).unwrap_or_default()
-        }
-        _ => Vec::new(),
-    }
+/// The image of the new instances. It only improves the hints, so an error gives an empty one.
+async fn launched_image(client: &Client, answer: &LaunchInstancesResponse) -> Image {
+let Some(first) = answer.instances.first() else {
+return Image::default();
+};
+let image = image::get(client, first.image_id.clone()).await;
+image.unwrap_or_default()
 }
 
 /// Builds the request from the flags.
@@ -328,7 +326,7 @@ fn stage_of(now: &Instance) -> InstanceStage {
 }
 
 /// The next command to run and the price.
-fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
+fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
     let Some(first) = answer.instances.first() else {
         return String::new();
     };
@@ -342,9 +340,10 @@ fn epilogue(answer: &LaunchInstancesResponse, ports: &[String]) -> String {
             "log in: cloudctl screen {0}, cloudctl password {0}\n",
             first.name
         ),
-        _ => format!("log in: cloudctl ssh {}\n", first.name),
+        _ if image.disk_format() == DiskFormat::Cd => format!("screen: cloudctl screen {}\n", first.name),
+_ => format!("log in: cloudctl ssh {}\n", first.name),
     };
-    let ports = match ports {
+    let ports = match &image.exposed_ports[..] {
         [] => String::new(),
         ports => format!(
             "ports:  {}; `cloudctl security-group add-rule` lets others reach them\n",
@@ -386,11 +385,14 @@ mod test {
             runway: None,
         };
         assert_eq!(
-            epilogue(&answer, &[]),
+            epilogue(&answer, &Image::default()),
             "log in: cloudctl ssh web-1\n\
              price:  0.0040 USD per hour for 2 instances, while running\n"
         );
-        let told = epilogue(&answer, &["80/tcp".to_owned(), "53/udp".to_owned()]);
+        let disc = Image { disk_format: DiskFormat::Cd.into(), ..Image::default() };
+assert!(epilogue(&answer, &disc).starts_with("screen: cloudctl screen web-1\n"));
+let exposed_ports = vec!["80/tcp".to_owned(), "53/udp".to_owned()];
+let told = epilogue(&answer, &Image { exposed_ports, ..Image::default() });
         assert!(told.contains("\nports:  80/tcp, 53/udp; "), "{told}");
     }
 

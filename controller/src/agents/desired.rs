@@ -15,7 +15,7 @@ use nube_state::{
     Blob, DesiredState, Eviction, Image, Instance, Snapshot, State, hardware, instance_type,
     subnet, version, volume,
 };
-use nube_types::hardware::{Hardware, Os, VERSION_LATEST};
+use nube_types::hardware::{Hardware, Os};
 use nube_types::{InstanceId, NodeId};
 
 use super::{cache, storage};
@@ -203,7 +203,7 @@ fn warm(state: &State) -> Vec<&Image> {
 pub fn warm_images(state: &State) -> WarmImages {
     let has_hardware = version::of(state) >= version::HARDWARE;
     let latest = |it: &Image| Hardware {
-        version: VERSION_LATEST,
+        version: hardware::latest_version(state),
         devices: it.devices(),
     };
     let spec = |it: &Image| {
@@ -215,7 +215,7 @@ pub fn warm_images(state: &State) -> WarmImages {
             disk_mib: resize::disk_of(size, it).0,
             image: Some(image),
             base_format,
-            hardware: has_hardware.then(|| latest(it).into()),
+            hardware: has_hardware.then(|| latest(it).into()),without_nesting: size.without_nesting,
             port: Some(Port {
                 mtu: uplink::of(state).guest_mtu(),
                 ..Port::default()
@@ -263,10 +263,10 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             mtu: instance.mtu(),
             ipv6_address: instance.ipv6().to_string(),
             network_name: network.name().to_owned(),
-            // Guests of older images, and those resumed from a boot snapshot, keep their interface
-            // name.
-            is_eth0: image.spec.hints.is_some() && image.spec.kernel.is_none(),
-        }),
+            // Only the imports of cluster versions 1 and 2 rename it. A guest that resumes from a
+// boot snapshot never does.
+is_eth0: image.spec.kernel.is_none() && image.spec.hints.is_some_and(|hints| !hints.keeps_interface_name),
+}),
         authorized_keys: instance.authorized_keys.clone(),
         key_changes: instance.key_changes.as_ref().map(|changes| KeyChanges {
             version: changes.version,
@@ -280,7 +280,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
 
         disk_iops: limits.iops,
-        disk_mib_per_second: limits.mib_per_s,
+        disk_mib_per_second: limits.mib_per_s,without_nesting: size.is_some_and(|size| size.without_nesting),
         ..devices(state, secret, instance)
     })
 }

@@ -95,6 +95,7 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
             v1::UserDataSupport::Scripts => Some(UserDataSupport::Scripts),
             v1::UserDataSupport::CloudInit => Some(UserDataSupport::CloudInit),
         },
+        keeps_interface_name: version::of(state) >= version::V3,
     };
     (version::of(state) >= version::IMAGE_HINTS).then_some(hints)
 }

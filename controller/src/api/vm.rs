@@ -171,9 +171,10 @@ impl VmService for Service {
             );
             return Err(status::precondition("NO_PASSWORD", text));
         }
-        let mut keys = instance.authorized_keys.into_iter();
+        let user = instance.hardware().windows_user(&instance.user).to_owned();
+let mut keys = instance.authorized_keys.into_iter();
         Ok(Response::new(v1::Password {
-            user: machine::windows_user(&instance.user).to_owned(),
+            user: user,
             password: self.0.secret.password(instance.id),
             rsa_public_key: keys
                 .find(|it| it.starts_with("ssh-rsa "))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nube_proto::agent::v1::{MountReport, MountsTarget, open_stream};
-use nube_proto::host::{GROWS_MOUNTED, LATEST_HARDWARE};
+use nube_proto::host::{GROWS_MOUNTED, HARDWARE_2};
 use nube_proto::v1;
 use nube_proto::v1::volume_service_server::VolumeService;
 use nube_state::command::{AttachVolume, CreateVolume, UpdateVolume};
@@ -100,7 +100,7 @@ fn check_growth(context: &Context, state: &State, volume: &Volume) -> Result<(),
     let capabilities = context.agents.health(instance.node).capabilities;
     let has = |name: &str| capabilities.iter().any(|it| it == name);
     // Agents of earlier releases report neither.
-    if has(GROWS_MOUNTED) || !has(LATEST_HARDWARE) {
+    if has(GROWS_MOUNTED) || !has(HARDWARE_2) {
         return Ok(());
     }
     let (name, guest) = (&volume.name, &instance.name);

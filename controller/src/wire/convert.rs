@@ -65,7 +65,7 @@ pub fn instance_type(
         price_nanos_per_month: added_monthly(state, project, &size.name, 1).0,
         disk_iops: limits.iops,
         bandwidth_mbit_per_second: size.bandwidth_mbit.unwrap_or_default(),
-        disk_mib_per_second: limits.mib_per_s,
+        disk_mib_per_second: limits.mib_per_s,nested_virtualization: !size.for_containers && !size.without_nesting,
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
         retired: state::instance_type::is_retired(state, &size.name),

@@ -243,6 +243,9 @@ pub struct Hints {
     pub vcpus: u32,
     #[n(2)]
     pub user_data: Option<UserDataSupport>,
+/// cloud-init finds the interface by its MAC address, and does not rename it to `eth0`.
+#[cbor(n(3), skip_if = "std::ops::Not::not")]
+pub keeps_interface_name: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

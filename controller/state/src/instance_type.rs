@@ -37,6 +37,9 @@ pub struct InstanceType {
     /// Per second, in each direction.
     #[n(6)]
     pub bandwidth_mbit: Option<u32>,
+/// Its VMs get no nested virtualization. Types from before cluster version 3 allow it.
+#[cbor(n(7), skip_if = "std::ops::Not::not")]
+pub without_nesting: bool,
 }
 
 /// Zero is no limit.
@@ -70,7 +73,7 @@ pub fn default_types() -> Vec<InstanceType> {
             memory: Mib(memory),
             disk: Mib(disk),
             for_containers,
-            disk_limits: None,
+            disk_limits: None, without_nesting: false,
             bandwidth_mbit: None,
         })
     };

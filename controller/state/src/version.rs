@@ -45,6 +45,8 @@ pub const UPLINK: u32 = 2;
 pub const TOOLS: u32 = 2;
 /// The version that enables [`crate::instance::sleep`].
 pub const SLEEP: u32 = 2;
+/// The version of the commands and rules that are new in 0.4.0.
+pub const V3: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RaiseClusterVersion {
@@ -68,7 +70,8 @@ pub fn needed(command: &Command) -> u32 {
 /// such a value, or ignore it. The arms of higher versions come first.
 fn needed_by_fields(command: &Command) -> u32 {
     match command {
-        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => 2,
+        _ if has_fields_of_version_3(command) => V3,
+        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => needed(&it.command).max(2),
         Command::Labeled(it) => needed(&it.command),
         _ if has_hardware(command) => HARDWARE,
         _ if has_uplink(command) => UPLINK,
@@ -109,6 +112,16 @@ fn needed_by_fields(command: &Command) -> u32 {
         }
         _ => 0,
     }
+}
+
+fn has_fields_of_version_3(command: &Command) -> bool {
+let keeps_name = |image: &RegisterImage| image.hints.is_some_and(|hints| hints.keeps_interface_name);
+match command {
+Command::CreateInstanceType(size, _) => size.without_nesting,
+Command::RegisterImage(image) => keeps_name(image),
+Command::CreateSnapshot(snapshot) => keeps_name(&snapshot.image),
+_ => false,
+}
 }
 
 fn has_accounting(command: &Command) -> bool {

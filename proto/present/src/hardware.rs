@@ -41,13 +41,17 @@ pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
     let (cause, next) = match instance.boot_state() {
         BootState::Unspecified | BootState::Up => return None,
         BootState::NoCloudInit | BootState::NoSsh if runs_windows(instance) => return None,
-        BootState::NoBootableDisk => (
+        BootState::NoBootableDisk if devices.secure_boot.is_on() => (
+"its firmware found no bootable disk; with Secure Boot, it refuses unsigned boot loaders".to_owned(),
+format!("if the system is not signed: {}", change("--secure-boot off")),
+),
+BootState::NoBootableDisk => (
             "its firmware found no bootable disk".to_owned(),
             "check the image's boot loader, or import it again with the other --firmware"
                 .to_owned(),
         ),
         BootState::Firmware => (
-            "it is stuck in the firmware or its boot loader, and has started no kernel".to_owned(),
+            "it runs the firmware, a boot loader, or a system without paging such as DOS".to_owned(),
             match hardware.version {
                 1 => format!(
                     "it may need a display: {}",
@@ -83,4 +87,27 @@ pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
     let screen = Some(&instance.boot_detail).filter(|it| !it.is_empty());
     let screen = screen.map(|line| format!("last line on its screen: {line}"));
     Some(([cause].into_iter().chain(screen).collect(), next))
+}
+
+#[cfg(test)]
+mod test {
+use nube_types::hardware::Os;
+
+use super::*;
+
+fn advice(os: Os, state: BootState) -> String {
+let hardware = nube_types::hardware::Hardware { version: 3, devices: os.devices() };
+let instance = Instance { name: "vm".to_owned(), hardware: Some(hardware.into()), boot_state: state.into(), ..Instance::default() };
+let (causes, next) = obstacle(&instance).expect("an obstacle");
+format!("{}; {next}", causes.join("; "))
+}
+
+#[test]
+fn advice_names_secure_boot_and_claims_no_more_than_is_known() {
+let refused = advice(Os::Windows, BootState::NoBootableDisk);
+assert!(refused.contains("--secure-boot off") && !refused.contains("--firmware"));
+assert!(advice(Os::Other, BootState::NoBootableDisk).contains("--firmware"));
+let dos = advice(Os::Other, BootState::Firmware);
+assert!(dos.contains("cloudctl screen vm") && !dos.contains("stuck"));
+}
 }

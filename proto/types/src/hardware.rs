@@ -4,8 +4,9 @@
 //! |---|---|
 //! | 1 | virtio on q35, as in releases up to 0.2.0 |
 //! | 2 | a screen with a tablet, CD drives, and a choice of [`Devices`] |
+//! | 3 | the seed is a CD, and the guest can neither suspend nor hibernate itself |
 //!
-//! A version only adds devices, at unused PCI addresses: guests name interfaces by their address.
+//! No version moves a device to another PCI address: guests name interfaces by their address.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,10 +20,14 @@ use crate::limits::VOLUMES_PER_INSTANCE_MAX;
 pub const VERSION_FIRST: u32 = 1;
 /// The first version with a display adapter and a choice of devices.
 pub const VERSION_DEVICES: u32 = 2;
-pub const VERSION_LATEST: u32 = 2;
+/// The first version whose seed takes no disk's name, and that offers no ACPI sleep state.
+pub const VERSION_SEED_CD: u32 = 3;
+pub const VERSION_LATEST: u32 = 3;
 
 /// The driver that a host reports if it runs [`VERSION_DEVICES`].
 pub const DRIVER: &str = "hardware-2";
+/// The driver that a host reports if it runs [`VERSION_SEED_CD`].
+pub const DRIVER_3: &str = "hardware-3";
 /// The driver that a host reports unless its operator has forbidden emulated devices.
 pub const EMULATED_DRIVER: &str = "emulated-devices";
 
@@ -197,6 +202,19 @@ impl Default for Hardware {
             devices: Devices::default(),
         }
     }
+}
+
+impl Hardware {
+/// The account that gets a Windows VM's password. An image that names no user has `root`.
+/// `Administrator` is disabled on Windows 10 and 11, so newer VMs get `Admin`, which
+/// cloudbase-init creates as an administrator.
+pub fn windows_user(self, image_user: &str) -> &str {
+match image_user {
+"root" if self.version >= VERSION_SEED_CD => "Admin",
+"root" => "Administrator",
+user => user,
+}
+}
 }
 
 impl DiskBus {
@@ -436,4 +454,12 @@ mod test {
         devices.network_card = NetworkCard::E1000;
         assert!(devices.are_emulated());
     }
+
+#[test]
+fn the_windows_account_of_an_existing_vm_stays() {
+let hardware = |version| Hardware { version, devices: Os::Windows.devices() };
+assert_eq!(hardware(2).windows_user("root"), "Administrator");
+assert_eq!(hardware(3).windows_user("root"), "Admin");
+assert_eq!(hardware(3).windows_user("Administrator"), "Administrator");
+}
 }

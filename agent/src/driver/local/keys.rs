@@ -5,6 +5,7 @@ use nube_types::limits::SERIAL_RING_BYTES;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 
+use crate::runtime::qemu::guest_agent;
 use super::LocalDriver;
 use crate::driver::{Driver, KeysInstalled};
 use crate::error::DriverError;
@@ -47,7 +48,7 @@ impl LocalDriver {
                     .map_err(|it| it.to_string())?,
             ),
         };
-        let problem = match self.run_script(spec).await {
+        let problem = match self.install_keys(spec).await {
             Ok(installed) => return Ok(installed),
             Err(problem) => problem,
         };
@@ -87,7 +88,26 @@ impl LocalDriver {
         Ok(())
     }
 
-    pub(super) async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+    pub(super) async fn install_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+let installed = match self.run_script(spec).await {
+Err(problem) if super::sleep::is_vm(spec) => {
+let locked = super::locked(self.slot(spec.instance).await);
+match self.qemu.update_keys_without_exec(spec, locked).await {
+Ok(true) => KeysInstalled::Finally,
+Err(refusal @ guest_agent::Error::Refused { .. }) => return Err(refusal.to_string()),
+// The script's failure says more than a second failure to reach the agent.
+Ok(false) | Err(_) => return Err(problem),
+}
+}
+outcome => outcome?,
+};
+if installed == KeysInstalled::Finally && let Some(sleeper) = self.sleepers.get(spec.instance) {
+sleeper.send_modify(|status| status.journal.keys_version = spec.login.version);
+}
+Ok(installed)
+}
+
+async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
         let shell = ExecCommand {
             arguments: vec!["sh".to_owned()],
             ..ExecCommand::default()
@@ -119,9 +139,6 @@ impl LocalDriver {
         }
         if output.contains(keys::UNFINISHED) {
             return Ok(KeysInstalled::ForNow);
-        }
-        if let Some(it) = self.sleepers.get(spec.instance) {
-            it.send_modify(|it| it.journal.keys_version = spec.login.version);
         }
         Ok(KeysInstalled::Finally)
     }

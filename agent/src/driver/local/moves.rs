@@ -275,7 +275,6 @@ impl LocalDriver {
         Arc::into_inner(lock)
             .expect("a runtime keeps no lock after its start")
             .live = Some(live.clone());
-        crate::runtime::qemu::Qemu::limit_disk(&spec, &live).await;
         for disk in &disks {
             self.runtime(&spec)
                 .attach_volume(&record, &live, disk)

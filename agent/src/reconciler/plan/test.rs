@@ -57,7 +57,7 @@ pub(crate) fn spec(id: InstanceId, epoch: u32) -> GuestSpec {
         without_token: false,
         requires_kvm: false,
         project: None,
-        disk_limits: None,
+        disk_limits: None, without_nesting: false,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

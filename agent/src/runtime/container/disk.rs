@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use nube_os::durable;
 
 use crate::host::copy::copy;
-use crate::host::{settled, sparse};
+use crate::host::{direct_io, settled, sparse};
 
 pub const MAKER: &str = "/sbin/mkfs.ext4";
 pub const LOOPS: &str = "/dev/loop-control";
@@ -164,7 +164,11 @@ pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, Str
             .read(true)
             .write(!is_read_only)
             .open(&path)?;
-        let flags = AUTOCLEAR | if is_read_only { READ_ONLY } else { DIRECT_IO };
+        let flags = match is_read_only {
+true => AUTOCLEAR | READ_ONLY,
+false if direct_io::is_safe(file)? => AUTOCLEAR | DIRECT_IO,
+false => AUTOCLEAR,
+};
         let configuration = Configuration {
             file: file.as_raw_fd().cast_unsigned(),
             block_size: SECTOR_BYTES,

@@ -16,7 +16,7 @@ use std::os::fd::RawFd;
 use nube_proto::host::is_older_qemu;
 use nube_proto::machine;
 use nube_types::VolumeId;
-use nube_types::hardware::{Clock, MachineType, VERSION_DEVICES};
+use nube_types::hardware::{Clock, MachineType, Os, VERSION_DEVICES, VERSION_SEED_CD};
 use nube_types::limits::CMDLINE_BYTES_MAX;
 use nube_types::net::METADATA;
 use serde_json::{Value, json};
@@ -143,7 +143,7 @@ pub fn arguments(
     descriptors: &Descriptors,
 ) -> Result<Vec<OsString>, Error> {
     let mut line = Line::default();
-    machine(&mut line, spec, accelerator, descriptors);
+    machine(&mut line, spec, accelerator, descriptors);forbid_sleep_states(&mut line, spec);
     clock(&mut line, spec, descriptors);
     firmware(&mut line, descriptors.uefi);
     nodes(&mut line, descriptors.own_disk, &descriptors.volumes);
@@ -182,9 +182,37 @@ fn emulation_threads(vcpus: u32, qemu_version: &str) -> &'static str {
     }
 }
 
+/// The model, without the features that this guest must not see.
+fn cpu_option(spec: &GuestSpec, model: &str) -> String {
+let mut option = model.to_owned();
+if spec.without_nesting {
+option += ",vmx=off,svm=off";
+}
+// Solaris can hang at boot on KVM's x2APIC.
+if spec.hardware.devices.os == Os::Solaris && spec.hardware.version >= VERSION_SEED_CD {
+option += ",x2apic=off";
+}
+option
+}
+
+/// A suspended guest would be billed and answer nothing. A hibernated one would keep its volumes
+/// mounted while they are attached elsewhere.
+fn forbid_sleep_states(line: &mut Line, spec: &GuestSpec) {
+if spec.hardware.version < VERSION_SEED_CD {
+return;
+}
+let power_controller = match spec.hardware.devices.machine {
+MachineType::Q35 => "ICH9-LPC",
+MachineType::I440fx => "PIIX4_PM",
+};
+for state in ["s3", "s4"] {
+line.pair("-global", format!("{power_controller}.disable_{state}=1"));
+}
+}
+
 fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, descriptors: &Descriptors) {
     let cpu = descriptors.cpu.as_deref();
-    let cpu = cpu.unwrap_or(default_cpu(accelerator));
+    let cpu = cpu_option(spec, cpu.unwrap_or(default_cpu(accelerator)));
     let uuid = uuid_of(spec);
     line.pair("-name", format!("guest={},debug-threads=on", spec.instance));
     line.pair("-uuid", uuid.as_str());

@@ -13,6 +13,7 @@
 pub mod command;
 pub mod files;
 pub mod freeze;
+pub mod keys;
 pub mod mounts;
 
 use std::io;
@@ -58,13 +59,24 @@ pub enum Error {
     #[error("the guest agent did not answer `{0}` in time")]
     Deadline(&'static str),
     /// Includes commands that the guest's owner has disabled.
-    #[error("the guest agent refused `{command}`: {cause}")]
+    #[error("the guest agent refused `{command}`: {cause}{}", advice(cause))]
     Refused {
         command: &'static str,
         cause: String,
     },
     #[error("the answer to `{0}` is longer than {LINE_BYTES_MAX} bytes")]
     TooLong(&'static str),
+}
+
+/// The next step if the guest's configuration forbids a command. A frozen agent forbids most, too.
+fn advice(cause: &str) -> &'static str {
+match cause.contains("has been disabled") && !cause.contains("frozen") {
+true => {
+            "; the guest's configuration forbids it, as AlmaLinux and Rocky Linux do in \
+             /etc/sysconfig/qemu-ga. Allow it there, or use `cloudctl ssh` and `scp`"
+}
+false => "",
+}
 }
 
 /// Returns when a program in the guest has opened the port, as the agent does when it
@@ -131,7 +143,14 @@ impl GuestAgent {
         Ok(shared)
     }
 
-    /// Sends a request and waits for its reply.
+    /// Whether the agent has this command, and its configuration allows it.
+pub async fn allows(&self, command: &str) -> Result<bool, Error> {
+let info = self.ask("guest-info", json!({})).await?;
+let mut commands = info["supported_commands"].as_array().into_iter().flatten();
+Ok(commands.any(|known| known["name"] == command && known["enabled"] == true))
+}
+
+/// Sends a request and waits for its reply.
     pub async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, Error> {
         let mut slot = self.line.lock().await;
         let asking = async {

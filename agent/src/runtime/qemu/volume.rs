@@ -15,6 +15,7 @@ use nube_types::hardware::VERSION_DEVICES;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use crate::host::direct_io;
 use super::command_line;
 use crate::error::DriverError;
 use crate::guest::GuestSpec;
@@ -70,7 +71,7 @@ pub fn open(disk: &Disk, guest: Option<&GuestSpec>) -> io::Result<Option<(File, 
 }
 
 /// Also returns whether the file bypasses the page cache, as it does for a `guest` from hardware
-/// version 2 on, if the file system allows it.
+/// version 2 on, if that is safe on its file system.
 pub fn open_file(path: &Path, guest: Option<&GuestSpec>) -> io::Result<(File, bool)> {
     let open = |flags| {
         File::options()
@@ -79,13 +80,15 @@ pub fn open_file(path: &Path, guest: Option<&GuestSpec>) -> io::Result<(File, bo
             .custom_flags(flags)
             .open(path)
     };
-    if guest.is_some_and(|it| it.hardware.version >= VERSION_DEVICES) {
-        match open(libc::O_DIRECT) {
+    let cached = open(0)?;
+let prefers_direct = guest.is_some_and(|guest| guest.hardware.version >= VERSION_DEVICES);
+if prefers_direct && direct_io::is_safe(&cached)? {
+match open(libc::O_DIRECT) {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
             opened => return Ok((opened?, true)),
         }
     }
-    Ok((open(0)?, false))
+    Ok((cached, false))
 }
 
 /// The entry of `query-block` for the device that has this node.
@@ -181,21 +184,14 @@ async fn throttle(
         .map(drop)
 }
 
-/// Applies the limits of the instance's type. The guest may have run, so a failure does not undo
-/// the start.
-pub async fn limit_own_disk(guest: &GuestSpec, live: &Live) {
-    let Some(limits) = guest.disk_limits.filter(|_| guest.root_volume.is_none()) else {
-        return;
-    };
-    let limited = async {
-        let control = live.control().await?;
-        let found = block_of(&control, ROOT_DEVICE).await?;
-        let found = found.ok_or_else(|| io::Error::other("the VM has no disk"))?;
-        throttle(&control, &found, limits).await
-    };
-    if let Err(error) = limited.await {
-        tracing::warn!(instance = %guest.instance, %error, "cannot apply the disk's limits");
-    }
+/// Applies the limits of the instance's type.
+pub async fn limit_own_disk(guest: &GuestSpec, control: &Qmp) -> Result<(), qmp::Error> {
+let Some(limits) = guest.disk_limits.filter(|_| guest.root_volume.is_none()) else {
+return Ok(());
+};
+let disk = block_of(control, ROOT_DEVICE).await?;
+let disk = disk.ok_or_else(|| io::Error::other("the VM has no disk"))?;
+throttle(control, &disk, limits).await
 }
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.

@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::path::Path;
 
-use nube_proto::v1::{Firmware, Image};
-use nube_types::hardware::{Clock, DiskBus, NetworkCard};
+use nube_proto::v1::Image;
+use nube_types::hardware::{Clock, Devices, DiskBus, NetworkCard, Os};
 
 use crate::digest;
 use crate::error::{Context, Result};
@@ -48,12 +48,8 @@ fn header(size: u64) -> tar::Header {
 
 /// The controller's CIM resource type and subtype, and the network card. VMware has no virtio, so
 /// those become what even cloud kernels drive: IDE, and VMXNET3 except for Windows.
-pub fn devices(image: &Image) -> (u32, &'static str, &'static str) {
-    let devices = image
-        .hardware
-        .and_then(|it| it.devices().ok())
-        .unwrap_or_default();
-    let (kind, controller) = match devices.disk_bus {
+pub fn substitutes(devices: Devices) -> (u32, &'static str, &'static str) {
+let (kind, controller) = match devices.disk_bus {
         DiskBus::Virtio | DiskBus::Ide => (5, "PIIX4"),
         DiskBus::Sata => (20, "vmware.sata.ahci"),
         DiskBus::Pvscsi => (6, "VirtualSCSI"),
@@ -67,22 +63,60 @@ pub fn devices(image: &Image) -> (u32, &'static str, &'static str) {
     (kind, controller, card)
 }
 
+/// The elements for the settings that have no item in the standard. The pattern is exhaustive, so a
+/// new setting needs a decision here. Other hypervisors skip `NubeHardware`.
+fn extensions(image: &Image) -> String {
+let Devices { disk_bus, network_card, machine, clock, secure_boot, tpm,
+// `operating_system` and `is_uefi` describe these.
+os: _, firmware: _,
+} = super::devices(image);
+let config = |key: &str, value: &str| {
+format!(r#"<vmw:Config ovf:required="false" vmw:key="{key}" vmw:value="{value}"/>"#)
+};
+let mut elements = Vec::new();
+if tpm.is_on() {
+        elements.push(
+            "<Item ovf:required=\"false\"><rasd:ElementName>TPM</rasd:ElementName>\
+             <rasd:InstanceID>6</rasd:InstanceID>\
+             <rasd:ResourceSubType>vmware.vtpm</rasd:ResourceSubType>\
+             <rasd:ResourceType>1</rasd:ResourceType></Item>"
+                .to_owned(),
+        );
+}
+if super::is_uefi(image) {
+elements.push(config("firmware", "efi"));
+elements.push(config("bootOptions.efiSecureBootEnabled", &secure_boot.is_on().to_string()));
+}
+    elements.push(format!(
+        "<nube:NubeHardware xmlns:nube=\"urn:nube:hardware\" ovf:required=\"false\" \
+         diskBus=\"{disk_bus}\" networkCard=\"{network_card}\" machine=\"{machine}\" \
+         clock=\"{clock}\" tpm=\"{tpm}\"/>"
+    ));
+elements.iter().map(|element| format!("\n      {element}")).collect()
+}
+
+/// The system's number in CIM, and its name at VMware.
+fn operating_system(os: Os) -> (u32, &'static str) {
+match os {
+Os::Other => (101, "otherLinux64Guest"),
+Os::Windows => (1, "windows9_64Guest"),
+Os::Solaris => (81, "solaris11_64Guest"),
+}
+}
+
 /// Image names need no XML escaping.
-fn describe(image: &Image, file_bytes: u64) -> String {
+pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
     let (name, disk_bytes) = (&image.name, image.virtual_size_bytes);
     let memory_mib = match image.default_memory_mib {
         0 => image.memory_mib_min.max(MEMORY_MIB),
         memory_mib => memory_mib,
     };
     let vcpus = image.default_vcpus.max(1);
-    let firmware = match image.firmware() == Firmware::Uefi {
-        true => {
-            "\n      <vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>"
-        }
-        false => "",
-    };
-    let (controller_type, controller, card) = devices(image);
-    let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
+    let extensions = extensions(image);
+let devices = super::devices(image);
+let (system_number, system_name) = operating_system(devices.os);
+let (controller_type, controller, card) = substitutes(devices);
+let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
     let items = [
         format!(
             "<rasd:ElementName>{vcpus} CPU</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID>\
@@ -130,11 +164,11 @@ fn describe(image: &Image, file_bytes: u64) -> String {
   <VirtualSystem ovf:id="{name}">
     <Info>a machine</Info>
     <Name>{name}</Name>
-    <OperatingSystemSection ovf:id="101"><Info>Linux</Info></OperatingSystemSection>
+    <OperatingSystemSection ovf:id="{system_number}" vmw:osType="{system_name}"><Info>system</Info></OperatingSystemSection>
     <VirtualHardwareSection>
       <Info>hardware</Info>
       <System><vssd:ElementName>hardware</vssd:ElementName><vssd:InstanceID>0</vssd:InstanceID><vssd:VirtualSystemType>vmx-14</vssd:VirtualSystemType></System>
-{items}{firmware}
+{items}{extensions}
     </VirtualHardwareSection>
   </VirtualSystem>
 </Envelope>

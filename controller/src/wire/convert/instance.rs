@@ -134,7 +134,7 @@ fn fill_media(state: &State, instance: &state::Instance, message: &mut v1::Insta
         message.rescue_image_name = name(rescue);
         message.user.clone_from(&rescue.spec.user);
     } else if instance.hardware().devices.os == Os::Windows {
-        message.user = machine::windows_user(&instance.user).to_owned();
+        message.user = instance.hardware().windows_user(&instance.user).to_owned();
     }
 }
 

@@ -43,7 +43,7 @@ impl Instance {
             disk: self.disk,
             // Callers use only the sizes.
             for_containers: false,
-            disk_limits: None,
+            disk_limits: None, without_nesting: false,
             bandwidth_mbit: None,
         };
         match &self.next_type {

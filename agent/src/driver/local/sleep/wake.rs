@@ -266,7 +266,7 @@ impl Tended<'_> {
         }
         let spec = self.driver.record(self.id)?.spec;
         if spec.login.version > self.status.borrow().journal.keys_version {
-            timeout(KEYS_MAX, self.driver.run_script(&spec))
+            timeout(KEYS_MAX, self.driver.install_keys(&spec))
                 .await?
                 .map_err(anyhow::Error::msg)?;
         }

@@ -4,7 +4,7 @@
 //! | PCI slot | device |
 //! |---|---|
 //! | 1 | the root disk or the disk controller; 16 on i440FX, whose chipset has slot 1 |
-//! | 2 | the seed on virtio; unused on other buses. Without a seed, the next seven are one lower |
+//! | 2 | the seed, if it is a virtio disk. Without a seed, the next seven are one lower |
 //! | 3 | the network card |
 //! | 4 to 7 | virtio volumes, behind root ports on q35 |
 //! | 8, 9 | the entropy source, and the guest agent's port |
@@ -93,7 +93,7 @@ fn virtio(spec: &GuestSpec, device: Value) -> Value {
 /// in memory that only this VM has.
 pub fn is_seed_writable(spec: &GuestSpec) -> bool {
     let bus = spec.hardware.devices.disk_bus;
-    spec.windows.is_none() && (spec.config_drive || matches!(bus, DiskBus::Sata | DiskBus::Ide))
+    !seed::is_cd(spec) && (spec.config_drive || matches!(bus, DiskBus::Sata | DiskBus::Ide))
 }
 
 fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
@@ -168,7 +168,7 @@ fn disks(spec: &GuestSpec, descriptors: &Descriptors) -> Vec<Value> {
         }));
     }
     let seed = json!({ "id": "disk1", "drive": "seed", "serial": "seed" });
-    if spec.windows.is_none() {
+    if !seed::is_cd(spec) {
         all.extend(descriptors.cidata.map(|_| disk(spec, Port::Seed, seed)));
     }
     if descriptors.rescue.is_some() {

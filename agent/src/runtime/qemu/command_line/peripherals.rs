@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::devices::{pci, with};
 use super::{Descriptors, Line};
-use crate::guest::GuestSpec;
+use crate::guest::{GuestSpec, seed};
 use crate::runtime::qemu::cd;
 
 const TABLET_SLOT: u8 = 19;
@@ -76,12 +76,12 @@ fn drives(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
         }
         line.device(&device);
     }
-    if spec.windows.is_some() && descriptors.cidata.is_some() {
+    if seed::is_cd(spec) && descriptors.cidata.is_some() {
         line.device(&with(drive(devices, CD_DRIVES), json!({ "drive": "seed" })));
     }
 }
 
-/// The drive after the owner's has the config drive.
+/// The drive after the owner's has the seed.
 fn drive(devices: Devices, number: usize) -> Value {
     let (bus, unit) = match devices.machine {
         _ if !devices.are_emulated() => {

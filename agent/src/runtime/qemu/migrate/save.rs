@@ -324,7 +324,6 @@ impl Qemu {
             live.power_cut().await?;
             bail!(error);
         }
-        volume::limit_own_disk(&record.spec, live).await;
         for disk in disks {
             self.attach_volume(record, live, disk).await?;
         }

@@ -29,7 +29,7 @@ impl ImportOptions {
             ("--user", self.user.is_some()),
             ("--firmware", self.devices.firmware.is_some()),
             ("--datasource", self.datasource.is_some()),
-            ("--format", self.format.is_some()),
+            ("--format", self.format.is_some()),("--kernel", self.kernel.is_some()),
             ("an option for devices", self.devices.message().is_some()),
             ("--sha256", self.sha256.is_some()),
             ("--login", self.registry.login.is_some()),
@@ -71,7 +71,7 @@ impl ImportOptions {
             }),
             sha256: self.sha256.as_ref().map(digest).transpose()?,
             checksum: None,
-            hardware: self.devices.choice(),
+            hardware: self.devices.choice(),has_kernel: self.kernel.is_some(),
             login: self.login(source)?,
             plain_http: self.registry.plain_http,
             data_disks_max: match self.boot_disk_only {

@@ -10,7 +10,7 @@ use nube_harness::{Cloud, Cloudctl, eventually};
 /// Each boot state, without its prefix, and how it is explained.
 const EXPLANATIONS: [(&str, &str); 4] = [
     ("NO_BOOTABLE_DISK", "no bootable disk"),
-    ("FIRMWARE", "stuck in the firmware"),
+    ("FIRMWARE", "runs the firmware"),
     ("NO_DHCP", "no DHCP request"),
     ("NO_CLOUD_INIT", "no sign of cloud-init"),
 ];
