@@ -10,6 +10,7 @@ mod import;
 mod metrics;
 mod screen;
 mod serial;
+mod traffic;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +77,7 @@ pub struct Streams<D> {
     screenshots: Queue<String>,
     disks: disk::Copies,
     imports: import::Imports,
-    sampler: metrics::Sampler,
+    sampler: metrics::Sampler,limiter: Arc<traffic::Limiter>,
 }
 
 impl<D: Driver> Streams<D> {
@@ -84,7 +85,7 @@ impl<D: Driver> Streams<D> {
         Self {
             driver,
             disks: disk::Copies::new(copies),
-            sampler: metrics::Sampler::default(),
+            sampler: metrics::Sampler::default(),limiter: Arc::default(),
             imports: import::Imports::default(),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
@@ -122,7 +123,8 @@ impl<D: Driver> Streams<D> {
             (Some(_), _) => self.target(&open).await,
             (None, _) => Err("too many streams of this instance are open; close some".to_owned()),
         };
-        let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
+        let account = traffic::Account::new(&self.driver, &self.limiter, &open);
+let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
         let error = target
             .as_ref()
             .err()
@@ -136,10 +138,9 @@ impl<D: Driver> Streams<D> {
             message: Some(stream_up::Message::Opened(opened)),
         };
         up.send(first).await.map_err(|e| e.to_string())?;
-        let down = client.attach(ReceiverStream::new(queue)).await;
-        let down = down
-            .map_err(|status| status.message().to_owned())?
-            .into_inner();
+        let upward = Arc::clone(&account).upward(ReceiverStream::new(queue));
+let down = client.attach(upward).await.map_err(|status| status.message().to_owned())?;
+let down = account.downward(down.into_inner());
         match target {
             Err(error) => Err(error),
             Ok(Target::Tunnel(guest)) => splice(guest, up, down).await,

@@ -14,7 +14,7 @@ pub fn command_line(words: &[String]) -> Result<(), clap::Error> {
 
 /// The keys that `ssh-key import` would send for this file.
 pub fn public_keys(file: &[u8]) -> Vec<String> {
-    crate::commands::ssh_key::public::read(file).unwrap_or_default()
+    nube_tls::ssh_key::read(file).unwrap_or_default()
 }
 
 /// Parses `text` as a `client.toml` and as a contexts file.

@@ -74,7 +74,7 @@ impl ClusterFixture {
             cluster_id: [1; 16],
             project: PROJECT,
             network: NETWORK,
-            network_prices: true,
+            network_prices: true, defaults_of_0_4: false,
         }));
         cluster.done(Command::RegisterImage(RegisterImage {
             project: PROJECT,

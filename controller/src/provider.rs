@@ -67,6 +67,21 @@ fn has(list: &Value, item: &str) -> bool {
             .is_some_and(|all| all.iter().any(|it| it == item))
 }
 
+/// The parameters with which this provider issues a refresh token.
+fn offline_parameters(metadata: &Value) -> Vec<(&'static str, &'static str)> {
+let mut parameters = Vec::new();
+// The standard requires the prompt. Entra ID, whose metadata has this key, does not, and would
+// ask every user for an admin's approval.
+if metadata["cloud_instance_name"].is_null() {
+parameters.push(("prompt", "consent"));
+}
+// Google has this parameter in place of the scope. Other providers ignore it.
+if !has(&metadata["scopes_supported"], "offline_access") {
+parameters.push(("access_type", "offline"));
+}
+parameters
+}
+
 fn encoded(pairs: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new())
         .extend_pairs(pairs)
@@ -131,13 +146,12 @@ impl<'a> Provider<'a> {
             ("client_id", &self.settings.client_id),
             ("redirect_uri", &self.redirect_uri),
             ("scope", &scope),
-            // The standard requires it for a refresh token.
-            ("prompt", "consent"),
+            
             ("state", &self.secret.digest("state", attempt)),
             ("nonce", &self.secret.digest("nonce", attempt)),
             ("code_challenge", &challenge),
-            ("code_challenge_method", "S256"),
-        ]);
+            ("code_challenge_method", "S256"), ]);
+url.query_pairs_mut().extend_pairs(offline_parameters(&self.metadata));
         Ok(url)
     }
 
@@ -257,11 +271,29 @@ impl<'a> Provider<'a> {
         Ok(Claims {
             issuer: self.settings.issuer.clone(),
             subject: subject.to_owned(),
-            email: id_token::email(holder("email")).map_err(Error::Refused)?,
+            email: id_token::email(&claims, &more),
             roles: roles.map(|it| it.1).collect(),
             refresh_sealed: tokens["refresh_token"]
                 .as_str()
                 .map(|it| self.secret.seal_text(it)),
         })
     }
+}
+
+#[cfg(test)]
+mod test {
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn each_provider_is_asked_for_a_refresh_token_in_its_own_way() {
+let standard = json!({ "scopes_supported": ["openid", "offline_access"] });
+assert_eq!(offline_parameters(&standard), [("prompt", "consent")]);
+let google = json!({ "scopes_supported": ["openid", "email", "profile"] });
+assert_eq!(offline_parameters(&google), [("prompt", "consent"), ("access_type", "offline")]);
+let mut entra = standard;
+entra["cloud_instance_name"] = json!("microsoftonline.com");
+assert_eq!(offline_parameters(&entra), []);
+}
 }

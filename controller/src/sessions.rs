@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use nube_proto::agent::v1::StreamTraffic;
 use nube_proto::agent::v1::controller_message::Message;
 use nube_proto::agent::v1::{ControllerMessage, OpenStream, open_stream};
 use nube_proto::host::{CAPABILITIES, LATEST_HARDWARE, REQUIRES_KVM};
@@ -239,17 +240,16 @@ impl Agents {
         wait: Duration,
     ) -> Result<Attached, Status> {
         let place = (instance.node, instance.project, instance.id);
-        self.open_stream_to(place, kind, wait).await
-    }
+self.open_stream_to(place, kind, wait).await
+}
 
-    /// The stream counts against the limits of the project and the instance.
-    pub async fn open_stream_to(
-        &self,
-        (node, project, instance): (NodeId, ProjectId, InstanceId),
-        kind: open_stream::Kind,
-        wait: Duration,
-    ) -> Result<Attached, Status> {
-        let absent = || Status::unavailable("the instance's host is not connected; try again");
+pub async fn open_stream_to(&self, place: (NodeId, ProjectId, InstanceId), kind: open_stream::Kind, wait: Duration) -> Result<Attached, Status> {
+self.open_metered_stream(place, kind, None, wait).await
+}
+
+/// With `traffic`, the host bills and limits the stream's bytes.
+pub async fn open_metered_stream(&self, (node, project, instance): (NodeId, ProjectId, InstanceId), kind: open_stream::Kind, traffic: Option<StreamTraffic>, wait: Duration) -> Result<Attached, Status> {
+let absent = || Status::unavailable("the instance's host is not connected; try again");
         let streams = self.with(|r| r.sessions.get(&node).map(|s| s.streams.clone()));
         let streams = streams.ok_or_else(absent)?;
         let ticket = self.waiting.register(node, project)?;
@@ -257,7 +257,7 @@ impl Agents {
             stream_id: ticket.id().to_owned(),
             instance_id: instance.to_string(),
             kind: Some(kind),
-            project_id: project.to_string(),
+            project_id: project.to_string(),traffic,
         });
         let message = ControllerMessage {
             message: Some(message),

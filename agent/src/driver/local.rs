@@ -471,7 +471,11 @@ impl Driver for LocalDriver {
         self.tend_all(memory_mib).await;
     }
 
-    fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
+    fn count_traffic(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {
+self.host.networks.meter().add(instance, bytes_out, bytes_in);
+}
+
+fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
         self.paused.subscribe()
     }
 

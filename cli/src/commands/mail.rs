@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use nube_client::Client;
-use nube_client::error::Result;
+use nube_client::error::{Exit, Result};
 use nube_proto::v1::{DiscardMailRequest, ListMailRequest, RetryMailRequest, TestMailRequest};
 
 use super::App;
@@ -20,7 +20,11 @@ pub enum Mail {
     /// Send a message again, to the addresses that its project has now.
     Retry {
         /// Its id.
-        mail: String,
+        #[arg(required_unless_present = "all")]
+        mail: Option<String>,
+        /// Every message that has failed.
+        #[arg(long, conflicts_with = "mail")]
+        all: bool,
     },
     /// Drop a message.
     Discard {
@@ -41,7 +45,8 @@ pub async fn run(app: &App, client: &Client, verb: Mail) -> Result<()> {
             let request = TestMailRequest { request_id, email };
             out.line(&client.call("mail", request).await?, queued)
         }
-        Mail::Retry { mail } => {
+        Mail::Retry { mail: None, .. } => retry_all(app, client).await,
+Mail::Retry { mail: Some(mail), .. } => {
             let request = RetryMailRequest { request_id, mail };
             out.line(&client.call("mail", request).await?, queued)
         }
@@ -50,4 +55,20 @@ pub async fn run(app: &App, client: &Client, verb: Mail) -> Result<()> {
             out.line(&client.call("mail", request).await?, "discarded")
         }
     }
+}
+
+async fn retry_all(app: &App, client: &Client) -> Result<()> {
+let mut failed = client.all("list mail", ListMailRequest::default()).await?;
+failed.mail.retain(|mail| mail.failures > 0);
+client.allow_mutations(failed.mail.len())?;
+for mail in &failed.mail {
+let request = RetryMailRequest { request_id: client.request_id(), mail: mail.id.clone() };
+match client.call("mail", request).await {
+// It was delivered in the meantime.
+Err(error) if error.exit() == Exit::NotFound => {}
+answer => drop(answer?),
+}
+}
+let count = nube_present::text::plural(failed.mail.len(), "message");
+app.output.line(&failed, &format!("queued {count} again"))
 }

@@ -2,7 +2,7 @@
 
 pub mod args;
 pub mod installed;
-pub mod public;
+mod public;
 
 use std::path::{Path, PathBuf};
 
@@ -48,8 +48,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 
 /// Registers all keys of a file, as NAME, NAME-2 and so on, or none of them.
 async fn import_file(app: &App, name: &str, file: &Path, allow_duplicate: bool) -> Result<()> {
-    let keys = public::read(&files::read_argument(file)?);
-    let keys = keys.map_err(|refused| refused.in_file(file))?;
+    let keys = nube_tls::ssh_key::read(&files::read_argument(file)?);
+    let keys = keys.map_err(|refused| public::refusal(&refused, file))?;
     let client = app.client()?;
     client.allow_mutations(keys.len())?;
     let mut all = ListSshKeysResponse::default();

@@ -5,11 +5,7 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::principal::Member;
 use nube_present::text::{escape, minute, plural};
-use nube_proto::v1::{
-    AccessRole, CancelInvitationRequest, ConfirmPersonRequest, CreateProjectRequest,
-    CreateResetLinkRequest, Invitation, InviteRequest, ListInvitationsRequest,
-    ListPrincipalsRequest, ListPrincipalsResponse, Principal, SetRoleRequest,
-};
+use nube_proto::v1::{AccessRole, ConfirmPersonRequest, CreateProjectRequest, CreateResetLinkRequest, InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, ListPrincipalsResponse, RemoveUserRequest, ResetCodesRequest};
 
 use super::principal::args::KeyRole;
 use super::{App, whoami};
@@ -48,7 +44,7 @@ pub enum User {
     List,
     /// List the open invitations.
     Invitations,
-    /// Take a member's role in the project away, and cancel that address's invitation.
+    /// Remove a member from the project, with their access keys, or cancel an invitation.
     #[command(visible_alias = "rm")]
     Remove {
         /// E-mail address, name or id.
@@ -59,7 +55,12 @@ pub enum User {
         /// E-mail address, name or id.
         user: String,
     },
-    /// Let people log in again after a restore. Requires the cluster admin role.
+    /// Turn off a person's one-time codes. Requires the cluster admin role.
+ResetCodes {
+/// E-mail address, name or id.
+user: String,
+},
+/// Let people log in again after a restore. Requires the cluster admin role.
     Confirm {
         /// E-mail addresses, names or ids.
         #[arg(required_unless_present = "all")]
@@ -116,95 +117,46 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
     })
 }
 
-/// A person of the identity provider may have the same address, and is not managed here.
-fn find(all: &[Principal], typed: &str) -> Result<String> {
-    let email = nube_types::email::parse(typed).ok();
-    let found = all
-        .iter()
-        .filter(|it| it.id == typed || it.name == typed || Some(&it.email) == email.as_ref());
-    let absent = || {
-        Error::new(Exit::NotFound, format!("user `{typed}` not found"))
-            .hint("`cloudctl user list` shows the project's members")
-    };
-    found
-        .min_by_key(|it| &it.issuer)
-        .map(|it| it.id.clone())
-        .ok_or_else(absent)
-}
-
 pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
-    let mut list = client
-        .all("list users", ListPrincipalsRequest::default())
-        .await?;
-    let project = whoami::get(client).await?.project_id;
-    if matches!(verb, User::List | User::Remove { .. }) {
-        list.principals
-            .retain(|it| it.roles.iter().any(|it| it.project_id == project));
-    }
-    let (known, invitations) = (
-        &list.principals,
-        client.call("list invitations", ListInvitationsRequest {}),
-    );
-    match verb {
-        User::List => app.output.list(&list, &Member::all(known, &project)),
-        User::Invitations => invitations
-            .await
-            .and_then(|it| app.output.list(&it, &it.invitations)),
-        User::Remove { user } => {
-            let mut open = invitations.await?.invitations;
-            open.retain(|it| {
-                it.id == user
-                    || nube_types::email::parse(&user).is_ok_and(|email| email == it.email)
-            });
-            remove(client, project, find(known, &user), open).await?;
-            let text = format!("removed {user}; SSH keys stay until you revoke them");
-            let answer = serde_json::json!({ "removed": user });
-            app.output.value(&answer, |_| escape(&text))
-        }
-        User::Reset { user } => {
-            let request = CreateResetLinkRequest {
-                request_id: client.request_id(),
-                principal: find(known, &user)?,
-            };
-            let made = client.call("reset", request).await?;
-            app.output
-                .message(&made, |_| link(&made.url, made.expires_at_ms))
-        }
-        User::Confirm { users, all } => {
-            let waiting = known
-                .iter()
-                .filter(|it| all && it.asleep)
-                .map(|it| Ok(it.id.clone()));
-            let named = users.iter().map(|it| find(known, it));
-            confirm(app, client, named.chain(waiting).collect::<Result<_>>()?).await
-        }
-    }
+let request_id = client.request_id();
+match verb {
+User::List => list(app, client).await,
+User::Invitations => {
+let open = client.call("list invitations", ListInvitationsRequest {}).await?;
+app.output.list(&open, &open.invitations)
+}
+User::Remove { user } => {
+let request = RemoveUserRequest { request_id, user: user.clone() };
+let notes = client.call("remove user", request).await?.notes;
+let text = [&[format!("removed {user}")], &notes[..]].concat();
+let lines: Vec<String> = text.iter().map(|line| escape(line)).collect();
+let answer = serde_json::json!({ "removed": user, "notes": notes });
+app.output.value(&answer, |_| lines.join("\n"))
+}
+User::Reset { user } => {
+let request = CreateResetLinkRequest { request_id, principal: user };
+let made = client.call("reset", request).await?;
+app.output.message(&made, |_| link(&made.url, made.expires_at_ms))
+}
+User::ResetCodes { user } => {
+let request = ResetCodesRequest { request_id, principal: user };
+let person = client.call("reset codes", request).await?;
+app.output.line(&person, &format!("{} can log in with the password alone", person.email))
+}
+User::Confirm { all: true, .. } => {
+let known = client.all("list users", ListPrincipalsRequest::default()).await?;
+let waiting = known.principals.into_iter().filter(|principal| principal.asleep);
+confirm(app, client, waiting.map(|principal| principal.id).collect()).await
+}
+User::Confirm { users, .. } => confirm(app, client, users).await,
+}
 }
 
-async fn remove(
-    client: &Client,
-    project: String,
-    member: Result<String>,
-    open: Vec<Invitation>,
-) -> Result<()> {
-    client.allow_mutations(open.len() + usize::from(member.is_ok()))?;
-    if member.is_ok() || open.is_empty() {
-        let request = SetRoleRequest {
-            request_id: client.request_id(),
-            principal: member?,
-            project,
-            role: AccessRole::Unspecified.into(),
-        };
-        client.call("remove user", request).await?;
-    }
-    for it in open {
-        let request = CancelInvitationRequest {
-            request_id: client.request_id(),
-            invitation: it.id,
-        };
-        client.call("cancel invitation", request).await?;
-    }
-    Ok(())
+async fn list(app: &App, client: &Client) -> Result<()> {
+let mut list = client.all("list users", ListPrincipalsRequest::default()).await?;
+let project = whoami::get(client).await?.project_id;
+list.principals.retain(|principal| principal.roles.iter().any(|role| role.project_id == project));
+app.output.list(&list, &Member::all(&list.principals, &project))
 }
 
 async fn confirm(app: &App, client: &Client, ids: Vec<String>) -> Result<()> {

@@ -103,7 +103,7 @@ impl AccessKeyService for Notes {
             role: request.role,
             ..AccessKey::default()
         };
-        ok(CreateAccessKeyResponse {
+        ok(CreateAccessKeyResponse { warnings: Vec::new(),
             access_key: Some(access_key),
             token: TOKEN.into(),
         })
@@ -118,7 +118,7 @@ impl AccessKeyService for Notes {
         &self,
         _: Request<DeleteAccessKeyRequest>,
     ) -> Answer<DeleteAccessKeyResponse> {
-        ok(DeleteAccessKeyResponse {})
+        ok(DeleteAccessKeyResponse::default())
     }
     async fn rotate_access_key(
         &self,

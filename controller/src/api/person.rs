@@ -1,5 +1,8 @@
 //! The service for invitations and for an admin's help with a login.
 
+mod find;
+mod remove;
+
 use nube_proto::v1;
 use nube_proto::v1::person_service_server::PersonService;
 use nube_state::invitation::{self, Invitation, Invite};
@@ -118,13 +121,30 @@ impl PersonService for Service {
         Ok(Response::new(v1::CancelInvitationResponse {}))
     }
 
-    async fn create_reset_link(
+    async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> Reply<v1::RemoveUserResponse> {
+let (permit, change) = mutate::take(request)?;
+let notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
+let remove = |state: &State| remove::command(state, &permit, &change.user);
+mutate(&self.0, &change, &permit, remove).await?;
+Ok(Response::new(v1::RemoveUserResponse { notes }))
+}
+
+async fn reset_codes(&self, request: Request<v1::ResetCodesRequest>) -> Reply<v1::Principal> {
+let (permit, change) = mutate::take(request)?;
+let reset = |state: &State| {
+let id = find::password_user(state, &change.principal)?.id;
+Ok(Command::ChangePerson(id, ChangePerson::ResetCodes))
+};
+principal::made(&permit, &mutate(&self.0, &change, &permit, reset).await?)
+}
+
+async fn create_reset_link(
         &self,
         request: Request<v1::CreateResetLinkRequest>,
     ) -> Reply<v1::ResetLink> {
         let (permit, change) = mutate::take(request)?;
         let reset = |state: &State| {
-            let id = resolve::principal(state, &change.principal)?.id;
+            let id = find::password_user(state, &change.principal)?.id;
             self.check_console(state)?;
             Ok(Command::ChangePerson(
                 id,
@@ -154,7 +174,7 @@ impl PersonService for Service {
         let (permit, change) = mutate::take(request)?;
         let confirm = |state: &State| {
             Ok(Command::ChangePerson(
-                resolve::principal(state, &change.principal)?.id,
+                find::password_user(state, &change.principal)?.id,
                 ChangePerson::Confirm,
             ))
         };

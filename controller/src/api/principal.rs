@@ -1,6 +1,7 @@
 //! The service for principals and roles. Cluster admins manage all principals. Project admins see
 //! the principals of their project and manage the roles in it.
 
+use nube_types::ProjectId;
 use nube_proto::v1;
 use nube_proto::v1::principal_service_server::PrincipalService;
 use nube_state::command::{CreatePrincipal, SetRole};
@@ -35,6 +36,24 @@ fn visible(caller: &Caller, principal: &Principal) -> bool {
     caller.sees_all_projects()
         || caller.principal == Some(principal.id)
         || admin && principal.role_at(Some(caller.project)).is_some()
+}
+
+/// A project admin has to invite a person. The name of a project's AWS principal would show that
+/// the project exists.
+fn may_be_added_by_name(state: &State, principal: &Principal) -> bool {
+let is_for_aws = principal.kind == PrincipalKind::Service && principal.name.as_str().starts_with("aws-");
+state.people.get(&principal.id).is_none() && !is_for_aws
+}
+
+/// Only a cluster admin can leave a project without a user who administers it.
+pub(super) fn check_not_last_admin(state: &State, caller: &Caller, principal: &Principal, project: Option<ProjectId>, new_role: Option<AccessRole>) -> Result<(), Status> {
+let is_admin = |principal: &Principal| principal.kind == PrincipalKind::User && principal.role_at(project) == Some(AccessRole::Admin);
+let steps_down = is_admin(principal) && new_role != Some(AccessRole::Admin);
+if !steps_down || caller.is_cluster_admin() || state.principals.iter().any(|other| other.id != principal.id && is_admin(other)) {
+return Ok(());
+}
+let text = format!("`{}` is the project's last admin; make another member an admin first", principal.name);
+Err(status::precondition("LAST_ADMIN", text))
 }
 
 fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Principal> {
@@ -109,13 +128,14 @@ impl PrincipalService for Service {
                 "" => None,
                 text => Some(resolve::project_of(state, &permit, text)?.id),
             };
-            // A project admin can add any principal by its name, but has to invite a person.
             let principal = resolve::principal(state, &change.principal)?;
-            if state.people.get(&principal.id).is_some() && !visible(&permit, principal) {
-                return Err(status::not_found(Kind::Principal, &change.principal));
-            }
-            let principal = principal.id;
-            Ok(Command::SetRole(SetRole {
+let is_grant = role.is_some() && may_be_added_by_name(state, principal);
+if !is_grant && !visible(&permit, principal) {
+return Err(status::not_found(Kind::Principal, &change.principal));
+}
+check_not_last_admin(state, &permit, principal, project, role)?;
+let principal = principal.id;
+Ok(Command::SetRole(SetRole {
                 principal,
                 project,
                 role,

@@ -25,22 +25,26 @@ pub struct Service(pub SharedContext);
 
 const FIELD: &str = "public_key";
 
-/// Parses and validates one OpenSSH public key line.
+/// Parses and validates one public key, as an OpenSSH line or in any form that a file may have.
 pub fn parse(text: &str) -> Result<PublicKey, Status> {
     let invalid = |rule: String| status::invalid(FIELD, rule);
     if text.len() > SSH_PUBLIC_KEY_BYTES_MAX {
         return Err(invalid(format!("at most {SSH_PUBLIC_KEY_BYTES_MAX} bytes")));
     }
-    let line = text.trim_end_matches(['\n', '\r']);
-    if line.chars().any(char::is_control) {
-        return Err(invalid("one line without control characters".to_owned()));
-    }
-    if line.contains("PRIVATE KEY") {
-        return Err(invalid(
-            "this is a private key: keep it, and send the .pub file".to_owned(),
-        ));
-    }
-    let first = line.split(' ').next().unwrap_or_default();
+    if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
+return Err(invalid("this is a private key: keep it, and send the .pub file".to_owned()));
+}
+let line = text.trim();
+if line.contains('\n') {
+return match nube_tls::ssh_key::read(line.as_bytes()).as_deref() {
+Ok([converted]) => parse(converted),
+_ => Err(invalid("one key: as one line, or in RFC 4716 or PEM form".to_owned())),
+};
+}
+if line.chars().any(char::is_control) {
+return Err(invalid("one line without control characters".to_owned()));
+}
+let first = line.split(' ').next().unwrap_or_default();
     let known = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-"];
     if !known.iter().any(|prefix| first.starts_with(prefix)) {
         let rule = "starts with the algorithm, as `ssh-ed25519 AAAA…`; options are not allowed";
@@ -300,4 +304,22 @@ mod test {
         let error = parse(&line(&[b"ssh-rsa", &[1, 0, 1], &modulus])).expect_err("too short");
         assert!(error.message().contains("1024"), "{error}");
     }
+
+#[test]
+fn a_key_is_taken_as_putty_saves_it_and_as_mail_wraps_it() {
+let key = PublicKey::from(KeyData::Ed25519(::ssh_key::public::Ed25519PublicKey([7; 32])));
+let line = key.to_openssh().expect("a line");
+let (kind, data) = line.split_once(' ').expect("two words");
+let (head, tail) = data.split_at(40);
+for text in [
+format!("---- BEGIN SSH2 PUBLIC KEY ----\r\nComment: \"bo\"\r\n{head}\r\n{tail}\r\n---- END SSH2 PUBLIC KEY ----\r\n"),
+format!("{kind} {head}\n{tail} bo\n"),
+format!(" {kind}\r\n{head}\r\n{tail} bo"),
+] {
+let parsed = parse(&text).expect(&text);
+assert_eq!((parsed.key_data(), parsed.comment()), (key.key_data(), "bo"));
+}
+assert!(parse(&format!("{line}\ncommand=\"true\" {line}")).is_err());
+assert!(parse(&format!("{kind} {head}\n")).is_err());
+}
 }

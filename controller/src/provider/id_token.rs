@@ -82,16 +82,15 @@ pub fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Result<Valu
     }
 }
 
-/// The address that mail may be sent to; empty if the provider does not say whether it is verified.
-pub fn email(claims: &Value) -> Result<String, String> {
-    let (address, is_verified) = (claims["email"].as_str(), &claims["email_verified"]);
-    match address.filter(|_| !is_verified.is_null()) {
-        None => Ok(String::new()),
-        Some(address) if *is_verified == true || is_verified == "true" => {
-            nube_types::email::parse(address)
-        }
-        Some(_) => Err("the identity provider has not verified the e-mail address".to_owned()),
-    }
+/// The address that mail may be sent to; empty unless the provider says that it is verified. Okta
+/// says so only in the UserInfo answer, and authentik never does by default.
+pub fn email(token: &Value, user_info: &Value) -> String {
+let verified = |claims: &Value| {
+let flag = &claims["email_verified"];
+let address = claims["email"].as_str().filter(|_| *flag == true || flag == "true")?;
+nube_types::email::parse(address).ok()
+};
+verified(token).or_else(|| verified(user_info)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -155,10 +154,11 @@ mod test {
 
     #[test]
     fn an_address_counts_only_if_it_is_verified() {
-        let with =
-            |is_verified| email(&json!({"email": "A@b.example", "email_verified": is_verified}));
-        assert_eq!(with(json!(true)).as_deref(), Ok("a@b.example"));
-        assert_eq!(with(Value::Null).as_deref(), Ok(""));
-        assert!(with(json!(false)).is_err());
-    }
+        let with = |is_verified| json!({"email": "A@b.example", "email_verified": is_verified});
+assert_eq!(email(&with(json!(true)), &Value::Null), "a@b.example");
+assert_eq!(email(&with(Value::Null), &with(json!(true))), "a@b.example");
+assert_eq!(email(&with(Value::Null), &Value::Null), "");
+assert_eq!(email(&with(json!(false)), &with(json!(false))), "");
+assert_eq!(email(&with(Value::Null), &json!({"email_verified": true})), "");
+}
 }

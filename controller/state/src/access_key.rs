@@ -1,6 +1,8 @@
 //! Access keys, with which principals authenticate without a certificate. The secret is long and
 //! random, so only its SHA-256 is stored: the log, snapshots and backups hold no credential.
 
+use std::collections::BTreeSet;
+
 use minicbor::{Decode, Encode};
 use nube_types::limits::ACCESS_KEYS_PER_PRINCIPAL_MAX;
 use nube_types::{AccessKeyId, PrincipalId, ProjectId, TimestampMs};
@@ -42,6 +44,9 @@ pub struct AccessKey {
     /// keeps no access.
     #[n(8)]
     pub made_with: Option<AccessKeyId>,
+/// Who has seen the secret by rotating another principal's key. The key ends with that access.
+#[n(9)]
+pub rotated_by: Option<PrincipalId>,
 }
 
 impl Record for AccessKey {
@@ -74,7 +79,11 @@ impl crate::Resource for AccessKey {
 }
 
 impl AccessKey {
-    pub fn is_expired(&self, now: TimestampMs) -> bool {
+    pub fn is_known_to(&self, principal: PrincipalId) -> bool {
+self.principal == principal || self.rotated_by == Some(principal)
+}
+
+pub fn is_expired(&self, now: TimestampMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
 }
@@ -140,7 +149,7 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
         created_at: now,
         expires_at: end.into_iter().chain(latest).min(),
         revision: state.index,
-        made_with: command.made_with,
+        made_with: command.made_with,rotated_by: None,
     });
     Ok(Outcome::AccessKey(command.id))
 }
@@ -150,6 +159,7 @@ pub(crate) fn rotate(
     state: &mut State,
     old: AccessKeyId,
     new: CreateAccessKey,
+rotated_by: Option<PrincipalId>,
 ) -> Result<Outcome, Refusal> {
     let end = resource::get::<AccessKey>(state, &old)?.expires_at;
     if end.is_some_and(|end| end <= state.time) {
@@ -162,11 +172,13 @@ pub(crate) fn rotate(
     let ttl_ms = end.map(|end| end.since_ms(state.time));
     state.atomically(|state| {
         delete(state, old)?;
-        create(state, &CreateAccessKey { ttl_ms, ..new })
+        let created = create(state, &CreateAccessKey { ttl_ms, ..new })?;
+state.access_keys.update(&new.id, |key| key.rotated_by = rotated_by);
+Ok(created)
     })
 }
 
-pub(crate) fn note_rotate(state: &State, old: AccessKeyId, new: CreateAccessKey) -> Note {
+pub(crate) fn note_rotate(state: &State, old: AccessKeyId, new: CreateAccessKey, _: Option<PrincipalId>) -> Note {
     note("access_key.rotate", state, old).detail(format!("replaced by {}", new.id))
 }
 
@@ -186,26 +198,35 @@ pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refu
     Ok(Outcome::Done)
 }
 
-/// Deletes keys and, transitively, all keys that were created with them.
-fn end(state: &mut State, mut ending: Vec<AccessKeyId>) {
-    while let Some(id) = ending.pop() {
-        state.access_keys.remove(&id);
-        state.ended_sessions.remove(&id);
-        let made_with_it = |key: &&AccessKey| key.made_with == Some(id);
-        let more = state.access_keys.iter().filter(made_with_it);
-        ending.extend(more.map(|key| key.id));
-    }
+/// These keys and, transitively, all keys that were created with them.
+pub fn with_dependents(state: &State, mut pending: Vec<AccessKeyId>) -> BTreeSet<AccessKeyId> {
+let mut found = BTreeSet::new();
+while let Some(id) = pending.pop() {
+if found.insert(id) {
+let dependents = state.access_keys.iter().filter(|key| key.made_with == Some(id));
+pending.extend(dependents.map(|key| key.id));
+}
+}
+found
 }
 
+fn end(state: &mut State, ending: Vec<AccessKeyId>) {
+for id in with_dependents(state, ending) {
+state.access_keys.remove(&id);
+state.ended_sessions.remove(&id);
+}
+}
+
+/// Ends every key whose secret the principal knows.
 pub(crate) fn forget_principal(state: &mut State, principal: PrincipalId) {
-    forget(state, |key| key.principal == principal);
+forget(state, |key| key.is_known_to(principal));
 }
 
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     forget(state, |key| key.project == Some(project));
 }
 
-fn forget(state: &mut State, of: impl Fn(&AccessKey) -> bool) {
+pub(crate) fn forget(state: &mut State, of: impl Fn(&AccessKey) -> bool) {
     let keys = state.access_keys.iter().filter(|key| of(key));
     let ids = keys.map(|key| key.id).collect();
     end(state, ids);

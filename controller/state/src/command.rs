@@ -437,7 +437,7 @@ commands! {
         => account::suspend, After account::note_suspend;
     146 since 2 SetCharge { 0 project: ProjectId, 1 description: String, 2 amount: Nanos }
         => account::charge::set, After account::charge::note;
-    147 since 2 RotateAccessKey { 0 old: AccessKeyId, 1 new: CreateAccessKey }
+    147 since 2 RotateAccessKey { 0 old: AccessKeyId, 1 new: CreateAccessKey, 2 by: Option<PrincipalId> }
         => access_key::rotate, Before access_key::note_rotate;
     148 since 2 StartTask(c: StartTask) => task::start, After task::note;
     149 since 2 ReportTask { 0 id: OperationId, 1 report: task::Report } => task::report;

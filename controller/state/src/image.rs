@@ -420,8 +420,24 @@ fn remove(state: &mut State, id: ImageId) {
             ..image
         };
         kept::index_image(state, &image, true);
+        tell_users(state, &image);
         state.images.put(image);
     }
+}
+
+/// The other projects that use a deleted image pay for it from now on.
+fn tell_users(state: &mut State, image: &Image) {
+if crate::version::of(state) < crate::version::V3 {
+return;
+}
+let users = state.derived.files.users(image.id);
+let others: Vec<_> = users.filter(|user| *user != image.spec.project).collect();
+for project in others {
+let note = Note::new("image.withdrawn", Kind::Image, image.id, image.name());
+let detail = "its owner has deleted it; this project pays for it while it uses it";
+state.notes.push(note.of(project).detail(detail));
+crate::mail::notify(state, project, crate::mail::Topic::ImageWithdrawn(image.name().clone()));
+}
 }
 
 fn take(state: &mut State, id: ImageId) -> Option<Image> {

@@ -92,7 +92,8 @@ pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'
         .filter(move |size| size.for_containers == for_containers && !is_retired(state, &size.name))
 }
 
-/// The smallest type of the right kind that meets the image's minimums and hints.
+/// The smallest type of the right kind that meets the image's minimums and hints. Among types of
+/// one size it is the cheapest, and then one without limits.
 pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceType> {
     let hints = image.spec.hints.unwrap_or_default();
     let order = |size: &&InstanceType| {
@@ -101,7 +102,9 @@ pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceTy
         let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
         let grows = size.disk < image.disk_min();
         // If none fits, the largest is chosen, so that the error shows its sizes.
-        (lacks, short, grows, size.memory, size.disk, size.vcpus)
+        let price = state.prices.price_at(&size.name, state.time).map(|(_, price)| price);
+let is_limited = size.disk_limits.is_some() || size.bandwidth_mbit.is_some();
+(lacks, short, grows, size.memory, size.disk, size.vcpus, price, is_limited)
     };
     for_image(state, image).min_by_key(order)
 }
@@ -131,6 +134,23 @@ pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Re
         field: "instance_type".to_owned(),
         rule,
     })
+}
+
+fn asleep_resource(size: &InstanceType) -> String {
+format!("{}{}", nube_types::sleep::RESOURCE_PREFIX, size.name)
+}
+
+/// What a new container type costs while it sleeps: as much per MiB as the dearest existing one.
+fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
+if !new.for_containers || crate::version::of(state) < crate::version::V3 {
+return None;
+}
+let scaled = |size: &InstanceType| {
+let (_, price) = state.prices.price_at(&asleep_resource(size), state.time)?;
+price.saturating_mul(new.memory.0).checked_div(size.memory.0)
+};
+let containers = state.instance_types.iter().filter(|size| size.for_containers);
+containers.filter_map(scaled).max()
 }
 
 /// `price` is in nano-units per hour.
@@ -191,9 +211,15 @@ pub(crate) fn create(
         if size.bandwidth_mbit.is_some() {
             crate::uplink::check_agents(state)?;
         }
-        price::add_resource(state, &size.name, price)?;
-        state.instance_types.put(size);
-        return Ok(Outcome::Done);
+        let asleep = asleep_price(state, &size).map(|asleep| asleep.min(price));
+return state.atomically(|state| {
+price::add_resource(state, &size.name, price)?;
+if let Some(asleep) = asleep {
+price::add_resource(state, &asleep_resource(&size), asleep)?;
+}
+state.instance_types.put(size);
+Ok(Outcome::Done)
+});
     };
     Err(Refusal::invalid(field, rule))
 }

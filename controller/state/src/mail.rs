@@ -79,6 +79,11 @@ pub enum Topic {
     /// With its recipient.
     #[n(7)]
     Test(#[n(0)] String),
+    #[n(8)]
+    CodesReset(#[n(0)] PrincipalId),
+    /// Another project has deleted this image, which the project still uses and now pays for.
+    #[n(9)]
+    ImageWithdrawn(#[n(0)] Name),
 }
 
 /// A limit is about to stop a project's instances.
@@ -167,7 +172,7 @@ pub fn due(state: &State) -> Vec<&Mail> {
         due.retain(|it| {
             matches!(
                 it.topic,
-                Topic::Invitation(_) | Topic::Reset(_) | Topic::Test(_)
+                Topic::Invitation(_) | Topic::Reset(_) | Topic::CodesReset(_) | Topic::Test(_)
             )
         });
     }

@@ -97,12 +97,17 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     let imminent = imminent.filter(|from| (next_second.0..next_second.0 + 5_000).contains(from));
     let soonest = imminent.map_or(next_second, |from| TimestampMs(from + 1000));
     let from = command.effective_from.unwrap_or(soonest);
-    // A price book that was written for an earlier release does not name it.
+    // A price book that was written for an earlier release does not name these.
     let mut entries = command.entries.clone();
-    if let Some(price) = last.and_then(|it| it.entries.get(EXPOSED_PORT)) {
-        entries.entry(EXPOSED_PORT.to_owned()).or_insert(*price);
-    }
-    let is_same = |last: &PriceVersion| {
+    let is_carried_over = |name: &str| {
+name == EXPOSED_PORT || name.starts_with(RESOURCE_PREFIX) && crate::version::of(state) >= crate::version::V3
+};
+for (name, price) in last.iter().flat_map(|last| &last.entries) {
+if is_carried_over(name) {
+entries.entry(name.clone()).or_insert(*price);
+}
+}
+let is_same = |last: &PriceVersion| {
         (last.minimum_seconds, &last.entries, &last.rules)
             == (command.minimum_seconds, &entries, &command.rules)
     };

@@ -407,9 +407,10 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         network::forget(state, id, network);
     }
     crate::gateway::forget_project(state, id);
-    crate::principal::forget_project(state, id);
+    let admins = crate::principal::admin_addresses(state, Some(id));
+crate::principal::forget_project(state, id);
     crate::access_key::forget_project(state, id);
-    crate::account::forget_project(state, &project);
+    crate::account::forget_project(state, &project, admins);
     crate::webhook::forget_project(state, id);
     crate::invitation::forget_project(state, id);
     crate::ledger::keep_description(state, nube_billing::Subject::Kept(id));

@@ -3,7 +3,8 @@
 //!
 //! Reading order: `identity` (certificate and key), `lifetime` (when to renew them), `dial` (client
 //! connections), `pin` (the first connection of a joining host), `request` (a new key),
-//! `shared_key` (connections between hosts).
+//! `shared_key` (connections between hosts). `ssh_key` reads users' public keys, some of whose forms
+//! are those of certificates.
 
 pub mod dial;
 pub mod identity;
@@ -11,6 +12,7 @@ pub mod lifetime;
 pub mod pin;
 pub mod request;
 pub mod shared_key;
+pub mod ssh_key;
 
 use std::path::PathBuf;
 use std::sync::Arc;

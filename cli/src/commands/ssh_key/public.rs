@@ -1,177 +1,42 @@
-//! Parses public key files: OpenSSH lines, RFC 4716 and PEM, with several keys per file.
-//!
-//! The result is re-encoded from the parsed key, and errors never quote the file, so naming a
-//! secret file by mistake cannot leak any of it.
+//! Explains why a file holds no usable public key. The text never quotes the file.
 
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use nube_client::error::Error;
-use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_KEYS_PER_INSTANCE_MAX};
+use nube_tls::ssh_key::Refused;
+use nube_types::limits::SSH_KEYS_PER_INSTANCE_MAX;
 use nube_types::text;
-use ssh_key::public::{EcdsaPublicKey, Ed25519PublicKey, KeyData, RsaPublicKey};
-use ssh_key::{Mpint, PublicKey};
-use x509_parser::oid_registry as oid;
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-use x509_parser::public_key::RSAPublicKey;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refused {
-    Private,
-    NotText,
-    Empty,
-    TooMany,
-    /// This and the next variant hold the line number.
-    Options(usize),
-    Unreadable(usize),
-}
-
-impl Refused {
-    pub fn in_file(&self, file: &Path) -> Error {
+pub fn refusal(refused: &Refused, file: &Path) -> Error {
         let name = file.display();
         let forms =
             "name a .pub file, as `ssh-ed25519 AAAA…`, or a public key in RFC 4716 or PEM form";
-        let (text, hint) = match self {
-            Self::Private if file.extension().is_some_and(|ending| ending == "ppk") => (
+        let (text, hint) = match refused {
+            Refused::Private if file.extension().is_some_and(|ending| ending == "ppk") => (
                 " is a private key".to_owned(),
                 format!("`puttygen -L {name}` prints its public key"),
             ),
-            Self::Private => (
+            Refused::Private => (
                 " is a private key".to_owned(),
                 format!(
                     "its public key usually is `{name}.pub`; `ssh-keygen -y -f {name}` prints it"
                 ),
             ),
-            Self::NotText => (format!(" is {}", text::NotText), forms.to_owned()),
-            Self::Empty => (" holds no key".to_owned(), forms.to_owned()),
-            Self::TooMany => (
+            Refused::NotText => (format!(" is {}", text::NotText), forms.to_owned()),
+            Refused::Empty => (" holds no key".to_owned(), forms.to_owned()),
+            Refused::TooMany => (
                 format!(" holds more than {SSH_KEYS_PER_INSTANCE_MAX} keys"),
                 "split the file".to_owned(),
             ),
             // Dropping `from=` or `command=` would give the key more access.
-            Self::Options(line) => (
+            Refused::Options(line) => (
                 format!(", line {line}: options are not allowed before the key"),
                 "remove what precedes the key's type".to_owned(),
             ),
-            Self::Unreadable(line) => (
+            Refused::Unreadable(line) => (
                 format!(", line {line}: not a whole ed25519, ecdsa or rsa public key"),
                 forms.to_owned(),
             ),
         };
         Error::failed(format!("`{name}`{text}; nothing was sent")).hint(hint)
     }
-}
-
-/// The distinct keys of a file, as OpenSSH lines.
-pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
-    let text = text::decode(bytes).map_err(|_| Refused::NotText)?;
-    if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
-        return Err(Refused::Private);
-    }
-    let (mut lines, mut keys) = (text::content_lines(&text), Vec::<PublicKey>::new());
-    let mut encoded = Vec::new();
-    while let Some((number, line)) = lines.next() {
-        let unreadable = Refused::Unreadable(number);
-        let key = match line.trim_matches(['-', ' ']).strip_prefix("BEGIN ") {
-            Some(kind) => {
-                let body = lines.by_ref().map(|(_, line)| line);
-                block(kind, body.take_while(|line| !line.starts_with("----")))
-            }
-            None => openssh(line),
-        };
-        let key = key.ok_or_else(|| {
-            let is_key = |word: &str| word.starts_with("AAAA") && from_wire(word).is_some();
-            match line.split_whitespace().skip(2).any(is_key) {
-                true => Refused::Options(number),
-                false => unreadable.clone(),
-            }
-        })?;
-        if keys.iter().all(|known| known.key_data() != key.key_data()) {
-            encoded.push(key.to_openssh().map_err(|_| unreadable)?);
-            keys.push(key);
-        }
-        if keys.len() > SSH_KEYS_PER_INSTANCE_MAX {
-            return Err(Refused::TooMany);
-        }
-    }
-    match encoded.is_empty() {
-        true => Err(Refused::Empty),
-        false => Ok(encoded),
-    }
-}
-
-/// `TYPE BASE64 COMMENT`, separated by any white space.
-fn openssh(line: &str) -> Option<PublicKey> {
-    let (kind, rest) = line.split_once(char::is_whitespace)?;
-    let rest = rest.trim_start();
-    let (data, comment) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-    let key = from_wire(data).filter(|key| key.algorithm().as_str() == kind)?;
-    Some(with_comment(key, comment))
-}
-
-fn from_wire(base64: &str) -> Option<KeyData> {
-    let key = PublicKey::from_bytes(&BASE64.decode(base64).ok()?).ok()?;
-    // The library keeps the bytes of an unknown algorithm without parsing them.
-    Some(key.key_data().clone()).filter(|key| !key.is_other())
-}
-
-fn block<'a>(kind: &str, mut lines: impl Iterator<Item = &'a str>) -> Option<PublicKey> {
-    let (mut base64, mut comment) = (String::new(), String::new());
-    while let Some(line) = lines.next() {
-        let Some((header, value)) = line.split_once(':') else {
-            base64.push_str(line);
-            continue;
-        };
-        let mut value = value.to_owned();
-        while value.ends_with('\\') {
-            value.pop();
-            value.push_str(lines.next()?);
-        }
-        if header.eq_ignore_ascii_case("comment") {
-            comment = value;
-        }
-    }
-    let key = match kind {
-        "SSH2 PUBLIC KEY" => from_wire(&base64)?,
-        "RSA PUBLIC KEY" => pkcs1(&BASE64.decode(base64).ok()?)?,
-        "PUBLIC KEY" => spki(&BASE64.decode(base64).ok()?)?,
-        _ => return None,
-    };
-    Some(with_comment(key, comment.trim().trim_matches('"')))
-}
-
-fn pkcs1(der: &[u8]) -> Option<KeyData> {
-    let (_, key) = RSAPublicKey::from_der(der).ok()?;
-    // A private key under a public label starts with its version, 0, and then the modulus.
-    (key.modulus.len() > key.exponent.len()).then_some(KeyData::Rsa(RsaPublicKey {
-        e: Mpint::from_positive_bytes(key.exponent).ok()?,
-        n: Mpint::from_positive_bytes(key.modulus).ok()?,
-    }))
-}
-
-fn spki(der: &[u8]) -> Option<KeyData> {
-    let (_, info) = SubjectPublicKeyInfo::from_der(der).ok()?;
-    let (algorithm, data) = (&info.algorithm.algorithm, &*info.subject_public_key.data);
-    if *algorithm == oid::OID_PKCS1_RSAENCRYPTION {
-        return pkcs1(data);
-    }
-    if *algorithm == oid::OID_SIG_ED25519 {
-        return Ed25519PublicKey::try_from(data).ok().map(KeyData::Ed25519);
-    }
-    // The library identifies curves by key length, which other curves share.
-    let curve = info.algorithm.parameters.as_ref()?.as_oid().ok()?;
-    let curves = [
-        oid::OID_EC_P256,
-        oid::OID_NIST_EC_P384,
-        oid::OID_NIST_EC_P521,
-    ];
-    let key = EcdsaPublicKey::from_sec1_bytes(data).ok()?;
-    curves.contains(&curve).then_some(KeyData::Ecdsa(key))
-}
-
-fn with_comment(key: KeyData, comment: &str) -> PublicKey {
-    let comment = comment.trim().replace(char::is_control, " ");
-    let end = comment.floor_char_boundary(SSH_KEY_COMMENT_BYTES_MAX);
-    PublicKey::new(key, &comment[..end])
-}

@@ -4,7 +4,7 @@ use nube_client::error::{Error, Exit, Result};
 use nube_present::expiry::parse_ttl;
 use nube_present::text::role;
 use nube_present::view::View;
-use nube_proto::v1::{
+use nube_proto::v1::{CreateAccessKeyResponse, 
     AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
     RotateAccessKeyRequest,
 };
@@ -86,9 +86,11 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
         .with(key.details())
 }
 
-fn show_new(key: &AccessKey, token: &str) -> Done {
-    let page = Page::new("New access key").parent("Access keys", PATH);
-    Done::show(page.card(secret(key, token)))
+fn show_new(made: CreateAccessKeyResponse) -> Done {
+let page = Page::new("New access key").parent("Access keys", PATH);
+let card = secret(&made.access_key.unwrap_or_default(), &made.token);
+let add_warning = |card: Card, warning| card.note(Tone::Warning, warning);
+Done::show(page.card(made.warnings.into_iter().fold(card, add_warning)))
 }
 
 pub fn role_field(with_operator: bool) -> Field {
@@ -148,7 +150,7 @@ async fn create(visit: Visit) -> Result<Done> {
         ttl_seconds: lifetime_seconds(&visit)?,
     };
     let made = visit.client.call("create access key", request).await?;
-    Ok(show_new(&made.access_key.unwrap_or_default(), &made.token))
+    Ok(show_new(made))
 }
 
 async fn get(visit: &Visit) -> Result<AccessKey> {
@@ -203,5 +205,5 @@ async fn rotate(visit: Visit) -> Result<Done> {
         access_key: visit.parameter("id"),
     };
     let made = visit.client.call("rotate access key", request).await?;
-    Ok(show_new(&made.access_key.unwrap_or_default(), &made.token))
+    Ok(show_new(made))
 }

@@ -1,5 +1,6 @@
 //! The recipients and the wording of each kind of mail.
 
+use nube_state::principal;
 use nube_billing::invoice::InvoiceNumber;
 use nube_present::budget::roughly;
 use nube_present::invoice as document;
@@ -71,7 +72,9 @@ pub async fn write(
             format!("A backup of {disk} in {name} has failed: {why}\n\nEarlier backups are kept."),
             "/volumes/schedules",
         )),
-        Topic::Test(to) => Some(letter(
+        Topic::CodesReset(id) => writer.codes_reset(*id),
+Topic::ImageWithdrawn(image) => Some(writer.image_withdrawn(image)),
+Topic::Test(to) => Some(letter(
             to,
             format!("Test message from {}", site.title()),
             "The mail server works.".to_owned(),
@@ -101,20 +104,15 @@ impl Writer<'_> {
         format!("{} {}", amount(nanos.0), self.state.prices.currency)
     }
 
-    fn admins(&self) -> Vec<String> {
-        let admins = self
-            .state
-            .principals
-            .iter()
-            .filter(|it| it.role_at(self.project) == Some(AccessRole::Admin));
-        let people = admins.filter_map(|it| self.state.people.get(&it.id));
-        let current = people.filter(|it| {
-            !it.email.is_empty() && !person::is_removed_by_provider(self.state, it.id)
-        });
-        current.map(|it| it.email.clone()).collect()
-    }
+    /// A deleted project has the admins that it had last.
+fn admins(&self) -> Vec<String> {
+let account = self.project.and_then(|project| self.state.accounts.get(&project));
+let mut admins = principal::admin_addresses(self.state, self.project);
+admins.extend(account.iter().flat_map(|account| account.last_admins.clone()));
+admins
+}
 
-    fn billing_address(&self) -> Option<String> {
+fn billing_address(&self) -> Option<String> {
         nube_types::email::parse(&account::of(self.state, self.project?).buyer?.email).ok()
     }
 
@@ -164,7 +162,7 @@ impl Writer<'_> {
         let person = self.state.people.get(&id)?;
         let reset = person.open_reset(self.state)?;
         let body = format!(
-            "Open this link to choose a new password:\n\n{}\n\nIt works once, until {}. If you did not \
+            "Open this link to choose a new password:\n\n{}\n\nIt works once, until {}, and ends your logins and access keys. If you did not \
              ask for it, ignore this message; your password stays as it is.",
             self.context.link(self.state, Token::Reset(id, reset.id)),
             minute(reset.expires_at.0)
@@ -176,7 +174,28 @@ impl Writer<'_> {
         ))
     }
 
-    fn limit(&self, notice: &Notice) -> Letter {
+    fn codes_reset(&self, id: PrincipalId) -> Option<Letter> {
+let site = site::of(self.state).title();
+        let body = format!(
+            "An administrator of {site} has turned off your one-time codes, and ended your logins. \
+             Log in with your password, and turn the codes on again.\n\n\
+             If you did not ask for this, change your password and tell the administrator."
+        );
+let subject = format!("Your one-time codes for {site} were turned off");
+Some(letter(&self.state.people.get(&id)?.email, subject, body))
+}
+
+fn image_withdrawn(&self, image: &nube_types::Name) -> Letter {
+let name = &self.name;
+        let body = format!(
+            "The owner of the image {image} has deleted it. Servers, volumes or backups of {name} \
+             still need it, so its storage is now on the bill of {name}. That ends when you \
+             delete or rebuild them:"
+        );
+self.notice(format!("{name} now pays for the image {image}"), body, "/bill")
+}
+
+fn limit(&self, notice: &Notice) -> Letter {
         let name = &self.name;
         let Notice::Threshold {
             month,

@@ -56,6 +56,9 @@ pub enum ChangePerson {
         #[n(1)]
         refresh_sealed: Option<ByteVec>,
     },
+    /// A cluster admin turns off the one-time codes of a person who has lost them.
+    #[n(8)]
+    ResetCodes,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -83,7 +86,7 @@ pub(crate) fn change(
     match change {
         ChangePerson::LogOut(login) => person.logins.retain(|it| it.id != login),
         ChangePerson::Credentials(new) => replace_credentials(state, &mut person, new)?,
-        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) if person.identity.is_some() => {
+        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) | ChangePerson::ResetCodes if person.identity.is_some() => {
             let why = "logs in through the identity provider, and has no password here";
             return Err(Refusal::blocked(Kind::Principal, id, why));
         }
@@ -98,7 +101,8 @@ pub(crate) fn change(
                 sent_at: TimestampMs(0),
             });
         }
-        ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
+        ChangePerson::ResetCodes => reset_codes(state, &mut person),
+ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
         ChangePerson::Confirm => {}
         ChangePerson::ApproveTerminal { login, code } => approve(state, &person, login, code)?,
         ChangePerson::Rotated {
@@ -150,6 +154,14 @@ fn replace_credentials(
     person.password_sealed = new.password_sealed.or(person.password_sealed.take());
     (person.logins, person.reset, person.revision) = (vec![login], None, state.index);
     Ok(())
+}
+
+/// The logins end too, because one of them may be on the lost device.
+fn reset_codes(state: &mut State, person: &mut Person) {
+if person.totp.take().is_some() {
+person.logins.clear();
+mail::queue(state, None, Topic::CodesReset(person.id));
+}
 }
 
 fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
@@ -211,7 +223,7 @@ fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<
 pub(crate) fn note(state: &State, id: PrincipalId, change: ChangePerson) -> Option<Note> {
     let action = match change {
         ChangePerson::Credentials(_) => "principal.credentials",
-        ChangePerson::PrintReset(_) => "principal.reset",
+        ChangePerson::PrintReset(_) => "principal.reset",ChangePerson::ResetCodes => "principal.reset_codes",
         ChangePerson::Confirm => "principal.confirm",
         _ => return None,
     };

@@ -9,6 +9,7 @@ mod catalog;
 mod clock;
 mod collection;
 mod credit_notes;
+mod fairness;
 mod files;
 #[path = "settings/groups.rs"]
 mod groups;

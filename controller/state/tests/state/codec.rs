@@ -230,7 +230,7 @@ fn about_networks() -> Vec<Command> {
             cluster_id: [7; 16],
             project: PROJECT,
             network: fixture::NETWORK,
-            network_prices: true,
+            network_prices: true, defaults_of_0_4: false,
         }),
         Command::RegisterNode(facts),
         in_network(),

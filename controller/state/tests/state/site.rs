@@ -1,5 +1,7 @@
 //! Invitations, logins, key rotation and tasks.
 
+mod leaving;
+
 use nube_state::mail::ChangeMail;
 use nube_state::operation::Status;
 use nube_state::operation::task::{Report, TaskStep};

@@ -30,13 +30,15 @@ pub fn lacking_by_default(text: &str) -> String {
     text.chars().filter(is_lacking).collect()
 }
 
-/// Splits a text by the font that draws it: the chosen one, or else the first other that can.
+/// Splits a text by the font that draws it: the chosen one, or else the first other that can. A
+/// character that no font has is replaced, because an issued invoice must always be printable.
 pub(super) fn runs(fonts: &[Font<'_>], chosen: usize, text: &str) -> Vec<(usize, String)> {
     let mut runs: Vec<(usize, String)> = Vec::new();
     for c in text.chars() {
-        let mut order = [chosen].into_iter().chain(0..fonts.len());
-        let font = order.find(|it| fonts[*it].has(c)).unwrap_or(chosen);
-        match runs.last_mut().filter(|run| run.0 == font) {
+        let font_of = |c| [chosen].into_iter().chain(0..fonts.len()).find(|font| fonts[*font].has(c));
+let drawn = [c, char::REPLACEMENT_CHARACTER, '?'].into_iter().find_map(|c| Some((font_of(c)?, c)));
+let (font, c) = drawn.unwrap_or((chosen, c));
+match runs.last_mut().filter(|run| run.0 == font) {
             Some(run) => run.1.push(c),
             None => runs.push((font, c.into())),
         }
@@ -180,4 +182,17 @@ impl<'a> Font<'a> {
         let units: f32 = units.into();
         units * 1000.0 / f32::from(self.face.units_per_em())
     }
+}
+
+#[cfg(test)]
+mod test {
+use super::*;
+
+#[test]
+fn a_character_without_a_font_is_replaced() {
+let mut fonts = [Font::new(dejavu::sans::regular()).expect("a font")];
+let runs = runs(&fonts, 0, "Café 🚀 GmbH");
+assert_eq!(runs, [(0, "Café \u{fffd} GmbH".to_owned())]);
+assert!(fonts[0].encode(&runs[0].1).is_ok());
+}
 }

@@ -73,6 +73,7 @@ OperationService: MoveInstance m
 PeerService: FetchFile C, GetVersion C, InstallSnapshot C, KeepFile C, Messages C, Propose C
 PeerService: Forward C, ReadClock C
 PersonService: CancelInvitation p, ConfirmPerson a, CreateResetLink a, Invite p, ListInvitations p
+PersonService: RemoveUser p, ResetCodes a
 PrefixListService: CreatePrefixList m, DeletePrefixList m, ListPrefixLists v, UpdatePrefixList m
 PriceService: ApplyPrices a, CancelPrices a, GetPrices v, PreviewPrices a
 PrincipalService: CreatePrincipal a, DeletePrincipal a, GetPrincipal s, ListPrincipals s, SetRole p

@@ -45,7 +45,7 @@ pub fn draw(
                 ttl_ms: None,
                 made_with: None,
             };
-            Command::RotateAccessKey(old.id, new)
+            Command::RotateAccessKey(old.id, new, None)
         }
         _ => return None,
     })

@@ -99,7 +99,7 @@ impl Year {
             cluster_id: CLUSTER_ID,
             project: ProjectId(1),
             network: NetworkId(2),
-            network_prices: true,
+            network_prices: true, defaults_of_0_4: false,
         };
         let version = version::MAX;
         let seller = Seller {

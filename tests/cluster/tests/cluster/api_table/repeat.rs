@@ -80,6 +80,8 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"principal": "$person"}"#,
     ),
     ("PersonService/ConfirmPerson", r#"{"principal": "$person"}"#),
+("PersonService/ResetCodes", r#"{"principal": "$person"}"#),
+("PersonService/RemoveUser", r#"{"user": "$person"}"#),
     (
         "ClusterService/CreateJoinToken",
         r#"{"role": "JOIN_ROLE_CONTROLLER", "name": "newcomer"}"#,

@@ -7,11 +7,10 @@ use nube_proto::v1::{self, AccessRole};
 
 use super::{NEW_PASSWORD, PASSWORD, Site, refused, request_id, token_of};
 
-/// An invitation to `shop`.
-async fn printed(site: &Site, admin: &Api, email: &str) -> Result<String> {
+pub async fn printed(site: &Site, admin: &Api, project: &str, email: &str) -> Result<String> {
     let request = admin
         .clone()
-        .in_project("shop")
+        .in_project(project)
         .request(v1::InviteRequest {
             request_id: request_id(),
             email: email.into(),
@@ -29,7 +28,7 @@ pub async fn a_printed_link_takes_nobodys_address(site: &Site) -> Result<()> {
     let (known, unknown) = ("gus@example.com", "hal@example.com");
     site.join(known, "blog", AccessRole::Member).await?;
     for email in [known, unknown] {
-        let token = printed(site, &admin, email).await?;
+        let token = printed(site, &admin, "shop", email).await?;
         let shown = site
             .logins()
             .get_link(v1::GetLinkRequest {
@@ -63,7 +62,7 @@ async fn the_existing_password_joins_its_account(site: &Site, admin: &Api) -> Re
     let email = "ida@example.com";
     let owner = site.join(email, "blog", AccessRole::Member).await?;
     let joined = site
-        .accept(&printed(site, admin, email).await?, PASSWORD, "")
+        .accept(&printed(site, admin, "shop", email).await?, PASSWORD, "")
         .await?;
     assert_eq!(site.id_of(&joined).await?, site.id_of(&owner).await?);
     site.read(&owner, "shop").await
