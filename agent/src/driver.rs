@@ -326,9 +326,9 @@ pub trait Driver: Send + Sync + 'static {
     }
 
     /// Adds bytes that have bypassed the packet rules to the instance's internet traffic.
-fn count_traffic(&self, _instance: InstanceId, _bytes_out: u64, _bytes_in: u64) {}
+    fn count_traffic(&self, _instance: InstanceId, _bytes_out: u64, _bytes_in: u64) {}
 
-/// The guests that are paused because the host's disk is full.
+    /// The guests that are paused because the host's disk is full.
     fn paused(&self) -> watch::Receiver<BTreeSet<InstanceId>> {
         watch::channel(BTreeSet::new()).1
     }

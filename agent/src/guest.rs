@@ -70,9 +70,9 @@ pub struct GuestSpec {
     /// Operations and MiB per second of a VM's own disk, where 0 is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_limits: Option<(u32, u32)>,
-/// The processor has neither VT-x nor AMD-V.
-#[serde(default, skip_serializing_if = "std::ops::Not::not")]
-pub without_nesting: bool,
+    /// The processor has neither VT-x nor AMD-V.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_nesting: bool,
     /// `None` if the VM has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media: Option<Box<Media>>,

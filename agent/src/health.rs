@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::driver::starts::Starts;
 use crate::host::accelerator::{Accelerator, Probe};
 use crate::host::changes::Changes;
+use crate::host::conntrack_table;
 use crate::runtime::qemu::cpu::Prober;
 
 /// Between two checks when nothing has happened; iptables-legacy sends no events.
@@ -104,7 +105,11 @@ impl Health {
         let (mut changes, mut starts) = (Changes::here(), self.starts.subscribe());
         let mut of_host = self.check_host().await;
         loop {
-            let found = of_host.iter().cloned().chain(check::forwarding().await);
+            let found = of_host
+                .iter()
+                .cloned()
+                .chain(check::forwarding().await)
+                .chain(conntrack_table::problem());
             let problems: Vec<HostProblem> = found
                 .map(Into::into)
                 .chain(self.starts.problems())

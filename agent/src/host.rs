@@ -7,6 +7,7 @@ pub mod cgroup;
 pub mod changes;
 pub mod clock;
 pub mod conntrack;
+pub mod conntrack_table;
 pub mod copy;
 pub mod direct_io;
 pub mod fingerprint;

@@ -12,6 +12,7 @@ pub mod desired;
 pub mod edge;
 pub mod elastic;
 pub mod firewall;
+pub mod flows;
 pub mod guests;
 pub mod health;
 pub mod hosts;

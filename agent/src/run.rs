@@ -420,7 +420,7 @@ fn drivers(config: &Config, driver: &str) -> Vec<String> {
     }
     drivers.push(nube_proto::host::LOCAL_VOLUMES.to_owned());
     drivers.push(hardware::DRIVER.to_owned());
-drivers.push(hardware::DRIVER_3.to_owned());
+    drivers.push(hardware::DRIVER_3.to_owned());
     if config.emulated_devices {
         drivers.push(hardware::EMULATED_DRIVER.to_owned());
     }

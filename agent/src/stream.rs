@@ -77,7 +77,8 @@ pub struct Streams<D> {
     screenshots: Queue<String>,
     disks: disk::Copies,
     imports: import::Imports,
-    sampler: metrics::Sampler,limiter: Arc<traffic::Limiter>,
+    sampler: metrics::Sampler,
+    limiter: Arc<traffic::Limiter>,
 }
 
 impl<D: Driver> Streams<D> {
@@ -85,7 +86,8 @@ impl<D: Driver> Streams<D> {
         Self {
             driver,
             disks: disk::Copies::new(copies),
-            sampler: metrics::Sampler::default(),limiter: Arc::default(),
+            sampler: metrics::Sampler::default(),
+            limiter: Arc::default(),
             imports: import::Imports::default(),
             places: Shares::new(TUNNELS_MAX, TUNNELS_MAX),
             execs: Shares::new(EXECS_MAX, EXECS_MAX),
@@ -124,7 +126,7 @@ impl<D: Driver> Streams<D> {
             (None, _) => Err("too many streams of this instance are open; close some".to_owned()),
         };
         let account = traffic::Account::new(&self.driver, &self.limiter, &open);
-let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
+        let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
         let error = target
             .as_ref()
             .err()
@@ -139,8 +141,11 @@ let (up, queue) = mpsc::channel(CHUNKS_UNDER_WAY);
         };
         up.send(first).await.map_err(|e| e.to_string())?;
         let upward = Arc::clone(&account).upward(ReceiverStream::new(queue));
-let down = client.attach(upward).await.map_err(|status| status.message().to_owned())?;
-let down = account.downward(down.into_inner());
+        let down = client
+            .attach(upward)
+            .await
+            .map_err(|status| status.message().to_owned())?;
+        let down = account.downward(down.into_inner());
         match target {
             Err(error) => Err(error),
             Ok(Target::Tunnel(guest)) => splice(guest, up, down).await,

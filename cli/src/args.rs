@@ -297,4 +297,12 @@ mod test {
             assert!(parsed.is_ok(), "{line}: {parsed:?}");
         }
     }
+
+    #[test]
+    fn the_hint_for_each_missing_kind_is_a_command() {
+        for (kind, command) in nube_client::listing::commands() {
+            let parsed = Cli::try_parse_from(["cloudctl"].into_iter().chain(command.split(' ')));
+            assert!(parsed.is_ok(), "{kind}: {command}");
+        }
+    }
 }

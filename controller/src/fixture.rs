@@ -74,7 +74,8 @@ impl ClusterFixture {
             cluster_id: [1; 16],
             project: PROJECT,
             network: NETWORK,
-            network_prices: true, defaults_of_0_4: false,
+            network_prices: true,
+            defaults_of_0_4: false,
         }));
         cluster.done(Command::RegisterImage(RegisterImage {
             project: PROJECT,
@@ -140,6 +141,7 @@ impl ClusterFixture {
             range: "10.9.0.0/24".parse().expect("a range"),
             isolated,
             without_subnet: false,
+            restrict_dns: false,
         }));
         id
     }

@@ -38,9 +38,9 @@ impl Targets {
         let hosts = state.hosts().filter_map(|it| it.facts.overlay_address);
         let mut own: BTreeSet<_> = hosts.map(|it| IpAddr::V4(it.into())).collect();
         let survey = &nube_state::uplink::of(state).survey;
-own.extend(survey.hosts.values().flat_map(|links| &links.addresses));
-own.extend(&survey.controllers);
-let mut names = BTreeSet::new();
+        own.extend(survey.hosts.values().flat_map(|links| &links.addresses));
+        own.extend(&survey.controllers);
+        let mut names = BTreeSet::new();
         for address in member::present(state).flat_map(|it| [&*it.address, it.for_agents()]) {
             match address.parse::<SocketAddr>() {
                 Ok(address) => own.insert(address.ip().to_canonical()),

@@ -24,15 +24,16 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
             // The simulated driver stands in for QEMU in scale and fault tests.
             "qemu" | "simulated" => Some(Driver::Qemu),
             "container" => Some(Driver::Container),
-            hardware::DRIVER => Some(Driver::Hardware2),hardware::DRIVER_3 => Some(Driver::Hardware3),
+            hardware::DRIVER => Some(Driver::Hardware2),
+            hardware::DRIVER_3 => Some(Driver::Hardware3),
             hardware::EMULATED_DRIVER => Some(Driver::EmulatedDevices),
             _ => None,
         })
         .collect();
     if drivers.contains(&Driver::Hardware3) && drivers.contains(&Driver::EmulatedDevices) {
-drivers.push(Driver::EmulatedDevices3);
-}
-Host {
+        drivers.push(Driver::EmulatedDevices3);
+    }
+    Host {
         id: facts.id,
         name: facts.name.clone(),
         zone: facts.zone.clone(),
@@ -77,16 +78,16 @@ pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
 pub fn driver(image: Option<&Image>, hardware: Option<Hardware>) -> Driver {
     let oldest = image.map(|it| nube_state::hardware::oldest(it.devices()));
     if image.is_some_and(Image::is_for_containers) {
-return Driver::Container;
-}
-let needed = hardware.or(oldest).unwrap_or_default();
-match (needed.version, needed.devices.are_emulated()) {
-(hardware::VERSION_SEED_CD.., true) => Driver::EmulatedDevices3,
-(hardware::VERSION_SEED_CD.., false) => Driver::Hardware3,
-(_, true) => Driver::EmulatedDevices,
-(hardware::VERSION_DEVICES, false) => Driver::Hardware2,
-(_, false) => Driver::Qemu,
-}
+        return Driver::Container;
+    }
+    let needed = hardware.or(oldest).unwrap_or_default();
+    match (needed.version, needed.devices.are_emulated()) {
+        (hardware::VERSION_SEED_CD.., true) => Driver::EmulatedDevices3,
+        (hardware::VERSION_SEED_CD.., false) => Driver::Hardware3,
+        (_, true) => Driver::EmulatedDevices,
+        (hardware::VERSION_DEVICES, false) => Driver::Hardware2,
+        (_, false) => Driver::Qemu,
+    }
 }
 
 /// The placement constraints that are stored with the instance, apart from its size.

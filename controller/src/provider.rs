@@ -69,17 +69,17 @@ fn has(list: &Value, item: &str) -> bool {
 
 /// The parameters with which this provider issues a refresh token.
 fn offline_parameters(metadata: &Value) -> Vec<(&'static str, &'static str)> {
-let mut parameters = Vec::new();
-// The standard requires the prompt. Entra ID, whose metadata has this key, does not, and would
-// ask every user for an admin's approval.
-if metadata["cloud_instance_name"].is_null() {
-parameters.push(("prompt", "consent"));
-}
-// Google has this parameter in place of the scope. Other providers ignore it.
-if !has(&metadata["scopes_supported"], "offline_access") {
-parameters.push(("access_type", "offline"));
-}
-parameters
+    let mut parameters = Vec::new();
+    // The standard requires the prompt. Entra ID, whose metadata has this key, does not, and would
+    // ask every user for an admin's approval.
+    if metadata["cloud_instance_name"].is_null() {
+        parameters.push(("prompt", "consent"));
+    }
+    // Google has this parameter in place of the scope. Other providers ignore it.
+    if !has(&metadata["scopes_supported"], "offline_access") {
+        parameters.push(("access_type", "offline"));
+    }
+    parameters
 }
 
 fn encoded(pairs: &[(&str, &str)]) -> String {
@@ -146,12 +146,13 @@ impl<'a> Provider<'a> {
             ("client_id", &self.settings.client_id),
             ("redirect_uri", &self.redirect_uri),
             ("scope", &scope),
-            
             ("state", &self.secret.digest("state", attempt)),
             ("nonce", &self.secret.digest("nonce", attempt)),
             ("code_challenge", &challenge),
-            ("code_challenge_method", "S256"), ]);
-url.query_pairs_mut().extend_pairs(offline_parameters(&self.metadata));
+            ("code_challenge_method", "S256"),
+        ]);
+        url.query_pairs_mut()
+            .extend_pairs(offline_parameters(&self.metadata));
         Ok(url)
     }
 
@@ -282,18 +283,21 @@ url.query_pairs_mut().extend_pairs(offline_parameters(&self.metadata));
 
 #[cfg(test)]
 mod test {
-use serde_json::json;
+    use serde_json::json;
 
-use super::*;
+    use super::*;
 
-#[test]
-fn each_provider_is_asked_for_a_refresh_token_in_its_own_way() {
-let standard = json!({ "scopes_supported": ["openid", "offline_access"] });
-assert_eq!(offline_parameters(&standard), [("prompt", "consent")]);
-let google = json!({ "scopes_supported": ["openid", "email", "profile"] });
-assert_eq!(offline_parameters(&google), [("prompt", "consent"), ("access_type", "offline")]);
-let mut entra = standard;
-entra["cloud_instance_name"] = json!("microsoftonline.com");
-assert_eq!(offline_parameters(&entra), []);
-}
+    #[test]
+    fn each_provider_is_asked_for_a_refresh_token_in_its_own_way() {
+        let standard = json!({ "scopes_supported": ["openid", "offline_access"] });
+        assert_eq!(offline_parameters(&standard), [("prompt", "consent")]);
+        let google = json!({ "scopes_supported": ["openid", "email", "profile"] });
+        assert_eq!(
+            offline_parameters(&google),
+            [("prompt", "consent"), ("access_type", "offline")]
+        );
+        let mut entra = standard;
+        entra["cloud_instance_name"] = json!("microsoftonline.com");
+        assert_eq!(offline_parameters(&entra), []);
+    }
 }

@@ -169,7 +169,8 @@ fn first_entry(context: &Context) -> InitCluster {
         cluster_id: cluster_id.expect("checked before the controller began to serve"),
         project: ProjectId(rand::random()),
         network: NetworkId(rand::random()),
-        network_prices: true, defaults_of_0_4: true,
+        network_prices: true,
+        defaults_of_0_4: true,
     }
 }
 

@@ -240,16 +240,27 @@ impl Agents {
         wait: Duration,
     ) -> Result<Attached, Status> {
         let place = (instance.node, instance.project, instance.id);
-self.open_stream_to(place, kind, wait).await
-}
+        self.open_stream_to(place, kind, wait).await
+    }
 
-pub async fn open_stream_to(&self, place: (NodeId, ProjectId, InstanceId), kind: open_stream::Kind, wait: Duration) -> Result<Attached, Status> {
-self.open_metered_stream(place, kind, None, wait).await
-}
+    pub async fn open_stream_to(
+        &self,
+        place: (NodeId, ProjectId, InstanceId),
+        kind: open_stream::Kind,
+        wait: Duration,
+    ) -> Result<Attached, Status> {
+        self.open_metered_stream(place, kind, None, wait).await
+    }
 
-/// With `traffic`, the host bills and limits the stream's bytes.
-pub async fn open_metered_stream(&self, (node, project, instance): (NodeId, ProjectId, InstanceId), kind: open_stream::Kind, traffic: Option<StreamTraffic>, wait: Duration) -> Result<Attached, Status> {
-let absent = || Status::unavailable("the instance's host is not connected; try again");
+    /// With `traffic`, the host bills and limits the stream's bytes.
+    pub async fn open_metered_stream(
+        &self,
+        (node, project, instance): (NodeId, ProjectId, InstanceId),
+        kind: open_stream::Kind,
+        traffic: Option<StreamTraffic>,
+        wait: Duration,
+    ) -> Result<Attached, Status> {
+        let absent = || Status::unavailable("the instance's host is not connected; try again");
         let streams = self.with(|r| r.sessions.get(&node).map(|s| s.streams.clone()));
         let streams = streams.ok_or_else(absent)?;
         let ticket = self.waiting.register(node, project)?;
@@ -257,7 +268,8 @@ let absent = || Status::unavailable("the instance's host is not connected; try a
             stream_id: ticket.id().to_owned(),
             instance_id: instance.to_string(),
             kind: Some(kind),
-            project_id: project.to_string(),traffic,
+            project_id: project.to_string(),
+            traffic,
         });
         let message = ControllerMessage {
             message: Some(message),

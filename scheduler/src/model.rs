@@ -130,11 +130,15 @@ impl DriverSet {
 
 impl Driver {
     /// Every driver, in the order in which sets are printed.
-    pub const ALL: [Self; 7] = [ Self::Qemu,
+    pub const ALL: [Self; 7] = [
+        Self::Qemu,
         Self::Container,
         Self::Simulated,
         Self::Hardware2,
-        Self::EmulatedDevices, Self::Hardware3, Self::EmulatedDevices3, ];
+        Self::EmulatedDevices,
+        Self::Hardware3,
+        Self::EmulatedDevices3,
+    ];
 
     fn bit(self) -> u8 {
         match self {
@@ -142,7 +146,9 @@ impl Driver {
             Self::Container => 2,
             Self::Simulated => 4,
             Self::Hardware2 => 8,
-            Self::EmulatedDevices => 16,Self::Hardware3 => 32, Self::EmulatedDevices3 => 64,
+            Self::EmulatedDevices => 16,
+            Self::Hardware3 => 32,
+            Self::EmulatedDevices3 => 64,
         }
     }
 }
@@ -181,7 +187,12 @@ impl Isolation {
     pub fn of_driver(self, driver: Driver) -> Self {
         match driver {
             Driver::Container => Self::SharedKernel,
-            Driver::Qemu | Driver::Simulated | Driver::Hardware2 | Driver::EmulatedDevices | Driver::Hardware3 | Driver::EmulatedDevices3 => self,
+            Driver::Qemu
+            | Driver::Simulated
+            | Driver::Hardware2
+            | Driver::EmulatedDevices
+            | Driver::Hardware3
+            | Driver::EmulatedDevices3 => self,
         }
     }
 }
@@ -213,7 +224,9 @@ impl fmt::Display for Driver {
             Self::Container => "container",
             Self::Simulated => "simulated",
             Self::Hardware2 => "hardware version 2",
-            Self::EmulatedDevices => "emulated devices",Self::Hardware3 => "hardware version 3", Self::EmulatedDevices3 => "emulated devices of hardware version 3",
+            Self::EmulatedDevices => "emulated devices",
+            Self::Hardware3 => "hardware version 3",
+            Self::EmulatedDevices3 => "emulated devices of hardware version 3",
         })
     }
 }

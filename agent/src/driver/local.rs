@@ -63,6 +63,7 @@ use crate::sandbox::convert::Conversion;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{Context, GuestEnded, Live};
 use crate::sandbox::{Host, Settings, pause};
+use crate::sleep::Cause;
 use crate::sleep::{Sleepers, Status};
 use crate::transfer::Listener;
 use crate::volume::{Sources, VolumeSpec, Volumes};
@@ -300,7 +301,8 @@ impl Driver for LocalDriver {
     async fn power_cut(&self, instance: InstanceId) -> Result<(), DriverError> {
         let mut slot = self.slot(instance).await;
         let uid = self.record(instance)?.uid;
-        self.end_sleep(&mut slot, instance, "its stop").await?;
+        self.end_sleep(&mut slot, instance, Cause::Owner("its stop"))
+            .await?;
         self.end_processes(&mut slot, instance, Some(uid)).await
     }
 
@@ -472,10 +474,13 @@ impl Driver for LocalDriver {
     }
 
     fn count_traffic(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {
-self.host.networks.meter().add(instance, bytes_out, bytes_in);
-}
+        self.host
+            .networks
+            .meter()
+            .add(instance, bytes_out, bytes_in);
+    }
 
-fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
+    fn paused(&self) -> tokio::sync::watch::Receiver<BTreeSet<InstanceId>> {
         self.paused.subscribe()
     }
 

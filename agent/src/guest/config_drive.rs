@@ -26,14 +26,14 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
         json!({ "uuid": spec.instance, "hostname": spec.hostname, "public_keys": keys });
     let (mac, mtu) = (seed::mac_text(spec.port.mac), spec.port.mtu);
     let mut networks = vec![json!({ "id": "network0", "type": "ipv4_dhcp", "link": "port0" })];
-// FreeBSD has no DHCPv6 client.
-if let Some(address) = spec.port.address_v6.filter(|_| spec.windows.is_none()) {
+    // FreeBSD has no DHCPv6 client.
+    if let Some(address) = spec.port.address_v6.filter(|_| spec.windows.is_none()) {
         networks.push(json!({
             "id": "network1", "type": "ipv6", "link": "port0",
             "ip_address": format!("{address}/128"), "gateway": GATEWAY_V6,
         }));
-}
-let network = json!({
+    }
+    let network = json!({
         "links": [{ "id": "port0", "type": "phy", "ethernet_mac_address": mac, "mtu": mtu }],
         "networks": networks,
         "services": [],
@@ -63,7 +63,8 @@ let network = json!({
 fn user_data(spec: &GuestSpec) -> Vec<u8> {
     let tenants = block_mapping(&spec.user_data).unwrap_or_else(|| save(&spec.user_data));
     // Of two equal keys, the later one counts.
-    let mut text = format!("{CLOUD_CONFIG}\n{tenants}ssh_pwauth: false\nssh_keys:\n  ed25519_private: |\n");
+    let mut text =
+        format!("{CLOUD_CONFIG}\n{tenants}ssh_pwauth: false\nssh_keys:\n  ed25519_private: |\n");
     for line in spec.ssh_host_private_key.lines() {
         text += &format!("    {line}\n");
     }
@@ -75,7 +76,9 @@ fn save(user_data: &[u8]) -> String {
     let content = STANDARD.encode(user_data);
     let command = match user_data.starts_with(b"#!") {
         true => SAVED.to_owned(),
-        false => format!("echo nube did not apply the user-data, and saved it as {SAVED} >/dev/console"),
+        false => {
+            format!("echo nube did not apply the user-data, and saved it as {SAVED} >/dev/console")
+        }
     };
     format!(
         "write_files:\n  - path: {SAVED}\n    permissions: \"0700\"\n    encoding: b64\n    \
@@ -105,18 +108,22 @@ fn block_mapping(user_data: &[u8]) -> Option<String> {
     let mut config: Yaml = serde_yaml_ng::from_str(&format!("{lines}nube: last\n")).ok()?;
     config.apply_merge().ok()?;
     let mut keys = config.as_mapping()?.iter();
-    keys.all(|(key, value)| is_safe(key.as_str().unwrap_or_default(), value)).then_some(lines)
+    keys.all(|(key, value)| is_safe(key.as_str().unwrap_or_default(), value))
+        .then_some(lines)
 }
 
 /// nuageinit applies these keys before the ban on passwords, and exits at a value of another type.
 /// `network` has many such values, and the port's addresses are fixed anyway.
 fn is_safe(key: &str, value: &Yaml) -> bool {
     let is_list_of = |list: &Yaml, is_item: &dyn Fn(&Yaml) -> bool| {
-        list.as_sequence().is_some_and(|items| items.iter().all(is_item))
+        list.as_sequence()
+            .is_some_and(|items| items.iter().all(is_item))
     };
     let is_names = |names: &Yaml| names.is_string() || is_list_of(names, &Yaml::is_string);
     let is_group = |group: &Yaml| match group {
-        Yaml::Mapping(groups) => groups.iter().all(|(name, members)| name.is_string() && is_names(members)),
+        Yaml::Mapping(groups) => groups
+            .iter()
+            .all(|(name, members)| name.is_string() && is_names(members)),
         name => name.is_string(),
     };
     let is_user = |user: &Yaml| user.is_string() || user.get("name").is_some_and(Yaml::is_string);
@@ -142,18 +149,27 @@ mod test {
         let mut spec = seed::test::spec();
         spec.user_data = user_data.into();
         let text = String::from_utf8(super::user_data(&spec)).expect("text");
-        let text = text.strip_prefix("#cloud-config\n").expect("a cloud-config");
-        text.strip_suffix(OURS).expect("the ban comes last").to_owned()
+        let text = text
+            .strip_prefix("#cloud-config\n")
+            .expect("a cloud-config");
+        text.strip_suffix(OURS)
+            .expect("the ban comes last")
+            .to_owned()
     }
 
     #[test]
     fn the_ban_on_passwords_follows_valid_user_data() {
         assert_eq!(tenants_part(""), "");
         assert_eq!(
-            tenants_part("#cloud-config\r\n---\r\nssh_pwauth: true\r\nusers:\r\n  - name: bo\r\n..."),
+            tenants_part(
+                "#cloud-config\r\n---\r\nssh_pwauth: true\r\nusers:\r\n  - name: bo\r\n..."
+            ),
             "#cloud-config\nssh_pwauth: true\nusers:\n  - name: bo\n"
         );
-        assert_eq!(tenants_part("#cloud-config\n{\"packages\": [\"git\"]}"), "\"packages\": [\"git\"]\n");
+        assert_eq!(
+            tenants_part("#cloud-config\n{\"packages\": [\"git\"]}"),
+            "\"packages\": [\"git\"]\n"
+        );
         let script = tenants_part("#!/bin/sh\n");
         assert!(script.ends_with(&format!("\"IyEvYmluL3NoCg==\"\nruncmd:\n  - {SAVED}\n")));
     }
@@ -177,7 +193,11 @@ mod test {
             let part = tenants_part(&format!("#cloud-config\n{body}\n"));
             let config: Yaml = serde_yaml_ng::from_str(&(part + OURS)).expect(body);
             assert_eq!(config["write_files"][0]["path"], SAVED, "{body}");
-            assert!(config["runcmd"][0].as_str().is_some_and(|command| command.starts_with("echo ")));
+            assert!(
+                config["runcmd"][0]
+                    .as_str()
+                    .is_some_and(|command| command.starts_with("echo "))
+            );
             assert_eq!(config["ssh_pwauth"], false);
         }
     }

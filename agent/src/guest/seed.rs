@@ -121,32 +121,37 @@ pub fn has_volume(spec: &GuestSpec) -> bool {
 /// always has one, because cloudbase-init needs further programs to read FAT. A directly booted
 /// kernel on virtio keeps its disk: it may have no CD driver, and its root is always the first disk.
 pub fn is_cd(spec: &GuestSpec) -> bool {
-let is_direct_on_virtio = spec.image.boot.is_some() && spec.hardware.devices.disk_bus == DiskBus::Virtio;
-spec.windows.is_some() || (spec.hardware.version >= VERSION_SEED_CD && !is_direct_on_virtio)
+    let is_direct_on_virtio =
+        spec.image.boot.is_some() && spec.hardware.devices.disk_bus == DiskBus::Virtio;
+    spec.windows.is_some() || (spec.hardware.version >= VERSION_SEED_CD && !is_direct_on_virtio)
 }
 
 /// cloud-init's NoCloud source, or a config drive.
 pub fn volume(spec: &GuestSpec) -> io::Result<Vec<u8>> {
-let (label, directory, files): (_, &[&str], _) = match spec.config_drive {
-true => ("config-2", &["openstack", "latest"], config_drive::files(spec)),
-false => ("CIDATA", &[], nocloud_files(spec)),
-};
-match is_cd(spec) {
-true => Ok(iso::write(label, directory, &files)),
-false => fat(label, directory, files),
-}
+    let (label, directory, files): (_, &[&str], _) = match spec.config_drive {
+        true => (
+            "config-2",
+            &["openstack", "latest"],
+            config_drive::files(spec),
+        ),
+        false => ("CIDATA", &[], nocloud_files(spec)),
+    };
+    match is_cd(spec) {
+        true => Ok(iso::write(label, directory, &files)),
+        false => fat(label, directory, files),
+    }
 }
 
 fn nocloud_files(spec: &GuestSpec) -> SeedFiles {
-let names = ["meta-data", "network-config", "vendor-data"];
-let texts = cloud_texts(spec).map(String::into_bytes);
-let user_data = ("user-data", spec.user_data.clone());
-names.into_iter().zip(texts).chain([user_data]).collect()
+    let names = ["meta-data", "network-config", "vendor-data"];
+    let texts = cloud_texts(spec).map(String::into_bytes);
+    let user_data = ("user-data", spec.user_data.clone());
+    names.into_iter().zip(texts).chain([user_data]).collect()
 }
 
 fn fat(label: &str, path: &[&str], files: SeedFiles) -> io::Result<Vec<u8>> {
-let mut padded_label = [b' '; 11];
-padded_label[..label.len()].copy_from_slice(label.as_bytes());
+    let mut padded_label = [b' '; 11];
+    padded_label[..label.len()].copy_from_slice(label.as_bytes());
     let mut volume = Cursor::new(vec![0; VOLUME_BYTES]);
     let options = fatfs::FormatVolumeOptions::new().volume_label(padded_label);
     fatfs::format_volume(&mut volume, options)?;
@@ -207,9 +212,10 @@ pub(crate) fn cloud_network(port: &PortSpec) -> String {
         "mtu": port.mtu, "subnets": subnets,
     });
     // Talos reads name servers only from an entry of their own. cloud-init 23.4 lets that entry
-// replace the subnet's search domain.
-let resolver = domain(port).map(|domain| json!({ "type": "nameserver", "address": [RESOLVER], "search": [domain] }));
-let config = Value::from_iter([interface].into_iter().chain(resolver));
+    // replace the subnet's search domain.
+    let resolver = domain(port)
+        .map(|domain| json!({ "type": "nameserver", "address": [RESOLVER], "search": [domain] }));
+    let config = Value::from_iter([interface].into_iter().chain(resolver));
     // JSON is YAML.
     format!("version: 1\nconfig: {config}\n")
 }
@@ -267,8 +273,9 @@ pub(crate) fn cloud_vendor_data(spec: &GuestSpec, ssh_host_private_key: Option<&
         for line in key.lines() {
             text.push_str(&format!("    {line}\n"));
         }
-        parts.push(json!({ "type": "text/cloud-config", "content": text })); }
-parts.extend(domain(&spec.port).map(|domain| hook(&resolver_script(&domain))));
+        parts.push(json!({ "type": "text/cloud-config", "content": text }));
+    }
+    parts.extend(domain(&spec.port).map(|domain| hook(&resolver_script(&domain))));
     // JSON is YAML.
     format!("#cloud-config-archive\n{}\n", Value::from(parts))
 }
@@ -322,7 +329,8 @@ pub(super) mod test {
             without_token: false,
             requires_kvm: false,
             project: None,
-            disk_limits: None, without_nesting: false,
+            disk_limits: None,
+            without_nesting: false,
             login: crate::guest::keys::Login::default(),
             config_drive: false,
             hardware: nube_types::hardware::Hardware::default(),

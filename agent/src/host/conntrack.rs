@@ -3,7 +3,7 @@
 //! started by whichever side sends first, and the security groups might drop it.
 
 use std::io;
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
@@ -23,17 +23,19 @@ const NAT_DESTINATION: u16 = 13;
 const NESTED: u16 = 0x8000;
 /// The flag that turns off window tracking, and its mask. The new host has seen no handshake.
 const BE_LIBERAL: [u8; 2] = [8, 8];
-const TCP: u8 = 6;
-const UDP: u8 = 17;
+pub const TCP: u8 = 6;
+pub const UDP: u8 = 17;
 
 pub type End = (IpAddr, u16);
+/// A protocol, a source and a destination.
+pub type Tuple = (u8, [End; 2]);
 
 /// A TCP or UDP flow. Each direction is its source and its destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
-    protocol: u8,
-    original: [End; 2],
-    reply: [End; 2],
+    pub protocol: u8,
+    pub original: [End; 2],
+    pub reply: [End; 2],
     timeout_s: u32,
     tcp_state: Option<u8>,
 }
@@ -66,6 +68,21 @@ fn nest(kind: u16, children: &[Vec<u8>]) -> Vec<u8> {
 }
 
 impl Flow {
+    #[cfg(test)]
+    pub fn example(protocol: u8, original: [&str; 2], reply: [&str; 2]) -> Self {
+        let end = |text: &str| {
+            let end: std::net::SocketAddr = text.parse().expect("an address");
+            (end.ip(), end.port())
+        };
+        Self {
+            protocol,
+            original: original.map(end),
+            reply: reply.map(end),
+            timeout_s: 0,
+            tcp_state: (protocol == TCP).then_some(3),
+        }
+    }
+
     fn parse(bytes: &[u8]) -> Option<Self> {
         let end = |direction, which: u16| {
             let v4 =
@@ -210,15 +227,15 @@ fn family(of: IpAddr) -> i32 {
     }
 }
 
-/// The value of the first TCP connection that its source has opened. Each is looked up by itself,
+/// The value of the first flow that its source has opened. Each is looked up by itself,
 /// because a dump walks the whole host's table.
-pub fn first_opened<T>(all: impl IntoIterator<Item = ([End; 2], T)>) -> io::Result<Option<T>> {
+pub fn first_opened<T>(all: impl IntoIterator<Item = (Tuple, T)>) -> io::Result<Option<T>> {
     let socket = Socket::open()?;
-    for (ends, value) in all {
+    for ((protocol, ends), value) in all {
         let request = (GET, libc::NLM_F_ACK, family(ends[0].0));
         let mut original = None;
         // The kernel finds an entry by either of its directions.
-        let answer = socket.ask(request, &Flow::tuple(TCP, ORIGINAL, ends), |it| {
+        let answer = socket.ask(request, &Flow::tuple(protocol, ORIGINAL, ends), |it| {
             original = Flow::parse(it).map(|flow| flow.original);
         });
         match answer {
@@ -237,22 +254,15 @@ pub fn read() -> io::Result<Vec<Flow>> {
     Ok(flows)
 }
 
-/// Deletes UDP flows by their IPv4 destination and the address that it is translated to. A flow is
-/// translated only once, and lasts for as long as its client keeps sending.
-pub fn forget_udp(is_stale: impl Fn(SocketAddrV4, IpAddr) -> bool) -> io::Result<()> {
+/// Deletes flows. The kernel translates a flow once, and keeps it for as long as packets come.
+pub fn forget(is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
     let socket = Socket::open()?;
-    for flow in read()? {
-        if let (UDP, (IpAddr::V4(to), port)) = (flow.protocol, flow.original[1])
-            && is_stale(SocketAddrV4::new(to, port), flow.reply[0].0)
-        {
-            match socket.ask(
-                (DELETE, libc::NLM_F_ACK, libc::AF_INET),
-                &Flow::tuple(UDP, ORIGINAL, flow.original),
-                |_| {},
-            ) {
-                Ok(()) | Err(Errno::NOENT) => {}
-                Err(error) => return Err(error.into()),
-            }
+    for flow in read()?.into_iter().filter(is_stale) {
+        let request = (DELETE, libc::NLM_F_ACK, family(flow.original[0].0));
+        let tuple = Flow::tuple(flow.protocol, ORIGINAL, flow.original);
+        match socket.ask(request, &tuple, |_| {}) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
@@ -280,40 +290,26 @@ pub fn restore(flows: &[Flow]) -> io::Result<usize> {
 mod test {
     use super::*;
 
-    fn flow(protocol: u8, original: [&str; 2], reply: [&str; 2]) -> Flow {
-        let end = |text: &str| {
-            let end: std::net::SocketAddr = text.parse().expect("an address");
-            (end.ip(), end.port())
-        };
-        Flow {
-            protocol,
-            original: original.map(end),
-            reply: reply.map(end),
-            timeout_s: 0,
-            tcp_state: (protocol == TCP).then_some(3),
-        }
-    }
-
     #[test]
     #[ignore = "tests/run"]
     fn the_kernel_returns_the_flows_that_were_restored_and_who_opened_them() {
         let mut flows = vec![
-            flow(
+            Flow::example(
                 TCP,
                 ["10.0.0.5:4000", "10.0.0.6:22"],
                 ["10.0.0.6:22", "10.0.0.5:4000"],
             ),
-            flow(
+            Flow::example(
                 TCP,
                 ["192.0.2.1:4001", "198.51.100.7:80"],
                 ["10.0.0.6:8080", "192.0.2.1:4001"],
             ),
-            flow(
+            Flow::example(
                 UDP,
                 ["10.0.0.6:4002", "192.0.2.1:53"],
                 ["192.0.2.1:53", "198.51.100.7:4002"],
             ),
-            flow(
+            Flow::example(
                 TCP,
                 ["[fd00::5]:4003", "[fd00::6]:22"],
                 ["[fd00::6]:22", "[fd00::5]:4003"],
@@ -329,10 +325,13 @@ mod test {
         let in_namespace = std::thread::spawn(move || {
             // SAFETY: only the network namespace of this new thread changes.
             unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }?;
-            assert_eq!(first_opened([(fresh[0].original, "unknown")])?, None);
+            assert_eq!(first_opened([((TCP, fresh[0].original), "unknown")])?, None);
             let refused = restore(&fresh)? + restore(&fresh)?;
-            for it in fresh.iter().filter(|it| it.protocol == TCP) {
-                let both = [(it.reply, "server"), (it.original, "client")];
+            for flow in &fresh {
+                let both = [
+                    ((flow.protocol, flow.reply), "server"),
+                    ((flow.protocol, flow.original), "client"),
+                ];
                 assert_eq!(first_opened(both)?, Some("client"));
             }
             io::Result::Ok((refused, read()?))

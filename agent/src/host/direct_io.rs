@@ -21,7 +21,10 @@ mod test {
     use super::*;
 
     fn run(command: &mut Command) {
-        assert!(command.status().expect("the program runs").success(), "{command:?}");
+        assert!(
+            command.status().expect("the program runs").success(),
+            "{command:?}"
+        );
     }
 
     /// Asks about a file on a new file system, which is mounted only as long as that file is open.
@@ -30,9 +33,16 @@ mod test {
         let disk = directory.path().join("disk");
         let mount_point = directory.path().join("mounted");
         std::fs::create_dir(&mount_point).expect("mount point");
-        File::create(&disk).and_then(|disk| disk.set_len(128 << 20)).expect("disk");
-        run(Command::new(format!("mkfs.{file_system}")).arg("-q").arg(&disk));
-        run(Command::new("mount").args(["-o", "loop"]).arg(&disk).arg(&mount_point));
+        File::create(&disk)
+            .and_then(|disk| disk.set_len(128 << 20))
+            .expect("disk");
+        run(Command::new(format!("mkfs.{file_system}"))
+            .arg("-q")
+            .arg(&disk));
+        run(Command::new("mount")
+            .args(["-o", "loop"])
+            .arg(&disk)
+            .arg(&mount_point));
         let file = File::create(mount_point.join("file"));
         run(Command::new("umount").arg("--lazy").arg(&mount_point));
         is_safe(file.expect("file")).expect("its file system")

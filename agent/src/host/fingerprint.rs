@@ -69,7 +69,7 @@ fn parse_version(text: &str) -> String {
     }
 }
 
-fn memory_mib(meminfo: &str) -> Option<u64> {
+pub(super) fn memory_mib(meminfo: &str) -> Option<u64> {
     let line = meminfo
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))?;

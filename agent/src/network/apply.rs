@@ -13,6 +13,7 @@ use rtnetlink::LinkVxlan;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 
 use super::edge;
+use super::flows::Translations;
 use super::kernel::{self, Changes};
 use super::plan::plan;
 use super::rules::limit::Limits;
@@ -99,7 +100,9 @@ impl Networks {
             replaced => replaced?,
         };
         if let Some(spec) = spec.filter(|_| replaced > 0) {
-            self.forget_flows(spec, overlay).await?;
+            Translations::of(spec, overlay)
+                .forget_stale_flows(&namespace)
+                .await?;
         }
         let mut changes = made?;
         changes.extend(counted("rules", replaced));

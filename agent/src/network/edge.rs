@@ -10,10 +10,8 @@ use nube_types::net::{GATEWAY_V6, IpPrefix, transit_address};
 use super::plan::transit_v6;
 use super::port::Networks;
 use super::rules::{OVERLAY, UPLINK};
-use super::spec::NetworkSpec;
 use super::spec::outside::Ways;
 use super::tenant::has_taps;
-use crate::host::conntrack;
 use crate::host::link::Links;
 use crate::host::nft::{self, Rules, Standing};
 use crate::host::routing::{MAIN, Route, Routing, Rule};
@@ -60,36 +58,6 @@ pub async fn route(number: u32, ways: Ways, own: Option<Ipv4Addr>) -> io::Result
 }
 
 impl Networks {
-    /// Call after new rules. A public port may have led to another target before.
-    pub async fn forget_flows(&self, spec: &NetworkSpec, own: Option<Ipv4Addr>) -> io::Result<()> {
-        let ports = spec
-            .outside
-            .ports
-            .iter()
-            .filter(|it| it.protocol == "udp" && Some(it.edge) == own);
-        let targets = std::collections::BTreeMap::from_iter(ports.map(|port| {
-            let balancers = spec
-                .load_balancers
-                .values()
-                .filter(|it| it.address == *port.target.ip());
-            let members = balancers
-                .flat_map(|it| it.targets.keys())
-                .filter_map(|id| spec.ports.get(id));
-            let all = members.map(|it| it.address).chain([*port.target.ip()]);
-            (port.public.port(), Vec::from_iter(all.map(IpAddr::from)))
-        }));
-        if targets.is_empty() {
-            return Ok(());
-        }
-        let forget = move || {
-            conntrack::forget_udp(|to, now| {
-                super::firewall::UPLINK_PREFIX.has(*to.ip())
-                    && targets.get(&to.port()).is_some_and(|it| !it.contains(&now))
-            })
-        };
-        self.namespace(spec.number).run(forget).await
-    }
-
     /// Keeps the namespaces of exactly these networks, besides those with guests. `before` is the
     /// last call's set, or `None` to look at all.
     pub async fn hold(

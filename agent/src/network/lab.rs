@@ -2,6 +2,7 @@
 //! guests with their own network stacks behind real taps, and an external host. Each step settles
 //! before the next, so the tests need no sleeps.
 
+mod flows;
 mod guest;
 mod health;
 mod hosts;
@@ -333,7 +334,8 @@ fn guest_spec(instance: InstanceId, port: &PortSpec) -> GuestSpec {
         without_token: false,
         requires_kvm: false,
         project: None,
-        disk_limits: None, without_nesting: false,
+        disk_limits: None,
+        without_nesting: false,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),

@@ -277,19 +277,19 @@ impl Meter {
     }
 
     /// Adds traffic that the kernel has not counted, if the instance is still on this host.
-pub fn add(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {
-let mut inner = self.lock();
-let mut placements = inner.owners.values().flat_map(Owners::values);
-let Some(&(_, epoch)) = placements.find(|(owner, _)| *owner == instance) else {
-return;
-};
-let position = inner.book.position(instance, epoch);
-let entry = &mut inner.book.entries[position];
-entry.bytes_out = entry.bytes_out.saturating_add(bytes_out);
-entry.bytes_in = entry.bytes_in.saturating_add(bytes_in);
-}
+    pub fn add(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {
+        let mut inner = self.lock();
+        let mut placements = inner.owners.values().flat_map(Owners::values);
+        let Some(&(_, epoch)) = placements.find(|(owner, _)| *owner == instance) else {
+            return;
+        };
+        let position = inner.book.position(instance, epoch);
+        let entry = &mut inner.book.entries[position];
+        entry.bytes_out = entry.bytes_out.saturating_add(bytes_out);
+        entry.bytes_in = entry.bytes_in.saturating_add(bytes_in);
+    }
 
-/// Returns when an instance has left since the last call.
+    /// Returns when an instance has left since the last call.
     pub async fn left(&self) {
         self.left.notified().await;
     }

@@ -17,7 +17,8 @@ use super::port::Networks;
 use super::spec::NetworkSpec;
 use super::spec::outside::{Lan, OpenRange};
 use super::tenant::uplink_name;
-use crate::host::conntrack;
+use crate::host::conntrack::{self, Flow};
+use crate::host::conntrack_table;
 use crate::host::link::{Device, Links, get_sysctl, set_sysctl};
 use crate::host::routing::{MAIN, Route, Routing, Rule};
 
@@ -257,10 +258,22 @@ impl Networks {
         let (announced, policy) = host.on(&devices);
         let mut changes = counted("rules", self.host_rules(Some(policy.clone())).await?);
         let (ports, before) = (policy.ports.clone(), turn.replace(policy));
+        if before.is_none()
+            && let Err(error) = self.host().run(conntrack_table::grow).await
+        {
+            tracing::warn!(%error, "cannot size the table of tracked connections");
+        }
         if before.is_none_or(|it| it.ports != ports) && ports.keys().any(|it| it.1 == "udp") {
-            let is_stale =
-                move |to, now: IpAddr| ports.get(&(to, "udp")).is_some_and(|it| now != *it);
-            self.host().run(|| conntrack::forget_udp(is_stale)).await?;
+            let is_stale = move |flow: &Flow| {
+                let (conntrack::UDP, (IpAddr::V4(address), port)) =
+                    (flow.protocol, flow.original[1])
+                else {
+                    return false;
+                };
+                let uplink = ports.get(&(SocketAddrV4::new(address, port), "udp"));
+                uplink.is_some_and(|uplink| flow.reply[0].0 != *uplink)
+            };
+            self.host().run(|| conntrack::forget(is_stale)).await?;
         }
         let made = self.host().run_async(move || async move {
             let routed = host.route(&devices).await;

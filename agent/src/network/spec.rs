@@ -71,6 +71,8 @@ pub struct NetworkSpec {
     /// For the metadata service. Older controllers do not send it.
     pub project: Option<ProjectId>,
     pub outside: outside::Outside,
+    /// Outside names are resolved only for ports that may reach the internet.
+    pub restrict_dns: bool,
 }
 
 /// A range, and the address in it for which every host answers as the gateway.
@@ -223,6 +225,7 @@ pub fn network(
         name: name(&wire.name)?,
         internet_gateway: wire.internet_gateway || wire.partial_gateway,
         project: wire.project_id.parse().ok(),
+        restrict_dns: wire.restrict_dns,
         mtu: u16::try_from(mtu.ok_or_else(|| format!("mtu: {}", wire.mtu))?).expect("in range"),
         subnets: subnets(wire)?,
         ports,

@@ -9,6 +9,7 @@ use nube_types::InstanceId;
 use serde_json::{Value, json};
 
 use super::apply::counted;
+use super::flows::Translations;
 use super::kernel::{self, Changes};
 use super::plan::{self, Plan};
 use super::port::Networks;
@@ -221,7 +222,11 @@ impl Networks {
             changes.extend(counted("elements", (!replaces_rules).into()));
         }
         if replaces_rules {
-            self.forget_flows(after.spec, installed.own()).await?;
+            let translations = Translations::of(after.spec, installed.own());
+            // Finding the flows walks the whole host's table.
+            if translations != Translations::of(before.spec, installed.own()) {
+                translations.forget_stale_flows(&namespace).await?;
+            }
         }
         let mut ids = restarted;
         ids.extend(ports.iter().map(|it| it.0));

@@ -173,7 +173,7 @@ fn guest(
         project: spec.project_id.parse().ok(),
         disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second)).filter(|it| *it != (0, 0)),
         without_nesting: spec.without_nesting,
-media: None,
+        media: None,
         tpm: key.map(|key| Tpm {
             key,
             state: spec.tpm_state.to_vec(),

@@ -93,17 +93,23 @@ impl Qemu {
     }
 
     /// Updates the SSH keys with the guest agent's own commands, if it forbids running programs.
-/// Returns false if it allows that.
-pub(crate) async fn update_keys_without_exec(&self, spec: &GuestSpec, locked: Locked) -> Result<bool, guest_agent::Error> {
-let agent = self.guest_agent(spec.instance, locked, Duration::ZERO).await?;
-if agent.allows("guest-exec").await? {
-return Ok(false);
-}
-guest_agent::keys::update(&agent, spec).await?;
-Ok(true)
-}
+    /// Returns false if it allows that.
+    pub(crate) async fn update_keys_without_exec(
+        &self,
+        spec: &GuestSpec,
+        locked: Locked,
+    ) -> Result<bool, guest_agent::Error> {
+        let agent = self
+            .guest_agent(spec.instance, locked, Duration::ZERO)
+            .await?;
+        if agent.allows("guest-exec").await? {
+            return Ok(false);
+        }
+        guest_agent::keys::update(&agent, spec).await?;
+        Ok(true)
+    }
 
-pub(crate) async fn mount_point(
+    pub(crate) async fn mount_point(
         &self,
         instance: InstanceId,
         locked: Locked,

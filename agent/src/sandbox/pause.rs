@@ -25,31 +25,33 @@ pub type Paused = watch::Sender<BTreeSet<InstanceId>>;
 /// What QEMU's run state asks of the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RunState {
-/// The VM runs, or a start, move or sleep has stopped it and is responsible for it.
-Normal,
-DiskFull,
-/// The guest has entered ACPI S3, which hardware before version 3 offers.
-Suspended,
-/// The VM cannot continue, for this reason.
-Broken(&'static str),
+    /// The VM runs, or a start, move or sleep has stopped it and is responsible for it.
+    Normal,
+    DiskFull,
+    /// The guest has entered ACPI S3, which hardware before version 3 offers.
+    Suspended,
+    /// The VM cannot continue, for this reason.
+    Broken(&'static str),
 }
 
 impl RunState {
-fn from_status(status: &str) -> Self {
-match status {
-"io-error" => Self::DiskFull,
-"suspended" => Self::Suspended,
-"internal-error" => Self::Broken("KVM could not continue the guest (internal-error)"),
-"guest-panicked" => Self::Broken("the guest's kernel panicked"),
-"watchdog" | "debug" | "shutdown" => Self::Broken("QEMU halted the guest"),
-_ => Self::Normal,
-}
-}
+    fn from_status(status: &str) -> Self {
+        match status {
+            "io-error" => Self::DiskFull,
+            "suspended" => Self::Suspended,
+            "internal-error" => Self::Broken("KVM could not continue the guest (internal-error)"),
+            "guest-panicked" => Self::Broken("the guest's kernel panicked"),
+            "watchdog" | "debug" | "shutdown" => Self::Broken("QEMU halted the guest"),
+            _ => Self::Normal,
+        }
+    }
 
-async fn query(control: &qmp::Qmp) -> Result<Self, qmp::Error> {
-let answer = control.ask("query-status").await?;
-Ok(Self::from_status(answer["status"].as_str().unwrap_or_default()))
-}
+    async fn query(control: &qmp::Qmp) -> Result<Self, qmp::Error> {
+        let answer = control.ask("query-status").await?;
+        Ok(Self::from_status(
+            answer["status"].as_str().unwrap_or_default(),
+        ))
+    }
 }
 
 /// Returns only if the VM cannot continue, with the reason. `stopped` fires when its processors may
@@ -58,7 +60,8 @@ pub async fn watch(
     context: Context,
     channel: Arc<Channel>,
     stopped: Arc<Notify>,
-    resumed: Arc<Notify>, ) -> &'static str {
+    resumed: Arc<Notify>,
+) -> &'static str {
     let mut is_paused = context.paused.borrow().contains(&context.instance);
     loop {
         match is_paused {
@@ -67,10 +70,10 @@ pub async fn watch(
         }
         match try_resume(&context, &channel).await {
             Ok(RunState::Broken(reason)) => return reason,
-Ok(state) if (state == RunState::DiskFull) == is_paused => {}
-Ok(_) => {
-is_paused = !is_paused;
-tracing::warn!(instance = %context.instance, is_paused, "the host's disk was full");
+            Ok(state) if (state == RunState::DiskFull) == is_paused => {}
+            Ok(_) => {
+                is_paused = !is_paused;
+                tracing::warn!(instance = %context.instance, is_paused, "the host's disk was full");
                 set(&context, is_paused);
                 if !is_paused {
                     resumed.notify_one();
@@ -89,7 +92,7 @@ tracing::warn!(instance = %context.instance, is_paused, "the host's disk was ful
 pub async fn adopt(context: &Context, control: &qmp::Qmp) {
     // After an error, `watch` asks again.
     let state = RunState::query(control).await;
-set(context, matches!(state, Ok(RunState::DiskFull)));
+    set(context, matches!(state, Ok(RunState::DiskFull)));
 }
 
 pub fn set(context: &Context, is_paused: bool) {
@@ -101,36 +104,49 @@ pub fn set(context: &Context, is_paused: bool) {
 
 /// Returns the state that it found. A VM counts as resumed only when the next check finds it running.
 async fn try_resume(context: &Context, channel: &Channel) -> Result<RunState, qmp::Error> {
-let control = channel.open().await?;
-let state = RunState::query(&control).await?;
-match state {
-RunState::DiskFull => {
-let disk = rustix::fs::statvfs(&context.directory).map_err(std::io::Error::from)?;
-if disk.f_bavail.saturating_mul(disk.f_frsize) >= FREE_BYTES_MIN {
-control.ask("cont").await?;
-}
-}
-RunState::Suspended => {
-tracing::warn!(instance = %context.instance, "the guest suspended itself; waking it");
-control.ask("system_wakeup").await?;
-}
-RunState::Normal | RunState::Broken(_) => {}
-}
-Ok(state)
+    let control = channel.open().await?;
+    let state = RunState::query(&control).await?;
+    match state {
+        RunState::DiskFull => {
+            let disk = rustix::fs::statvfs(&context.directory).map_err(std::io::Error::from)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) >= FREE_BYTES_MIN {
+                control.ask("cont").await?;
+            }
+        }
+        RunState::Suspended => {
+            tracing::warn!(instance = %context.instance, "the guest suspended itself; waking it");
+            control.ask("system_wakeup").await?;
+        }
+        RunState::Normal | RunState::Broken(_) => {}
+    }
+    Ok(state)
 }
 
 #[cfg(test)]
 mod test {
-use super::*;
+    use super::*;
 
-#[test]
-fn only_states_that_nube_enters_itself_are_left_alone() {
-let own = ["running", "paused", "prelaunch", "inmigrate", "finish-migrate", "postmigrate"];
-for status in own {
-assert_eq!(RunState::from_status(status), RunState::Normal);
-}
-for status in ["internal-error", "guest-panicked", "watchdog", "debug", "shutdown"] {
-assert!(matches!(RunState::from_status(status), RunState::Broken(_)));
-}
-}
+    #[test]
+    fn only_states_that_nube_enters_itself_are_left_alone() {
+        let own = [
+            "running",
+            "paused",
+            "prelaunch",
+            "inmigrate",
+            "finish-migrate",
+            "postmigrate",
+        ];
+        for status in own {
+            assert_eq!(RunState::from_status(status), RunState::Normal);
+        }
+        for status in [
+            "internal-error",
+            "guest-panicked",
+            "watchdog",
+            "debug",
+            "shutdown",
+        ] {
+            assert!(matches!(RunState::from_status(status), RunState::Broken(_)));
+        }
+    }
 }

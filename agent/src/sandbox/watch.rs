@@ -5,8 +5,8 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use nube_types::InstanceId;
@@ -277,12 +277,16 @@ fn forward((qmp, mut incoming): Connection, events: &mpsc::Sender<Event>) -> Qmp
 
 /// Kills a VM that cannot continue, and leaves the reason in `broken`. QEMU has written back its
 /// caches when it stopped the VM.
-async fn end_if_broken(breakdown: impl Future<Output = &'static str>, watched: Arc<Watched>, broken: Arc<OnceLock<&'static str>>) {
-let reason = breakdown.await;
-broken.get_or_init(|| reason);
-if let Err(error) = watched.kill() {
-tracing::warn!(%error, reason, "cannot end a VM that has stopped");
-}
+async fn end_if_broken(
+    breakdown: impl Future<Output = &'static str>,
+    watched: Arc<Watched>,
+    broken: Arc<OnceLock<&'static str>>,
+) {
+    let reason = breakdown.await;
+    broken.get_or_init(|| reason);
+    if let Err(error) = watched.kill() {
+        tracing::warn!(%error, reason, "cannot end a VM that has stopped");
+    }
 }
 
 struct RunWatch {
@@ -304,8 +308,8 @@ impl RunWatch {
         tell_gone: watch::Sender<bool>,
     ) {
         let broken = Arc::new(OnceLock::new());
-let resuming = end_if_broken(resuming, Arc::clone(&self.watched), Arc::clone(&broken));
-let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
+        let resuming = end_if_broken(resuming, Arc::clone(&self.watched), Arc::clone(&broken));
+        let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
         let mut shutdown = None;
         let stop = self.context.stop.clone();
         loop {
@@ -336,9 +340,9 @@ let resuming = AbortOnDropHandle::new(tokio::spawn(resuming));
             let _ = tokio::time::timeout(LAST_WORDS, listening).await;
         }
         let exit = match broken.get() {
-Some(reason) => GuestExit::Crashed((*reason).to_owned()),
-None => self.exit(shutdown),
-};
+            Some(reason) => GuestExit::Crashed((*reason).to_owned()),
+            None => self.exit(shutdown),
+        };
         let ended = GuestEnded {
             instance: self.context.instance,
             run: self.run.clone(),

@@ -108,6 +108,10 @@ impl Journal {
         }
     }
 
+    pub fn is_until_woken(&self) -> bool {
+        self.ignores_traffic
+    }
+
     pub fn is_full(&self) -> bool {
         self.earlier.len() >= SLEEP_ENTRIES_MAX
     }

@@ -1,23 +1,22 @@
 //! Which frames on an instance's port count as use. Those for the guest have passed its security
-//! groups. Those from it have not, so only an open connection's count.
+//! groups. Those from it have not, so only an open flow's count.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use nube_types::net::{METADATA, METADATA_V6, RESOLVER};
 use nube_types::sleep::Policy;
 
 use crate::guest::PortSpec;
-use crate::host::conntrack::End;
+use crate::host::conntrack::{TCP, Tuple, UDP};
 
 const ICMP: u8 = 1;
-const TCP: u8 = 6;
-const UDP: u8 = 17;
 const ICMP_V6: u8 = 58;
 const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 /// Most guests ask for the time all day.
 const NTP: u16 = 123;
+const UDP_HEADER_BYTES: usize = 8;
 /// Guests open their own connections from here on.
 const EPHEMERAL: u16 = 32_768;
 
@@ -28,9 +27,9 @@ pub struct Traffic {
     pub wakes: bool,
     /// It seems to belong to a connection that the guest has opened.
     pub is_own: bool,
-    /// It counts only if the guest has really opened this connection, because it could also be an
-    /// answer to a client that the policy excludes.
-    pub if_opened: Option<[End; 2]>,
+    /// It counts only if the guest has really opened this flow. It could also be an answer to a
+    /// client that the policy excludes, or a datagram that the security groups drop.
+    pub if_opened: Option<Tuple>,
 }
 
 fn bytes<const N: usize>(of: &[u8], at: usize) -> Option<[u8; N]> {
@@ -73,6 +72,17 @@ fn is_service(address: IpAddr) -> bool {
     }
 }
 
+fn is_for_many(address: IpAddr) -> bool {
+    address.is_multicast() || address == Ipv4Addr::BROADCAST
+}
+
+/// Clients may send from port 123 too. Modes 4 and 5 are a server's (RFC 5905).
+fn is_ntp_answer(datagram: &[u8]) -> bool {
+    datagram
+        .get(UDP_HEADER_BYTES)
+        .is_none_or(|first| matches!(first & 7, 4 | 5))
+}
+
 /// `None` if this Ethernet frame does not count. `is_checked` if health checks may run.
 pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> Option<Traffic> {
     let ([from, to], protocol, payload, length) = packet(frame)?;
@@ -87,17 +97,18 @@ pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> O
         );
     }
     if !frame.starts_with(&port.mac) {
-        let counts = protocol == TCP
-            && flags & (SYN | RST) == 0
-            && ports[0] >= EPHEMERAL
-            && !is_service(to)
-            && to != port.gateway;
+        let counts = match protocol {
+            TCP => flags & (SYN | RST) == 0 && ports[0] >= EPHEMERAL,
+            UDP => ports[1] != NTP && !is_for_many(to),
+            _ => false,
+        };
+        let needs_proof = protocol == UDP || !policy.admits(to, ports[0]);
         let ends = [(from, ports[0]), (to, ports[1])];
-        return counts.then(|| Traffic {
+        return (counts && !is_service(to) && to != port.gateway).then(|| Traffic {
             text: format!("its connection to {to}"),
             wakes: false,
             is_own: true,
-            if_opened: (!policy.admits(to, ports[0])).then_some(ends),
+            if_opened: needs_proof.then_some((protocol, ends)),
         });
     }
     let text = match (protocol, *payload.first()?) {
@@ -109,7 +120,7 @@ pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> O
         {
             return None;
         }
-        (UDP, _) if ports[0] == NTP => return None,
+        (UDP, _) if ports[0] == NTP && is_ntp_answer(payload) => return None,
         (TCP | UDP, _) => format!("traffic from {from} to port {}", ports[1]),
         (ICMP, 8) | (ICMP_V6, 128) => format!("a ping from {from}"),
         (ICMP | ICMP_V6, _) => return None,
@@ -171,7 +182,10 @@ mod test {
         sent[..6].fill(4);
         sent[30..34].copy_from_slice(&CLIENT);
         sent[34..36].copy_from_slice(&EPHEMERAL.to_be_bytes());
-        let ends: [End; 2] = [(port().address.into(), EPHEMERAL), (CLIENT.into(), 80)];
+        let ends: Tuple = (
+            TCP,
+            [(port().address.into(), EPHEMERAL), (CLIENT.into(), 80)],
+        );
         for (number, source, expected) in [
             (EPHEMERAL, "192.0.2.0/24", None),
             (80, "192.0.2.0/24", Some(ends)),
@@ -196,7 +210,6 @@ mod test {
             (frame(CLIENT, TCP, SYN, 0), Some(true)),
             (frame(CLIENT, TCP, ACK, 1), Some(true)),
             (frame(CLIENT, TCP, RST, 0), Some(false)),
-            (frame(CLIENT, UDP, 0, 1), None),
             (frame(GATEWAY, TCP, SYN, 0), None),
             (frame(GATEWAY, TCP, ACK, 1), Some(true)),
             (frame(METADATA.octets(), TCP, ACK, 1), None),
@@ -205,5 +218,41 @@ mod test {
             assert!((0..frame.len()).all(|end| wakes(&frame[..end], true).is_none()));
         }
         assert_eq!(wakes(&frame(GATEWAY, TCP, SYN, 0), false), Some(true));
+    }
+
+    #[test]
+    fn a_request_from_port_123_wakes_and_a_time_servers_answer_does_not() {
+        for (first_byte, wakes) in [(0x23, Some(true)), (0x21, Some(true)), (0x24, None)] {
+            let mut datagram = frame(CLIENT, UDP, 0, 1);
+            datagram[34 + UDP_HEADER_BYTES] = first_byte;
+            let traffic = of(&datagram, &port(), &Policy::default(), true);
+            assert_eq!(
+                traffic.map(|traffic| traffic.wakes),
+                wakes,
+                "{first_byte:x}"
+            );
+        }
+    }
+
+    #[test]
+    fn its_own_datagrams_count_except_to_services_and_time_servers() {
+        for (to, to_port, counts) in [
+            (CLIENT, 514, true),
+            (CLIENT, NTP, false),
+            (RESOLVER.octets(), 53, false),
+            (GATEWAY, 67, false),
+            ([224, 0, 0, 251], 5353, false),
+        ] {
+            let mut sent = frame([10, 0, 0, 2], UDP, 0, 1);
+            sent[..6].fill(4);
+            sent[30..34].copy_from_slice(&to);
+            sent[36..38].copy_from_slice(&to_port.to_be_bytes());
+            let traffic = of(&sent, &port(), &Policy::default(), true);
+            assert_eq!(
+                traffic.is_some_and(|traffic| traffic.if_opened.is_some()),
+                counts,
+                "{to:?}"
+            );
+        }
     }
 }

@@ -30,7 +30,13 @@ pub struct Limiter(Mutex<HashMap<(InstanceId, Direction), Instant>>);
 
 impl Limiter {
     /// Returns when these bytes may pass.
-    fn admit(&self, flow: (InstanceId, Direction), bytes: usize, mbit_per_s: u32, now: Instant) -> Instant {
+    fn admit(
+        &self,
+        flow: (InstanceId, Direction),
+        bytes: usize,
+        mbit_per_s: u32,
+        now: Instant,
+    ) -> Instant {
         let needed = Duration::from_micros(bytes as u64 * 8 / u64::from(mbit_per_s));
         let mut busy_until = lock(&self.0);
         busy_until.retain(|_, until| *until > now);
@@ -50,7 +56,9 @@ pub struct Account<D> {
 
 impl<D: Driver> Account<D> {
     pub fn new(driver: &Arc<D>, limiter: &Arc<Limiter>, open: &OpenStream) -> Arc<Self> {
-        let limit = open.traffic.map(|traffic| traffic.bandwidth_mbit_per_second);
+        let limit = open
+            .traffic
+            .map(|traffic| traffic.bandwidth_mbit_per_second);
         Arc::new(Self {
             driver: Arc::clone(driver),
             limiter: Arc::clone(limiter),
@@ -63,7 +71,9 @@ impl<D: Driver> Account<D> {
             return;
         };
         if mbit_per_s > 0 {
-            let turn = self.limiter.admit((instance, direction), bytes, mbit_per_s, Instant::now());
+            let turn = self
+                .limiter
+                .admit((instance, direction), bytes, mbit_per_s, Instant::now());
             tokio::time::sleep_until(turn).await;
         }
         match direction {
@@ -72,11 +82,16 @@ impl<D: Driver> Account<D> {
         }
     }
 
-    pub fn upward(self: Arc<Self>, messages: impl Stream<Item = StreamUp> + Send + 'static) -> BoxStream<'static, StreamUp> {
+    pub fn upward(
+        self: Arc<Self>,
+        messages: impl Stream<Item = StreamUp> + Send + 'static,
+    ) -> BoxStream<'static, StreamUp> {
         let pass = move |message: StreamUp| {
             let account = Arc::clone(&self);
             async move {
-                if let Some(stream_up::Message::Data(data) | stream_up::Message::Errors(data)) = &message.message {
+                if let Some(stream_up::Message::Data(data) | stream_up::Message::Errors(data)) =
+                    &message.message
+                {
                     account.pass(Direction::FromGuest, data.len()).await;
                 }
                 message
@@ -85,7 +100,10 @@ impl<D: Driver> Account<D> {
         messages.then(pass).boxed()
     }
 
-    pub fn downward(self: Arc<Self>, messages: impl Stream<Item = Result<StreamDown, Status>> + Send + 'static) -> BoxStream<'static, Result<StreamDown, Status>> {
+    pub fn downward(
+        self: Arc<Self>,
+        messages: impl Stream<Item = Result<StreamDown, Status>> + Send + 'static,
+    ) -> BoxStream<'static, Result<StreamDown, Status>> {
         let pass = move |message: Result<StreamDown, Status>| {
             let account = Arc::clone(&self);
             async move {
@@ -107,7 +125,9 @@ mod test {
     fn the_streams_of_an_instance_share_its_limit() {
         let limiter = Limiter::default();
         let now = Instant::now();
-        let wait = |instance, direction| limiter.admit((InstanceId(instance), direction), 125_000, 1, now) - now;
+        let wait = |instance, direction| {
+            limiter.admit((InstanceId(instance), direction), 125_000, 1, now) - now
+        };
         assert_eq!(wait(1, Direction::FromGuest), Duration::ZERO);
         assert_eq!(wait(1, Direction::FromGuest), Duration::from_secs(1));
         assert_eq!(wait(1, Direction::FromGuest), Duration::from_secs(2));

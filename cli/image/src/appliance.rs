@@ -120,13 +120,13 @@ fn sibling(files: &Container, descriptor: &Part, name: &str, reference: &str) ->
 /// Without a descriptor there must be exactly one file that can be imported.
 fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Result<Part> {
     let (mut images, mut descriptors) = (Vec::new(), Vec::new());
-let mut kernel = None;
+    let mut kernel = None;
     for name in names.iter().filter(|name| !is_incus_metadata(name)) {
         let head = files.head(work, name, format::DETECT_BYTES)?;
         match format::wrapper(&head) {
             Some(Wrapper::Descriptor(Descriptor::Vmdk)) => descriptors.push(name),
             _ if is_kernel(&head) => kernel = Some(name),
-_ if unpack::identify(&head).is_ok() => images.push(name),
+            _ if unpack::identify(&head).is_ok() => images.push(name),
             _ => {}
         }
     }
@@ -157,21 +157,23 @@ _ if unpack::identify(&head).is_ok() => images.push(name),
             Err(Error::failed(text).hint(hint))
         }
         (several, _) => Err(match kernel {
-Some(kernel) => needs_kernel_options(files, kernel, several),
-None => ambiguous(files, several),
-}),
+            Some(kernel) => needs_kernel_options(files, kernel, several),
+            None => ambiguous(files, several),
+        }),
     }
 }
 
 /// Linux's boot protocol puts this magic number at offset 0x202.
 fn is_kernel(head: &[u8]) -> bool {
-head.get(0x202..0x206) == Some(b"HdrS")
+    head.get(0x202..0x206) == Some(b"HdrS")
 }
 
 fn needs_kernel_options(files: &Container, kernel: &str, others: &[&String]) -> Error {
-let error = Error::failed(format!("{files} holds the kernel `{kernel}`, and these files"));
-let error = others.iter().take(10).fold(error, Error::detail);
-error.hint("import the disk by its own path, with --kernel FILE and --initrd FILE")
+    let error = Error::failed(format!(
+        "{files} holds the kernel `{kernel}`, and these files"
+    ));
+    let error = others.iter().take(10).fold(error, Error::detail);
+    error.hint("import the disk by its own path, with --kernel FILE and --initrd FILE")
 }
 
 fn ambiguous(files: &Container, names: &[&String]) -> Error {

@@ -99,8 +99,8 @@ fn describe(
     let os = hardware::family(machine, system, options.hardware);
     let uefi = hardware::preferred(os, options.hardware).filter(|it| system.firmwares.contains(it));
     // A kernel that the host starts runs under the BIOS.
-let for_kernel = options.has_kernel.then_some(Firmware::Bios);
-let firmware = for_kernel.or(options.firmware).or(described).or(uefi);
+    let for_kernel = options.has_kernel.then_some(Firmware::Bios);
+    let firmware = for_kernel.or(options.firmware).or(described).or(uefi);
     let firmware = firmware
         .or(system.firmwares.first().copied())
         .or(machine.firmware);
@@ -168,7 +168,7 @@ fn usual_user(
     let is_installed = machine.disk_controller.is_some() || system.drivers.initramfs.is_some();
     let user = match os {
         // Windows 10 and 11 disable `Administrator`. cloudbase-init creates this account.
-Os::Windows => "Admin",
+        Os::Windows => "Admin",
         _ if is_installed && system.user_data != v1::UserDataSupport::CloudInit => "root",
         _ => return None,
     };

@@ -69,40 +69,44 @@ pub fn write(
         job.run(&whole, progress)?;
     }
     for what in left_out(image, target) {
-progress.print(&format!("left out: {what}"));
-}
-std::fs::rename(&whole, to).context(format!("`{}`", to.display()))
+        progress.print(&format!("left out: {what}"));
+    }
+    std::fs::rename(&whole, to).context(format!("`{}`", to.display()))
 }
 
 fn devices(image: &Image) -> Devices {
-let known = image.hardware.and_then(|hardware| hardware.devices().ok());
-known.unwrap_or_default()
+    let known = image.hardware.and_then(|hardware| hardware.devices().ok());
+    known.unwrap_or_default()
 }
 
 fn is_uefi(image: &Image) -> bool {
-devices(image).is_uefi(image.firmware() == Firmware::Uefi)
+    devices(image).is_uefi(image.firmware() == Firmware::Uefi)
 }
 
 /// What another hypervisor does not get from the file.
 fn left_out(image: &Image, target: Target) -> Vec<String> {
-let devices = devices(image);
-let mut left_out = Vec::new();
-match target {
-Target::Disk(_) if !devices.is_default() => {
-left_out.push(format!("the hardware, which only an OVA describes: {devices}"));
-}
-Target::Disk(_) => {}
-Target::Ova => {
-if devices.clock == Clock::Local {
-left_out.push("the local clock, except for Nube; choose it at the import".to_owned());
-}
-if devices.machine != MachineType::Q35 {
-left_out.push(format!("the chipset {}, except for Nube", devices.machine));
-}
-}
-}
-if is_uefi(image) {
-left_out.push("the UEFI variables; without EFI/BOOT, the disk needs a boot entry".to_owned());
-}
-left_out
+    let devices = devices(image);
+    let mut left_out = Vec::new();
+    match target {
+        Target::Disk(_) if !devices.is_default() => {
+            left_out.push(format!(
+                "the hardware, which only an OVA describes: {devices}"
+            ));
+        }
+        Target::Disk(_) => {}
+        Target::Ova => {
+            if devices.clock == Clock::Local {
+                left_out
+                    .push("the local clock, except for Nube; choose it at the import".to_owned());
+            }
+            if devices.machine != MachineType::Q35 {
+                left_out.push(format!("the chipset {}, except for Nube", devices.machine));
+            }
+        }
+    }
+    if is_uefi(image) {
+        left_out
+            .push("the UEFI variables; without EFI/BOOT, the disk needs a boot entry".to_owned());
+    }
+    left_out
 }

@@ -148,7 +148,9 @@ fn detect(
     let network_card = choose_card(source_card.or(usual_card), drivers);
     let is_i440fx = disk_bus == DiskBus::Ide
         || family == Os::Solaris
-        || machine.is_i440fx && disk_bus != DiskBus::Virtio && machine.has_secure_boot != Some(true);
+        || machine.is_i440fx
+            && disk_bus != DiskBus::Virtio
+            && machine.has_secure_boot != Some(true);
     let is_local = machine.has_local_clock.unwrap_or(family == Os::Windows);
     let devices = Devices {
         disk_bus,
@@ -167,47 +169,73 @@ fn detect(
     } else {
         Firmware::Bios
     });
-    let described = Choice { firmware, ..described(machine) };
-let devices = Devices { firmware: Firmware::Image, ..devices.with(described).with(Choice { firmware, ..choice }) };
+    let described = Choice {
+        firmware,
+        ..described(machine)
+    };
+    let devices = Devices {
+        firmware: Firmware::Image,
+        ..devices.with(described).with(Choice { firmware, ..choice })
+    };
     (devices, notes(machine, drivers, devices, (is_uefi, choice)))
 }
 
 /// What a descriptor states exactly. The pattern is exhaustive, so a new field of a descriptor
 /// needs a decision here.
 fn described(machine: &Machine) -> Choice {
-let Machine {
-has_secure_boot, has_tpm, nube_settings,
-// `detect` weighs these against the disk's drivers.
-disk_controller: _, network_card: _, system: _, is_i440fx: _, has_local_clock: _,
-// These describe the image, and not its devices.
-firmware: _, memory_bytes: _, vcpus: _, disk_bytes: _, architecture: _, user: _, more_disks: _,
-} = machine;
-let setting = |name: &str| nube_settings.get(name).map_or("", String::as_str);
-let switch = |is_on| if is_on { Switch::On } else { Switch::Off };
-Choice {
-disk_bus: setting("diskBus").parse().ok(),
-network_card: setting("networkCard").parse().ok(),
-machine: setting("machine").parse().ok(),
-clock: setting("clock").parse().ok(),
-secure_boot: has_secure_boot.map(switch),
-tpm: setting("tpm").parse().ok().or(has_tpm.map(switch)),
-// `family` and the image decide these.
-os: None,
-firmware: None,
-}
+    let Machine {
+        has_secure_boot,
+        has_tpm,
+        nube_settings,
+        // `detect` weighs these against the disk's drivers.
+        disk_controller: _,
+        network_card: _,
+        system: _,
+        is_i440fx: _,
+        has_local_clock: _,
+        // These describe the image, and not its devices.
+        firmware: _,
+        memory_bytes: _,
+        vcpus: _,
+        disk_bytes: _,
+        architecture: _,
+        user: _,
+        more_disks: _,
+    } = machine;
+    let setting = |name: &str| nube_settings.get(name).map_or("", String::as_str);
+    let switch = |is_on| if is_on { Switch::On } else { Switch::Off };
+    Choice {
+        disk_bus: setting("diskBus").parse().ok(),
+        network_card: setting("networkCard").parse().ok(),
+        machine: setting("machine").parse().ok(),
+        clock: setting("clock").parse().ok(),
+        secure_boot: has_secure_boot.map(switch),
+        tpm: setting("tpm").parse().ok().or(has_tpm.map(switch)),
+        // `family` and the image decide these.
+        os: None,
+        firmware: None,
+    }
 }
 
 /// The source's settings and state that the image does not get.
 fn left_out(machine: &Machine, devices: Devices, choice: Choice) -> Vec<&'static str> {
-let loses_secure_boot = machine.has_secure_boot == Some(true) && !devices.secure_boot.is_on() && choice.secure_boot.is_none();
-[
-(loses_secure_boot, "Secure Boot, which needs UEFI and q35"),
-(machine.has_tpm == Some(true), "the TPM's contents; an encrypted disk will ask for its recovery key"),
-(machine.firmware == Some(boot::Firmware::Uefi), "the source's UEFI variables, such as its own Secure Boot keys"),
-]
-.into_iter()
-.filter_map(|(applies, what)| applies.then_some(what))
-.collect()
+    let loses_secure_boot = machine.has_secure_boot == Some(true)
+        && !devices.secure_boot.is_on()
+        && choice.secure_boot.is_none();
+    [
+        (loses_secure_boot, "Secure Boot, which needs UEFI and q35"),
+        (
+            machine.has_tpm == Some(true),
+            "the TPM's contents; an encrypted disk will ask for its recovery key",
+        ),
+        (
+            machine.firmware == Some(boot::Firmware::Uefi),
+            "the source's UEFI variables, such as its own Secure Boot keys",
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(applies, what)| applies.then_some(what))
+    .collect()
 }
 
 fn notes(
@@ -262,9 +290,9 @@ pub fn choose(
     notes
         .iter()
         .for_each(|note| progress.print(&format!("warning: {note}")));
-for what in left_out(machine, devices, choice) {
-progress.print(&format!("left out: {what}"));
-}
+    for what in left_out(machine, devices, choice) {
+        progress.print(&format!("left out: {what}"));
+    }
     Ok(devices)
 }
 
@@ -386,33 +414,60 @@ mod test {
         );
     }
 
-#[test]
-fn each_descriptor_carries_secure_boot_and_the_tpm() {
-    let vmx = "firmware = \"efi\"\nuefi.secureBoot.enabled = \"TRUE\"\nvtpm.present = \"TRUE\"\n\
+    #[test]
+    fn each_descriptor_carries_secure_boot_and_the_tpm() {
+        let vmx = "firmware = \"efi\"\nuefi.secureBoot.enabled = \"TRUE\"\nvtpm.present = \"TRUE\"\n\
                sata0:0.fileName = \"a.vmdk\"\n";
-let (_, machine) = nube_disk::vmx::read(vmx.as_bytes()).expect("a VMX file");
-let (devices, _) = detect(&machine, &System::default(), true, Choice::default());
-assert!(devices.secure_boot.is_on() && devices.tpm.is_on());
-assert_eq!(left_out(&machine, devices, Choice::default()).len(), 2);
+        let (_, machine) = nube_disk::vmx::read(vmx.as_bytes()).expect("a VMX file");
+        let (devices, _) = detect(&machine, &System::default(), true, Choice::default());
+        assert!(devices.secure_boot.is_on() && devices.tpm.is_on());
+        assert_eq!(left_out(&machine, devices, Choice::default()).len(), 2);
 
-let (devices, _) = detect(&machine, &System::default(), false, Choice::default());
-let left_out = left_out(&machine, devices, Choice::default());
-assert!(left_out[0].starts_with("Secure Boot"), "{left_out:?}");
-}
+        let (devices, _) = detect(&machine, &System::default(), false, Choice::default());
+        let left_out = left_out(&machine, devices, Choice::default());
+        assert!(left_out[0].starts_with("Secure Boot"), "{left_out:?}");
+    }
 
-#[test]
-fn every_setting_survives_an_export_as_ova() {
-let changed = |os: Os, choice| os.devices().with(choice);
-let secured = Choice { secure_boot: Some(Switch::On), tpm: Some(Switch::On), clock: Some(Clock::Local), ..Choice::default() };
-let plain = Choice { secure_boot: Some(Switch::Off), tpm: Some(Switch::Off), disk_bus: Some(DiskBus::Virtio), ..Choice::default() };
-for devices in [Devices::default(), changed(Os::Other, secured), Os::Windows.devices(), changed(Os::Windows, plain), Os::Solaris.devices()] {
-let image = nube_proto::v1::Image { name: "vm".to_owned(), hardware: Some(devices.into()), ..Default::default() };
-let descriptor = crate::export::ova::describe(&image, 1);
-let (_, machine) = nube_disk::ovf::read(descriptor.as_bytes()).expect("an OVF descriptor");
-let is_uefi = machine.firmware == Some(boot::Firmware::Uefi);
-assert_eq!(is_uefi, devices.is_uefi(false));
-let (imported, _) = detect(&machine, &System::default(), is_uefi, Choice::default());
-assert_eq!(imported, Devices { firmware: Firmware::Image, ..devices });
-}
-}
+    #[test]
+    fn every_setting_survives_an_export_as_ova() {
+        let changed = |os: Os, choice| os.devices().with(choice);
+        let secured = Choice {
+            secure_boot: Some(Switch::On),
+            tpm: Some(Switch::On),
+            clock: Some(Clock::Local),
+            ..Choice::default()
+        };
+        let plain = Choice {
+            secure_boot: Some(Switch::Off),
+            tpm: Some(Switch::Off),
+            disk_bus: Some(DiskBus::Virtio),
+            ..Choice::default()
+        };
+        for devices in [
+            Devices::default(),
+            changed(Os::Other, secured),
+            Os::Windows.devices(),
+            changed(Os::Windows, plain),
+            Os::Solaris.devices(),
+        ] {
+            let image = nube_proto::v1::Image {
+                name: "vm".to_owned(),
+                hardware: Some(devices.into()),
+                ..Default::default()
+            };
+            let descriptor = crate::export::ova::describe(&image, 1);
+            let (_, machine) =
+                nube_disk::ovf::read(descriptor.as_bytes()).expect("an OVF descriptor");
+            let is_uefi = machine.firmware == Some(boot::Firmware::Uefi);
+            assert_eq!(is_uefi, devices.is_uefi(false));
+            let (imported, _) = detect(&machine, &System::default(), is_uefi, Choice::default());
+            assert_eq!(
+                imported,
+                Devices {
+                    firmware: Firmware::Image,
+                    ..devices
+                }
+            );
+        }
+    }
 }

@@ -13,8 +13,8 @@ pub struct Options {
     pub firmware: Option<Firmware>,
     pub datasource: Option<Datasource>,
     pub hardware: Choice,
-/// The host starts a separate kernel, so the disk needs no boot loader.
-pub has_kernel: bool,
+    /// The host starts a separate kernel, so the disk needs no boot loader.
+    pub has_kernel: bool,
     /// Of the disk, after decompression and unpacking.
     pub format: Option<Format>,
     /// Of the file as published, in lower-case hexadecimal.

@@ -12,11 +12,11 @@ use nube_proto::v1::{
     RotateAccessKeyRequest,
 };
 
-use crate::output::progress::warn;
 use super::{App, principal};
 use crate::commands::principal::args::{AccessKey as Verb, CreateAccessKey, KeyRole};
 use crate::config::Profile;
 use crate::files::Reserved;
+use crate::output::progress::warn;
 use crate::output::table::lines;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -55,7 +55,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 access_key: access_key.clone(),
             };
             let done = client.call("delete access key", request).await?;
-done.warnings.iter().for_each(|warning| warn(warning));
+            done.warnings.iter().for_each(|warning| warn(warning));
             let text = format!(
                 "deleted {access_key}: refused from now on, its open streams end within 5 s"
             );
@@ -91,7 +91,7 @@ impl From<KeyRole> for AccessRole {
 
 fn show(app: &App, made: CreateAccessKeyResponse, place: Option<Reserved>) -> Result<()> {
     made.warnings.iter().for_each(|warning| warn(warning));
-let key = made.access_key.clone().unwrap_or_default();
+    let key = made.access_key.clone().unwrap_or_default();
     if made.token.is_empty() {
         let text = "the answer with the secret was lost, and it is not stored";
         return Err(Error::failed(text).hint(format!(

@@ -6,6 +6,7 @@
 pub mod args;
 mod credentials;
 mod host;
+mod image;
 mod launch;
 mod machine;
 
@@ -84,7 +85,14 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     // The nodes of `up` have their own network namespaces, which this process cannot see.
     let repeats_node = looks_here && local.is_none();
     match crate::client::open(&app.global) {
-        Ok(client) => checks.extend(of_cloud(&client, args, repeats_node).await),
+        Ok(client) => {
+            let of_image = match &args.image {
+                Some(name) => image::check(app, &client, name).await,
+                None => Vec::new(),
+            };
+            checks.extend(of_cloud(&client, args, repeats_node).await);
+            checks.extend(of_image);
+        }
         // A joined host has no operator certificate and needs none.
         Err(_) if is_host && !args.launch && !locations.config.exists() => {}
         Err(error) => checks.push(no_client(&error.render())),
@@ -141,7 +149,7 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
         return checks;
     }
     // Launch first, because a successful start clears the problems that a node reports.
-    let launched = match args.launch {
+    let launched = match args.launch && args.image.is_none() {
         true => launch::check(client, &args.probe).await,
         false => Vec::new(),
     };

@@ -38,7 +38,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 price_nanos_per_hour: args.price,
                 bandwidth_mbit_per_second: args.bandwidth_mbit.unwrap_or_default(),
                 disk_iops: args.disk_iops.unwrap_or_default(),
-                disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),nested_virtualization: args.nested_virtualization,
+                disk_mib_per_second: args.disk_mib_per_second.unwrap_or_default(),
+                nested_virtualization: args.nested_virtualization,
             };
             client.call("create type", request).await?
         }

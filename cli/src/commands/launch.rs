@@ -15,8 +15,8 @@ use nube_client::{Client, wait};
 use nube_present::hardware::runs_windows;
 use nube_present::resource::exposed_port;
 use nube_present::text::{money, plural};
-use nube_proto::v1::{DiskFormat, Image, 
-    DiskFormat, GetSubnetRequest, HostFailurePolicy, Instance, InstanceKind, InstanceStage,
+use nube_proto::v1::{
+    DiskFormat, GetSubnetRequest, HostFailurePolicy, Image, Instance, InstanceKind, InstanceStage,
     InstanceState, IsolationClass, LaunchInstancesRequest, LaunchInstancesResponse,
     PlacementStrategy,
 };
@@ -130,11 +130,11 @@ pub async fn follow_all(
 
 /// The image of the new instances. It only improves the hints, so an error gives an empty one.
 async fn launched_image(client: &Client, answer: &LaunchInstancesResponse) -> Image {
-let Some(first) = answer.instances.first() else {
-return Image::default();
-};
-let image = image::get(client, first.image_id.clone()).await;
-image.unwrap_or_default()
+    let Some(first) = answer.instances.first() else {
+        return Image::default();
+    };
+    let image = image::get(client, first.image_id.clone()).await;
+    image.unwrap_or_default()
 }
 
 /// Builds the request from the flags.
@@ -340,8 +340,10 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
             "log in: cloudctl screen {0}, cloudctl password {0}\n",
             first.name
         ),
-        _ if image.disk_format() == DiskFormat::Cd => format!("screen: cloudctl screen {}\n", first.name),
-_ => format!("log in: cloudctl ssh {}\n", first.name),
+        _ if image.disk_format() == DiskFormat::Cd => {
+            format!("screen: cloudctl screen {}\n", first.name)
+        }
+        _ => format!("log in: cloudctl ssh {}\n", first.name),
     };
     let ports = match &image.exposed_ports[..] {
         [] => String::new(),
@@ -352,6 +354,17 @@ _ => format!("log in: cloudctl ssh {}\n", first.name),
     };
     let mut text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
+    let always = answer
+        .instances
+        .iter()
+        .map(|instance| instance.always_nanos_per_hour)
+        .fold(0, i64::saturating_add);
+    if always > 0 {
+        text += &format!(
+            "        {} {currency} of that also while stopped\n",
+            money(always, 4)
+        );
+    }
     for it in answer.instances.iter().flat_map(|it| &it.exposed_ports) {
         let (public, port, price) = (
             exposed_port::public(it),
@@ -389,10 +402,19 @@ mod test {
             "log in: cloudctl ssh web-1\n\
              price:  0.0040 USD per hour for 2 instances, while running\n"
         );
-        let disc = Image { disk_format: DiskFormat::Cd.into(), ..Image::default() };
-assert!(epilogue(&answer, &disc).starts_with("screen: cloudctl screen web-1\n"));
-let exposed_ports = vec!["80/tcp".to_owned(), "53/udp".to_owned()];
-let told = epilogue(&answer, &Image { exposed_ports, ..Image::default() });
+        let disc = Image {
+            disk_format: DiskFormat::Cd.into(),
+            ..Image::default()
+        };
+        assert!(epilogue(&answer, &disc).starts_with("screen: cloudctl screen web-1\n"));
+        let exposed_ports = vec!["80/tcp".to_owned(), "53/udp".to_owned()];
+        let told = epilogue(
+            &answer,
+            &Image {
+                exposed_ports,
+                ..Image::default()
+            },
+        );
         assert!(told.contains("\nports:  80/tcp, 53/udp; "), "{told}");
     }
 

@@ -46,7 +46,9 @@ pub async fn run(app: &App, client: &Client, verb: Mail) -> Result<()> {
             out.line(&client.call("mail", request).await?, queued)
         }
         Mail::Retry { mail: None, .. } => retry_all(app, client).await,
-Mail::Retry { mail: Some(mail), .. } => {
+        Mail::Retry {
+            mail: Some(mail), ..
+        } => {
             let request = RetryMailRequest { request_id, mail };
             out.line(&client.call("mail", request).await?, queued)
         }
@@ -58,17 +60,20 @@ Mail::Retry { mail: Some(mail), .. } => {
 }
 
 async fn retry_all(app: &App, client: &Client) -> Result<()> {
-let mut failed = client.all("list mail", ListMailRequest::default()).await?;
-failed.mail.retain(|mail| mail.failures > 0);
-client.allow_mutations(failed.mail.len())?;
-for mail in &failed.mail {
-let request = RetryMailRequest { request_id: client.request_id(), mail: mail.id.clone() };
-match client.call("mail", request).await {
-// It was delivered in the meantime.
-Err(error) if error.exit() == Exit::NotFound => {}
-answer => drop(answer?),
-}
-}
-let count = nube_present::text::plural(failed.mail.len(), "message");
-app.output.line(&failed, &format!("queued {count} again"))
+    let mut failed = client.all("list mail", ListMailRequest::default()).await?;
+    failed.mail.retain(|mail| mail.failures > 0);
+    client.allow_mutations(failed.mail.len())?;
+    for mail in &failed.mail {
+        let request = RetryMailRequest {
+            request_id: client.request_id(),
+            mail: mail.id.clone(),
+        };
+        match client.call("mail", request).await {
+            // It was delivered in the meantime.
+            Err(error) if error.exit() == Exit::NotFound => {}
+            answer => drop(answer?),
+        }
+    }
+    let count = nube_present::text::plural(failed.mail.len(), "message");
+    app.output.line(&failed, &format!("queued {count} again"))
 }

@@ -24,6 +24,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             cidr,
             isolated,
             without_subnet,
+            restrict_dns,
         } => {
             let request = CreateNetworkRequest {
                 request_id: client.request_id(),
@@ -31,6 +32,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 cidr: cidr.unwrap_or_default(),
                 isolated: isolated || without_subnet,
                 without_subnet,
+                restrict_dns,
                 ..Default::default()
             };
             let made = client.call("create network", request).await?;

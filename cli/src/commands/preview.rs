@@ -66,10 +66,13 @@ fn quoted(word: &str) -> String {
 }
 
 fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again: &str) -> String {
-    let hour = money(preview.price_nanos_per_hour, 4);
     let month = money(preview.price_nanos_per_month, 2);
     let currency = &preview.currency;
-    let price = format!("{hour} {currency} per hour, while running");
+    let price = nube_present::quote::hourly(
+        preview.price_nanos_per_hour,
+        preview.always_nanos_per_hour,
+        currency,
+    );
     let runway = preview.runway.as_ref().map(nube_present::budget::runway);
     let at = format!("{}, {}", preview.revision, time(preview.time_ms));
     let replaced = "replaced on another host, with a new disk from the image";
@@ -157,6 +160,7 @@ mod test {
             instance_type: "n1.nano".into(),
             revision: 1042,
             price_nanos_per_hour: 2_000_000,
+            always_nanos_per_hour: 0,
             price_nanos_per_month: 1_460_000_000,
             currency: "EUR".into(),
             quota: vec![

@@ -1,8 +1,10 @@
 //! `resize`: changes an instance's type or grows its disk.
 
 use nube_client::error::Result;
+use nube_present::quote;
 use nube_present::text::{escape, mib, money};
-use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse};
+use nube_proto::rpc;
+use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse, ResizePreview};
 
 use super::App;
 use crate::commands::instance::args::Resize;
@@ -17,9 +19,27 @@ pub async fn run(app: &App, args: Resize) -> Result<()> {
         disk_mib: args.disk.unwrap_or_default(),
         ..Default::default()
     };
+    if args.dry_run {
+        let preview = client.call("resize", rpc::PreviewResize(request)).await?;
+        return app.output.message(&preview, |_| preview_text(&preview));
+    }
     let asked = request.disk_mib > 0;
     let done = client.call("resize", request).await?;
     app.output.message(&done, |_| text(&done, asked))
+}
+
+fn preview_text(preview: &ResizePreview) -> String {
+    let currency = escape(&preview.currency);
+    let hour = quote::hourly(
+        preview.price_nanos_per_hour,
+        preview.always_nanos_per_hour,
+        &currency,
+    );
+    let month = money(preview.price_nanos_per_month, 2);
+    let (size, disk) = (escape(&preview.instance_type), mib(preview.disk_mib));
+    let mut text = format!("type   {size}, with a disk of {disk}\nprice  {hour}\n");
+    text += &format!("       {month} {currency} per month of 730 hours\n");
+    text
 }
 
 /// Describes the current size and any pending change.
@@ -41,9 +61,12 @@ fn text(done: &ResizeInstanceResponse, disk_asked: bool) -> String {
     }
     match now.next_instance_type.as_str() {
         "" => {
-            let price = money(now.price_nanos_per_hour, 4);
-            let (size, currency) = (&now.instance_type, &now.currency);
-            text.push_str(&format!("{name} is {size}, {price} {currency} per hour\n"));
+            let price = quote::hourly(
+                now.price_nanos_per_hour,
+                now.always_nanos_per_hour,
+                &now.currency,
+            );
+            text.push_str(&format!("{name} is {}, {price}\n", now.instance_type));
         }
         next => text.push_str(&format!(
             "{name} is {next} from its next start or reboot on, and {} until then\n",

@@ -36,12 +36,12 @@ pub enum Site {
         /// `letsencrypt` or an ACME directory's URL, whose terms you accept; '' turns it off.
         #[arg(long, value_name = "DIRECTORY")]
         acme: Option<String>,
-/// The key id of an external account binding, if the authority requires one.
-#[arg(long, value_name = "ID", requires_all = ["acme", "acme_hmac_file"])]
-acme_key_id: Option<String>,
-/// A file with that binding's HMAC key; `-` reads standard input.
-#[arg(long, value_name = "FILE", requires = "acme_key_id")]
-acme_hmac_file: Option<PathBuf>,
+        /// The key id of an external account binding, if the authority requires one.
+        #[arg(long, value_name = "ID", requires_all = ["acme", "acme_hmac_file"])]
+        acme_key_id: Option<String>,
+        /// A file with that binding's HMAC key; `-` reads standard input.
+        #[arg(long, value_name = "FILE", requires = "acme_key_id")]
+        acme_hmac_file: Option<PathBuf>,
     },
     /// Replace the mail server.
     #[command(after_help = "Example: cloudctl site mail mail.example.com --from cloud@example.com")]
@@ -104,9 +104,13 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             support,
             logo,
             no_logo,
-            url, acme, acme_key_id, acme_hmac_file, } => {
-it.acme_key_id = acme_key_id.unwrap_or_default();
-it.acme_hmac_key = secret(acme_hmac_file)?;
+            url,
+            acme,
+            acme_key_id,
+            acme_hmac_file,
+        } => {
+            it.acme_key_id = acme_key_id.unwrap_or_default();
+            it.acme_hmac_key = secret(acme_hmac_file)?;
             let logo = logo.map(|it| files::read_argument(&it)).transpose()?;
             it.logo = logo.or(no_logo.then(Vec::new)).map(Into::into);
             (it.name, it.support, it.url, it.acme) = (name, support, url, acme);

@@ -20,6 +20,7 @@ use self::args::SshKey as Verb;
 use super::App;
 use crate::files;
 use crate::output::print;
+use crate::output::progress::warn;
 use crate::output::table::{lines, list};
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -179,6 +180,7 @@ async fn remove(client: &Client, ssh_key: String) -> Result<DeleteSshKeyResponse
 
 async fn delete(app: &App, ssh_key: String) -> Result<()> {
     let done = remove(&app.client()?, ssh_key.clone()).await?;
+    done.warnings.iter().for_each(|warning| warn(warning));
     let text = format!("deleted {ssh_key}; guests that have it keep it");
     app.output.line(&done, &text)
 }

@@ -5,7 +5,11 @@ use nube_client::Client;
 use nube_client::error::{Error, Exit, Result};
 use nube_present::resource::principal::Member;
 use nube_present::text::{escape, minute, plural};
-use nube_proto::v1::{AccessRole, ConfirmPersonRequest, CreateProjectRequest, CreateResetLinkRequest, InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, ListPrincipalsResponse, RemoveUserRequest, ResetCodesRequest};
+use nube_proto::v1::{
+    AccessRole, ConfirmPersonRequest, CreateProjectRequest, CreateResetLinkRequest, InviteRequest,
+    ListInvitationsRequest, ListPrincipalsRequest, ListPrincipalsResponse, RemoveUserRequest,
+    ResetCodesRequest,
+};
 
 use super::principal::args::KeyRole;
 use super::{App, whoami};
@@ -56,11 +60,11 @@ pub enum User {
         user: String,
     },
     /// Turn off a person's one-time codes. Requires the cluster admin role.
-ResetCodes {
-/// E-mail address, name or id.
-user: String,
-},
-/// Let people log in again after a restore. Requires the cluster admin role.
+    ResetCodes {
+        /// E-mail address, name or id.
+        user: String,
+    },
+    /// Let people log in again after a restore. Requires the cluster admin role.
     Confirm {
         /// E-mail addresses, names or ids.
         #[arg(required_unless_present = "all")]
@@ -118,45 +122,73 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
 }
 
 pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
-let request_id = client.request_id();
-match verb {
-User::List => list(app, client).await,
-User::Invitations => {
-let open = client.call("list invitations", ListInvitationsRequest {}).await?;
-app.output.list(&open, &open.invitations)
-}
-User::Remove { user } => {
-let request = RemoveUserRequest { request_id, user: user.clone() };
-let notes = client.call("remove user", request).await?.notes;
-let text = [&[format!("removed {user}")], &notes[..]].concat();
-let lines: Vec<String> = text.iter().map(|line| escape(line)).collect();
-let answer = serde_json::json!({ "removed": user, "notes": notes });
-app.output.value(&answer, |_| lines.join("\n"))
-}
-User::Reset { user } => {
-let request = CreateResetLinkRequest { request_id, principal: user };
-let made = client.call("reset", request).await?;
-app.output.message(&made, |_| link(&made.url, made.expires_at_ms))
-}
-User::ResetCodes { user } => {
-let request = ResetCodesRequest { request_id, principal: user };
-let person = client.call("reset codes", request).await?;
-app.output.line(&person, &format!("{} can log in with the password alone", person.email))
-}
-User::Confirm { all: true, .. } => {
-let known = client.all("list users", ListPrincipalsRequest::default()).await?;
-let waiting = known.principals.into_iter().filter(|principal| principal.asleep);
-confirm(app, client, waiting.map(|principal| principal.id).collect()).await
-}
-User::Confirm { users, .. } => confirm(app, client, users).await,
-}
+    let request_id = client.request_id();
+    match verb {
+        User::List => list(app, client).await,
+        User::Invitations => {
+            let open = client
+                .call("list invitations", ListInvitationsRequest {})
+                .await?;
+            app.output.list(&open, &open.invitations)
+        }
+        User::Remove { user } => {
+            let request = RemoveUserRequest {
+                request_id,
+                user: user.clone(),
+            };
+            let notes = client.call("remove user", request).await?.notes;
+            let text = [&[format!("removed {user}")], &notes[..]].concat();
+            let lines: Vec<String> = text.iter().map(|line| escape(line)).collect();
+            let answer = serde_json::json!({ "removed": user, "notes": notes });
+            app.output.value(&answer, |_| lines.join("\n"))
+        }
+        User::Reset { user } => {
+            let request = CreateResetLinkRequest {
+                request_id,
+                principal: user,
+            };
+            let made = client.call("reset", request).await?;
+            app.output
+                .message(&made, |_| link(&made.url, made.expires_at_ms))
+        }
+        User::ResetCodes { user } => {
+            let request = ResetCodesRequest {
+                request_id,
+                principal: user,
+            };
+            let person = client.call("reset codes", request).await?;
+            app.output.line(
+                &person,
+                &format!("{} can log in with the password alone", person.email),
+            )
+        }
+        User::Confirm { all: true, .. } => {
+            let known = client
+                .all("list users", ListPrincipalsRequest::default())
+                .await?;
+            let waiting = known
+                .principals
+                .into_iter()
+                .filter(|principal| principal.asleep);
+            confirm(app, client, waiting.map(|principal| principal.id).collect()).await
+        }
+        User::Confirm { users, .. } => confirm(app, client, users).await,
+    }
 }
 
 async fn list(app: &App, client: &Client) -> Result<()> {
-let mut list = client.all("list users", ListPrincipalsRequest::default()).await?;
-let project = whoami::get(client).await?.project_id;
-list.principals.retain(|principal| principal.roles.iter().any(|role| role.project_id == project));
-app.output.list(&list, &Member::all(&list.principals, &project))
+    let mut list = client
+        .all("list users", ListPrincipalsRequest::default())
+        .await?;
+    let project = whoami::get(client).await?.project_id;
+    list.principals.retain(|principal| {
+        principal
+            .roles
+            .iter()
+            .any(|role| role.project_id == project)
+    });
+    app.output
+        .list(&list, &Member::all(&list.principals, &project))
 }
 
 async fn confirm(app: &App, client: &Client, ids: Vec<String>) -> Result<()> {

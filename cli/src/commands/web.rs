@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tempfile::NamedTempFile;
 use axum::serve::ListenerExt;
 use clap::Args;
 use nube_client::error::{Context, Error, Result};
 use nube_console::{Access, Loopback};
+use tempfile::NamedTempFile;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -87,14 +87,21 @@ pub fn has_display() -> bool {
 /// Every user of this machine can read a command's arguments, and the URL may log a browser in. So
 /// the browser gets a private file that leads there.
 pub async fn open_browser(url: String) {
-let page = match redirect_page(&url) {
-Ok(page) => page,
-Err(error) => return warn(&format!("cannot start a browser: {error}; open the link yourself")),
-};
-let mut command = Command::new("xdg-open");
-// In its own process group, the browser outlives Ctrl-C.
-command.arg(page.path()).process_group(0).stdin(Stdio::null());
-command.stdout(Stdio::null()).stderr(Stdio::null());
+    let page = match redirect_page(&url) {
+        Ok(page) => page,
+        Err(error) => {
+            return warn(&format!(
+                "cannot start a browser: {error}; open the link yourself"
+            ));
+        }
+    };
+    let mut command = Command::new("xdg-open");
+    // In its own process group, the browser outlives Ctrl-C.
+    command
+        .arg(page.path())
+        .process_group(0)
+        .stdin(Stdio::null());
+    command.stdout(Stdio::null()).stderr(Stdio::null());
     if !command.status().await.is_ok_and(|status| status.success()) {
         warn("`xdg-open` did not start a browser; open the link yourself");
     }
@@ -103,27 +110,38 @@ command.stdout(Stdio::null()).stderr(Stdio::null());
 
 /// The file has mode 0600. Browsers that are confined as snaps can read only the home directory.
 fn redirect_page(url: &str) -> std::io::Result<NamedTempFile> {
-let mut builder = tempfile::Builder::new();
-builder.prefix("cloudctl-open-").suffix(".html");
-let in_home = std::env::home_dir().and_then(|home| builder.tempfile_in(home).ok());
-let page = in_home.map_or_else(|| builder.tempfile(), Ok)?;
-let url = url.replace('&', "&amp;").replace('"', "&quot;");
-std::fs::write(page.path(), format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\">\n"))?;
-Ok(page)
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("cloudctl-open-").suffix(".html");
+    let in_home = std::env::home_dir().and_then(|home| builder.tempfile_in(home).ok());
+    let page = in_home.map_or_else(|| builder.tempfile(), Ok)?;
+    let url = url.replace('&', "&amp;").replace('"', "&quot;");
+    std::fs::write(
+        page.path(),
+        format!("<!doctype html><meta http-equiv=\"refresh\" content=\"0;url={url}\">\n"),
+    )?;
+    Ok(page)
 }
 
 #[cfg(test)]
 mod test {
-use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::PermissionsExt;
 
-use super::*;
+    use super::*;
 
-#[test]
-fn the_link_is_only_in_a_private_file() {
-let page = redirect_page("http://127.0.0.1:1/login?a=secret&b=\"").expect("a file");
-let text = std::fs::read_to_string(page.path()).expect("its text");
-assert!(text.contains("url=http://127.0.0.1:1/login?a=secret&amp;b=&quot;\">"), "{text}");
-let mode = page.path().metadata().expect("its mode").permissions().mode();
-assert_eq!(mode & 0o777, 0o600);
-}
+    #[test]
+    fn the_link_is_only_in_a_private_file() {
+        let page = redirect_page("http://127.0.0.1:1/login?a=secret&b=\"").expect("a file");
+        let text = std::fs::read_to_string(page.path()).expect("its text");
+        assert!(
+            text.contains("url=http://127.0.0.1:1/login?a=secret&amp;b=&quot;\">"),
+            "{text}"
+        );
+        let mode = page
+            .path()
+            .metadata()
+            .expect("its mode")
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
 }

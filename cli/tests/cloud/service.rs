@@ -103,7 +103,8 @@ impl AccessKeyService for Notes {
             role: request.role,
             ..AccessKey::default()
         };
-        ok(CreateAccessKeyResponse { warnings: Vec::new(),
+        ok(CreateAccessKeyResponse {
+            warnings: Vec::new(),
             access_key: Some(access_key),
             token: TOKEN.into(),
         })

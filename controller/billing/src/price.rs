@@ -194,15 +194,25 @@ impl PriceBook {
     }
 
     /// A sleeping container keeps its memory on the host, which costs 0.003 EUR per GiB and hour.
-pub fn price_sleeping_containers(&mut self) {
-let prices = [("c1.micro", 375_000), ("c1.small", 1_500_000), ("c1.medium", 6_000_000), ("c1.large", 24_000_000)];
-let entries = prices.map(|(name, price)| (format!("{}{name}", nube_types::sleep::RESOURCE_PREFIX), price));
-for version in &mut self.versions {
-version.entries.extend(entries.clone());
-}
-}
+    pub fn price_sleeping_containers(&mut self) {
+        let prices = [
+            ("c1.micro", 375_000),
+            ("c1.small", 1_500_000),
+            ("c1.medium", 6_000_000),
+            ("c1.large", 24_000_000),
+        ];
+        let entries = prices.map(|(name, price)| {
+            (
+                format!("{}{name}", nube_types::sleep::RESOURCE_PREFIX),
+                price,
+            )
+        });
+        for version in &mut self.versions {
+            version.entries.extend(entries.clone());
+        }
+    }
 
-/// Appends a version that holds from `effective_from` and returns its number. `now`
+    /// Appends a version that holds from `effective_from` and returns its number. `now`
     /// is replicated time; `effective_from` must lie after it, so that nothing already
     /// rated changes.
     pub fn add_version(

@@ -27,6 +27,14 @@ impl Done {
         Self::Go(path.to_string(), notice.to_string())
     }
 
+    /// The notice is followed by the server's warnings.
+    pub fn warned(path: impl Display, notice: &str, warnings: &[String]) -> Self {
+        let warnings = warnings
+            .iter()
+            .map(|warning| format!(" Warning: {warning}."));
+        Self::go(path, format!("{notice}{}", String::from_iter(warnings)))
+    }
+
     pub fn created(path: impl Display, name: &str) -> Self {
         Self::go(path, format!("Created `{name}`."))
     }

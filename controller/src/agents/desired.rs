@@ -215,7 +215,8 @@ pub fn warm_images(state: &State) -> WarmImages {
             disk_mib: resize::disk_of(size, it).0,
             image: Some(image),
             base_format,
-            hardware: has_hardware.then(|| latest(it).into()),without_nesting: size.without_nesting,
+            hardware: has_hardware.then(|| latest(it).into()),
+            without_nesting: size.without_nesting,
             port: Some(Port {
                 mtu: uplink::of(state).guest_mtu(),
                 ..Port::default()
@@ -264,9 +265,13 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             ipv6_address: instance.ipv6().to_string(),
             network_name: network.name().to_owned(),
             // Only the imports of cluster versions 1 and 2 rename it. A guest that resumes from a
-// boot snapshot never does.
-is_eth0: image.spec.kernel.is_none() && image.spec.hints.is_some_and(|hints| !hints.keeps_interface_name),
-}),
+            // boot snapshot never does.
+            is_eth0: image.spec.kernel.is_none()
+                && image
+                    .spec
+                    .hints
+                    .is_some_and(|hints| !hints.keeps_interface_name),
+        }),
         authorized_keys: instance.authorized_keys.clone(),
         key_changes: instance.key_changes.as_ref().map(|changes| KeyChanges {
             version: changes.version,
@@ -280,7 +285,8 @@ is_eth0: image.spec.kernel.is_none() && image.spec.hints.is_some_and(|hints| !hi
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
 
         disk_iops: limits.iops,
-        disk_mib_per_second: limits.mib_per_s,without_nesting: size.is_some_and(|size| size.without_nesting),
+        disk_mib_per_second: limits.mib_per_s,
+        without_nesting: size.is_some_and(|size| size.without_nesting),
         ..devices(state, secret, instance)
     })
 }

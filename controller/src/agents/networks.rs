@@ -87,6 +87,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         name: network.name().to_owned(),
         internet_gateway: is_open && !is_partial,
         partial_gateway: is_open && is_partial,
+        restrict_dns: network.restrict_dns,
         project_id: network.project.to_string(),
         mtu: uplink::of(state).guest_mtu(),
         outside: outside::of(state, network.id),

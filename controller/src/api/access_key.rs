@@ -1,11 +1,11 @@
 //! The access key service. A key's secret is returned only at creation.
 
-use nube_state::{Principal, resource};
 use nube_proto::v1;
 use nube_proto::v1::access_key_service_server::AccessKeyService;
 use nube_state::command::CreateAccessKey;
 use nube_state::session::Session;
 use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, PrincipalKind, State, version};
+use nube_state::{Principal, resource};
 use nube_types::limits::{ACCESS_KEY_TTL_SECONDS_MAX, ACCESS_KEY_TTL_SECONDS_MIN};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
@@ -91,28 +91,34 @@ fn require<'a>(state: &'a State, caller: &Caller, id: &str) -> Result<&'a Access
 
 /// Names the keys that end with this one, so that no service loses its key unannounced.
 fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
-let Some(ending) = find(state, caller, reference) else {
-return Vec::new();
-};
-let all = nube_state::access_key::with_dependents(state, vec![ending.id]);
-let others = all.iter().filter(|id| **id != ending.id).filter_map(|id| state.access_keys.get(id));
-let describe = |key: &AccessKey| {
-let owner = resource::name_of::<Principal>(state, &key.principal);
-format!("the key {} of {owner} has ended too, because it was created or rotated with {}", key.id, ending.id)
-};
-others.map(describe).collect()
+    let Some(ending) = find(state, caller, reference) else {
+        return Vec::new();
+    };
+    let all = nube_state::access_key::with_dependents(state, vec![ending.id]);
+    let others = all
+        .iter()
+        .filter(|id| **id != ending.id)
+        .filter_map(|id| state.access_keys.get(id));
+    let describe = |key: &AccessKey| {
+        let owner = resource::name_of::<Principal>(state, &key.principal);
+        format!(
+            "the key {} of {owner} has ended too, because it was created or rotated with {}",
+            key.id, ending.id
+        )
+    };
+    others.map(describe).collect()
 }
 
 /// Says that another principal's new key ends with the key that made it.
 fn dependence(state: &State, key: &AccessKey) -> Option<String> {
-let maker = state.access_keys.get(&key.made_with?)?;
-(maker.principal != key.principal).then(|| {
+    let maker = state.access_keys.get(&key.made_with?)?;
+    (maker.principal != key.principal).then(|| {
         format!(
             "this key ends when {} is deleted or rotated; a key from a person's login or an \
              operator certificate does not depend on another",
             maker.id
         )
-})
+    })
 }
 
 /// The key that a change created.
@@ -149,7 +155,8 @@ impl AccessKeyService for Service {
         let key = made(&done)?;
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),warnings: dependence(&done.state, key).into_iter().collect(),
+            token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),
+            warnings: dependence(&done.state, key).into_iter().collect(),
         }))
     }
 
@@ -184,8 +191,8 @@ impl AccessKeyService for Service {
             Ok(Command::DeleteAccessKey(key.id))
         };
         let warnings = dependents(&*self.0.read().await?, &caller, reference);
-mutate(&self.0, &change, &permit, delete).await?;
-Ok(Response::new(v1::DeleteAccessKeyResponse { warnings }))
+        mutate(&self.0, &change, &permit, delete).await?;
+        Ok(Response::new(v1::DeleteAccessKeyResponse { warnings }))
     }
 
     async fn rotate_access_key(
@@ -228,19 +235,22 @@ Ok(Response::new(v1::DeleteAccessKeyResponse { warnings }))
                 ttl_ms: None,
                 made_with,
             };
-            let rotated_by = caller.principal.filter(|caller| *caller != old.principal && version::of(state) >= version::V3);
-Ok(Command::RotateAccessKey(old.id, new, rotated_by))
-};
-let mut warnings = dependents(&*self.0.read().await?, &caller, &change.access_key);
+            let rotated_by = caller
+                .principal
+                .filter(|caller| *caller != old.principal && version::of(state) >= version::V3);
+            Ok(Command::RotateAccessKey(old.id, new, rotated_by))
+        };
+        let mut warnings = dependents(&*self.0.read().await?, &caller, &change.access_key);
         let done = mutate(&self.0, &change, &permit, rotate).await?;
         let Outcome::AccessKey(id) = done.outcome else {
             return Err(absent());
         };
         let key = done.state.access_keys.get(&id).ok_or_else(absent)?;
-warnings.extend(dependence(&done.state, key));
+        warnings.extend(dependence(&done.state, key));
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
-            token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),warnings,
+            token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),
+            warnings,
         }))
     }
 

@@ -95,14 +95,8 @@ fn request(
         false => Some(Vec::new()),
     };
     let subnets = network::subnets(state, source.network);
-    // Any other subnet could have another route table, or no public IPv6.
-    let network = state.networks.get(&source.network).filter(|network| {
-        let has_route = |id| route_table::of_subnet(state, network, id).has_internet(state);
-        !network.isolated && !subnets.iter().all(|it| has_route(it.id))
-            || network.without_subnet
-            || source.public_ipv6.is_some()
-    });
-    let subnet = network.map(|it| convert::subnet_of(state, it, source.address));
+    let network = state.networks.get(&source.network);
+    let subnet = network.map(|network| convert::subnet_of(state, network, source.address));
     let gives_addresses = subnets.iter().any(|it| it.public_addresses);
     let is_public = nube_state::address::of_instance(state, source.id).is_some();
     let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");

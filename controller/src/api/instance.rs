@@ -276,6 +276,15 @@ impl InstanceService for Service {
         }))
     }
 
+    async fn preview_resize(
+        &self,
+        request: Request<v1::ResizeInstanceRequest>,
+    ) -> Reply<v1::ResizePreview> {
+        let (caller, message) = auth::take(request)?;
+        let state = self.0.read().await?;
+        resize::preview(&state, caller.project, &message).map(Response::new)
+    }
+
     async fn update_instance(
         &self,
         request: Request<v1::UpdateInstanceRequest>,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use nube_state::version;
 use nube_proto::v1;
 use nube_proto::v1::instance_type_service_server::InstanceTypeService;
 use nube_state::instance_type::DiskLimits;
+use nube_state::version;
 use nube_state::{Command, InstanceType, Kind, State, instance_type};
 use nube_types::limits::NAME_BYTES_MAX;
 use nube_types::{Mib, ProjectId};
@@ -75,7 +75,8 @@ impl InstanceTypeService for Service {
         };
         let size = InstanceType {
             disk_limits: Some(limits).filter(|it| *it != DiskLimits::default()),
-            bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|it| *it > 0),without_nesting: false,
+            bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|it| *it > 0),
+            without_nesting: false,
             name: name(&change.name)?,
             vcpus: change.vcpus,
             memory: Mib(change.memory_mib),
@@ -89,15 +90,18 @@ impl InstanceTypeService for Service {
         let price = change.price_nanos_per_hour;
         let price = field::price("price_nanos_per_hour", &size.name, price)?;
         if size.for_containers && change.nested_virtualization {
-let rule = "only a type for VMs has it; leave it out";
-return Err(status::invalid("nested_virtualization", rule));
-}
-let create = |state: &State| {
-let can_choose = !size.for_containers && version::of(state) >= version::V3;
-let size = InstanceType { without_nesting: can_choose && !change.nested_virtualization, ..size.clone() };
-Ok(Command::CreateInstanceType(size, price))
-};
-let done = mutate(&self.0, &change, &permit, create).await?;
+            let rule = "only a type for VMs has it; leave it out";
+            return Err(status::invalid("nested_virtualization", rule));
+        }
+        let create = |state: &State| {
+            let can_choose = !size.for_containers && version::of(state) >= version::V3;
+            let size = InstanceType {
+                without_nesting: can_choose && !change.nested_virtualization,
+                ..size.clone()
+            };
+            Ok(Command::CreateInstanceType(size, price))
+        };
+        let done = mutate(&self.0, &change, &permit, create).await?;
         show(&done.state, permit.project, &size.name)
     }
 

@@ -62,10 +62,10 @@ fn set_buyer(
     let buyer = party(asked.buyer.as_ref());
     buyer.check().map_err(broken)?;
     if !buyer.email.is_empty() {
-// Invoices are mailed only to an address that this accepts.
-field::email("email", &buyer.email)?;
-}
-check_vat_id(state, &buyer, account::of(state, project).buyer.as_deref())?;
+        // Invoices are mailed only to an address that this accepts.
+        field::email("email", &buyer.email)?;
+    }
+    check_vat_id(state, &buyer, account::of(state, project).buyer.as_deref())?;
     // The operator's own projects may have the seller's details.
     if permit.is_cluster_admin() || version::of(state) < version::ACCOUNTING {
         return Ok(Command::SetBuyer(project, buyer.into()));

@@ -373,15 +373,16 @@ impl Attempt<'_> {
     }
 
     /// The cluster's operators can still work in a suspended project.
-fn unless_suspended(&self, state: &State, command: Command) -> Result<Command, Status> {
-if self.permit.cell_role.is_none() {
-let checked = nube_state::account::suspension::check(state, self.permit.project, &command);
-checked.map_err(|refusal| status::from_refusal(&refusal))?;
-}
-Ok(command)
-}
+    fn unless_suspended(&self, state: &State, command: Command) -> Result<Command, Status> {
+        if self.permit.cell_role.is_none() {
+            let checked =
+                nube_state::account::suspension::check(state, self.permit.project, &command);
+            checked.map_err(|refusal| status::from_refusal(&refusal))?;
+        }
+        Ok(command)
+    }
 
-fn labeled(&self, command: Command) -> Result<Command, Status> {
+    fn labeled(&self, command: Command) -> Result<Command, Status> {
         if self.options.labels.is_empty() {
             return Ok(command);
         }
@@ -403,8 +404,9 @@ fn labeled(&self, command: Command) -> Result<Command, Status> {
             Ok(Some(outcome)) => return Ok(Step::Known(outcome)),
             Err(ended) => return Err(ended),
         }
-        let command = (self.command)(state).and_then(|command| self.unless_suspended(state, command));
-match command.and_then(|command| self.labeled(command)) {
+        let command =
+            (self.command)(state).and_then(|command| self.unless_suspended(state, command));
+        match command.and_then(|command| self.labeled(command)) {
             Ok(command) => Ok(Step::Propose(Box::new(command))),
             Err(refused) if !is_newest && rests_on_state(&refused) => Ok(Step::ReadNewest),
             Err(refused) => Err(refused),

@@ -50,6 +50,7 @@ impl NetworkService for Service {
                 range,
                 isolated: change.isolated,
                 without_subnet: change.without_subnet,
+                restrict_dns: change.restrict_dns,
             }))
         };
         made(&mutate(&self.0, &change, &permit, create).await?)

@@ -121,24 +121,27 @@ impl PersonService for Service {
         Ok(Response::new(v1::CancelInvitationResponse {}))
     }
 
-    async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> Reply<v1::RemoveUserResponse> {
-let (permit, change) = mutate::take(request)?;
-let notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
-let remove = |state: &State| remove::command(state, &permit, &change.user);
-mutate(&self.0, &change, &permit, remove).await?;
-Ok(Response::new(v1::RemoveUserResponse { notes }))
-}
+    async fn remove_user(
+        &self,
+        request: Request<v1::RemoveUserRequest>,
+    ) -> Reply<v1::RemoveUserResponse> {
+        let (permit, change) = mutate::take(request)?;
+        let notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
+        let remove = |state: &State| remove::command(state, &permit, &change.user);
+        mutate(&self.0, &change, &permit, remove).await?;
+        Ok(Response::new(v1::RemoveUserResponse { notes }))
+    }
 
-async fn reset_codes(&self, request: Request<v1::ResetCodesRequest>) -> Reply<v1::Principal> {
-let (permit, change) = mutate::take(request)?;
-let reset = |state: &State| {
-let id = find::password_user(state, &change.principal)?.id;
-Ok(Command::ChangePerson(id, ChangePerson::ResetCodes))
-};
-principal::made(&permit, &mutate(&self.0, &change, &permit, reset).await?)
-}
+    async fn reset_codes(&self, request: Request<v1::ResetCodesRequest>) -> Reply<v1::Principal> {
+        let (permit, change) = mutate::take(request)?;
+        let reset = |state: &State| {
+            let id = find::password_user(state, &change.principal)?.id;
+            Ok(Command::ChangePerson(id, ChangePerson::ResetCodes))
+        };
+        principal::made(&permit, &mutate(&self.0, &change, &permit, reset).await?)
+    }
 
-async fn create_reset_link(
+    async fn create_reset_link(
         &self,
         request: Request<v1::CreateResetLinkRequest>,
     ) -> Reply<v1::ResetLink> {

@@ -40,7 +40,11 @@ pub async fn preview(
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
     let each = convert::price_of(&state, validated.project, &size.name, size.disk);
-    let hourly = each.saturating_mul(i64::try_from(count).unwrap_or(i64::MAX));
+    let of_all = |price: Nanos| {
+        price
+            .0
+            .saturating_mul(i64::try_from(count).unwrap_or(i64::MAX))
+    };
     let named = validated.names.iter().zip(&placed.chosen);
     let placements = named.map(|(name, (_, why))| {
         let whose = (String::new(), name.to_string());
@@ -48,7 +52,8 @@ pub async fn preview(
     });
     let mut preview = v1::LaunchPreview {
         revision: state.placement_revision,
-        price_nanos_per_hour: hourly,
+        price_nanos_per_hour: of_all(each.running),
+        always_nanos_per_hour: of_all(each.always),
         price_nanos_per_month: monthly(&state, validated.project, &size, count as u64).0,
         currency: state.prices.currency.clone(),
         quota: rows.iter().map(quota_left).collect(),
@@ -88,6 +93,7 @@ fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id:
         let hour = convert::quote(state, id).hourly(billed, asked);
         let month = convert::added_monthly(state, id, billed, asked);
         preview.price_nanos_per_hour = preview.price_nanos_per_hour.saturating_add(hour.0);
+        preview.always_nanos_per_hour = preview.always_nanos_per_hour.saturating_add(hour.0);
         preview.price_nanos_per_month = preview.price_nanos_per_month.saturating_add(month.0);
         preview.quota.push(quota_left(&project::QuotaRow {
             resource,

@@ -1,12 +1,12 @@
 //! The service for principals and roles. Cluster admins manage all principals. Project admins see
 //! the principals of their project and manage the roles in it.
 
-use nube_types::ProjectId;
 use nube_proto::v1;
 use nube_proto::v1::principal_service_server::PrincipalService;
 use nube_state::command::{CreatePrincipal, SetRole};
 use nube_state::{AccessRole, Command, Kind, Outcome, Principal, PrincipalKind, State};
 use nube_types::PrincipalId;
+use nube_types::ProjectId;
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, Done, mutate};
@@ -41,19 +41,38 @@ fn visible(caller: &Caller, principal: &Principal) -> bool {
 /// A project admin has to invite a person. The name of a project's AWS principal would show that
 /// the project exists.
 fn may_be_added_by_name(state: &State, principal: &Principal) -> bool {
-let is_for_aws = principal.kind == PrincipalKind::Service && principal.name.as_str().starts_with("aws-");
-state.people.get(&principal.id).is_none() && !is_for_aws
+    let is_for_aws =
+        principal.kind == PrincipalKind::Service && principal.name.as_str().starts_with("aws-");
+    state.people.get(&principal.id).is_none() && !is_for_aws
 }
 
 /// Only a cluster admin can leave a project without a user who administers it.
-pub(super) fn check_not_last_admin(state: &State, caller: &Caller, principal: &Principal, project: Option<ProjectId>, new_role: Option<AccessRole>) -> Result<(), Status> {
-let is_admin = |principal: &Principal| principal.kind == PrincipalKind::User && principal.role_at(project) == Some(AccessRole::Admin);
-let steps_down = is_admin(principal) && new_role != Some(AccessRole::Admin);
-if !steps_down || caller.is_cluster_admin() || state.principals.iter().any(|other| other.id != principal.id && is_admin(other)) {
-return Ok(());
-}
-let text = format!("`{}` is the project's last admin; make another member an admin first", principal.name);
-Err(status::precondition("LAST_ADMIN", text))
+pub(super) fn check_not_last_admin(
+    state: &State,
+    caller: &Caller,
+    principal: &Principal,
+    project: Option<ProjectId>,
+    new_role: Option<AccessRole>,
+) -> Result<(), Status> {
+    let is_admin = |principal: &Principal| {
+        principal.kind == PrincipalKind::User
+            && principal.role_at(project) == Some(AccessRole::Admin)
+    };
+    let steps_down = is_admin(principal) && new_role != Some(AccessRole::Admin);
+    if !steps_down
+        || caller.is_cluster_admin()
+        || state
+            .principals
+            .iter()
+            .any(|other| other.id != principal.id && is_admin(other))
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "`{}` is the project's last admin; make another member an admin first",
+        principal.name
+    );
+    Err(status::precondition("LAST_ADMIN", text))
 }
 
 fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Principal> {
@@ -129,13 +148,13 @@ impl PrincipalService for Service {
                 text => Some(resolve::project_of(state, &permit, text)?.id),
             };
             let principal = resolve::principal(state, &change.principal)?;
-let is_grant = role.is_some() && may_be_added_by_name(state, principal);
-if !is_grant && !visible(&permit, principal) {
-return Err(status::not_found(Kind::Principal, &change.principal));
-}
-check_not_last_admin(state, &permit, principal, project, role)?;
-let principal = principal.id;
-Ok(Command::SetRole(SetRole {
+            let is_grant = role.is_some() && may_be_added_by_name(state, principal);
+            if !is_grant && !visible(&permit, principal) {
+                return Err(status::not_found(Kind::Principal, &change.principal));
+            }
+            check_not_last_admin(state, &permit, principal, project, role)?;
+            let principal = principal.id;
+            Ok(Command::SetRole(SetRole {
                 principal,
                 project,
                 role,

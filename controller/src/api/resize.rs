@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use nube_proto::agent::v1::{GrowTarget, open_stream};
 use nube_proto::v1;
-use nube_state::instance::resize::ResizeInstance;
+use nube_state::instance::resize::{ResizeInstance, disk_beyond};
 use nube_state::{Command, Instance, InstanceState, Outcome, State};
-use nube_types::Mib;
 use nube_types::limits::DISK_MIB_MAX;
+use nube_types::{Mib, ProjectId};
 use tonic::Status;
 
 use super::mutate::{Change, Done, mutate};
@@ -17,10 +17,65 @@ use super::{resolve, stream};
 use crate::auth::Permit;
 use crate::context::Context;
 use crate::sessions::attach::FromGuest;
-use crate::wire::status;
+use crate::wire::{convert, field, status};
 
 /// QEMU normally responds within milliseconds.
 const GROW_MAX: Duration = Duration::from_secs(15);
+
+fn check(request: &v1::ResizeInstanceRequest) -> Result<(), Status> {
+    if request.disk_mib > DISK_MIB_MAX {
+        let rule = format!("at most {DISK_MIB_MAX}, or 0 to leave it as it is");
+        return Err(status::invalid("disk_mib", rule));
+    }
+    if request.disk_mib == 0 && request.instance_type.is_empty() {
+        return Err(status::invalid("disk_mib", "a new disk or a new type"));
+    }
+    Ok(())
+}
+
+fn command(
+    state: &State,
+    project: ProjectId,
+    request: &v1::ResizeInstanceRequest,
+) -> Result<ResizeInstance, Status> {
+    let names_type = !request.instance_type.is_empty();
+    Ok(ResizeInstance {
+        project,
+        instance: resolve::instance(state, project, &request.instance)?.id,
+        instance_type: names_type.then(|| field::type_or_alias(state, &request.instance_type)),
+        disk: (request.disk_mib > 0).then_some(Mib(request.disk_mib)),
+        keeps_disk: request.keep_disk,
+    })
+}
+
+/// Runs a resize on one view without committing it.
+pub fn preview(
+    state: &State,
+    project: ProjectId,
+    request: &v1::ResizeInstanceRequest,
+) -> Result<v1::ResizePreview, Status> {
+    check(request)?;
+    let command = command(state, project, request)?;
+    let id = command.instance;
+    let after = nube_state::apply::previewed(state, &Command::ResizeInstance(command));
+    let after = after.map_err(|refusal| status::from_refusal(&refusal))?;
+    let mut instance = resolve::instance(&after, project, &id.to_string())?.clone();
+    instance.take_next_type();
+
+    let price = convert::price_of(state, project, &instance.instance_type, instance.disk);
+    let Mib(beyond) = disk_beyond(state, &instance.instance_type, instance.disk);
+    let quote = convert::quote(state, project);
+    let disk_month = quote.monthly(nube_billing::DISK, beyond, None);
+    let type_month = quote.monthly(&instance.instance_type, 1, None);
+    Ok(v1::ResizePreview {
+        instance_type: instance.instance_type,
+        disk_mib: instance.disk.0,
+        price_nanos_per_hour: price.running.0,
+        always_nanos_per_hour: price.always.0,
+        price_nanos_per_month: type_month.saturating_add(disk_month).0,
+        currency: state.prices.currency.clone(),
+    })
+}
 
 /// Commits the new sizes. Also returns whether the running guest's disk has already grown.
 pub async fn resize(
@@ -28,24 +83,9 @@ pub async fn resize(
     permit: &Permit,
     change: &Change<v1::ResizeInstanceRequest>,
 ) -> Result<(Done, bool), Status> {
-    if change.disk_mib > DISK_MIB_MAX {
-        let rule = format!("at most {DISK_MIB_MAX}, or 0 to leave it as it is");
-        return Err(status::invalid("disk_mib", rule));
-    }
-    if change.disk_mib == 0 && change.instance_type.is_empty() {
-        return Err(status::invalid("disk_mib", "a new disk or a new type"));
-    }
-    let named = !change.instance_type.is_empty();
-    let command = |state: &State| {
-        Ok(Command::ResizeInstance(ResizeInstance {
-            project: permit.project,
-            instance: resolve::instance(state, permit.project, &change.instance)?.id,
-            instance_type: named
-                .then(|| crate::wire::field::type_or_alias(state, &change.instance_type)),
-            disk: (change.disk_mib > 0).then_some(Mib(change.disk_mib)),
-            keeps_disk: change.keep_disk,
-        }))
-    };
+    check(change)?;
+    let command =
+        |state: &State| command(state, permit.project, change).map(Command::ResizeInstance);
     let done = mutate(context, change, permit, command).await?;
     let instance = match &done.outcome {
         Outcome::Instances(ids) => ids.first().and_then(|id| done.state.instances.get(id)),
@@ -79,5 +119,95 @@ async fn grow(context: &Context, instance: &Instance) -> Result<(), String> {
         Ok(Ok(Some(FromGuest::Failed(reason)))) => Err(reason),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Ok(Ok(_)) | Err(_) => Err("its host did not answer".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod test {
+    use nube_state::command::{ChangeInstance, PowerAction};
+    use nube_types::{InstanceId, TimestampMs};
+
+    use super::*;
+    use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// What the ledger's open runs cost in an hour, long after the minimum time.
+    fn hourly_bill(state: &State) -> i64 {
+        let amount = |hours: u64| -> i64 {
+            let day = TimestampMs(0)..TimestampMs(24 * HOUR_MS);
+            let lines = nube_billing::rate(
+                state.usage.iter(),
+                &state.prices,
+                TimestampMs(hours * HOUR_MS),
+                day,
+            );
+            lines.iter().map(|line| line.amount.0).sum()
+        };
+        amount(2) - amount(1)
+    }
+
+    fn power(
+        cluster: &mut ClusterFixture,
+        instance: InstanceId,
+        action: PowerAction,
+        then: InstanceState,
+    ) {
+        cluster.done(Command::ChangeInstance(ChangeInstance {
+            project: PROJECT,
+            instance,
+            action,
+            force: false,
+            by_name: false,
+        }));
+        cluster.seen(instance, then);
+    }
+
+    /// Resizes an instance twice, and compares each quote with the hours after it.
+    fn assert_quotes(types: [&str; 2], disk_mib: u64, keep_disk: bool) {
+        let mut cluster = ClusterFixture::new();
+        let id = cluster.launch("web", 1, NETWORK, &[]);
+        for (instance_type, disk_mib) in types.into_iter().zip([disk_mib, 0]) {
+            let request = v1::ResizeInstanceRequest {
+                instance: "web".to_owned(),
+                instance_type: instance_type.to_owned(),
+                disk_mib,
+                keep_disk,
+                ..Default::default()
+            };
+            let quote = preview(&cluster.state, PROJECT, &request).expect("it fits");
+            let resize = command(&cluster.state, PROJECT, &request).expect("it exists");
+            cluster.done(Command::ResizeInstance(resize));
+            power(&mut cluster, id, PowerAction::Stop, InstanceState::Stopped);
+            power(&mut cluster, id, PowerAction::Start, InstanceState::Running);
+            let running = hourly_bill(&cluster.state);
+            power(&mut cluster, id, PowerAction::Stop, InstanceState::Stopped);
+            let stopped = hourly_bill(&cluster.state);
+            // Each of the two lines is rounded to a nano-unit.
+            assert!(
+                running.abs_diff(quote.price_nanos_per_hour) <= 2,
+                "{running}: {quote:?}"
+            );
+            assert!(
+                stopped.abs_diff(quote.always_nanos_per_hour) <= 2,
+                "{stopped}: {quote:?}"
+            );
+            let Mib(beyond) = disk_beyond(&cluster.state, instance_type, Mib(quote.disk_mib));
+            assert_eq!(stopped > 0, beyond > 0);
+            power(&mut cluster, id, PowerAction::Start, InstanceState::Running);
+        }
+    }
+
+    #[test]
+    fn an_hours_bill_equals_the_quote_running_and_stopped() {
+        let types = ["n1.nano", "n1.micro", "n1.small", "n1.medium"];
+        for first in types {
+            for second in types {
+                for (disk_mib, keep_disk) in [(0, false), (0, true), (9_000, false), (9_000, true)]
+                {
+                    assert_quotes([first, second], disk_mib, keep_disk);
+                }
+            }
+        }
     }
 }

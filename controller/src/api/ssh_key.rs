@@ -9,7 +9,9 @@ use nube_proto::v1::{
     RevokeSshKeyRequest, RevokeSshKeyResponse, SshKey,
 };
 use nube_state::command::{ImportSshKey, RevokeSshKey};
-use nube_state::{Command, Instance, Kind, Outcome, State, label, ssh_key};
+use nube_state::{
+    Command, Instance, Kind, Outcome, ScalingGroup, State, label, scaling_group, ssh_key,
+};
 use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_PUBLIC_KEY_BYTES_MAX, SSH_RSA_BITS_MIN};
 use nube_types::{Name, ProjectId, SshKeyId};
 use tonic::{Request, Response, Status};
@@ -32,19 +34,23 @@ pub fn parse(text: &str) -> Result<PublicKey, Status> {
         return Err(invalid(format!("at most {SSH_PUBLIC_KEY_BYTES_MAX} bytes")));
     }
     if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
-return Err(invalid("this is a private key: keep it, and send the .pub file".to_owned()));
-}
-let line = text.trim();
-if line.contains('\n') {
-return match nube_tls::ssh_key::read(line.as_bytes()).as_deref() {
-Ok([converted]) => parse(converted),
-_ => Err(invalid("one key: as one line, or in RFC 4716 or PEM form".to_owned())),
-};
-}
-if line.chars().any(char::is_control) {
-return Err(invalid("one line without control characters".to_owned()));
-}
-let first = line.split(' ').next().unwrap_or_default();
+        return Err(invalid(
+            "this is a private key: keep it, and send the .pub file".to_owned(),
+        ));
+    }
+    let line = text.trim();
+    if line.contains('\n') {
+        return match nube_tls::ssh_key::read(line.as_bytes()).as_deref() {
+            Ok([converted]) => parse(converted),
+            _ => Err(invalid(
+                "one key: as one line, or in RFC 4716 or PEM form".to_owned(),
+            )),
+        };
+    }
+    if line.chars().any(char::is_control) {
+        return Err(invalid("one line without control characters".to_owned()));
+    }
+    let first = line.split(' ').next().unwrap_or_default();
     let known = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-"];
     if !known.iter().any(|prefix| first.starts_with(prefix)) {
         let rule = "starts with the algorithm, as `ssh-ed25519 AAAA…`; options are not allowed";
@@ -152,6 +158,25 @@ fn revoke(state: &State, project: ProjectId, reference: &str) -> Result<Command,
     }))
 }
 
+/// A warning for each scaling group that has lost all of its keys.
+fn groups_without_keys(state: &State, project: ProjectId) -> Vec<String> {
+    let has_lost_all = |group: &&ScalingGroup| {
+        let keys = &group.template.ssh_keys;
+        !keys.is_empty() && keys.iter().all(|id| state.ssh_keys.get(id).is_none())
+    };
+    let warning = |group: &ScalingGroup| {
+        let name = &group.name;
+        format!(
+            "new members of scaling group `{name}` get no SSH key; \
+             `cloudctl scaling-group update {name} --key KEY` gives them one"
+        )
+    };
+    scaling_group::of_project(state, project)
+        .filter(has_lost_all)
+        .map(warning)
+        .collect()
+}
+
 #[tonic::async_trait]
 impl SshKeyService for Service {
     async fn import_ssh_key(&self, request: Request<ImportSshKeyRequest>) -> Reply<SshKey> {
@@ -224,7 +249,8 @@ impl SshKeyService for Service {
         self.0.read().await?;
         let revoke = |state: &State| revoke(state, permit.project, &change.ssh_key);
         mutate(&self.0, &change, &permit, revoke).await?;
-        Ok(Response::new(RevokeSshKeyResponse {}))
+        let warnings = groups_without_keys(&self.0.views.now(), permit.project);
+        Ok(Response::new(RevokeSshKeyResponse { warnings }))
     }
 
     async fn delete_ssh_key(
@@ -237,7 +263,8 @@ impl SshKeyService for Service {
             Ok(Command::DeleteSshKey(permit.project, id))
         };
         mutate(&self.0, &change, &permit, delete).await?;
-        Ok(Response::new(DeleteSshKeyResponse {}))
+        let warnings = groups_without_keys(&self.0.views.now(), permit.project);
+        Ok(Response::new(DeleteSshKeyResponse { warnings }))
     }
 }
 
@@ -305,21 +332,28 @@ mod test {
         assert!(error.message().contains("1024"), "{error}");
     }
 
-#[test]
-fn a_key_is_taken_as_putty_saves_it_and_as_mail_wraps_it() {
-let key = PublicKey::from(KeyData::Ed25519(::ssh_key::public::Ed25519PublicKey([7; 32])));
-let line = key.to_openssh().expect("a line");
-let (kind, data) = line.split_once(' ').expect("two words");
-let (head, tail) = data.split_at(40);
-for text in [
-format!("---- BEGIN SSH2 PUBLIC KEY ----\r\nComment: \"bo\"\r\n{head}\r\n{tail}\r\n---- END SSH2 PUBLIC KEY ----\r\n"),
-format!("{kind} {head}\n{tail} bo\n"),
-format!(" {kind}\r\n{head}\r\n{tail} bo"),
-] {
-let parsed = parse(&text).expect(&text);
-assert_eq!((parsed.key_data(), parsed.comment()), (key.key_data(), "bo"));
-}
-assert!(parse(&format!("{line}\ncommand=\"true\" {line}")).is_err());
-assert!(parse(&format!("{kind} {head}\n")).is_err());
-}
+    #[test]
+    fn a_key_is_taken_as_putty_saves_it_and_as_mail_wraps_it() {
+        let key = PublicKey::from(KeyData::Ed25519(::ssh_key::public::Ed25519PublicKey(
+            [7; 32],
+        )));
+        let line = key.to_openssh().expect("a line");
+        let (kind, data) = line.split_once(' ').expect("two words");
+        let (head, tail) = data.split_at(40);
+        for text in [
+            format!(
+                "---- BEGIN SSH2 PUBLIC KEY ----\r\nComment: \"bo\"\r\n{head}\r\n{tail}\r\n---- END SSH2 PUBLIC KEY ----\r\n"
+            ),
+            format!("{kind} {head}\n{tail} bo\n"),
+            format!(" {kind}\r\n{head}\r\n{tail} bo"),
+        ] {
+            let parsed = parse(&text).expect(&text);
+            assert_eq!(
+                (parsed.key_data(), parsed.comment()),
+                (key.key_data(), "bo")
+            );
+        }
+        assert!(parse(&format!("{line}\ncommand=\"true\" {line}")).is_err());
+        assert!(parse(&format!("{kind} {head}\n")).is_err());
+    }
 }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nube_proto::agent::v1::StreamTraffic;
-use nube_state::{State, version};
 use futures::StreamExt;
+use nube_proto::agent::v1::StreamTraffic;
 use nube_proto::agent::v1::TunnelTarget;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::v1;
 use nube_state::{Instance, InstanceState};
+use nube_state::{State, version};
 use nube_types::ProjectId;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
@@ -48,21 +48,26 @@ pub(super) async fn open(
 ) -> Result<Attached, Status> {
     let wait = Duration::from_millis(wait_ms.into());
     let traffic = traffic(&context.views.now(), instance, &kind);
-let place = (instance.node, instance.project, instance.id);
-context.agents.open_metered_stream(place, kind, traffic, wait).await
+    let place = (instance.node, instance.project, instance.id);
+    context
+        .agents
+        .open_metered_stream(place, kind, traffic, wait)
+        .await
 }
 
 /// How a stream is billed and limited, if it can carry any amount of a tenant's data.
 fn traffic(state: &State, instance: &Instance, kind: &Kind) -> Option<StreamTraffic> {
-let is_unbounded = match kind {
-Kind::Tunnel(_) | Kind::Exec(_) | Kind::Console(_) | Kind::Screen(_) => true,
-Kind::SerialLog(log) => log.follow,
-_ => false,
-};
-let size = state.instance_types.get(&instance.instance_type);
-(is_unbounded && version::of(state) >= version::V3).then(|| StreamTraffic {
-bandwidth_mbit_per_second: size.and_then(|size| size.bandwidth_mbit).unwrap_or_default(),
-})
+    let is_unbounded = match kind {
+        Kind::Tunnel(_) | Kind::Exec(_) | Kind::Console(_) | Kind::Screen(_) => true,
+        Kind::SerialLog(log) => log.follow,
+        _ => false,
+    };
+    let size = state.instance_types.get(&instance.instance_type);
+    (is_unbounded && version::of(state) >= version::V3).then(|| StreamTraffic {
+        bandwidth_mbit_per_second: size
+            .and_then(|size| size.bandwidth_mbit)
+            .unwrap_or_default(),
+    })
 }
 
 /// Opens a tunnel between the client and a TCP port of the guest.

@@ -106,6 +106,11 @@ impl VmService for Service {
         let (caller, asked) = auth::take(request)?;
         let instance = stream::find(&self.0, caller.project, &asked.instance).await?;
         self.check_screen(&instance)?;
+        if instance.is_billed_asleep() {
+            let name = &instance.name;
+            let text = format!("instance `{name}` is asleep; `cloudctl wake {name}` wakes it");
+            return Err(status::precondition("ASLEEP", text));
+        }
         let place = (instance.node, instance.project, instance.id);
         let kind = Kind::Screenshot(ScreenshotTarget {
             width_max: asked.width_max,
@@ -172,7 +177,7 @@ impl VmService for Service {
             return Err(status::precondition("NO_PASSWORD", text));
         }
         let user = instance.hardware().windows_user(&instance.user).to_owned();
-let mut keys = instance.authorized_keys.into_iter();
+        let mut keys = instance.authorized_keys.into_iter();
         Ok(Response::new(v1::Password {
             user: user,
             password: self.0.secret.password(instance.id),

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use unicode_normalization::UnicodeNormalization;
 use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
 use governor::Quota;
 use nube_types::{PrincipalId, Queue};
 use tonic::Status;
+use unicode_normalization::UnicodeNormalization;
 
 use super::Rates;
 use crate::wire::status;
@@ -76,17 +76,25 @@ fn hash(password: &str, salt: &str) -> argon2::password_hash::Result<String> {
 
 /// Keyboards and systems differ in how they compose a letter with its accent.
 fn normalized(password: &str) -> String {
-password.nfc().collect()
+    password.nfc().collect()
 }
 
-fn position(password: &str, salt: &str, stored: &[String]) -> argon2::password_hash::Result<Option<usize>> {
-let own = hash(password, salt)?;
-let settings = own.rsplit_once('$').map_or("", |(settings, _)| settings);
-let matches = |known: &String| match known.starts_with(settings) {
-true => super::is_same(known, &own),
-false => PasswordHash::new(known).is_ok_and(|known| Argon2::default().verify_password(password.as_bytes(), &known).is_ok()),
-};
-Ok(stored.iter().position(matches))
+fn position(
+    password: &str,
+    salt: &str,
+    stored: &[String],
+) -> argon2::password_hash::Result<Option<usize>> {
+    let own = hash(password, salt)?;
+    let settings = own.rsplit_once('$').map_or("", |(settings, _)| settings);
+    let matches = |known: &String| match known.starts_with(settings) {
+        true => super::is_same(known, &own),
+        false => PasswordHash::new(known).is_ok_and(|known| {
+            Argon2::default()
+                .verify_password(password.as_bytes(), &known)
+                .is_ok()
+        }),
+    };
+    Ok(stored.iter().position(matches))
 }
 
 impl Attempts {
@@ -145,14 +153,14 @@ impl Attempts {
         stored: Vec<String>,
     ) -> Result<Option<usize>, Status> {
         let check = move || {
-let normalized = normalized(&password);
-match position(&normalized, &salt, &stored)? {
-// Releases before 0.4.0 stored the password as it was typed.
-None if normalized != password => position(&password, &salt, &stored),
-found => Ok(found),
-}
-};
-let found: argon2::password_hash::Result<_> = self.in_turn(source, check).await?;
+            let normalized = normalized(&password);
+            match position(&normalized, &salt, &stored)? {
+                // Releases before 0.4.0 stored the password as it was typed.
+                None if normalized != password => position(&password, &salt, &stored),
+                found => Ok(found),
+            }
+        };
+        let found: argon2::password_hash::Result<_> = self.in_turn(source, check).await?;
         found.map_err(|error| status::fault("hashing", &error))
     }
 }
@@ -178,20 +186,28 @@ mod test {
         );
     }
 
-#[tokio::test]
-async fn a_password_matches_in_either_composition_and_as_an_older_release_stored_it() {
-const SALT: &str = "c2FsdHNhbHRzYWx0";
-let attempts = Attempts::default();
-let composed = "caf\u{e9} au lait";
-let decomposed = "cafe\u{301} au lait";
-let matches = async |typed: &str, stored: &String| {
-let found = attempts.verify(None, typed.to_owned(), SALT.to_owned(), vec![stored.clone()]);
-found.await.expect("checked").is_some()
-};
-let new = attempts.hash(None, decomposed.to_owned(), SALT.to_owned()).await.expect("hashed");
-assert!(matches(composed, &new).await && matches(decomposed, &new).await);
-assert!(!matches("cafe au lait", &new).await);
-let old = hash(decomposed, SALT).expect("hashed");
-assert!(matches(decomposed, &old).await);
-}
+    #[tokio::test]
+    async fn a_password_matches_in_either_composition_and_as_an_older_release_stored_it() {
+        const SALT: &str = "c2FsdHNhbHRzYWx0";
+        let attempts = Attempts::default();
+        let composed = "caf\u{e9} au lait";
+        let decomposed = "cafe\u{301} au lait";
+        let matches = async |typed: &str, stored: &String| {
+            let found = attempts.verify(
+                None,
+                typed.to_owned(),
+                SALT.to_owned(),
+                vec![stored.clone()],
+            );
+            found.await.expect("checked").is_some()
+        };
+        let new = attempts
+            .hash(None, decomposed.to_owned(), SALT.to_owned())
+            .await
+            .expect("hashed");
+        assert!(matches(composed, &new).await && matches(decomposed, &new).await);
+        assert!(!matches("cafe au lait", &new).await);
+        let old = hash(decomposed, SALT).expect("hashed");
+        assert!(matches(decomposed, &old).await);
+    }
 }

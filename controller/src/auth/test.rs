@@ -19,7 +19,8 @@ fn context() -> State {
             cluster_id: [1; 16],
             project: DEFAULT,
             network: NetworkId(1),
-            network_prices: false, defaults_of_0_4: false,
+            network_prices: false,
+            defaults_of_0_4: false,
         }),
         Command::CreateProject(CreateProject {
             id: OTHER,

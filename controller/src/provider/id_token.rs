@@ -85,12 +85,16 @@ pub fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Result<Valu
 /// The address that mail may be sent to; empty unless the provider says that it is verified. Okta
 /// says so only in the UserInfo answer, and authentik never does by default.
 pub fn email(token: &Value, user_info: &Value) -> String {
-let verified = |claims: &Value| {
-let flag = &claims["email_verified"];
-let address = claims["email"].as_str().filter(|_| *flag == true || flag == "true")?;
-nube_types::email::parse(address).ok()
-};
-verified(token).or_else(|| verified(user_info)).unwrap_or_default()
+    let verified = |claims: &Value| {
+        let flag = &claims["email_verified"];
+        let address = claims["email"]
+            .as_str()
+            .filter(|_| *flag == true || flag == "true")?;
+        nube_types::email::parse(address).ok()
+    };
+    verified(token)
+        .or_else(|| verified(user_info))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -155,10 +159,13 @@ mod test {
     #[test]
     fn an_address_counts_only_if_it_is_verified() {
         let with = |is_verified| json!({"email": "A@b.example", "email_verified": is_verified});
-assert_eq!(email(&with(json!(true)), &Value::Null), "a@b.example");
-assert_eq!(email(&with(Value::Null), &with(json!(true))), "a@b.example");
-assert_eq!(email(&with(Value::Null), &Value::Null), "");
-assert_eq!(email(&with(json!(false)), &with(json!(false))), "");
-assert_eq!(email(&with(Value::Null), &json!({"email_verified": true})), "");
-}
+        assert_eq!(email(&with(json!(true)), &Value::Null), "a@b.example");
+        assert_eq!(email(&with(Value::Null), &with(json!(true))), "a@b.example");
+        assert_eq!(email(&with(Value::Null), &Value::Null), "");
+        assert_eq!(email(&with(json!(false)), &with(json!(false))), "");
+        assert_eq!(
+            email(&with(Value::Null), &json!({"email_verified": true})),
+            ""
+        );
+    }
 }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
+use anyhow::Context as _;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use nube_state::version;
-use anyhow::Context as _;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, ExternalAccountKey, HttpClient,
-    Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, ExternalAccountKey,
+    HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use nube_state::site::{self, OrderStep, RecordOrder, Site};
+use nube_state::version;
 use nube_state::{Command, Outcome, State};
 use reqwest::Url;
 
@@ -53,16 +53,19 @@ impl Queue for Orders {
 
     async fn attempt(context: &SharedContext, site: Site) -> Option<Command> {
         let retry_after = RetryAfter::default();
-let step = match tokio::time::timeout(ORDER_MAX, order(context, &site, &retry_after)).await {
-Ok(Ok(issued)) => issued,
-Ok(Err(error)) => {
-let can_postpone = version::of(&context.views.now()) >= version::V3;
-match retry_after.load(Ordering::Relaxed) {
-seconds @ 1.. if can_postpone => OrderStep::Postponed(format!("{error:#}"), seconds),
-_ => OrderStep::Failed(format!("{error:#}")),
-}
-}
-Err(_late) => {
+        let step = match tokio::time::timeout(ORDER_MAX, order(context, &site, &retry_after)).await
+        {
+            Ok(Ok(issued)) => issued,
+            Ok(Err(error)) => {
+                let can_postpone = version::of(&context.views.now()) >= version::V3;
+                match retry_after.load(Ordering::Relaxed) {
+                    seconds @ 1.. if can_postpone => {
+                        OrderStep::Postponed(format!("{error:#}"), seconds)
+                    }
+                    _ => OrderStep::Failed(format!("{error:#}")),
+                }
+            }
+            Err(_late) => {
                 OrderStep::Failed(format!("{} did not finish the order in time", site.acme))
             }
         };
@@ -86,11 +89,18 @@ async fn record(context: &Context, site: &Site, step: OrderStep) -> anyhow::Resu
     }
 }
 
-async fn account(context: &Context, site: &Site, retry_after: &RetryAfter) -> anyhow::Result<Account> {
+async fn account(
+    context: &Context,
+    site: &Site,
+    retry_after: &RetryAfter,
+) -> anyhow::Result<Account> {
     let client = outbound::client(&Url::parse(&site.acme)?, None)
         .await
         .map_err(anyhow::Error::msg)?;
-    let builder = Account::builder_with_http(Box::new(Http { client, retry_after: Arc::clone(retry_after) }));
+    let builder = Account::builder_with_http(Box::new(Http {
+        client,
+        retry_after: Arc::clone(retry_after),
+    }));
     // An authority may lose or deactivate an account.
     let known = site::certificate(&context.views.now())
         .filter(|it| {
@@ -113,8 +123,14 @@ async fn account(context: &Context, site: &Site, retry_after: &RetryAfter) -> an
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let binding = site.acme_binding.as_ref().map(|binding| external_key(context, binding)).transpose()?;
-let (account, credentials) = builder.create(&new, site.acme.clone(), binding.as_ref()).await?;
+    let binding = site
+        .acme_binding
+        .as_ref()
+        .map(|binding| external_key(context, binding))
+        .transpose()?;
+    let (account, credentials) = builder
+        .create(&new, site.acme.clone(), binding.as_ref())
+        .await?;
     let sealed = context
         .secret
         .seal_text(&serde_json::to_string(&credentials)?);
@@ -122,12 +138,25 @@ let (account, credentials) = builder.create(&new, site.acme.clone(), binding.as_
     Ok(account)
 }
 
-fn external_key(context: &Context, binding: &site::AcmeBinding) -> anyhow::Result<ExternalAccountKey> {
-let encoded = context.secret.open_text(&binding.hmac_key_sealed).map_err(anyhow::Error::msg)?;
-Ok(ExternalAccountKey::new(binding.key_id.clone(), &URL_SAFE_NO_PAD.decode(encoded)?))
+fn external_key(
+    context: &Context,
+    binding: &site::AcmeBinding,
+) -> anyhow::Result<ExternalAccountKey> {
+    let encoded = context
+        .secret
+        .open_text(&binding.hmac_key_sealed)
+        .map_err(anyhow::Error::msg)?;
+    Ok(ExternalAccountKey::new(
+        binding.key_id.clone(),
+        &URL_SAFE_NO_PAD.decode(encoded)?,
+    ))
 }
 
-async fn order(context: &Context, site: &Site, retry_after: &RetryAfter) -> anyhow::Result<OrderStep> {
+async fn order(
+    context: &Context,
+    site: &Site,
+    retry_after: &RetryAfter,
+) -> anyhow::Result<OrderStep> {
     let name = Url::parse(&site.url)?
         .domain()
         .context("the site's URL has no DNS name")?
@@ -173,8 +202,8 @@ async fn order(context: &Context, site: &Site, retry_after: &RetryAfter) -> anyh
 
 /// The library's own client would be a second HTTP stack.
 struct Http {
-client: reqwest::Client,
-retry_after: RetryAfter,
+    client: reqwest::Client,
+    retry_after: RetryAfter,
 }
 
 /// The seconds that the authority's last refusal asked to wait, or 0. The library drops them.
@@ -182,12 +211,20 @@ type RetryAfter = Arc<AtomicU32>;
 
 /// The header is a number of seconds or a date.
 fn seconds_to_wait(headers: &http::HeaderMap, now: SystemTime) -> Option<u32> {
-let value = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.trim();
-let seconds = match value.parse() {
-Ok(seconds) => seconds,
-Err(_) => httpdate::parse_http_date(value).ok()?.duration_since(now).ok()?.as_secs(),
-};
-u32::try_from(seconds.min(WAIT_SECONDS_MAX)).ok()
+    let value = headers
+        .get(http::header::RETRY_AFTER)?
+        .to_str()
+        .ok()?
+        .trim();
+    let seconds = match value.parse() {
+        Ok(seconds) => seconds,
+        Err(_) => httpdate::parse_http_date(value)
+            .ok()?
+            .duration_since(now)
+            .ok()?
+            .as_secs(),
+    };
+    u32::try_from(seconds.min(WAIT_SECONDS_MAX)).ok()
 }
 
 impl HttpClient for Http {
@@ -196,8 +233,8 @@ impl HttpClient for Http {
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
         let client = self.client.clone();
-let retry_after = Arc::clone(&self.retry_after);
-let (head, body) = request.into_parts();
+        let retry_after = Arc::clone(&self.retry_after);
+        let (head, body) = request.into_parts();
         let failed = |cause: String| instant_acme::Error::Other(cause.into());
         Box::pin(async move {
             let body = body
@@ -215,10 +252,10 @@ let (head, body) = request.into_parts();
                 .map_err(outbound::cause)
                 .map_err(failed)?;
             if !response.status().is_success() {
-let seconds = seconds_to_wait(response.headers(), SystemTime::now());
-retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
-}
-let (mut parts, ()) = http::Response::new(()).into_parts();
+                let seconds = seconds_to_wait(response.headers(), SystemTime::now());
+                retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
+            }
+            let (mut parts, ()) = http::Response::new(()).into_parts();
             (parts.status, parts.headers) = (response.status(), response.headers().clone());
             let body = Box::new(Bytes::from(outbound::body(response).await.map_err(failed)?));
             Ok(BytesResponse { parts, body })
@@ -228,17 +265,20 @@ let (mut parts, ()) = http::Response::new(()).into_parts();
 
 #[cfg(test)]
 mod test {
-use super::*;
+    use super::*;
 
-#[test]
-fn retry_after_is_seconds_or_a_date() {
-let wait = |value: &'static str| {
-let header = (http::header::RETRY_AFTER, http::HeaderValue::from_static(value));
-seconds_to_wait(&[header].into_iter().collect(), SystemTime::UNIX_EPOCH)
-};
-assert_eq!(wait("10800"), Some(10_800));
-assert_eq!(wait("Thu, 01 Jan 1970 03:00:00 GMT"), Some(10_800));
-assert_eq!(wait("99999999999"), Some(7 * 86_400));
-assert_eq!(wait("soon"), None);
-}
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let wait = |value: &'static str| {
+            let header = (
+                http::header::RETRY_AFTER,
+                http::HeaderValue::from_static(value),
+            );
+            seconds_to_wait(&[header].into_iter().collect(), SystemTime::UNIX_EPOCH)
+        };
+        assert_eq!(wait("10800"), Some(10_800));
+        assert_eq!(wait("Thu, 01 Jan 1970 03:00:00 GMT"), Some(10_800));
+        assert_eq!(wait("99999999999"), Some(7 * 86_400));
+        assert_eq!(wait("soon"), None);
+    }
 }

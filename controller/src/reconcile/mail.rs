@@ -106,7 +106,9 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
         match tokio::task::spawn_blocking(move || transport.send(&message)).await? {
             Ok(_) => mail.reached.push(to.clone()),
             Err(error) if error.status().is_some() => {
-                let is_final = error.status().is_some_and(|code| is_permanent(code.into(), &error.to_string()))
+                let is_final = error
+                    .status()
+                    .is_some_and(|code| is_permanent(code.into(), &error.to_string()))
                     && !matches!(
                         refused,
                         Err(Failure {
@@ -128,8 +130,12 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
 /// Whether a reply rejects the recipient or the message for good. Providers also answer 550 to 554
 /// for a full mailbox or quota (5.2), a daily limit (5.4), and a login or policy (5.7), which pass.
 fn is_permanent(code: u16, text: &str) -> bool {
-let passes = |word: &str| ["5.2.", "5.4.", "5.7."].iter().any(|status| word.starts_with(status));
-code >= 550 && !text.split_whitespace().any(passes)
+    let passes = |word: &str| {
+        ["5.2.", "5.4.", "5.7."]
+            .iter()
+            .any(|status| word.starts_with(status))
+    };
+    code >= 550 && !text.split_whitespace().any(passes)
 }
 
 fn compose(
@@ -286,12 +292,21 @@ mod test {
         assert!(plan(&cluster.state).is_empty());
     }
 
-#[test]
-fn a_providers_limit_is_retried_and_an_unknown_recipient_is_not() {
-assert!(!is_permanent(550, "permanent error (550): 5.4.5 Daily user sending limit exceeded."));
-assert!(!is_permanent(550, "permanent error (550): 5.7.30 Basic authentication is not supported"));
-assert!(!is_permanent(535, "permanent error (535): wrong password"));
-assert!(is_permanent(550, "permanent error (550): 5.1.1 No such user"));
-assert!(is_permanent(550, "permanent error (550): no such user"));
-}
+    #[test]
+    fn a_providers_limit_is_retried_and_an_unknown_recipient_is_not() {
+        assert!(!is_permanent(
+            550,
+            "permanent error (550): 5.4.5 Daily user sending limit exceeded."
+        ));
+        assert!(!is_permanent(
+            550,
+            "permanent error (550): 5.7.30 Basic authentication is not supported"
+        ));
+        assert!(!is_permanent(535, "permanent error (535): wrong password"));
+        assert!(is_permanent(
+            550,
+            "permanent error (550): 5.1.1 No such user"
+        ));
+        assert!(is_permanent(550, "permanent error (550): no such user"));
+    }
 }

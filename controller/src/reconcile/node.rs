@@ -96,7 +96,8 @@ mod test {
             cluster_id: [1; 16],
             project,
             network,
-            network_prices: false, defaults_of_0_4: false,
+            network_prices: false,
+            defaults_of_0_4: false,
         };
         let mut state = State::default();
         for (index, command) in [Command::InitCluster(init), Command::RegisterNode(facts)]
@@ -200,7 +201,8 @@ mod test {
                 cluster_id: [1; 16],
                 project: ProjectId(1),
                 network: NetworkId(1),
-                network_prices: false, defaults_of_0_4: false,
+                network_prices: false,
+                defaults_of_0_4: false,
             };
             crate::reconcile::round(&leader, &mut |_, _| None, || first)
         };

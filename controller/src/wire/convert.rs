@@ -65,7 +65,8 @@ pub fn instance_type(
         price_nanos_per_month: added_monthly(state, project, &size.name, 1).0,
         disk_iops: limits.iops,
         bandwidth_mbit_per_second: size.bandwidth_mbit.unwrap_or_default(),
-        disk_mib_per_second: limits.mib_per_s,nested_virtualization: !size.for_containers && !size.without_nesting,
+        disk_mib_per_second: limits.mib_per_s,
+        nested_virtualization: !size.for_containers && !size.without_nesting,
         currency: state.prices.currency.clone(),
         kind: kind_of_type(size).into(),
         retired: state::instance_type::is_retired(state, &size.name),
@@ -90,14 +91,23 @@ pub fn quote(state: &State, project: ProjectId) -> Quote<'_> {
     Quote { version, project }
 }
 
-/// The hourly price of a running instance: its type, plus any disk beyond the type's size.
-pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mib) -> i64 {
-    let (quote, beyond) = (
-        quote(state, project),
-        resize::disk_beyond(state, instance_type, disk),
-    );
-    let disk = quote.hourly(nube_billing::DISK, beyond.0);
-    quote.hourly(instance_type, 1).saturating_add(disk).0
+/// An hour of an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Price {
+    /// Its type, and `always`.
+    pub running: Nanos,
+    /// The disk beyond its type's, which is billed in every state.
+    pub always: Nanos,
+}
+
+pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mib) -> Price {
+    let quote = quote(state, project);
+    let Mib(beyond) = resize::disk_beyond(state, instance_type, disk);
+    let always = quote.hourly(nube_billing::DISK, beyond);
+    Price {
+        running: quote.hourly(instance_type, 1).saturating_add(always),
+        always,
+    }
 }
 
 /// What more of a resource adds to the project's month.

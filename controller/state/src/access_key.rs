@@ -44,9 +44,9 @@ pub struct AccessKey {
     /// keeps no access.
     #[n(8)]
     pub made_with: Option<AccessKeyId>,
-/// Who has seen the secret by rotating another principal's key. The key ends with that access.
-#[n(9)]
-pub rotated_by: Option<PrincipalId>,
+    /// Who has seen the secret by rotating another principal's key. The key ends with that access.
+    #[n(9)]
+    pub rotated_by: Option<PrincipalId>,
 }
 
 impl Record for AccessKey {
@@ -80,10 +80,10 @@ impl crate::Resource for AccessKey {
 
 impl AccessKey {
     pub fn is_known_to(&self, principal: PrincipalId) -> bool {
-self.principal == principal || self.rotated_by == Some(principal)
-}
+        self.principal == principal || self.rotated_by == Some(principal)
+    }
 
-pub fn is_expired(&self, now: TimestampMs) -> bool {
+    pub fn is_expired(&self, now: TimestampMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
 }
@@ -149,7 +149,8 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
         created_at: now,
         expires_at: end.into_iter().chain(latest).min(),
         revision: state.index,
-        made_with: command.made_with,rotated_by: None,
+        made_with: command.made_with,
+        rotated_by: None,
     });
     Ok(Outcome::AccessKey(command.id))
 }
@@ -159,7 +160,7 @@ pub(crate) fn rotate(
     state: &mut State,
     old: AccessKeyId,
     new: CreateAccessKey,
-rotated_by: Option<PrincipalId>,
+    rotated_by: Option<PrincipalId>,
 ) -> Result<Outcome, Refusal> {
     let end = resource::get::<AccessKey>(state, &old)?.expires_at;
     if end.is_some_and(|end| end <= state.time) {
@@ -173,12 +174,19 @@ rotated_by: Option<PrincipalId>,
     state.atomically(|state| {
         delete(state, old)?;
         let created = create(state, &CreateAccessKey { ttl_ms, ..new })?;
-state.access_keys.update(&new.id, |key| key.rotated_by = rotated_by);
-Ok(created)
+        state
+            .access_keys
+            .update(&new.id, |key| key.rotated_by = rotated_by);
+        Ok(created)
     })
 }
 
-pub(crate) fn note_rotate(state: &State, old: AccessKeyId, new: CreateAccessKey, _: Option<PrincipalId>) -> Note {
+pub(crate) fn note_rotate(
+    state: &State,
+    old: AccessKeyId,
+    new: CreateAccessKey,
+    _: Option<PrincipalId>,
+) -> Note {
     note("access_key.rotate", state, old).detail(format!("replaced by {}", new.id))
 }
 
@@ -200,26 +208,29 @@ pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refu
 
 /// These keys and, transitively, all keys that were created with them.
 pub fn with_dependents(state: &State, mut pending: Vec<AccessKeyId>) -> BTreeSet<AccessKeyId> {
-let mut found = BTreeSet::new();
-while let Some(id) = pending.pop() {
-if found.insert(id) {
-let dependents = state.access_keys.iter().filter(|key| key.made_with == Some(id));
-pending.extend(dependents.map(|key| key.id));
-}
-}
-found
+    let mut found = BTreeSet::new();
+    while let Some(id) = pending.pop() {
+        if found.insert(id) {
+            let dependents = state
+                .access_keys
+                .iter()
+                .filter(|key| key.made_with == Some(id));
+            pending.extend(dependents.map(|key| key.id));
+        }
+    }
+    found
 }
 
 fn end(state: &mut State, ending: Vec<AccessKeyId>) {
-for id in with_dependents(state, ending) {
-state.access_keys.remove(&id);
-state.ended_sessions.remove(&id);
-}
+    for id in with_dependents(state, ending) {
+        state.access_keys.remove(&id);
+        state.ended_sessions.remove(&id);
+    }
 }
 
 /// Ends every key whose secret the principal knows.
 pub(crate) fn forget_principal(state: &mut State, principal: PrincipalId) {
-forget(state, |key| key.is_known_to(principal));
+    forget(state, |key| key.is_known_to(principal));
 }
 
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {

@@ -60,12 +60,12 @@ pub struct Account {
     /// How many notices were mailed on the day of the last one.
     #[n(12)]
     pub notices: Option<(UtcDay, u32)>,
-/// The addresses of a deleted project's admins, who get its last invoice.
-#[cbor(n(13), skip_if = "Vec::is_empty")]
-pub last_admins: Vec<String>,
-/// The tenant has entered `buyer`, and it did not lower VAT then.
-#[cbor(n(14), skip_if = "std::ops::Not::not")]
-pub is_buyer_unapproved: bool,
+    /// The addresses of a deleted project's admins, who get its last invoice.
+    #[cbor(n(13), skip_if = "Vec::is_empty")]
+    pub last_admins: Vec<String>,
+    /// The tenant has entered `buyer`, and it did not lower VAT then.
+    #[cbor(n(14), skip_if = "std::ops::Not::not")]
+    pub is_buyer_unapproved: bool,
 }
 
 impl Record for Account {
@@ -81,12 +81,15 @@ impl Account {
     }
 
     /// Whether the buyer pays less VAT than one without details. The operator's override may end.
-fn buyer_lowers_vat(&self, state: &State) -> bool {
-let automatic = Self { vat_rate: None, ..self.clone() };
-automatic.vat(state).basis_points() < automatic.vat_as(state, None).basis_points()
-}
+    fn buyer_lowers_vat(&self, state: &State) -> bool {
+        let automatic = Self {
+            vat_rate: None,
+            ..self.clone()
+        };
+        automatic.vat(state).basis_points() < automatic.vat_as(state, None).basis_points()
+    }
 
-fn vat_as(&self, state: &State, buyer: Option<&Party>) -> Vat {
+    fn vat_as(&self, state: &State, buyer: Option<&Party>) -> Vat {
         let seller = books::of(state).seller.as_deref();
         match version::of(state) >= version::ACCOUNTING {
             true => Vat::between(seller, buyer, self.vat_rate),
@@ -123,7 +126,9 @@ pub fn of(state: &State, project: ProjectId) -> Account {
         pending_buyer: None,
         suspension: None,
         warned_at: None,
-        notices: None,last_admins: Vec::new(), is_buyer_unapproved: false,
+        notices: None,
+        last_admins: Vec::new(),
+        is_buyer_unapproved: false,
     })
 }
 
@@ -143,7 +148,12 @@ pub(crate) fn forget_project(state: &mut State, project: &Project, admins: Vec<S
     if has_history && version::of(state) >= version::BILLING {
         budget::act_and_waive(state, project.id);
         state.accounts.put(Account {
-            last_name: Some(project.name.clone()),last_admins: if version::of(state) >= version::V3 { admins } else { Vec::new() },
+            last_name: Some(project.name.clone()),
+            last_admins: if version::of(state) >= version::V3 {
+                admins
+            } else {
+                Vec::new()
+            },
             budget: None,
             is_prepaid: false,
             pending_buyer: None,
@@ -164,12 +174,15 @@ pub(crate) fn set_seller(state: &mut State, seller: &Seller) -> Result<Outcome, 
     for project in &prepaid {
         budget::act_and_waive(state, *project);
     }
-    let unapproved = state.accounts.iter().filter(|account| account.is_buyer_unapproved && !account.buyer_lowers_vat(state));
-let harmless_so_far: Vec<_> = unapproved.map(|account| account.project).collect();
-books::update(state, |books| books.seller = Some(seller.clone().into()));
-for project in harmless_so_far {
-ask_for_approval_if_needed(state, project);
-}
+    let unapproved = state
+        .accounts
+        .iter()
+        .filter(|account| account.is_buyer_unapproved && !account.buyer_lowers_vat(state));
+    let harmless_so_far: Vec<_> = unapproved.map(|account| account.project).collect();
+    books::update(state, |books| books.seller = Some(seller.clone().into()));
+    for project in harmless_so_far {
+        ask_for_approval_if_needed(state, project);
+    }
     for project in prepaid {
         budget::review(state, project);
     }
@@ -178,14 +191,14 @@ ask_for_approval_if_needed(state, project);
 
 /// Details that a tenant has entered need approval as soon as they lower VAT.
 fn ask_for_approval_if_needed(state: &mut State, project: ProjectId) {
-let mut account = of(state, project);
-if account.buyer_lowers_vat(state) {
-let entered = account.buyer.take();
-account.pending_buyer = account.pending_buyer.or(entered);
-account.is_buyer_unapproved = false;
-state.accounts.put(account);
-state.notes.push(note_request(state, project, None));
-}
+    let mut account = of(state, project);
+    if account.buyer_lowers_vat(state) {
+        let entered = account.buyer.take();
+        account.pending_buyer = account.pending_buyer.or(entered);
+        account.is_buyer_unapproved = false;
+        state.accounts.put(account);
+        state.notes.push(note_request(state, project, None));
+    }
 }
 
 pub(crate) fn set_buyer(
@@ -197,7 +210,7 @@ pub(crate) fn set_buyer(
     buyer.check().map_err(broken)?;
     budget::change(state, project, |account| {
         (account.buyer, account.pending_buyer) = (Some(buyer), None);
-account.is_buyer_unapproved = false;
+        account.is_buyer_unapproved = false;
     });
     Ok(Outcome::Done)
 }
@@ -221,10 +234,12 @@ pub(crate) fn request_buyer(
         };
         if !is_lower(&account) && !is_lower(&automatic) {
             set_buyer(state, project, buyer.clone())?;
-if version::of(state) >= version::V3 {
-state.accounts.update(&project, |account| account.is_buyer_unapproved = true);
-}
-return Ok(Outcome::Done);
+            if version::of(state) >= version::V3 {
+                state
+                    .accounts
+                    .update(&project, |account| account.is_buyer_unapproved = true);
+            }
+            return Ok(Outcome::Done);
         }
     }
     account.pending_buyer = buyer;

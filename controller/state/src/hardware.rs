@@ -5,8 +5,8 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::hardware::{
-    self, Choice, DRIVER, DRIVER_3, Devices, EMULATED_DRIVER, Hardware, Os, Switch, VERSION_DEVICES,
-    VERSION_FIRST, VERSION_SEED_CD,
+    self, Choice, DRIVER, DRIVER_3, Devices, EMULATED_DRIVER, Hardware, Os, Switch,
+    VERSION_DEVICES, VERSION_FIRST, VERSION_SEED_CD,
 };
 use nube_types::{InstanceId, NodeId};
 
@@ -97,8 +97,8 @@ pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
     if hardware.version >= VERSION_DEVICES && !has(DRIVER) {
         Some("its agent is too old for hardware version 2")
     } else if hardware.version >= VERSION_SEED_CD && !has(DRIVER_3) {
-Some("its agent is too old for hardware version 3")
-} else if hardware.devices.are_emulated() && !has(EMULATED_DRIVER) {
+        Some("its agent is too old for hardware version 3")
+    } else if hardware.devices.are_emulated() && !has(EMULATED_DRIVER) {
         Some("its operator has forbidden emulated devices")
     } else {
         None
@@ -107,21 +107,21 @@ Some("its agent is too old for hardware version 3")
 
 /// The highest hardware version that the cluster version allows.
 pub fn latest_version(state: &State) -> u32 {
-match version::of(state) {
-version::V3.. => VERSION_SEED_CD,
-version::HARDWARE => VERSION_DEVICES,
-_ => VERSION_FIRST,
-}
+    match version::of(state) {
+        version::V3.. => VERSION_SEED_CD,
+        version::HARDWARE => VERSION_DEVICES,
+        _ => VERSION_FIRST,
+    }
 }
 
 /// The hardware of a new VM: the latest version that the cluster and its host have.
 pub(crate) fn at_launch(state: &State, node: NodeId, devices: Devices) -> Hardware {
-let host = state.nodes.get(&node);
-(VERSION_DEVICES..=latest_version(state))
-.rev()
-.map(|version| Hardware { version, devices })
-.find(|hardware| host.is_some_and(|host| lack(host, *hardware).is_none()))
-.unwrap_or(oldest(devices))
+    let host = state.nodes.get(&node);
+    (VERSION_DEVICES..=latest_version(state))
+        .rev()
+        .map(|version| Hardware { version, devices })
+        .find(|hardware| host.is_some_and(|host| lack(host, *hardware).is_none()))
+        .unwrap_or(oldest(devices))
 }
 
 /// Refuses devices that cannot boot the image.
@@ -203,7 +203,10 @@ pub(crate) fn change(
         });
     }
     let after = Hardware {
-        version: change.version.unwrap_or(before.version).min(latest_version(state).max(VERSION_DEVICES)),
+        version: change
+            .version
+            .unwrap_or(before.version)
+            .min(latest_version(state).max(VERSION_DEVICES)),
         devices: before.devices.with(choice),
     };
     if after.version < before.version {

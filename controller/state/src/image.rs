@@ -243,9 +243,9 @@ pub struct Hints {
     pub vcpus: u32,
     #[n(2)]
     pub user_data: Option<UserDataSupport>,
-/// cloud-init finds the interface by its MAC address, and does not rename it to `eth0`.
-#[cbor(n(3), skip_if = "std::ops::Not::not")]
-pub keeps_interface_name: bool,
+    /// cloud-init finds the interface by its MAC address, and does not rename it to `eth0`.
+    #[cbor(n(3), skip_if = "std::ops::Not::not")]
+    pub keeps_interface_name: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -427,17 +427,21 @@ fn remove(state: &mut State, id: ImageId) {
 
 /// The other projects that use a deleted image pay for it from now on.
 fn tell_users(state: &mut State, image: &Image) {
-if crate::version::of(state) < crate::version::V3 {
-return;
-}
-let users = state.derived.files.users(image.id);
-let others: Vec<_> = users.filter(|user| *user != image.spec.project).collect();
-for project in others {
-let note = Note::new("image.withdrawn", Kind::Image, image.id, image.name());
-let detail = "its owner has deleted it; this project pays for it while it uses it";
-state.notes.push(note.of(project).detail(detail));
-crate::mail::notify(state, project, crate::mail::Topic::ImageWithdrawn(image.name().clone()));
-}
+    if crate::version::of(state) < crate::version::V3 {
+        return;
+    }
+    let users = state.derived.files.users(image.id);
+    let others: Vec<_> = users.filter(|user| *user != image.spec.project).collect();
+    for project in others {
+        let note = Note::new("image.withdrawn", Kind::Image, image.id, image.name());
+        let detail = "its owner has deleted it; this project pays for it while it uses it";
+        state.notes.push(note.of(project).detail(detail));
+        crate::mail::notify(
+            state,
+            project,
+            crate::mail::Topic::ImageWithdrawn(image.name().clone()),
+        );
+    }
 }
 
 fn take(state: &mut State, id: ImageId) -> Option<Image> {

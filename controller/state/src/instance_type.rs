@@ -37,9 +37,9 @@ pub struct InstanceType {
     /// Per second, in each direction.
     #[n(6)]
     pub bandwidth_mbit: Option<u32>,
-/// Its VMs get no nested virtualization. Types from before cluster version 3 allow it.
-#[cbor(n(7), skip_if = "std::ops::Not::not")]
-pub without_nesting: bool,
+    /// Its VMs get no nested virtualization. Types from before cluster version 3 allow it.
+    #[cbor(n(7), skip_if = "std::ops::Not::not")]
+    pub without_nesting: bool,
 }
 
 /// Zero is no limit.
@@ -73,7 +73,8 @@ pub fn default_types() -> Vec<InstanceType> {
             memory: Mib(memory),
             disk: Mib(disk),
             for_containers,
-            disk_limits: None, without_nesting: false,
+            disk_limits: None,
+            without_nesting: false,
             bandwidth_mbit: None,
         })
     };
@@ -102,9 +103,21 @@ pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceTy
         let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
         let grows = size.disk < image.disk_min();
         // If none fits, the largest is chosen, so that the error shows its sizes.
-        let price = state.prices.price_at(&size.name, state.time).map(|(_, price)| price);
-let is_limited = size.disk_limits.is_some() || size.bandwidth_mbit.is_some();
-(lacks, short, grows, size.memory, size.disk, size.vcpus, price, is_limited)
+        let price = state
+            .prices
+            .price_at(&size.name, state.time)
+            .map(|(_, price)| price);
+        let is_limited = size.disk_limits.is_some() || size.bandwidth_mbit.is_some();
+        (
+            lacks,
+            short,
+            grows,
+            size.memory,
+            size.disk,
+            size.vcpus,
+            price,
+            is_limited,
+        )
     };
     for_image(state, image).min_by_key(order)
 }
@@ -137,20 +150,25 @@ pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Re
 }
 
 fn asleep_resource(size: &InstanceType) -> String {
-format!("{}{}", nube_types::sleep::RESOURCE_PREFIX, size.name)
+    format!("{}{}", nube_types::sleep::RESOURCE_PREFIX, size.name)
 }
 
 /// What a new container type costs while it sleeps: as much per MiB as the dearest existing one.
 fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
-if !new.for_containers || crate::version::of(state) < crate::version::V3 {
-return None;
-}
-let scaled = |size: &InstanceType| {
-let (_, price) = state.prices.price_at(&asleep_resource(size), state.time)?;
-price.saturating_mul(new.memory.0).checked_div(size.memory.0)
-};
-let containers = state.instance_types.iter().filter(|size| size.for_containers);
-containers.filter_map(scaled).max()
+    if !new.for_containers || crate::version::of(state) < crate::version::V3 {
+        return None;
+    }
+    let scaled = |size: &InstanceType| {
+        let (_, price) = state.prices.price_at(&asleep_resource(size), state.time)?;
+        price
+            .saturating_mul(new.memory.0)
+            .checked_div(size.memory.0)
+    };
+    let containers = state
+        .instance_types
+        .iter()
+        .filter(|size| size.for_containers);
+    containers.filter_map(scaled).max()
 }
 
 /// `price` is in nano-units per hour.
@@ -212,14 +230,14 @@ pub(crate) fn create(
             crate::uplink::check_agents(state)?;
         }
         let asleep = asleep_price(state, &size).map(|asleep| asleep.min(price));
-return state.atomically(|state| {
-price::add_resource(state, &size.name, price)?;
-if let Some(asleep) = asleep {
-price::add_resource(state, &asleep_resource(&size), asleep)?;
-}
-state.instance_types.put(size);
-Ok(Outcome::Done)
-});
+        return state.atomically(|state| {
+            price::add_resource(state, &size.name, price)?;
+            if let Some(asleep) = asleep {
+                price::add_resource(state, &asleep_resource(&size), asleep)?;
+            }
+            state.instance_types.put(size);
+            Ok(Outcome::Done)
+        });
     };
     Err(Refusal::invalid(field, rule))
 }

@@ -124,15 +124,29 @@ pub(crate) fn close(state: &mut State, key: InvitationKey) -> Result<Outcome, Re
 
 /// Call before a principal gets a role, which must not revive what ended with an earlier one.
 pub(crate) fn close_lapsed(state: &mut State, sender: PrincipalId) {
-close_sent_by(state, sender, |state, invitation| !invitation.is_open(state));
+    close_sent_by(state, sender, |state, invitation| {
+        !invitation.is_open(state)
+    });
 }
 
-pub(crate) fn close_sent_by(state: &mut State, sender: PrincipalId, is_meant: impl Fn(&State, &Invitation) -> bool) {
-let sent = state.invitations.iter().filter(|invitation| invitation.spec.sender == Some(sender) && !invitation.is_closed);
-let keys: Vec<_> = sent.filter(|invitation| is_meant(state, invitation)).map(Invitation::key).collect();
-for key in keys {
-state.invitations.update(&key, |invitation| invitation.is_closed = true);
-}
+pub(crate) fn close_sent_by(
+    state: &mut State,
+    sender: PrincipalId,
+    is_meant: impl Fn(&State, &Invitation) -> bool,
+) {
+    let sent = state
+        .invitations
+        .iter()
+        .filter(|invitation| invitation.spec.sender == Some(sender) && !invitation.is_closed);
+    let keys: Vec<_> = sent
+        .filter(|invitation| is_meant(state, invitation))
+        .map(Invitation::key)
+        .collect();
+    for key in keys {
+        state
+            .invitations
+            .update(&key, |invitation| invitation.is_closed = true);
+    }
 }
 
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {

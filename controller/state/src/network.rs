@@ -88,6 +88,9 @@ pub struct Network {
     /// `None` until it is changed.
     #[n(14)]
     pub acl: Option<acl::Acl>,
+    /// Outside names are resolved only for instances that may reach the internet.
+    #[cbor(n(15), skip_if = "std::ops::Not::not")]
+    pub restrict_dns: bool,
 }
 
 impl Record for Network {
@@ -173,6 +176,7 @@ pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) ->
         public_ipv6: false,
         zone: None,
         acl: None,
+        restrict_dns: false,
     }
 }
 
@@ -343,6 +347,7 @@ pub(crate) fn create_with_any_range(
         public_ipv6: false,
         zone: None,
         acl: None,
+        restrict_dns: command.restrict_dns,
     };
     if network.without_subnet {
         security_group::create_for_network(state, &network);

@@ -100,14 +100,15 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     // A price book that was written for an earlier release does not name these.
     let mut entries = command.entries.clone();
     let is_carried_over = |name: &str| {
-name == EXPOSED_PORT || name.starts_with(RESOURCE_PREFIX) && crate::version::of(state) >= crate::version::V3
-};
-for (name, price) in last.iter().flat_map(|last| &last.entries) {
-if is_carried_over(name) {
-entries.entry(name.clone()).or_insert(*price);
-}
-}
-let is_same = |last: &PriceVersion| {
+        name == EXPOSED_PORT
+            || name.starts_with(RESOURCE_PREFIX) && crate::version::of(state) >= crate::version::V3
+    };
+    for (name, price) in last.iter().flat_map(|last| &last.entries) {
+        if is_carried_over(name) {
+            entries.entry(name.clone()).or_insert(*price);
+        }
+    }
+    let is_same = |last: &PriceVersion| {
         (last.minimum_seconds, &last.entries, &last.rules)
             == (command.minimum_seconds, &entries, &command.rules)
     };

@@ -162,25 +162,32 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
         return Err(Refusal::blocked(Kind::Principal, command.principal, why));
     }
     let had_role = |project: &ProjectId| {
-let principal = state.principals.get(&command.principal);
-principal.is_some_and(|principal| principal.role_at(Some(*project)).is_some())
-};
-let left = command.project.filter(|project| command.role.is_none() && had_role(project));
-let outcome = bind(state, command)?;
-if let Some(project) = left {
-removal::Removal::plan(state, command.principal, project).carry_out(state, project);
-}
-Ok(outcome)
+        let principal = state.principals.get(&command.principal);
+        principal.is_some_and(|principal| principal.role_at(Some(*project)).is_some())
+    };
+    let left = command
+        .project
+        .filter(|project| command.role.is_none() && had_role(project));
+    let outcome = bind(state, command)?;
+    if let Some(project) = left {
+        removal::Removal::plan(state, command.principal, project).carry_out(state, project);
+    }
+    Ok(outcome)
 }
 
 /// The addresses of the people who administer a project, or the cluster.
 pub fn admin_addresses(state: &State, scope: Option<ProjectId>) -> Vec<String> {
-let admins = state.principals.iter().filter(|principal| principal.role_at(scope) == Some(AccessRole::Admin));
-admins
-.filter_map(|admin| state.people.get(&admin.id))
-.filter(|person| !person.email.is_empty() && !crate::person::is_removed_by_provider(state, person.id))
-.map(|person| person.email.clone())
-.collect()
+    let admins = state
+        .principals
+        .iter()
+        .filter(|principal| principal.role_at(scope) == Some(AccessRole::Admin));
+    admins
+        .filter_map(|admin| state.people.get(&admin.id))
+        .filter(|person| {
+            !person.email.is_empty() && !crate::person::is_removed_by_provider(state, person.id)
+        })
+        .map(|person| person.email.clone())
+        .collect()
 }
 
 pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {

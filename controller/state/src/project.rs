@@ -408,7 +408,7 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     }
     crate::gateway::forget_project(state, id);
     let admins = crate::principal::admin_addresses(state, Some(id));
-crate::principal::forget_project(state, id);
+    crate::principal::forget_project(state, id);
     crate::access_key::forget_project(state, id);
     crate::account::forget_project(state, &project, admins);
     crate::webhook::forget_project(state, id);

@@ -32,18 +32,18 @@ pub struct Site {
     /// With the log index at which it was set.
     #[n(6)]
     pub logo: Option<(u64, ByteVec)>,
-#[n(7)]
-pub acme_binding: Option<AcmeBinding>,
+    #[n(7)]
+    pub acme_binding: Option<AcmeBinding>,
 }
 
 /// The credentials with which some authorities tie an ACME account to their customer.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AcmeBinding {
-#[n(0)]
-pub key_id: String,
-/// In base64url.
-#[n(1)]
-pub hmac_key_sealed: ByteVec,
+    #[n(0)]
+    pub key_id: String,
+    /// In base64url.
+    #[n(1)]
+    pub hmac_key_sealed: ByteVec,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -93,9 +93,9 @@ pub enum Setting {
     Provider(#[n(0)] Option<Provider>),
     #[n(6)]
     Logo(#[n(0)] ByteVec),
-/// It follows the directory that it belongs to.
-#[n(7)]
-AcmeBinding(#[n(0)] AcmeBinding),
+    /// It follows the directory that it belongs to.
+    #[n(7)]
+    AcmeBinding(#[n(0)] AcmeBinding),
 }
 
 /// What the leader has done with the site's ACME directory, for the site's URL.
@@ -130,9 +130,9 @@ pub enum OrderStep {
     Issued(#[n(0)] String, #[n(1)] ByteVec),
     #[n(3)]
     Failed(#[n(0)] String),
-/// Failed, and the authority has asked to wait for this many seconds.
-#[n(4)]
-Postponed(#[n(0)] String, #[n(1)] u32),
+    /// Failed, and the authority has asked to wait for this many seconds.
+    #[n(4)]
+    Postponed(#[n(0)] String, #[n(1)] u32),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -185,7 +185,8 @@ pub fn of(state: &State) -> &Site {
         acme: String::new(),
         mail: None,
         provider: None,
-        logo: None,acme_binding: None,
+        logo: None,
+        acme_binding: None,
     };
     state.site.get(&0).unwrap_or(&DEFAULTS)
 }
@@ -203,10 +204,10 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
             Setting::Support(it) => site.support = it,
             Setting::Url(it) => site.url = it,
             Setting::Acme(directory) => {
-site.acme_binding.take_if(|_| directory != site.acme);
-site.acme = directory;
-}
-Setting::AcmeBinding(binding) => site.acme_binding = Some(binding),
+                site.acme_binding.take_if(|_| directory != site.acme);
+                site.acme = directory;
+            }
+            Setting::AcmeBinding(binding) => site.acme_binding = Some(binding),
             Setting::Mail(it) => site.mail = it,
             Setting::Provider(it) => site.provider = it,
             Setting::Logo(it) => site.logo = (!it.is_empty()).then_some((state.index, it)),
@@ -254,16 +255,18 @@ pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<O
             state.notes.push(note("site.certificate"));
         }
         OrderStep::Failed(problem) | OrderStep::Postponed(problem, _) => {
-it.retry_at = webhook::next_attempt(state.time, it.failures.min(FAILURES_COUNTED_MAX));
-if let OrderStep::Postponed(_, seconds) = command.step {
-let asked_for = state.time.0.saturating_add(u64::from(seconds) * 1000);
-it.retry_at = it.retry_at.max(Some(TimestampMs(asked_for)));
-}
-(it.problem, it.failures) = (bounded(&problem), it.failures.saturating_add(1));
-state.notes.push(note("site.certificate_failed").detail(problem));
-}
-}
-state.certificate.put(it);
+            it.retry_at = webhook::next_attempt(state.time, it.failures.min(FAILURES_COUNTED_MAX));
+            if let OrderStep::Postponed(_, seconds) = command.step {
+                let asked_for = state.time.0.saturating_add(u64::from(seconds) * 1000);
+                it.retry_at = it.retry_at.max(Some(TimestampMs(asked_for)));
+            }
+            (it.problem, it.failures) = (bounded(&problem), it.failures.saturating_add(1));
+            state
+                .notes
+                .push(note("site.certificate_failed").detail(problem));
+        }
+    }
+    state.certificate.put(it);
     Ok(Outcome::Done)
 }
 
@@ -279,7 +282,8 @@ pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
     let names = settings.iter().map(|it| match it {
         Setting::Name(_) => "name",
         Setting::Support(_) => "support",
-        Setting::Url(_) => "url",Setting::AcmeBinding(_) => "acme binding",
+        Setting::Url(_) => "url",
+        Setting::AcmeBinding(_) => "acme binding",
         Setting::Acme(_) => "acme",
         Setting::Mail(_) => "mail",
         Setting::Provider(_) => "provider",

@@ -316,18 +316,18 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
         awaits_invoice_number: false,
     });
     let mut prices = match command.network_prices {
-true => PriceBook::complete(state.time),
-false => PriceBook::default_book(state.time),
-};
-if command.defaults_of_0_4 {
-prices.price_sleeping_containers();
-}
-state.prices = prices.into();
-for mut size in instance_type::default_types() {
-size.without_nesting = command.defaults_of_0_4 && !size.for_containers;
-state.instance_types.put(size);
-}
-state.network_number_max = 1;
+        true => PriceBook::complete(state.time),
+        false => PriceBook::default_book(state.time),
+    };
+    if command.defaults_of_0_4 {
+        prices.price_sleeping_containers();
+    }
+    state.prices = prices.into();
+    for mut size in instance_type::default_types() {
+        size.without_nesting = command.defaults_of_0_4 && !size.for_containers;
+        state.instance_types.put(size);
+    }
+    state.network_number_max = 1;
     network::put(
         state,
         network::default_network(command.network, command.project, 1),
@@ -360,7 +360,7 @@ pub struct InitCluster {
     /// first version.
     #[n(3)]
     pub network_prices: bool,
-/// From 0.4.0 on, a sleeping container has a price, and the VM types have no nesting.
-#[cbor(n(4), skip_if = "std::ops::Not::not")]
-pub defaults_of_0_4: bool,
+    /// From 0.4.0 on, a sleeping container has a price, and the VM types have no nesting.
+    #[cbor(n(4), skip_if = "std::ops::Not::not")]
+    pub defaults_of_0_4: bool,
 }

@@ -319,7 +319,8 @@ mod test {
             memory: Mib(1),
             disk: Mib(1),
             for_containers: false,
-            disk_limits: None, without_nesting: false,
+            disk_limits: None,
+            without_nesting: false,
             bandwidth_mbit: None,
         }
     }

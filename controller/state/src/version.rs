@@ -12,15 +12,15 @@ use minicbor::{Decode, Encode};
 use nube_billing::party::Party;
 use nube_types::limits::LABELS_MAX;
 
-use crate::person::change::ChangePerson;
-use crate::site::{OrderStep, Setting};
 use crate::archive::Dropped;
 use crate::command::{Command, LaunchInstances, RegisterImage};
 use crate::event::Note;
 use crate::image::Datasource;
 use crate::instance::InstanceStage;
 use crate::outcome::{Kind, Outcome, Refusal};
+use crate::person::change::ChangePerson;
 use crate::security_group::{Only, Peer, SecurityRule};
+use crate::site::{OrderStep, Setting};
 use crate::state::State;
 
 /// The highest version that this program supports.
@@ -73,7 +73,9 @@ pub fn needed(command: &Command) -> u32 {
 fn needed_by_fields(command: &Command) -> u32 {
     match command {
         _ if has_fields_of_version_3(command) => V3,
-        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => needed(&it.command).max(2),
+        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => {
+            needed(&it.command).max(2)
+        }
         Command::Labeled(it) => needed(&it.command),
         _ if has_hardware(command) => HARDWARE,
         _ if has_uplink(command) => UPLINK,
@@ -117,17 +119,20 @@ fn needed_by_fields(command: &Command) -> u32 {
 }
 
 fn has_fields_of_version_3(command: &Command) -> bool {
-let keeps_name = |image: &RegisterImage| image.hints.is_some_and(|hints| hints.keeps_interface_name);
-match command {
-Command::CreateInstanceType(size, _) => size.without_nesting,
-Command::RotateAccessKey(_, _, rotated_by) => rotated_by.is_some(),
-Command::ChangePerson(_, change) => *change == ChangePerson::ResetCodes,
-Command::UpdateSite(settings) => settings.iter().any(|setting| matches!(setting, Setting::AcmeBinding(_))),
-Command::RecordOrder(order) => matches!(order.step, OrderStep::Postponed(..)),
-Command::RegisterImage(image) => keeps_name(image),
-Command::CreateSnapshot(snapshot) => keeps_name(&snapshot.image),
-_ => false,
-}
+    let keeps_name =
+        |image: &RegisterImage| image.hints.is_some_and(|hints| hints.keeps_interface_name);
+    match command {
+        Command::CreateInstanceType(size, _) => size.without_nesting,
+        Command::RotateAccessKey(_, _, rotated_by) => rotated_by.is_some(),
+        Command::ChangePerson(_, change) => *change == ChangePerson::ResetCodes,
+        Command::UpdateSite(settings) => settings
+            .iter()
+            .any(|setting| matches!(setting, Setting::AcmeBinding(_))),
+        Command::RecordOrder(order) => matches!(order.step, OrderStep::Postponed(..)),
+        Command::RegisterImage(image) => keeps_name(image),
+        Command::CreateSnapshot(snapshot) => keeps_name(&snapshot.image),
+        _ => false,
+    }
 }
 
 fn has_accounting(command: &Command) -> bool {

@@ -139,7 +139,9 @@ impl Error {
         let server_hint = details.help().and_then(|help| help.links.first());
         let hint = match server_hint {
             Some(link) => Some(format!("{} {}", link.description, link.url)),
-            None => hint_of(status.code(), &reason).map(str::to_owned),
+            None => hint_of(status.code(), &reason)
+                .map(str::to_owned)
+                .or_else(|| crate::listing::hint(&details.resource_info()?.resource_type)),
         };
         let subject = details.resource_info().map(|info| Subject {
             kind: info.resource_type.clone(),
@@ -298,9 +300,6 @@ fn hint_of(code: Code, reason: &str) -> Option<&'static str> {
 
 fn hint_of_code(code: Code) -> Option<&'static str> {
     match code {
-        Code::NotFound => {
-            Some("names and ids: `cloudctl list`, `image list`, `type list`, `ssh-key list`")
-        }
         Code::Unimplemented => Some("a controller runs an older release: see `cloudctl status`"),
         Code::AlreadyExists => Some("choose another name, or delete the old one first"),
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => Some(
@@ -419,5 +418,21 @@ mod test {
             "{text}"
         );
         assert!(text.contains("\\u{1b}]0;owned"));
+    }
+
+    #[test]
+    fn a_missing_resource_is_followed_by_the_list_of_its_kind() {
+        for (kind, command) in [
+            ("volume", "volume list"),
+            ("load balancer", "load-balancer list"),
+        ] {
+            let details = ErrorDetails::with_resource_info(kind, "nosuch", "", "not found");
+            let status = Status::with_error_details(Code::NotFound, "not found", details);
+            let hint = format!("names and ids: `cloudctl {command}`");
+            assert_eq!(
+                Error::from_status("show", &status).next_step(),
+                Some(&*hint)
+            );
+        }
     }
 }

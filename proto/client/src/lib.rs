@@ -14,6 +14,7 @@ pub mod event;
 pub mod guest;
 pub mod instance;
 mod link;
+pub mod listing;
 mod retry;
 pub mod security_group;
 pub mod wait;

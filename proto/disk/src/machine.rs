@@ -28,11 +28,11 @@ pub struct Machine {
     /// Its chipset is the i440FX.
     pub is_i440fx: bool,
     pub has_local_clock: Option<bool>,
-/// `None` if the descriptor does not say.
-pub has_secure_boot: Option<bool>,
-pub has_tpm: Option<bool>,
-/// The names and values of the settings that Nube's own export has recorded.
-pub nube_settings: BTreeMap<String, String>,
+    /// `None` if the descriptor does not say.
+    pub has_secure_boot: Option<bool>,
+    pub has_tpm: Option<bool>,
+    /// The names and values of the settings that Nube's own export has recorded.
+    pub nube_settings: BTreeMap<String, String>,
 }
 
 /// Xen's metadata has about 20 nodes per field.

@@ -12,7 +12,10 @@ const IDE_CONTROLLER: &str = "5";
 const NETWORK_CARD: &str = "10";
 const DISK_DRIVE: &str = "17";
 /// The names of VMware's setting, in its newer and older exports.
-const SECURE_BOOT_KEYS: [&str; 2] = ["bootOptions.efiSecureBootEnabled", "uefi.secureBoot.enabled"];
+const SECURE_BOOT_KEYS: [&str; 2] = [
+    "bootOptions.efiSecureBootEnabled",
+    "uefi.secureBoot.enabled",
+];
 
 /// The file of a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,20 +116,21 @@ fn devices(root: Node<'_, '_>) -> Machine {
         .map(vbox::devices)
         .unwrap_or_default();
     let secure_boot = all(root, "Config")
-.find(|config| SECURE_BOOT_KEYS.contains(&attribute(*config, "key").unwrap_or_default()))
-.and_then(|config| attribute(config, "value"));
-let has_tpm = all(root, "Item").any(|item| field(item, "ResourceSubType") == Some("vmware.vtpm"));
-let nube_settings = all(root, "NubeHardware")
-.flat_map(|hardware| hardware.attributes())
-.map(|setting| (setting.name().to_owned(), setting.value().to_owned()));
-Machine {
+        .find(|config| SECURE_BOOT_KEYS.contains(&attribute(*config, "key").unwrap_or_default()))
+        .and_then(|config| attribute(config, "value"));
+    let has_tpm =
+        all(root, "Item").any(|item| field(item, "ResourceSubType") == Some("vmware.vtpm"));
+    let nube_settings = all(root, "NubeHardware")
+        .flat_map(|hardware| hardware.attributes())
+        .map(|setting| (setting.name().to_owned(), setting.value().to_owned()));
+    Machine {
         disk_controller: own.disk_controller.or(controller.map(Into::into)),
         network_card: own.network_card.or(card.map(Into::into)),
         system: own.system.or(system.map(Into::into)),
-has_secure_boot: secure_boot.map(|value| value.eq_ignore_ascii_case("true")),
-has_tpm: own.has_tpm.or(has_tpm.then_some(true)),
-nube_settings: nube_settings.collect(),
-..own
+        has_secure_boot: secure_boot.map(|value| value.eq_ignore_ascii_case("true")),
+        has_tpm: own.has_tpm.or(has_tpm.then_some(true)),
+        nube_settings: nube_settings.collect(),
+        ..own
     }
 }
 

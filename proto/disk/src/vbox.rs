@@ -52,7 +52,8 @@ pub(crate) fn devices(vm: Node<'_, '_>) -> Machine {
         network_card: card.map(|it| attribute(it, "type").unwrap_or("Am79C973").to_owned()),
         system: value("Machine", "OSType").map(Into::into),
         is_i440fx: value("Chipset", "type") != Some("ICH9"),
-        has_local_clock: Some(value("RTC", "localOrUTC") != Some("UTC")),has_tpm: value("TrustedPlatformModule", "type").map(|kind| kind != "None"),
+        has_local_clock: Some(value("RTC", "localOrUTC") != Some("UTC")),
+        has_tpm: value("TrustedPlatformModule", "type").map(|kind| kind != "None"),
         ..Machine::default()
     }
 }

@@ -50,7 +50,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let memory_mib = value("memsize").and_then(|mib| mib.parse::<u64>().ok());
     let os = value("guestos").and_then(architecture::in_text);
     let switch = |key| value(key).map(|word| word.eq_ignore_ascii_case("true"));
-let machine = Machine {
+    let machine = Machine {
         firmware: value("firmware").and_then(machine::firmware),
         memory_bytes: memory_mib.and_then(|mib| mib.checked_mul(1 << 20)),
         vcpus: value("numvcpus").and_then(|count| count.parse().ok()),
@@ -59,7 +59,9 @@ let machine = Machine {
         disk_controller: Some(controller.to_owned()),
         network_card: card.map(Into::into),
         system: value("guestos").map(Into::into),
-        has_local_clock: value("rtc.difffromutc").map(|seconds| seconds != "0"),has_secure_boot: switch("uefi.secureboot.enabled"), has_tpm: switch("vtpm.present"),
+        has_local_clock: value("rtc.difffromutc").map(|seconds| seconds != "0"),
+        has_secure_boot: switch("uefi.secureboot.enabled"),
+        has_tpm: switch("vtpm.present"),
         ..Machine::default()
     };
     Ok(((*disk).to_owned(), machine))

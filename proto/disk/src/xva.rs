@@ -55,8 +55,9 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         system: template
             .or_else(|| field(vm, "reference_label"))
             .map(Into::into),
-        has_local_clock: platform("timeoffset").filter(|it| *it != "0").map(|_| true),has_secure_boot: platform("secureboot").and_then(|word| word.parse().ok()),
-has_tpm: objects("VTPM").next().map(|_| true),
+        has_local_clock: platform("timeoffset").filter(|it| *it != "0").map(|_| true),
+        has_secure_boot: platform("secureboot").and_then(|word| word.parse().ok()),
+        has_tpm: objects("VTPM").next().map(|_| true),
         ..Machine::default()
     };
     Ok((folder.to_owned(), machine))

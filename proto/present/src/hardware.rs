@@ -91,23 +91,31 @@ BootState::NoBootableDisk => (
 
 #[cfg(test)]
 mod test {
-use nube_types::hardware::Os;
+    use nube_types::hardware::Os;
 
-use super::*;
+    use super::*;
 
-fn advice(os: Os, state: BootState) -> String {
-let hardware = nube_types::hardware::Hardware { version: 3, devices: os.devices() };
-let instance = Instance { name: "vm".to_owned(), hardware: Some(hardware.into()), boot_state: state.into(), ..Instance::default() };
-let (causes, next) = obstacle(&instance).expect("an obstacle");
-format!("{}; {next}", causes.join("; "))
-}
+    fn advice(os: Os, state: BootState) -> String {
+        let hardware = nube_types::hardware::Hardware {
+            version: 3,
+            devices: os.devices(),
+        };
+        let instance = Instance {
+            name: "vm".to_owned(),
+            hardware: Some(hardware.into()),
+            boot_state: state.into(),
+            ..Instance::default()
+        };
+        let (causes, next) = obstacle(&instance).expect("an obstacle");
+        format!("{}; {next}", causes.join("; "))
+    }
 
-#[test]
-fn advice_names_secure_boot_and_claims_no_more_than_is_known() {
-let refused = advice(Os::Windows, BootState::NoBootableDisk);
-assert!(refused.contains("--secure-boot off") && !refused.contains("--firmware"));
-assert!(advice(Os::Other, BootState::NoBootableDisk).contains("--firmware"));
-let dos = advice(Os::Other, BootState::Firmware);
-assert!(dos.contains("cloudctl screen vm") && !dos.contains("stuck"));
-}
+    #[test]
+    fn advice_names_secure_boot_and_claims_no_more_than_is_known() {
+        let refused = advice(Os::Windows, BootState::NoBootableDisk);
+        assert!(refused.contains("--secure-boot off") && !refused.contains("--firmware"));
+        assert!(advice(Os::Other, BootState::NoBootableDisk).contains("--firmware"));
+        let dos = advice(Os::Other, BootState::Firmware);
+        assert!(dos.contains("cloudctl screen vm") && !dos.contains("stuck"));
+    }
 }

@@ -18,6 +18,7 @@ pub mod placement;
 pub mod price_book;
 pub mod qr;
 pub mod quota;
+pub mod quote;
 pub mod resource;
 pub mod serial_log;
 pub mod series;

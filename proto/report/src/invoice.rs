@@ -25,8 +25,8 @@ pub async fn pdf(document: Invoice, font: Option<Vec<u8>>) -> Result<Vec<u8>> {
             None => invoice::lacking_by_default(&text),
         };
         // An installed font may be one that cannot be embedded.
-invoice::pdf(&document, font.as_deref(), &fallbacks(lacking))
-.or_else(|_| invoice::pdf(&document, font.as_deref(), &[]))
+        invoice::pdf(&document, font.as_deref(), &fallbacks(lacking))
+            .or_else(|_| invoice::pdf(&document, font.as_deref(), &[]))
     };
     let made = tokio::task::spawn_blocking(make).await;
     made.map_err(|error| Error::failed(error.to_string()))?

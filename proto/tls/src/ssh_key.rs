@@ -5,7 +5,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use nube_types::limits::{SSH_KEY_COMMENT_BYTES_MAX, SSH_KEYS_PER_INSTANCE_MAX, SSH_PUBLIC_KEY_BYTES_MAX};
+use nube_types::limits::{
+    SSH_KEY_COMMENT_BYTES_MAX, SSH_KEYS_PER_INSTANCE_MAX, SSH_PUBLIC_KEY_BYTES_MAX,
+};
 use nube_types::text;
 use ssh_key::public::{EcdsaPublicKey, Ed25519PublicKey, KeyData, RsaPublicKey};
 use ssh_key::{Mpint, PublicKey};
@@ -65,18 +67,18 @@ pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
 /// An OpenSSH line that mail or a terminal may have broken into several. It takes further lines
 /// only while the key is incomplete.
 fn wrapped<'a>(first: &str, mut following: impl Iterator<Item = &'a str>) -> Option<PublicKey> {
-let mut line = first.to_owned();
-loop {
-if let Some(key) = openssh(&line) {
-return Some(key);
-}
-let separator = match line.split_whitespace().count() {
-1 => " ",
-2 if line.len() < SSH_PUBLIC_KEY_BYTES_MAX => "",
-_ => return None,
-};
-line = format!("{line}{separator}{}", following.next()?);
-}
+    let mut line = first.to_owned();
+    loop {
+        if let Some(key) = openssh(&line) {
+            return Some(key);
+        }
+        let separator = match line.split_whitespace().count() {
+            1 => " ",
+            2 if line.len() < SSH_PUBLIC_KEY_BYTES_MAX => "",
+            _ => return None,
+        };
+        line = format!("{line}{separator}{}", following.next()?);
+    }
 }
 
 /// `TYPE BASE64 COMMENT`, separated by any white space.

@@ -9,11 +9,16 @@ pub fn parse(text: &str) -> Result<String, String> {
     let trimmed = text.trim();
     let named = trimmed.strip_suffix('>').and_then(|it| it.split_once('<'));
     // Another address before the bracket would be dropped as if it were a name.
-let is_only_address = |(name, address): &(&str, &str)| {
-!name.contains('@') || name.trim_matches([' ', '"', '\'']).eq_ignore_ascii_case(address)
-};
-let named = named.filter(is_only_address);
-let address = named.map_or(trimmed, |(_, address)| address).to_ascii_lowercase();
+    let is_only_address = |(name, address): &(&str, &str)| {
+        !name.contains('@')
+            || name
+                .trim_matches([' ', '"', '\''])
+                .eq_ignore_ascii_case(address)
+    };
+    let named = named.filter(is_only_address);
+    let address = named
+        .map_or(trimmed, |(_, address)| address)
+        .to_ascii_lowercase();
     let address = address.strip_prefix("mailto:").unwrap_or(&address);
     let is_dotted = |text: &str, others: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || others.contains(c);
@@ -58,11 +63,14 @@ mod test {
         }
     }
 
-#[test]
-fn a_list_is_refused_and_not_cut_to_its_last_address() {
-assert!(parse("a@example.org, Bo <b@example.org>").is_err());
-for one in ["\"Doe, Bo\" <b@example.org>", "B@example.org <b@example.org>"] {
-assert_eq!(parse(one).as_deref(), Ok("b@example.org"));
-}
-}
+    #[test]
+    fn a_list_is_refused_and_not_cut_to_its_last_address() {
+        assert!(parse("a@example.org, Bo <b@example.org>").is_err());
+        for one in [
+            "\"Doe, Bo\" <b@example.org>",
+            "B@example.org <b@example.org>",
+        ] {
+            assert_eq!(parse(one).as_deref(), Ok("b@example.org"));
+        }
+    }
 }

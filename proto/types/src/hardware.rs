@@ -205,16 +205,16 @@ impl Default for Hardware {
 }
 
 impl Hardware {
-/// The account that gets a Windows VM's password. An image that names no user has `root`.
-/// `Administrator` is disabled on Windows 10 and 11, so newer VMs get `Admin`, which
-/// cloudbase-init creates as an administrator.
-pub fn windows_user(self, image_user: &str) -> &str {
-match image_user {
-"root" if self.version >= VERSION_SEED_CD => "Admin",
-"root" => "Administrator",
-user => user,
-}
-}
+    /// The account that gets a Windows VM's password. An image that names no user has `root`.
+    /// `Administrator` is disabled on Windows 10 and 11, so newer VMs get `Admin`, which
+    /// cloudbase-init creates as an administrator.
+    pub fn windows_user(self, image_user: &str) -> &str {
+        match image_user {
+            "root" if self.version >= VERSION_SEED_CD => "Admin",
+            "root" => "Administrator",
+            user => user,
+        }
+    }
 }
 
 impl DiskBus {
@@ -455,11 +455,14 @@ mod test {
         assert!(devices.are_emulated());
     }
 
-#[test]
-fn the_windows_account_of_an_existing_vm_stays() {
-let hardware = |version| Hardware { version, devices: Os::Windows.devices() };
-assert_eq!(hardware(2).windows_user("root"), "Administrator");
-assert_eq!(hardware(3).windows_user("root"), "Admin");
-assert_eq!(hardware(3).windows_user("Administrator"), "Administrator");
-}
+    #[test]
+    fn the_windows_account_of_an_existing_vm_stays() {
+        let hardware = |version| Hardware {
+            version,
+            devices: Os::Windows.devices(),
+        };
+        assert_eq!(hardware(2).windows_user("root"), "Administrator");
+        assert_eq!(hardware(3).windows_user("root"), "Admin");
+        assert_eq!(hardware(3).windows_user("Administrator"), "Administrator");
+    }
 }

@@ -16,6 +16,8 @@ macro_rules! kinds {
         }
 
         impl Kind {
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
             /// As it is stored.
             pub fn number(self) -> u32 {
                 match self {

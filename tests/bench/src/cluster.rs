@@ -46,7 +46,8 @@ impl Cluster {
             cluster_id: [7; 16],
             project: PROJECT,
             network: NETWORK,
-            network_prices: false, defaults_of_0_4: false,
+            network_prices: false,
+            defaults_of_0_4: false,
         }))?;
         let widen = |network: &mut nube_state::Network| network.prefix_length = PREFIX_LENGTH;
         anyhow::ensure!(cluster.state.networks.update(&NETWORK, widen), "no network");

@@ -123,7 +123,11 @@ impl Drop for Hosts {
 }
 
 fn hello(number: u32) -> Hello {
-    let drivers = ["simulated", nube_types::hardware::DRIVER, nube_types::hardware::DRIVER_3];
+    let drivers = [
+        "simulated",
+        nube_types::hardware::DRIVER,
+        nube_types::hardware::DRIVER_3,
+    ];
     Hello {
         node_id: NodeId(number.into()).to_string(),
         node_name: format!("light-{number}"),

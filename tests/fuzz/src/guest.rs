@@ -73,7 +73,7 @@ fn cloud(spec: &GuestSpec) {
     // The host key is an indented block, and no part of it may parse as another YAML key.
     let vendor = yaml("vendor-data", &vendor);
     let parts = 3 + usize::from(!spec.port.network_name.is_empty());
-assert_eq!(vendor.as_array().map(Vec::len), Some(parts), "{vendor}");
+    assert_eq!(vendor.as_array().map(Vec::len), Some(parts), "{vendor}");
     let config = vendor[2]["content"].as_str().unwrap_or_default();
     let config = yaml("cloud-config", config);
     assert!(

@@ -5,12 +5,12 @@ use nube_types::limits::SERIAL_RING_BYTES;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 
-use crate::runtime::qemu::guest_agent;
 use super::LocalDriver;
 use crate::driver::{Driver, KeysInstalled};
 use crate::error::DriverError;
 use crate::guest::GuestSpec;
 use crate::guest::keys::{self, When};
+use crate::runtime::qemu::guest_agent;
 use crate::sleep::Cause;
 
 /// The script prints two lines at most. The guest controls how much actually comes.
@@ -89,25 +89,29 @@ impl LocalDriver {
     }
 
     pub(super) async fn install_keys(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
-let installed = match self.run_script(spec).await {
-Err(problem) if super::sleep::is_vm(spec) => {
-let locked = super::locked(self.slot(spec.instance).await);
-match self.qemu.update_keys_without_exec(spec, locked).await {
-Ok(true) => KeysInstalled::Finally,
-Err(refusal @ guest_agent::Error::Refused { .. }) => return Err(refusal.to_string()),
-// The script's failure says more than a second failure to reach the agent.
-Ok(false) | Err(_) => return Err(problem),
-}
-}
-outcome => outcome?,
-};
-if installed == KeysInstalled::Finally && let Some(sleeper) = self.sleepers.get(spec.instance) {
-sleeper.send_modify(|status| status.journal.keys_version = spec.login.version);
-}
-Ok(installed)
-}
+        let installed = match self.run_script(spec).await {
+            Err(problem) if super::sleep::is_vm(spec) => {
+                let locked = super::locked(self.slot(spec.instance).await);
+                match self.qemu.update_keys_without_exec(spec, locked).await {
+                    Ok(true) => KeysInstalled::Finally,
+                    Err(refusal @ guest_agent::Error::Refused { .. }) => {
+                        return Err(refusal.to_string());
+                    }
+                    // The script's failure says more than a second failure to reach the agent.
+                    Ok(false) | Err(_) => return Err(problem),
+                }
+            }
+            outcome => outcome?,
+        };
+        if installed == KeysInstalled::Finally
+            && let Some(sleeper) = self.sleepers.get(spec.instance)
+        {
+            sleeper.send_modify(|status| status.journal.keys_version = spec.login.version);
+        }
+        Ok(installed)
+    }
 
-async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
+    async fn run_script(&self, spec: &GuestSpec) -> Result<KeysInstalled, String> {
         let shell = ExecCommand {
             arguments: vec!["sh".to_owned()],
             ..ExecCommand::default()

@@ -7,6 +7,7 @@ use nube_types::InstanceId;
 use super::{LocalDriver, Slot};
 use crate::error::DriverError;
 use crate::host::{lock, process};
+use crate::sleep::Cause;
 
 impl LocalDriver {
     pub(super) async fn remove_guest(&self, instance: InstanceId) -> Result<(), DriverError> {
@@ -19,7 +20,8 @@ impl LocalDriver {
                 .map_err(|error| DriverError::host("mark removal", error))?;
             let record = record.ok().flatten();
             let uid = record.as_ref().map(|record| record.uid);
-            self.end_sleep(&mut slot, instance, "its removal").await?;
+            self.end_sleep(&mut slot, instance, Cause::Owner("its removal"))
+                .await?;
             self.end_processes(&mut slot, instance, uid).await?;
             if let Some(id) = record.as_ref().and_then(|it| it.spec.root_volume) {
                 self.note_variables(id);

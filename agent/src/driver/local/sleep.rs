@@ -289,17 +289,26 @@ impl LocalDriver {
         Ok(())
     }
 
+    /// Why an instance is awake after a start. An owner's stop or reboot has ended a sleep until woken
+    /// before, so one that is still in force has lost its processes with the host.
+    pub(super) fn cause_of_start(&self, id: InstanceId) -> Cause {
+        let tended = self.tended(id);
+        match tended.is_some_and(|tended| tended.status.borrow().journal.is_until_woken()) {
+            true => Cause::Work("its start"),
+            false => Cause::Owner("its start"),
+        }
+    }
+
     /// Ends a sleep without a wake, before the instance is cut off, removed or booted.
     pub(super) async fn end_sleep(
         &self,
         slot: &mut Slot,
         id: InstanceId,
-        cause: &'static str,
+        cause: Cause,
     ) -> Result<(), DriverError> {
         let Some(it) = self.tended(id) else {
             return Ok(());
         };
-        let cause = Cause::Owner(cause);
         if it.is_asleep() {
             it.remove_memory()
                 .and_then(|()| it.thaw())

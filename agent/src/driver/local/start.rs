@@ -28,7 +28,8 @@ impl LocalDriver {
             return Ok(live.reported.clone());
         }
         slot.live = None;
-        self.end_sleep(&mut slot, instance, "its start").await?;
+        self.end_sleep(&mut slot, instance, self.cause_of_start(instance))
+            .await?;
         // An agent may have started it and died before it could report that.
         if let Some(run) = self.adopt(&mut slot, &record, &[]).await? {
             return Ok(run);

@@ -191,6 +191,7 @@ fn open(ports: &[(InstanceId, PortSpec)]) -> NetworkSpec {
         (*instance, known)
     };
     NetworkSpec {
+        restrict_dns: false,
         id: ports[0].1.network,
         number: ports[0].1.network_number,
         name: Name::new("lab").expect("a name"),

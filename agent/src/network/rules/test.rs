@@ -47,6 +47,7 @@ fn spec() -> NetworkSpec {
         peer: Peer::Group(GROUP),
     };
     NetworkSpec {
+        restrict_dns: false,
         id: NetworkId(1),
         number: 1,
         name: Name::new("lab").expect("a name"),

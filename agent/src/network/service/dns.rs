@@ -2,6 +2,7 @@
 //! lookups. `upstream` forwards other names to the host's resolvers if the network has an internet
 //! gateway.
 
+mod restriction;
 pub mod upstream;
 pub mod zone;
 
@@ -10,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nube_types::InstanceId;
 use nube_types::net::RESOLVER;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -17,6 +19,7 @@ use tokio::sync::Semaphore;
 
 pub use self::upstream::Upstream;
 pub use self::zone::{Verdict, Zone, answer};
+use super::Current;
 use super::{Context, socket};
 
 /// Forwarded queries in flight per network. Further ones get SERVFAIL.
@@ -32,6 +35,15 @@ fn address() -> SocketAddr {
     SocketAddr::new(RESOLVER.into(), 53)
 }
 
+fn decide(query: &[u8], current: &Current, instance: InstanceId) -> Verdict {
+    match answer(query, &current.names) {
+        Verdict::Forward(question) if !restriction::may_forward(&current.site.spec, instance) => {
+            Verdict::Answer(question.refused())
+        }
+        verdict => verdict,
+    }
+}
+
 /// Serves UDP until the socket fails.
 pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
     let socket = context.make(|| socket::udp(address())).await?;
@@ -41,10 +53,10 @@ pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
     loop {
         let (count, peer) = socket.recv_from(&mut buffer).await?;
         let current = context.now();
-        if current.local(peer.ip()).is_none() {
+        let Some((instance, _)) = current.local(peer.ip()) else {
             continue;
-        }
-        let question = match answer(&buffer[..count], &current.names) {
+        };
+        let question = match decide(&buffer[..count], &current, *instance) {
             Verdict::Answer(bytes) => {
                 send(&socket, &bytes, peer).await;
                 continue;
@@ -87,21 +99,29 @@ pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
                 continue;
             }
         };
-        if context.now().local(peer.ip()).is_none() {
+        let Some(instance) = context
+            .now()
+            .local(peer.ip())
+            .map(|(instance, _)| *instance)
+        else {
             continue;
-        }
+        };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
             continue;
         };
         let of = context.clone();
         context.spawn(async move {
             let _place = place;
-            let _ = tokio::time::timeout(CONNECTION, converse(&of, stream)).await;
+            let _ = tokio::time::timeout(CONNECTION, converse(&of, stream, instance)).await;
         });
     }
 }
 
-async fn converse(context: &Context, mut stream: TcpStream) -> io::Result<()> {
+async fn converse(
+    context: &Context,
+    mut stream: TcpStream,
+    instance: InstanceId,
+) -> io::Result<()> {
     for _ in 0..QUESTIONS_MAX {
         let length = usize::from(stream.read_u16().await?);
         if length > QUESTION_BYTES_MAX {
@@ -110,7 +130,7 @@ async fn converse(context: &Context, mut stream: TcpStream) -> io::Result<()> {
         let mut bytes = vec![0; length];
         stream.read_exact(&mut bytes).await?;
         let current = context.now();
-        let (network, verdict) = (current.site.spec.id, answer(&bytes, &current.names));
+        let (network, verdict) = (current.site.spec.id, decide(&bytes, &current, instance));
         let bytes = match verdict {
             Verdict::Answer(bytes) => bytes,
             Verdict::Silent => return Ok(()),

@@ -29,6 +29,7 @@ pub fn network(guest: &GuestSpec, internet_gateway: bool) -> NetworkSpec {
         metadata_without_token: false,
     };
     NetworkSpec {
+        restrict_dns: false,
         id: port.network,
         number: port.network_number,
         name: Name::new("net").expect("a name"),

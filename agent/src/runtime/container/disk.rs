@@ -165,10 +165,10 @@ pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, Str
             .write(!is_read_only)
             .open(&path)?;
         let flags = match is_read_only {
-true => AUTOCLEAR | READ_ONLY,
-false if direct_io::is_safe(file)? => AUTOCLEAR | DIRECT_IO,
-false => AUTOCLEAR,
-};
+            true => AUTOCLEAR | READ_ONLY,
+            false if direct_io::is_safe(file)? => AUTOCLEAR | DIRECT_IO,
+            false => AUTOCLEAR,
+        };
         let configuration = Configuration {
             file: file.as_raw_fd().cast_unsigned(),
             block_size: SECTOR_BYTES,

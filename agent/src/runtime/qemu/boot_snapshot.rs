@@ -243,7 +243,8 @@ fn anonymous(spec: &GuestSpec, instance: InstanceId) -> GuestSpec {
         without_token: false,
         requires_kvm: false,
         project: None,
-        disk_limits: None, without_nesting: spec.without_nesting,
+        disk_limits: None,
+        without_nesting: spec.without_nesting,
         login: crate::guest::keys::Login::default(),
     }
 }

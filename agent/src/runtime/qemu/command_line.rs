@@ -143,7 +143,8 @@ pub fn arguments(
     descriptors: &Descriptors,
 ) -> Result<Vec<OsString>, Error> {
     let mut line = Line::default();
-    machine(&mut line, spec, accelerator, descriptors);forbid_sleep_states(&mut line, spec);
+    machine(&mut line, spec, accelerator, descriptors);
+    forbid_sleep_states(&mut line, spec);
     clock(&mut line, spec, descriptors);
     firmware(&mut line, descriptors.uefi);
     nodes(&mut line, descriptors.own_disk, &descriptors.volumes);
@@ -184,30 +185,30 @@ fn emulation_threads(vcpus: u32, qemu_version: &str) -> &'static str {
 
 /// The model, without the features that this guest must not see.
 fn cpu_option(spec: &GuestSpec, model: &str) -> String {
-let mut option = model.to_owned();
-if spec.without_nesting {
-option += ",vmx=off,svm=off";
-}
-// Solaris can hang at boot on KVM's x2APIC.
-if spec.hardware.devices.os == Os::Solaris && spec.hardware.version >= VERSION_SEED_CD {
-option += ",x2apic=off";
-}
-option
+    let mut option = model.to_owned();
+    if spec.without_nesting {
+        option += ",vmx=off,svm=off";
+    }
+    // Solaris can hang at boot on KVM's x2APIC.
+    if spec.hardware.devices.os == Os::Solaris && spec.hardware.version >= VERSION_SEED_CD {
+        option += ",x2apic=off";
+    }
+    option
 }
 
 /// A suspended guest would be billed and answer nothing. A hibernated one would keep its volumes
 /// mounted while they are attached elsewhere.
 fn forbid_sleep_states(line: &mut Line, spec: &GuestSpec) {
-if spec.hardware.version < VERSION_SEED_CD {
-return;
-}
-let power_controller = match spec.hardware.devices.machine {
-MachineType::Q35 => "ICH9-LPC",
-MachineType::I440fx => "PIIX4_PM",
-};
-for state in ["s3", "s4"] {
-line.pair("-global", format!("{power_controller}.disable_{state}=1"));
-}
+    if spec.hardware.version < VERSION_SEED_CD {
+        return;
+    }
+    let power_controller = match spec.hardware.devices.machine {
+        MachineType::Q35 => "ICH9-LPC",
+        MachineType::I440fx => "PIIX4_PM",
+    };
+    for state in ["s3", "s4"] {
+        line.pair("-global", format!("{power_controller}.disable_{state}=1"));
+    }
 }
 
 fn machine(line: &mut Line, spec: &GuestSpec, accelerator: Accelerator, descriptors: &Descriptors) {

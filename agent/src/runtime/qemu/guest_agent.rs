@@ -70,13 +70,13 @@ pub enum Error {
 
 /// The next step if the guest's configuration forbids a command. A frozen agent forbids most, too.
 fn advice(cause: &str) -> &'static str {
-match cause.contains("has been disabled") && !cause.contains("frozen") {
-true => {
+    match cause.contains("has been disabled") && !cause.contains("frozen") {
+        true => {
             "; the guest's configuration forbids it, as AlmaLinux and Rocky Linux do in \
              /etc/sysconfig/qemu-ga. Allow it there, or use `cloudctl ssh` and `scp`"
-}
-false => "",
-}
+        }
+        false => "",
+    }
 }
 
 /// Returns when a program in the guest has opened the port, as the agent does when it
@@ -144,13 +144,13 @@ impl GuestAgent {
     }
 
     /// Whether the agent has this command, and its configuration allows it.
-pub async fn allows(&self, command: &str) -> Result<bool, Error> {
-let info = self.ask("guest-info", json!({})).await?;
-let mut commands = info["supported_commands"].as_array().into_iter().flatten();
-Ok(commands.any(|known| known["name"] == command && known["enabled"] == true))
-}
+    pub async fn allows(&self, command: &str) -> Result<bool, Error> {
+        let info = self.ask("guest-info", json!({})).await?;
+        let mut commands = info["supported_commands"].as_array().into_iter().flatten();
+        Ok(commands.any(|known| known["name"] == command && known["enabled"] == true))
+    }
 
-/// Sends a request and waits for its reply.
+    /// Sends a request and waits for its reply.
     pub async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, Error> {
         let mut slot = self.line.lock().await;
         let asking = async {

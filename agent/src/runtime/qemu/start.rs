@@ -193,10 +193,13 @@ impl Qemu {
         let spawned =
             Spawned::start(launch, spawn::exec, context, &host.boot_id, lock, nothing).await?;
         if let Err(error) = super::volume::limit_own_disk(spec, &spawned.connection.0).await {
-spawned.process.kill().await?;
-return Err(DriverError::host("apply the disk limits of its type", error));
-}
-let machine = Machine::new(&spawned.process.run, spec, &host.config, mode);
+            spawned.process.kill().await?;
+            return Err(DriverError::host(
+                "apply the disk limits of its type",
+                error,
+            ));
+        }
+        let machine = Machine::new(&spawned.process.run, spec, &host.config, mode);
         if let Err(error) = machine.write(&directory) {
             tracing::warn!(instance = %spec.instance, %error, "this run cannot move live");
         }

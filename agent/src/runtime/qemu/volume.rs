@@ -15,10 +15,10 @@ use nube_types::hardware::VERSION_DEVICES;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::host::direct_io;
 use super::command_line;
 use crate::error::DriverError;
 use crate::guest::GuestSpec;
+use crate::host::direct_io;
 use crate::sandbox::jail::SOCKETS;
 use crate::sandbox::qmp::{self, Qmp};
 use crate::sandbox::watch::Live;
@@ -81,9 +81,9 @@ pub fn open_file(path: &Path, guest: Option<&GuestSpec>) -> io::Result<(File, bo
             .open(path)
     };
     let cached = open(0)?;
-let prefers_direct = guest.is_some_and(|guest| guest.hardware.version >= VERSION_DEVICES);
-if prefers_direct && direct_io::is_safe(&cached)? {
-match open(libc::O_DIRECT) {
+    let prefers_direct = guest.is_some_and(|guest| guest.hardware.version >= VERSION_DEVICES);
+    if prefers_direct && direct_io::is_safe(&cached)? {
+        match open(libc::O_DIRECT) {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
             opened => return Ok((opened?, true)),
         }
@@ -186,12 +186,12 @@ async fn throttle(
 
 /// Applies the limits of the instance's type.
 pub async fn limit_own_disk(guest: &GuestSpec, control: &Qmp) -> Result<(), qmp::Error> {
-let Some(limits) = guest.disk_limits.filter(|_| guest.root_volume.is_none()) else {
-return Ok(());
-};
-let disk = block_of(control, ROOT_DEVICE).await?;
-let disk = disk.ok_or_else(|| io::Error::other("the VM has no disk"))?;
-throttle(control, &disk, limits).await
+    let Some(limits) = guest.disk_limits.filter(|_| guest.root_volume.is_none()) else {
+        return Ok(());
+    };
+    let disk = block_of(control, ROOT_DEVICE).await?;
+    let disk = disk.ok_or_else(|| io::Error::other("the VM has no disk"))?;
+    throttle(control, &disk, limits).await
 }
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.

@@ -49,7 +49,7 @@ fn header(size: u64) -> tar::Header {
 /// The controller's CIM resource type and subtype, and the network card. VMware has no virtio, so
 /// those become what even cloud kernels drive: IDE, and VMXNET3 except for Windows.
 pub fn substitutes(devices: Devices) -> (u32, &'static str, &'static str) {
-let (kind, controller) = match devices.disk_bus {
+    let (kind, controller) = match devices.disk_bus {
         DiskBus::Virtio | DiskBus::Ide => (5, "PIIX4"),
         DiskBus::Sata => (20, "vmware.sata.ahci"),
         DiskBus::Pvscsi => (6, "VirtualSCSI"),
@@ -66,15 +66,22 @@ let (kind, controller) = match devices.disk_bus {
 /// The elements for the settings that have no item in the standard. The pattern is exhaustive, so a
 /// new setting needs a decision here. Other hypervisors skip `NubeHardware`.
 fn extensions(image: &Image) -> String {
-let Devices { disk_bus, network_card, machine, clock, secure_boot, tpm,
-// `operating_system` and `is_uefi` describe these.
-os: _, firmware: _,
-} = super::devices(image);
-let config = |key: &str, value: &str| {
-format!(r#"<vmw:Config ovf:required="false" vmw:key="{key}" vmw:value="{value}"/>"#)
-};
-let mut elements = Vec::new();
-if tpm.is_on() {
+    let Devices {
+        disk_bus,
+        network_card,
+        machine,
+        clock,
+        secure_boot,
+        tpm,
+        // `operating_system` and `is_uefi` describe these.
+        os: _,
+        firmware: _,
+    } = super::devices(image);
+    let config = |key: &str, value: &str| {
+        format!(r#"<vmw:Config ovf:required="false" vmw:key="{key}" vmw:value="{value}"/>"#)
+    };
+    let mut elements = Vec::new();
+    if tpm.is_on() {
         elements.push(
             "<Item ovf:required=\"false\"><rasd:ElementName>TPM</rasd:ElementName>\
              <rasd:InstanceID>6</rasd:InstanceID>\
@@ -82,26 +89,32 @@ if tpm.is_on() {
              <rasd:ResourceType>1</rasd:ResourceType></Item>"
                 .to_owned(),
         );
-}
-if super::is_uefi(image) {
-elements.push(config("firmware", "efi"));
-elements.push(config("bootOptions.efiSecureBootEnabled", &secure_boot.is_on().to_string()));
-}
+    }
+    if super::is_uefi(image) {
+        elements.push(config("firmware", "efi"));
+        elements.push(config(
+            "bootOptions.efiSecureBootEnabled",
+            &secure_boot.is_on().to_string(),
+        ));
+    }
     elements.push(format!(
         "<nube:NubeHardware xmlns:nube=\"urn:nube:hardware\" ovf:required=\"false\" \
          diskBus=\"{disk_bus}\" networkCard=\"{network_card}\" machine=\"{machine}\" \
          clock=\"{clock}\" tpm=\"{tpm}\"/>"
     ));
-elements.iter().map(|element| format!("\n      {element}")).collect()
+    elements
+        .iter()
+        .map(|element| format!("\n      {element}"))
+        .collect()
 }
 
 /// The system's number in CIM, and its name at VMware.
 fn operating_system(os: Os) -> (u32, &'static str) {
-match os {
-Os::Other => (101, "otherLinux64Guest"),
-Os::Windows => (1, "windows9_64Guest"),
-Os::Solaris => (81, "solaris11_64Guest"),
-}
+    match os {
+        Os::Other => (101, "otherLinux64Guest"),
+        Os::Windows => (1, "windows9_64Guest"),
+        Os::Solaris => (81, "solaris11_64Guest"),
+    }
 }
 
 /// Image names need no XML escaping.
@@ -113,10 +126,10 @@ pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
     };
     let vcpus = image.default_vcpus.max(1);
     let extensions = extensions(image);
-let devices = super::devices(image);
-let (system_number, system_name) = operating_system(devices.os);
-let (controller_type, controller, card) = substitutes(devices);
-let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
+    let devices = super::devices(image);
+    let (system_number, system_name) = operating_system(devices.os);
+    let (controller_type, controller, card) = substitutes(devices);
+    let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
     let items = [
         format!(
             "<rasd:ElementName>{vcpus} CPU</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID>\

@@ -13,6 +13,7 @@ use clap::Args;
   cloudctl doctor
   cloudctl doctor --host
   cloudctl doctor --launch --probe mirror.example.org:443
+  cloudctl doctor --launch --image debian-12
   cloudctl doctor -o json | jq '.checks[] | select(.verdict != \"ok\")'")]
 pub struct Doctor {
     /// Check this host even if --dir contains no part of a cluster, for example before the host
@@ -24,6 +25,16 @@ pub struct Doctor {
     /// DNS and forwarding inside, and delete them. They are billed for those seconds.
     #[arg(long)]
     pub launch: bool,
+
+    /// Launch this image instead, and test its address, DNS, IPv6, keys, host key, disk growth,
+    /// user-data, guest agent and shutdown.
+    #[arg(
+        long,
+        value_name = "IMAGE",
+        requires = "launch",
+        conflicts_with = "probe"
+    )]
+    pub image: Option<String>,
 
     /// A TCP server outside the cluster that those guests resolve and connect to.
     #[arg(long, value_name = "HOST:PORT", default_value = "example.com:80")]

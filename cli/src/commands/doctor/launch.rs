@@ -12,6 +12,7 @@ use nube_present::health::Check;
 use nube_proto::v1::{
     ChangeInstanceRequest, Instance, InstanceState, LaunchInstancesRequest, Node, NodeState,
 };
+use nube_types::Labels;
 
 use crate::commands::instance;
 use crate::commands::{exec, image, node};
@@ -27,7 +28,7 @@ type Kind = (&'static str, &'static str, &'static str);
 /// Identifies instances left over from an interrupted run.
 const LABEL: &str = "nube-doctor";
 /// A first start fetches the image, and an emulated guest boots slowly.
-const START: Duration = Duration::from_secs(300);
+pub(super) const START: Duration = Duration::from_secs(300);
 const AT_ONCE: usize = 8;
 
 /// `probe` is a TCP server outside the cluster.
@@ -42,11 +43,19 @@ pub async fn check(client: &Client, probe: &(String, u16)) -> Vec<Check> {
     })
 }
 
-async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
-    let labels = [(LABEL.to_owned(), "true".to_owned())].into();
-    for left in instance::list_all(client, labels, false).await?.instances {
+pub(super) fn labels() -> Labels {
+    [(LABEL.to_owned(), "true".to_owned())].into()
+}
+
+pub(super) async fn delete_leftovers(client: &Client) -> Result<()> {
+    for left in instance::list_all(client, labels(), false).await?.instances {
         delete(client, &left).await?;
     }
+    Ok(())
+}
+
+async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
+    delete_leftovers(client).await?;
     let (mut checks, mut kinds) = (Vec::new(), Vec::new());
     for kind @ (word, name, _) in KINDS {
         match image::get(client, name.to_owned()).await {
@@ -99,7 +108,7 @@ async fn try_one(
         name: format!("doctor-{:08x}", rand::random::<u32>()),
         image: image.to_owned(),
         node: node.id.clone(),
-        labels: [(LABEL.to_owned(), "true".to_owned())].into(),
+        labels: labels(),
         ..LaunchInstancesRequest::default()
     };
     let tried = async {
@@ -188,7 +197,7 @@ async fn test(
     Ok(None)
 }
 
-async fn delete(client: &Client, guest: &Instance) -> Result<()> {
+pub(super) async fn delete(client: &Client, guest: &Instance) -> Result<()> {
     let request = ChangeInstanceRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
         instance: guest.id.clone(),
@@ -201,7 +210,7 @@ async fn delete(client: &Client, guest: &Instance) -> Result<()> {
         .map(drop)
 }
 
-fn first_line(error: &Error) -> String {
+pub(super) fn first_line(error: &Error) -> String {
     let text = error.render();
     text.trim_start_matches("error: ")
         .lines()

@@ -192,15 +192,20 @@ pub struct ImportOptions {
     #[command(flatten)]
     pub devices: crate::commands::hardware::Devices,
     /// Start this Linux kernel directly, for a disk without a boot loader.
-#[arg(long, value_name = "FILE", requires = "initrd", conflicts_with = "firmware")]
-pub kernel: Option<PathBuf>,
-/// The kernel's initial RAM disk.
-#[arg(long, value_name = "FILE", requires = "kernel")]
-pub initrd: Option<PathBuf>,
-/// The kernel's command line [default: root=/dev/vda rw console=ttyS0].
-#[arg(long, value_name = "TEXT", requires = "kernel")]
-pub cmdline: Option<String>,
-/// Disk format [default: detected from the header].
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "initrd",
+        conflicts_with = "firmware"
+    )]
+    pub kernel: Option<PathBuf>,
+    /// The kernel's initial RAM disk.
+    #[arg(long, value_name = "FILE", requires = "kernel")]
+    pub initrd: Option<PathBuf>,
+    /// The kernel's command line [default: root=/dev/vda rw console=ttyS0].
+    #[arg(long, value_name = "TEXT", requires = "kernel")]
+    pub cmdline: Option<String>,
+    /// Disk format [default: detected from the header].
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<DiskFormat>,
     /// Refuse the file unless it has this SHA-256 digest as published, before decompression.

@@ -58,12 +58,12 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
     } else {
         let pipeline = options.for_pipeline(&source)?;
         let mut files = block_in_place(|| kernel::files(&options))?;
-let prepared = block_in_place(|| nube_image::prepare(&source, &pipeline, &progress))?;
-let mut image = prepared.image.clone();
-kernel::add(&mut image, &files, options.cmdline.as_deref())?;
-files.push(disk_of(&prepared));
-(image, files, Some(prepared))
-};
+        let prepared = block_in_place(|| nube_image::prepare(&source, &pipeline, &progress))?;
+        let mut image = prepared.image.clone();
+        kernel::add(&mut image, &files, options.cmdline.as_deref())?;
+        files.push(disk_of(&prepared));
+        (image, files, Some(prepared))
+    };
     if image.hardware.is_none() && options.devices.message().is_some() {
         return Err(Error::usage(
             "the options for devices are for VMs, and this is a container's image",

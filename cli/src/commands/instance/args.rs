@@ -283,6 +283,10 @@ pub struct Resize {
     /// New disk size, at least the current one, such as 20G or 1.5T. A bare number is GiB.
     #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
     pub disk: Option<u64>,
+
+    /// Show the size and the price that it would have, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 /// Show an instance's identity: ids, addresses and keys.

@@ -72,7 +72,7 @@ pub struct Create {
     /// Limit the network traffic in each direction, 1 to 100000 Mbit/s.
     #[arg(long, value_name = "N")]
     pub bandwidth_mbit: Option<u32>,
-/// Let its VMs run VMs of their own. Such a VM may not survive a live move or a sleep.
-#[arg(long, conflicts_with = "containers")]
-pub nested_virtualization: bool,
+    /// Let its VMs run VMs of their own. Such a VM may not survive a live move or a sleep.
+    #[arg(long, conflicts_with = "containers")]
+    pub nested_virtualization: bool,
 }

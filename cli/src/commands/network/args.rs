@@ -28,6 +28,9 @@ pub enum Network {
         /// contain its subnets, which are private until `cloudctl route-table set-route`.
         #[arg(long)]
         without_subnet: bool,
+        /// Resolve outside names only for instances that may reach the internet.
+        #[arg(long)]
+        restrict_dns: bool,
     },
     /// List the project's networks.
     #[command(visible_alias = "ls")]

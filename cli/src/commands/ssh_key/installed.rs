@@ -16,6 +16,7 @@ use nube_types::Labels;
 use super::args::{Change, Wait};
 use crate::commands::{App, instance};
 use crate::output::progress::Progress;
+use crate::output::progress::warn;
 use crate::output::table::{Table, Tone, Value};
 
 /// `detach` is absent to attach, and otherwise says whether the last key may go.
@@ -49,7 +50,8 @@ pub async fn revoke(app: &App, ssh_key: String, wait: Wait) -> Result<()> {
         request_id: client.request_id(),
         ssh_key: ssh_key.clone(),
     };
-    client.call("revoke ssh key", request).await?;
+    let done = client.call("revoke ssh key", request).await?;
+    done.warnings.iter().for_each(|warning| warn(warning));
     eprintln!("revoked {}", escape(&ssh_key));
     follow(app, &client, wait, |_| true).await
 }

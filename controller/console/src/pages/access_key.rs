@@ -4,9 +4,9 @@ use nube_client::error::{Error, Exit, Result};
 use nube_present::expiry::parse_ttl;
 use nube_present::text::role;
 use nube_present::view::View;
-use nube_proto::v1::{CreateAccessKeyResponse, 
-    AccessKey, AccessRole, CreateAccessKeyRequest, DeleteAccessKeyRequest, ListAccessKeysRequest,
-    RotateAccessKeyRequest,
+use nube_proto::v1::{
+    AccessKey, AccessRole, CreateAccessKeyRequest, CreateAccessKeyResponse, DeleteAccessKeyRequest,
+    ListAccessKeysRequest, RotateAccessKeyRequest,
 };
 
 use crate::action::Done;
@@ -87,10 +87,10 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
 }
 
 fn show_new(made: CreateAccessKeyResponse) -> Done {
-let page = Page::new("New access key").parent("Access keys", PATH);
-let card = secret(&made.access_key.unwrap_or_default(), &made.token);
-let add_warning = |card: Card, warning| card.note(Tone::Warning, warning);
-Done::show(page.card(made.warnings.into_iter().fold(card, add_warning)))
+    let page = Page::new("New access key").parent("Access keys", PATH);
+    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
+    let add_warning = |card: Card, warning| card.note(Tone::Warning, warning);
+    Done::show(page.card(made.warnings.into_iter().fold(card, add_warning)))
 }
 
 pub fn role_field(with_operator: bool) -> Field {
@@ -184,8 +184,8 @@ async fn delete(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         access_key: visit.parameter("id"),
     };
-    visit.client.call("delete access key", request).await?;
-    Ok(Done::go(PATH, "Deleted the key."))
+    let done = visit.client.call("delete access key", request).await?;
+    Ok(Done::warned(PATH, "Deleted the key.", &done.warnings))
 }
 
 async fn rotate_form(visit: Visit) -> Result<Form> {

@@ -186,6 +186,10 @@ fn summary(preview: &LaunchPreview) -> Vec<Part> {
         parts.push(Part::facts([
             ("Type", Value::from(&preview.instance_type)),
             ("Price while running", hour.detail(month)),
+            (
+                "Price while stopped",
+                hourly(preview.always_nanos_per_hour, currency).into(),
+            ),
             ("Funds", funds.into()),
         ]));
         let meters: Vec<_> = preview.quota.iter().filter_map(size::meter).collect();

@@ -5,7 +5,8 @@ use nube_present::resource::principal::{Member, title};
 use nube_present::text::minute;
 use nube_proto::v1::{
     AccessRole, CancelInvitationRequest, CreateResetLinkRequest, GetPrincipalRequest,
-    InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, RemoveUserRequest, ResetCodesRequest, SetRoleRequest,
+    InviteRequest, ListInvitationsRequest, ListPrincipalsRequest, RemoveUserRequest,
+    ResetCodesRequest, SetRoleRequest,
 };
 
 use super::access_key::{self, chosen_role};
@@ -36,7 +37,12 @@ pub fn routes() -> Vec<Route> {
             Change::Remove,
             (change_form, change),
         ),
-        Route::variant("/members/{id}/reset", Change::Reset, (change_form, change)),Route::variant("/members/{id}/reset-codes", Change::ResetCodes, (change_form, change)),
+        Route::variant("/members/{id}/reset", Change::Reset, (change_form, change)),
+        Route::variant(
+            "/members/{id}/reset-codes",
+            Change::ResetCodes,
+            (change_form, change),
+        ),
     ]
 }
 
@@ -70,7 +76,8 @@ async fn list(visit: Visit) -> Result<Page> {
             Vec::from_iter(
                 changes
                     .into_iter()
-                    .chain(resets.then(|| button("Reset password", &it.id, "reset"))).chain(resets.then(|| button("Reset codes", &it.id, "reset-codes"))),
+                    .chain(resets.then(|| button("Reset password", &it.id, "reset")))
+                    .chain(resets.then(|| button("Reset codes", &it.id, "reset-codes"))),
             )
         },
     );
@@ -208,14 +215,15 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     Ok(match change {
         Change::Role => form("Change role", "principal role").field(role_field().argument()),
         Change::Remove => form("Remove", "user remove")
-.summary("The member loses this project at once, and their access keys for it end.")
-.danger(),
-Change::Reset => form("Reset password", "user reset")
-.summary("You get a link that sets a new password, and ends all logins and access keys."),
-Change::ResetCodes => form("Reset codes", "user reset-codes")
-.summary("The password alone then logs in. Make sure that you know who is asking.")
-.danger(),
-})
+            .summary("The member loses this project at once, and their access keys for it end.")
+            .danger(),
+        Change::Reset => form("Reset password", "user reset").summary(
+            "You get a link that sets a new password, and ends all logins and access keys.",
+        ),
+        Change::ResetCodes => form("Reset codes", "user reset-codes")
+            .summary("The password alone then logs in. Make sure that you know who is asking.")
+            .danger(),
+    })
 }
 
 async fn change(visit: Visit, change: Change) -> Result<Done> {
@@ -223,16 +231,27 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
     let role = match change {
         Change::Role => chosen_role(&visit)?,
         Change::Remove => {
-let request = RemoveUserRequest { request_id, user: principal };
-let notes = visit.client.call("remove user", request).await?.notes;
-let sentences = notes.iter().map(|note| format!(" {}.", nube_present::text::capitalized(note)));
-return Ok(Done::go(PATH, format!("Removed.{}", sentences.collect::<String>())));
-}
-Change::ResetCodes => {
-let request = ResetCodesRequest { request_id, principal };
-visit.client.call("reset codes", request).await?;
-return Ok(Done::go(PATH, "Turned off the one-time codes."));
-}
+            let request = RemoveUserRequest {
+                request_id,
+                user: principal,
+            };
+            let notes = visit.client.call("remove user", request).await?.notes;
+            let sentences = notes
+                .iter()
+                .map(|note| format!(" {}.", nube_present::text::capitalized(note)));
+            return Ok(Done::go(
+                PATH,
+                format!("Removed.{}", sentences.collect::<String>()),
+            ));
+        }
+        Change::ResetCodes => {
+            let request = ResetCodesRequest {
+                request_id,
+                principal,
+            };
+            visit.client.call("reset codes", request).await?;
+            return Ok(Done::go(PATH, "Turned off the one-time codes."));
+        }
         Change::Reset => {
             let request = CreateResetLinkRequest {
                 request_id,

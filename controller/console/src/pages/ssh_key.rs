@@ -141,6 +141,10 @@ async fn revoke(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         ssh_key: visit.parameter("id"),
     };
-    visit.client.call("revoke key", request).await?;
-    Ok(Done::go("/ssh-keys", "Revoked the key."))
+    let done = visit.client.call("revoke key", request).await?;
+    Ok(Done::warned(
+        "/ssh-keys",
+        "Revoked the key.",
+        &done.warnings,
+    ))
 }

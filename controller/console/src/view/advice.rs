@@ -52,7 +52,7 @@ const PHRASES: &[(&str, &str)] = &[
         "see what uses it with `cloudctl list -o wide`,",
         "find what uses it,",
     ),
-    ("names and ids: `cloudctl list`*`ssh-key list`", ""),
+    ("names and ids: `cloudctl *`", ""),
     (
         "`cloudctl whoami` shows*PROJECT`",
         "ask an admin for the role",

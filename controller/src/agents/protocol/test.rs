@@ -100,7 +100,8 @@ impl Cloud {
             cluster_id: [1; 16],
             project: ProjectId(1),
             network: NetworkId(1),
-            network_prices: false, defaults_of_0_4: false,
+            network_prices: false,
+            defaults_of_0_4: false,
         }));
         cloud
     }

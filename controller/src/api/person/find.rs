@@ -15,7 +15,9 @@ pub fn user<'a>(
     let absent = || status::not_found(Kind::Principal, typed);
     let Ok(email) = nube_types::email::parse(typed) else {
         let named = resolve::principal(state, typed)?;
-        return Some(named).filter(|named| eligible(named)).ok_or_else(absent);
+        return Some(named)
+            .filter(|named| eligible(named))
+            .ok_or_else(absent);
     };
     let people = state.people.iter().filter(|person| person.email == email);
     let accounts = people.filter_map(|person| state.principals.get(&person.id));
@@ -24,7 +26,10 @@ pub fn user<'a>(
         [] => Err(absent()),
         [account] => Ok(account),
         _ => {
-            let names: Vec<&str> = accounts.iter().map(|account| account.name.as_str()).collect();
+            let names: Vec<&str> = accounts
+                .iter()
+                .map(|account| account.name.as_str())
+                .collect();
             let text = format!(
                 "{email} has {} accounts: {}; name the one that you mean",
                 names.len(),

@@ -52,7 +52,8 @@ pub fn of(
             .map(|it| field::line("support", it).map(Setting::Support)),
         asked.logo.as_deref().map(logo),
         url.map(Setting::Url).map(Ok),
-        acme.map(Setting::Acme).map(Ok),acme_binding(secret, asked).transpose(),
+        acme.map(Setting::Acme).map(Ok),
+        acme_binding(secret, asked).transpose(),
         asked
             .mail
             .as_ref()
@@ -69,20 +70,36 @@ pub fn of(
 }
 
 fn acme_binding(secret: &Secret, asked: &v1::UpdateSiteRequest) -> Result<Option<Setting>, Status> {
-let key_id = field::line("acme_key_id", &asked.acme_key_id)?;
-// Some authorities show the key in plain base64.
-let hmac_key = asked.acme_hmac_key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-if key_id.is_empty() && hmac_key.is_empty() {
-return Ok(None);
-}
-if key_id.is_empty() || asked.acme().is_empty() {
-return Err(invalid("acme_key_id", "give it together with `acme` and `acme_hmac_key`"));
-}
-if !(1..=SECRET_BYTES_MAX).contains(&hmac_key.len()) || URL_SAFE_NO_PAD.decode(&hmac_key).is_err() {
-return Err(invalid("acme_hmac_key", "the key in base64url, as the authority shows it"));
-}
-let hmac_key_sealed = secret.seal_text(&hmac_key);
-Ok(Some(Setting::AcmeBinding(AcmeBinding { key_id, hmac_key_sealed })))
+    let key_id = field::line("acme_key_id", &asked.acme_key_id)?;
+    // Some authorities show the key in plain base64.
+    let hmac_key = asked
+        .acme_hmac_key
+        .trim()
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    if key_id.is_empty() && hmac_key.is_empty() {
+        return Ok(None);
+    }
+    if key_id.is_empty() || asked.acme().is_empty() {
+        return Err(invalid(
+            "acme_key_id",
+            "give it together with `acme` and `acme_hmac_key`",
+        ));
+    }
+    if !(1..=SECRET_BYTES_MAX).contains(&hmac_key.len())
+        || URL_SAFE_NO_PAD.decode(&hmac_key).is_err()
+    {
+        return Err(invalid(
+            "acme_hmac_key",
+            "the key in base64url, as the authority shows it",
+        ));
+    }
+    let hmac_key_sealed = secret.seal_text(&hmac_key);
+    Ok(Some(Setting::AcmeBinding(AcmeBinding {
+        key_id,
+        hmac_key_sealed,
+    })))
 }
 
 fn logo(bytes: &[u8]) -> Result<Setting, Status> {

@@ -1,6 +1,5 @@
 //! The recipients and the wording of each kind of mail.
 
-use nube_state::principal;
 use nube_billing::invoice::InvoiceNumber;
 use nube_present::budget::roughly;
 use nube_present::invoice as document;
@@ -8,6 +7,7 @@ use nube_present::text::{amount, minute};
 use nube_proto::v1::InvoiceKind;
 use nube_state::budget::Action;
 use nube_state::mail::{LowFunds, Mail, Topic};
+use nube_state::principal;
 use nube_state::webhook::Notice;
 use nube_state::{AccessRole, State, account, invitation, person, site};
 use nube_types::{Nanos, PrincipalId, ProjectId};
@@ -73,8 +73,8 @@ pub async fn write(
             "/volumes/schedules",
         )),
         Topic::CodesReset(id) => writer.codes_reset(*id),
-Topic::ImageWithdrawn(image) => Some(writer.image_withdrawn(image)),
-Topic::Test(to) => Some(letter(
+        Topic::ImageWithdrawn(image) => Some(writer.image_withdrawn(image)),
+        Topic::Test(to) => Some(letter(
             to,
             format!("Test message from {}", site.title()),
             "The mail server works.".to_owned(),
@@ -105,14 +105,20 @@ impl Writer<'_> {
     }
 
     /// A deleted project has the admins that it had last.
-fn admins(&self) -> Vec<String> {
-let account = self.project.and_then(|project| self.state.accounts.get(&project));
-let mut admins = principal::admin_addresses(self.state, self.project);
-admins.extend(account.iter().flat_map(|account| account.last_admins.clone()));
-admins
-}
+    fn admins(&self) -> Vec<String> {
+        let account = self
+            .project
+            .and_then(|project| self.state.accounts.get(&project));
+        let mut admins = principal::admin_addresses(self.state, self.project);
+        admins.extend(
+            account
+                .iter()
+                .flat_map(|account| account.last_admins.clone()),
+        );
+        admins
+    }
 
-fn billing_address(&self) -> Option<String> {
+    fn billing_address(&self) -> Option<String> {
         nube_types::email::parse(&account::of(self.state, self.project?).buyer?.email).ok()
     }
 
@@ -175,27 +181,31 @@ fn billing_address(&self) -> Option<String> {
     }
 
     fn codes_reset(&self, id: PrincipalId) -> Option<Letter> {
-let site = site::of(self.state).title();
+        let site = site::of(self.state).title();
         let body = format!(
             "An administrator of {site} has turned off your one-time codes, and ended your logins. \
              Log in with your password, and turn the codes on again.\n\n\
              If you did not ask for this, change your password and tell the administrator."
         );
-let subject = format!("Your one-time codes for {site} were turned off");
-Some(letter(&self.state.people.get(&id)?.email, subject, body))
-}
+        let subject = format!("Your one-time codes for {site} were turned off");
+        Some(letter(&self.state.people.get(&id)?.email, subject, body))
+    }
 
-fn image_withdrawn(&self, image: &nube_types::Name) -> Letter {
-let name = &self.name;
+    fn image_withdrawn(&self, image: &nube_types::Name) -> Letter {
+        let name = &self.name;
         let body = format!(
             "The owner of the image {image} has deleted it. Servers, volumes or backups of {name} \
              still need it, so its storage is now on the bill of {name}. That ends when you \
              delete or rebuild them:"
         );
-self.notice(format!("{name} now pays for the image {image}"), body, "/bill")
-}
+        self.notice(
+            format!("{name} now pays for the image {image}"),
+            body,
+            "/bill",
+        )
+    }
 
-fn limit(&self, notice: &Notice) -> Letter {
+    fn limit(&self, notice: &Notice) -> Letter {
         let name = &self.name;
         let Notice::Threshold {
             month,

@@ -65,7 +65,8 @@ impl TestCluster {
             cluster_id: [1; 16],
             project: PROJECT,
             network: NetworkId(1),
-            network_prices: false, defaults_of_0_4: false,
+            network_prices: false,
+            defaults_of_0_4: false,
         }));
         cluster.done(Command::RegisterImage(RegisterImage {
             project: PROJECT,

@@ -53,7 +53,8 @@ fn init() -> Command {
         cluster_id: [7; 16],
         project: ProjectId(1),
         network: NetworkId(1),
-        network_prices: false, defaults_of_0_4: false,
+        network_prices: false,
+        defaults_of_0_4: false,
     })
 }
 

@@ -50,7 +50,8 @@ fn state_after(more: Vec<Command>) -> State {
         cluster_id: OLD,
         project: ProjectId(1),
         network: NetworkId(1),
-        network_prices: false, defaults_of_0_4: false,
+        network_prices: false,
+        defaults_of_0_4: false,
     };
     let commands = [
         Command::InitCluster(init),

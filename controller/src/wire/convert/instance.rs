@@ -31,6 +31,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
     let volumes = state::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
     let is_vm = image.is_some_and(|it| !it.is_for_containers());
+    let price = price_of(state, project, &instance.instance_type, instance.disk);
     let mut message = v1::Instance {
         id: instance.id.to_string(),
         name: instance.name.to_string(),
@@ -61,7 +62,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         scaling_group_id: super::id_or_empty(instance.scaling_group),
         created_at_ms: instance.created_at.0,
         state_changed_at_ms: instance.state_changed_at.0,
-        price_nanos_per_hour: price_of(state, project, &instance.instance_type, instance.disk),
+        price_nanos_per_hour: price.running.0,
+        always_nanos_per_hour: price.always.0,
         currency: state.prices.currency.clone(),
         revision: instance.revision,
         generation: instance.generation,

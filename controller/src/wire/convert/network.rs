@@ -29,6 +29,7 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
             .map(|one| subnet(state, network.id, one))
             .collect(),
         internet_gateway: !network.isolated,
+        restrict_dns: network.restrict_dns,
         is_default: network.is_default(),
         instances,
         ipv6_cidr: format!("{}/64", net::network_prefix_v6(network.id)),

@@ -100,8 +100,9 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
         Topic::Reset(_) => "password reset".to_owned(),
         Topic::Suspension(_) => "suspension".to_owned(),
         Topic::BackupFailed(disk, _) => format!("failed backup of {disk}"),
-        Topic::Test(to) => format!("test to {to}"),Topic::CodesReset(_) => "reset of one-time codes".to_owned(),
-Topic::ImageWithdrawn(image) => format!("deleted image {image}"),
+        Topic::Test(to) => format!("test to {to}"),
+        Topic::CodesReset(_) => "reset of one-time codes".to_owned(),
+        Topic::ImageWithdrawn(image) => format!("deleted image {image}"),
     };
     v1::Mail {
         id: mail.id.to_string(),

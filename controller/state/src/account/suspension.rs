@@ -22,21 +22,48 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
 fn is_allowed(state: &State, command: &Command) -> bool {
     use Command::*;
     match command {
-        DeleteAccessKey(..) | DeleteBackup(..) | DeleteGateway(..) | DeleteImage(..)
-        | DeleteImageVersions(..) | DeleteLoadBalancer(..) | DeleteNetwork(..) | DeleteRouteTable(..)
-        | DeleteScalingGroup(..) | DeleteSecurityGroup(..) | DeleteSnapshot(..) | DeleteSshKey(..)
-        | DeleteSubnet(..) | DeleteVolume(..) | DeleteWebhook(..) | ReleaseAddress(..) | UnexposePort(..)
+        DeleteAccessKey(..)
+        | DeleteBackup(..)
+        | DeleteGateway(..)
+        | DeleteImage(..)
+        | DeleteImageVersions(..)
+        | DeleteLoadBalancer(..)
+        | DeleteNetwork(..)
+        | DeleteRouteTable(..)
+        | DeleteScalingGroup(..)
+        | DeleteSecurityGroup(..)
+        | DeleteSnapshot(..)
+        | DeleteSshKey(..)
+        | DeleteSubnet(..)
+        | DeleteVolume(..)
+        | DeleteWebhook(..)
+        | ReleaseAddress(..)
+        | UnexposePort(..)
         | ChangeNatGateway(_, _, nat_gateway::Change::Delete)
         | ChangePrefixList(_, _, prefix_list::Change::Delete)
         | ChangeTemplate(_, _, launch_template::Change::Delete) => true,
 
-        CancelInvitation(..) | CancelOperation(..) | ChangePerson(..) | EndSession(..)
-        | RemoveSecurityRule(..) | RevokeSshKey(..) | RotateAccessKey(..) => true,
+        CancelInvitation(..)
+        | CancelOperation(..)
+        | ChangePerson(..)
+        | EndSession(..)
+        | RemoveSecurityRule(..)
+        | RevokeSshKey(..)
+        | RotateAccessKey(..) => true,
 
-        AttachGateway(_, _, None) | SetDefaultRoute(_, _, None) | SetSubnetRouteTable(_, _, None)
-        | SetInternetGateway(_, _, false) | ChangeInstance(..) | ChangeSecurityRules(..)
-        | DetachVolume(..) | DisassociateAddress(..) | SetInstanceSecurityGroups(..) | SetLabels(..)
-        | UpdateInstance(..) | UpdateScalingGroup(..) | UpdateVolume(..) => true,
+        AttachGateway(_, _, None)
+        | SetDefaultRoute(_, _, None)
+        | SetSubnetRouteTable(_, _, None)
+        | SetInternetGateway(_, _, false)
+        | ChangeInstance(..)
+        | ChangeSecurityRules(..)
+        | DetachVolume(..)
+        | DisassociateAddress(..)
+        | SetInstanceSecurityGroups(..)
+        | SetLabels(..)
+        | UpdateInstance(..)
+        | UpdateScalingGroup(..)
+        | UpdateVolume(..) => true,
 
         RequestBuyer(..) | SetBudget(..) | SetBuyer(..) => true,
 

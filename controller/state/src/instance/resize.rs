@@ -43,7 +43,8 @@ impl Instance {
             disk: self.disk,
             // Callers use only the sizes.
             for_containers: false,
-            disk_limits: None, without_nesting: false,
+            disk_limits: None,
+            without_nesting: false,
             bandwidth_mbit: None,
         };
         match &self.next_type {
@@ -58,7 +59,7 @@ impl Instance {
     }
 
     /// Applies the pending type, just before a start.
-    pub(crate) fn take_next_type(&mut self) {
+    pub fn take_next_type(&mut self) {
         if let Some(next) = self.next_type.take() {
             self.instance_type = next.name;
             (self.vcpus, self.memory) = (next.vcpus, next.memory);

@@ -189,6 +189,21 @@ pub(crate) fn request(
     Ok(Outcome::Instances(vec![id]))
 }
 
+/// Called after a cold move has started the instance again.
+pub(crate) fn hibernate_again(state: &mut State, id: InstanceId) {
+    let started = state
+        .instances
+        .get(&id)
+        .filter(|instance| instance.desired == DesiredState::Running);
+    if let Some(mut instance) = started.cloned() {
+        instance
+            .sleep
+            .get_or_insert_default()
+            .ask(Request::SleepUntilWoken, state.time);
+        instance::store(state, instance);
+    }
+}
+
 pub(crate) fn note(state: &State, project: ProjectId, id: InstanceId, request: Request) -> Note {
     let action = if request == Request::Wake {
         "instance.wake"
@@ -320,6 +335,10 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
     let Some(sleep) = &mut after.sleep else {
         return;
     };
+    // A boot that its owner has not asked for does not end a sleep until woken.
+    let keeps_request = crate::version::of(state) >= crate::version::V3
+        && sleep.request == Request::SleepUntilWoken
+        && after.desired == DesiredState::Running;
     let has_moved_live = is_up && before.node != after.node;
     if has_moved_live && sleep.pending.is_none() && (sleep.last.is_brief || sleep.last.is_asleep) {
         let again = if sleep.request == Request::Wake {
@@ -328,7 +347,8 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
             sleep.request
         };
         sleep.ask(again, state.time);
-    } else if !has_moved_live && (!is_up || before.generation != after.generation) {
+    } else if !has_moved_live && (!is_up && !keeps_request || before.generation != after.generation)
+    {
         (sleep.request, sleep.pending) = (Request::Wake, None);
     }
     // No journal will report the end of this sleep.

@@ -26,6 +26,9 @@ pub struct CreateNetwork {
     /// See [`Network::without_subnet`].
     #[cbor(n(5), skip_if = "std::ops::Not::not")]
     pub without_subnet: bool,
+    /// See [`Network::restrict_dns`].
+    #[cbor(n(6), skip_if = "std::ops::Not::not")]
+    pub restrict_dns: bool,
 }
 
 pub(crate) fn note_create(_: &State, c: &CreateNetwork) -> Note {

@@ -71,6 +71,9 @@ pub struct Move {
     pub source_owes: bool,
     #[n(10)]
     pub target_owes: bool,
+    /// The instance slept until woken, and does so again after its restart.
+    #[cbor(n(11), skip_if = "std::ops::Not::not")]
+    pub hibernates: bool,
 }
 
 /// A host's part in a move.
@@ -224,8 +227,12 @@ fn restart(state: &mut State, operation: &Operation) {
     }
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
     if let Some(instance) = instance.filter(|it| wanted && it.desired == DesiredState::Stopped) {
+        let id = instance.id;
         // The only refusal is a spending limit, which would have stopped it too.
         drop(instance::power::start(state, instance.clone()));
+        if operation.as_move().is_some_and(|work| work.hibernates) {
+            instance::sleep::hibernate_again(state, id);
+        }
     }
 }
 

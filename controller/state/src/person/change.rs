@@ -86,7 +86,9 @@ pub(crate) fn change(
     match change {
         ChangePerson::LogOut(login) => person.logins.retain(|it| it.id != login),
         ChangePerson::Credentials(new) => replace_credentials(state, &mut person, new)?,
-        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) | ChangePerson::ResetCodes if person.identity.is_some() => {
+        ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) | ChangePerson::ResetCodes
+            if person.identity.is_some() =>
+        {
             let why = "logs in through the identity provider, and has no password here";
             return Err(Refusal::blocked(Kind::Principal, id, why));
         }
@@ -102,7 +104,7 @@ pub(crate) fn change(
             });
         }
         ChangePerson::ResetCodes => reset_codes(state, &mut person),
-ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
+        ChangePerson::Confirm if person.is_asleep(state) => person.revision = state.index,
         ChangePerson::Confirm => {}
         ChangePerson::ApproveTerminal { login, code } => approve(state, &person, login, code)?,
         ChangePerson::Rotated {
@@ -158,10 +160,10 @@ fn replace_credentials(
 
 /// The logins end too, because one of them may be on the lost device.
 fn reset_codes(state: &mut State, person: &mut Person) {
-if person.totp.take().is_some() {
-person.logins.clear();
-mail::queue(state, None, Topic::CodesReset(person.id));
-}
+    if person.totp.take().is_some() {
+        person.logins.clear();
+        mail::queue(state, None, Topic::CodesReset(person.id));
+    }
 }
 
 fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
@@ -223,7 +225,8 @@ fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<
 pub(crate) fn note(state: &State, id: PrincipalId, change: ChangePerson) -> Option<Note> {
     let action = match change {
         ChangePerson::Credentials(_) => "principal.credentials",
-        ChangePerson::PrintReset(_) => "principal.reset",ChangePerson::ResetCodes => "principal.reset_codes",
+        ChangePerson::PrintReset(_) => "principal.reset",
+        ChangePerson::ResetCodes => "principal.reset_codes",
         ChangePerson::Confirm => "principal.confirm",
         _ => return None,
     };

@@ -143,11 +143,11 @@ fn prove(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
             person.verify(revision, code)?;
             (person.password_sealed, person.reset) = (Some(password_sealed), None);
             (person.logins, person.revision) = (Vec::new(), state.index);
-// A thief of the old password may have made these.
-if crate::version::of(state) >= crate::version::V3 {
-crate::access_key::forget_principal(state, person.id);
-invitation::close_sent_by(state, person.id, |_, _| true);
-}
+            // A thief of the old password may have made these.
+            if crate::version::of(state) >= crate::version::V3 {
+                crate::access_key::forget_principal(state, person.id);
+                invitation::close_sent_by(state, person.id, |_, _| true);
+            }
         }
         Proof::Provider(claims) => confirm(state, &mut person, claims)?,
         Proof::Terminal(code) => {

@@ -32,10 +32,12 @@ impl Removal {
             .filter(|key| key.project == Some(project) && key.is_known_to(principal));
         let email = state.people.get(&principal).map(|person| &person.email);
         let email = email.filter(|email| !email.is_empty());
-        let invitations = invitation::of_scope(state, Some(project))
-            .filter(|invitation| Some(&invitation.spec.email) == email && invitation.is_open(state));
+        let invitations = invitation::of_scope(state, Some(project)).filter(|invitation| {
+            Some(&invitation.spec.email) == email && invitation.is_open(state)
+        });
         let ends_billing = |email: &&String| {
-            is_billing_address(state, project, email) && !has_other_member(state, project, principal, email)
+            is_billing_address(state, project, email)
+                && !has_other_member(state, project, principal, email)
         };
         Self {
             access_keys: access_key::with_dependents(state, known_keys.map(|key| key.id).collect()),
@@ -47,7 +49,9 @@ impl Removal {
     pub(super) fn carry_out(self, state: &mut State, project: ProjectId) {
         access_key::forget(state, |key| self.access_keys.contains(&key.id));
         for key in &self.invitations {
-            state.invitations.update(key, |invitation| invitation.is_closed = true);
+            state
+                .invitations
+                .update(key, |invitation| invitation.is_closed = true);
         }
         let Some(email) = self.billing_address else {
             return;
@@ -67,13 +71,18 @@ fn has_address(buyer: &Party, email: &str) -> bool {
 
 fn is_billing_address(state: &State, project: ProjectId, email: &str) -> bool {
     let account = state.accounts.get(&project);
-    let mut buyers = account.into_iter().flat_map(|account| account.buyer.iter().chain(&account.pending_buyer));
+    let mut buyers = account
+        .into_iter()
+        .flat_map(|account| account.buyer.iter().chain(&account.pending_buyer));
     buyers.any(|buyer| has_address(buyer, email))
 }
 
 /// One address can have several accounts.
 fn has_other_member(state: &State, project: ProjectId, leaving: PrincipalId, email: &str) -> bool {
-    let namesakes = state.people.iter().filter(|person| person.email == email && person.id != leaving);
+    let namesakes = state
+        .people
+        .iter()
+        .filter(|person| person.email == email && person.id != leaving);
     let mut principals = namesakes.filter_map(|person| state.principals.get(&person.id));
     principals.any(|principal| principal.role_at(Some(project)).is_some())
 }

@@ -37,8 +37,8 @@ pub struct Plan {
     pub launch: u32,
     /// Unhealthy members are deleted first, because their replacements need the room.
     pub makes_room: bool,
-/// Members that a limit has stopped, and that may run again.
-pub restart: Vec<InstanceId>,
+    /// Members that a limit has stopped, and that may run again.
+    pub restart: Vec<InstanceId>,
 }
 
 impl Plan {
@@ -47,7 +47,7 @@ impl Plan {
         self.launch > 0
             || !self.changed.is_empty()
             || !self.delete.is_empty()
-|| !self.restart.is_empty()
+            || !self.restart.is_empty()
             || self.missing == 0 && group.obstacle.is_some()
             || count(state, group) != group.counts
     }
@@ -88,16 +88,21 @@ pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
 
 /// A limit deletes nothing: a member that it has stopped waits for the limit's end.
 fn is_held(state: &State, id: InstanceId) -> bool {
-version::of(state) >= version::V3 && is_excused(state, id)
+    version::of(state) >= version::V3 && is_excused(state, id)
 }
 
 /// The held members that start again.
-fn restarts<'a>(state: &State, group: &ScalingGroup, staying: impl Iterator<Item = &'a Instance>) -> Vec<InstanceId> {
-if crate::budget::check_limit(state, group.project).is_err() {
-return Vec::new();
-}
-let stopped = staying.filter(|instance| instance.state == InstanceState::Stopped && is_held(state, instance.id));
-stopped.map(|instance| instance.id).collect()
+fn restarts<'a>(
+    state: &State,
+    group: &ScalingGroup,
+    staying: impl Iterator<Item = &'a Instance>,
+) -> Vec<InstanceId> {
+    if crate::budget::check_limit(state, group.project).is_err() {
+        return Vec::new();
+    }
+    let stopped = staying
+        .filter(|instance| instance.state == InstanceState::Stopped && is_held(state, instance.id));
+    stopped.map(|instance| instance.id).collect()
 }
 
 /// A member in its next phase.
@@ -182,7 +187,10 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
         let has_moved = member
             .moved_at
             .is_some_and(|at| !is_over(at, policy.grace_s));
-        let is_given_up = |is_overdue: bool| { !moving.contains(&instance.id) && !is_held(state, instance.id) && (is_down(instance) || is_overdue && !has_moved)
+        let is_given_up = |is_overdue: bool| {
+            !moving.contains(&instance.id)
+                && !is_held(state, instance.id)
+                && (is_down(instance) || is_overdue && !has_moved)
         };
         let is_late = is_given_up(is_over(instance.created_at, policy.grace_s));
         let is_broken = is_given_up(state.time.since_ms(member.since) >= UNHEALTHY_MS);
@@ -289,7 +297,7 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     plan.delete.retain(is_free);
     plan.replaced.retain(is_free);
     let staying = current.iter().chain(&outdated).chain(&broken);
-plan.restart = restarts(state, group, staying.clone().map(|seen| seen.instance));
+    plan.restart = restarts(state, group, staying.clone().map(|seen| seen.instance));
     plan.changed
         .extend(staying.filter(|it| it.is_changed).map(|it| it.member));
     plan

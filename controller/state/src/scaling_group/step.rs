@@ -255,14 +255,16 @@ pub(crate) fn step(state: &mut State, command: &StepScalingGroup) -> Result<Outc
         }
     }
     for id in &plan.restart {
-if let Some(instance) = state.instances.get(id).cloned() {
-instance::power::start(state, instance)?;
-// It gets the time for a boot, as after a move.
-let now = Some(state.time);
-state.group_members.update(&(group.id, *id), |member| member.moved_at = now);
-}
-}
-if plan.missing == 0 || plan.makes_room {
+        if let Some(instance) = state.instances.get(id).cloned() {
+            instance::power::start(state, instance)?;
+            // It gets the time for a boot, as after a move.
+            let now = Some(state.time);
+            state
+                .group_members
+                .update(&(group.id, *id), |member| member.moved_at = now);
+        }
+    }
+    if plan.missing == 0 || plan.makes_room {
         group.obstacle = None;
     }
     if plan.makes_room {

@@ -231,6 +231,7 @@ pub(super) fn grant(
             range: lan.range,
             isolated: false,
             without_subnet: false,
+            restrict_dns: false,
         };
         network::create_with_any_range(state, &new)?;
         state.networks.update(&id, |it| it.zone = lan.zone);

@@ -62,7 +62,8 @@ pub fn init() -> Command {
         cluster_id: [7; 16],
         project,
         network,
-        network_prices: false, defaults_of_0_4: false,
+        network_prices: false,
+        defaults_of_0_4: false,
     })
 }
 

@@ -57,7 +57,8 @@ fn the_commands_of_version_2_are_recorded() {
         ..Seller::default()
     };
     let limited = InstanceType {
-        without_nesting: false, disk_limits: Some(DiskLimits {
+        without_nesting: false,
+        disk_limits: Some(DiskLimits {
             iops: 500,
             mib_per_s: 50,
         }),

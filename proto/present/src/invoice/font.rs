@@ -35,10 +35,17 @@ pub fn lacking_by_default(text: &str) -> String {
 pub(super) fn runs(fonts: &[Font<'_>], chosen: usize, text: &str) -> Vec<(usize, String)> {
     let mut runs: Vec<(usize, String)> = Vec::new();
     for c in text.chars() {
-        let font_of = |c| [chosen].into_iter().chain(0..fonts.len()).find(|font| fonts[*font].has(c));
-let drawn = [c, char::REPLACEMENT_CHARACTER, '?'].into_iter().find_map(|c| Some((font_of(c)?, c)));
-let (font, c) = drawn.unwrap_or((chosen, c));
-match runs.last_mut().filter(|run| run.0 == font) {
+        let font_of = |c| {
+            [chosen]
+                .into_iter()
+                .chain(0..fonts.len())
+                .find(|font| fonts[*font].has(c))
+        };
+        let drawn = [c, char::REPLACEMENT_CHARACTER, '?']
+            .into_iter()
+            .find_map(|c| Some((font_of(c)?, c)));
+        let (font, c) = drawn.unwrap_or((chosen, c));
+        match runs.last_mut().filter(|run| run.0 == font) {
             Some(run) => run.1.push(c),
             None => runs.push((font, c.into())),
         }
@@ -186,13 +193,13 @@ impl<'a> Font<'a> {
 
 #[cfg(test)]
 mod test {
-use super::*;
+    use super::*;
 
-#[test]
-fn a_character_without_a_font_is_replaced() {
-let mut fonts = [Font::new(dejavu::sans::regular()).expect("a font")];
-let runs = runs(&fonts, 0, "Café 🚀 GmbH");
-assert_eq!(runs, [(0, "Café \u{fffd} GmbH".to_owned())]);
-assert!(fonts[0].encode(&runs[0].1).is_ok());
-}
+    #[test]
+    fn a_character_without_a_font_is_replaced() {
+        let mut fonts = [Font::new(dejavu::sans::regular()).expect("a font")];
+        let runs = runs(&fonts, 0, "Café 🚀 GmbH");
+        assert_eq!(runs, [(0, "Café \u{fffd} GmbH".to_owned())]);
+        assert!(fonts[0].encode(&runs[0].1).is_ok());
+    }
 }

@@ -132,8 +132,10 @@ fn pdf_is_deterministic_and_maps_glyphs_to_characters() {
     assert_eq!(pdf(&invoice, None, &[]), Ok(bytes));
     assert!(pdf(&invoice, Some(b"no font".as_slice()), &[]).is_err());
     invoice.reason = "東".into();
-    let error = pdf(&invoice, None, &[]).expect_err("no glyph");
-    assert_has(&error, &["'東' (U+6771)", "--font"]);
+    assert!(
+        pdf(&invoice, None, &[]).is_ok(),
+        "a character without a glyph stops no invoice"
+    );
 }
 
 #[test]

@@ -60,7 +60,10 @@ impl View for Instance {
         let address = Value::code(&self.private_ip).detail(&self.elastic_address);
         let mut price = Value::from(money(self.price_nanos_per_hour, 4));
         if self.state() != InstanceState::Running || is_paused(self) || self.is_asleep() {
-            price = price.detail("only while it runs");
+            price = price.detail(match self.always_nanos_per_hour {
+                0 => "only while it runs".to_owned(),
+                always => format!("{} unless it runs", money(always, 4)),
+            });
         }
         Fields::of("NAME", Value::link(&self.name, "instance", &self.id))
             .with("TYPE", Value::from(&self.instance_type).detail(size))
@@ -115,7 +118,11 @@ impl View for Instance {
 
 /// A volume that is not among `volumes` is shown by its id.
 pub fn details(it: &Instance, volumes: &[Volume]) -> Fields {
-    let (price, currency) = (money(it.price_nanos_per_hour, 4), &it.currency);
+    let price = crate::quote::hourly(
+        it.price_nanos_per_hour,
+        it.always_nanos_per_hour,
+        &it.currency,
+    );
     let image = image(it, &format!("{} ({})", it.image_name, it.image_id));
     let moving = format!("see `cloudctl operation show {}`", it.move_operation_id);
     let mut fields = Fields::of("-name", &it.name)
@@ -126,7 +133,7 @@ pub fn details(it: &Instance, volumes: &[Volume]) -> Fields {
         .with("-reason", &it.reason)
         .with("type", size_line(it))
         .with("hardware", crate::hardware::line(it.hardware))
-        .with("price", format!("{price} {currency} per hour of running"))
+        .with("price", price)
         .with("image", image)
         .with("node|Host", node(it))
         .with("/zone", &it.zone)

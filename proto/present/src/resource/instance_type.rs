@@ -32,7 +32,15 @@ impl View for InstanceType {
             .with("+DISK LIMITS", Value::items(limits, ", "))
             .with(
                 "?MBIT/S|Mbit/s",
-                bandwidth.map(|it| it.to_string()).unwrap_or_default(), )
-.with("+NESTING", if self.nested_virtualization { "yes" } else { "" })
+                bandwidth.map(|it| it.to_string()).unwrap_or_default(),
+            )
+            .with(
+                "+NESTING",
+                if self.nested_virtualization {
+                    "yes"
+                } else {
+                    ""
+                },
+            )
     }
 }

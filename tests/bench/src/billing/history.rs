@@ -49,7 +49,8 @@ impl History {
             cluster_id: [7; 16],
             project: PROJECT,
             network: NetworkId(PROJECT.0),
-            network_prices: true, defaults_of_0_4: false,
+            network_prices: true,
+            defaults_of_0_4: false,
         }))?;
         let version = version::MAX;
         history.commit(Command::RaiseClusterVersion(RaiseClusterVersion {

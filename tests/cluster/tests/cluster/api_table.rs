@@ -47,7 +47,7 @@ InstanceService: CloneInstance m, DeleteInstance m, ExplainInstance v, GetInstan
 InstanceService: Exec m, GetUserData m, LaunchInstances m, RebuildInstance m, UpdateInstance m
 InstanceService: ListInstances v, OpenConsole m, OpenTunnel m, PreviewLaunch v, ReadSerialLog v
 InstanceService: RebootInstance m, ResizeInstance m, StartInstance m, StopInstance m, WatchInstance v
-InstanceService: SleepInstance m, WakeInstance m
+InstanceService: PreviewResize v, SleepInstance m, WakeInstance m
 InstanceTypeService: CreateInstanceType a, ListInstanceTypes v, SetInstanceTypeRetired a
 InstanceTypeService: SetInstanceTypeAlias a
 InvoiceService: CloseMonth a, CreditInvoice a, ExportInvoiceUsage v, GetBillingDetails v

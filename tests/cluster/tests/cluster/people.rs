@@ -188,17 +188,22 @@ fn people_get_only_their_roles_and_each_link_and_code_works_once() -> Result<()>
 #[test]
 #[ignore = "CI"]
 fn removals_and_rotations_say_what_they_end() -> Result<()> {
-// Another test in this process may have installed it already.
-let _ = rustls::crypto::ring::default_provider().install_default();
-let cloud = Cloud::up_bare(Size { controllers: 1, nodes: 1 })?;
-cloud.ctl(&["project", "create", "blog"])?;
-let runtime = tokio::runtime::Runtime::new()?;
-let site = runtime.block_on(Site::of(&cloud))?;
-cloud.until("the cluster version has risen", || runtime.block_on(site.invite("ann@example.com", "blog", AccessRole::Member)))?;
-runtime.block_on(async {
-removal::a_removal_is_unambiguous_and_leaves_an_admin(&site, &cloud).await?;
-removal::a_service_does_not_lose_its_key_unannounced(&site, &cloud).await
-})
+    // Another test in this process may have installed it already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let cloud = Cloud::up_bare(Size {
+        controllers: 1,
+        nodes: 1,
+    })?;
+    cloud.ctl(&["project", "create", "blog"])?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let site = runtime.block_on(Site::of(&cloud))?;
+    cloud.until("the cluster version has risen", || {
+        runtime.block_on(site.invite("ann@example.com", "blog", AccessRole::Member))
+    })?;
+    runtime.block_on(async {
+        removal::a_removal_is_unambiguous_and_leaves_an_admin(&site, &cloud).await?;
+        removal::a_service_does_not_lose_its_key_unannounced(&site, &cloud).await
+    })
 }
 
 async fn access_follows_roles(site: &Site, link: &str) -> Result<()> {

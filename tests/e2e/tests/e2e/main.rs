@@ -27,6 +27,7 @@ mod full_disk;
 mod guest_agent;
 mod host_network;
 mod image_build;
+mod image_doctor;
 mod images;
 mod installer;
 mod instant;

@@ -142,7 +142,7 @@ impl World {
                 LOCAL_VOLUMES,
                 CEPH_VOLUMES,
                 hardware::DRIVER,
-hardware::DRIVER_3,
+                hardware::DRIVER_3,
                 hardware::EMULATED_DRIVER,
             ]
             .map(str::to_owned)

@@ -110,7 +110,8 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
                 memory: Mib(1_024),
                 disk: Mib(1_024),
                 for_containers: false,
-                disk_limits: None, without_nesting: false,
+                disk_limits: None,
+                without_nesting: false,
                 bandwidth_mbit: None,
             };
             Command::CreateInstanceType(size, CENT_PER_SECOND)

@@ -126,6 +126,7 @@ fn subnets(random: &mut StdRng, state: &State, network: &Network, fresh: &str) -
             range: "172.16.0.0/16".parse().ok()?,
             isolated: true,
             without_subnet: true,
+            restrict_dns: false,
         }),
         (4, _) => Command::DeleteNetwork(project, network.id),
         (5, Some(id)) => Command::DeleteSubnet(project, id),

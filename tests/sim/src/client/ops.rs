@@ -294,7 +294,8 @@ fn image(project: ProjectId, text: &str, random: &mut StdRng) -> Command {
         firmware: Firmware::Bios,
         exposed_ports: Vec::new(),
         layer: None,
-        hints: random.random_bool(0.5).then_some(nube_state::image::Hints { keeps_interface_name: false,
+        hints: random.random_bool(0.5).then_some(nube_state::image::Hints {
+            keeps_interface_name: false,
             memory: Mib(512),
             vcpus: 2,
             user_data: Some(nube_state::image::UserDataSupport::CloudInit),

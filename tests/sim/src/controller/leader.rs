@@ -235,6 +235,7 @@ fn first_entry() -> InitCluster {
         cluster_id: [1; 16],
         project: PROJECT,
         network: NetworkId(1),
-        network_prices: false, defaults_of_0_4: true,
+        network_prices: false,
+        defaults_of_0_4: true,
     }
 }

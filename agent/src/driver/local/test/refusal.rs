@@ -42,22 +42,25 @@ async fn a_vm_that_requires_kvm_is_never_emulated_and_a_dying_qemu_is_quoted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "tests/run"]
 async fn a_vm_whose_disk_limits_cannot_be_applied_does_not_start() {
-let bench = Bench::new(29);
-let (image, files) = empty_image(bench.directory.path());
-let driver = bench.driver();
-let mut limited = spec(1, image.clone());
-limited.disk_limits = Some((100, 10));
-let mut impossible = spec(2, image);
-// QEMU refuses a rate above 10^15 bytes per second.
-impossible.disk_limits = Some((100, u32::MAX));
-for guest in [&limited, &impossible] {
-driver.prepare(guest, &files).await.expect("prepared");
-}
-driver.start(limited.instance).await.expect("it starts");
-let error = driver.start(impossible.instance).await.expect_err("it is refused");
-assert!(error.to_string().contains("disk limits"), "{error}");
-for guest in [limited, impossible] {
-driver.remove(guest.instance).await.expect("removed");
-}
-assert_eq!(bench.leftovers().await, Vec::<String>::new());
+    let bench = Bench::new(29);
+    let (image, files) = empty_image(bench.directory.path());
+    let driver = bench.driver();
+    let mut limited = spec(1, image.clone());
+    limited.disk_limits = Some((100, 10));
+    let mut impossible = spec(2, image);
+    // QEMU refuses a rate above 10^15 bytes per second.
+    impossible.disk_limits = Some((100, u32::MAX));
+    for guest in [&limited, &impossible] {
+        driver.prepare(guest, &files).await.expect("prepared");
+    }
+    driver.start(limited.instance).await.expect("it starts");
+    let error = driver
+        .start(impossible.instance)
+        .await
+        .expect_err("it is refused");
+    assert!(error.to_string().contains("disk limits"), "{error}");
+    for guest in [limited, impossible] {
+        driver.remove(guest.instance).await.expect("removed");
+    }
+    assert_eq!(bench.leftovers().await, Vec::<String>::new());
 }

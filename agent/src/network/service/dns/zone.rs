@@ -53,8 +53,16 @@ pub struct Question {
 impl Question {
     /// The SERVFAIL response.
     pub fn failed(&self) -> Vec<u8> {
+        self.error(ResponseCode::ServFail)
+    }
+
+    pub fn refused(&self) -> Vec<u8> {
+        self.error(ResponseCode::Refused)
+    }
+
+    fn error(&self, code: ResponseCode) -> Vec<u8> {
         let mut message = response(&self.metadata, &self.query, true);
-        message.metadata.response_code = ResponseCode::ServFail;
+        message.metadata.response_code = code;
         encode(message, self.edns.is_some())
     }
 }

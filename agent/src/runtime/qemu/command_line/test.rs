@@ -55,7 +55,8 @@ fn spec() -> GuestSpec {
         without_token: false,
         requires_kvm: false,
         project: None,
-        disk_limits: None, without_nesting: false,
+        disk_limits: None,
+        without_nesting: false,
         login: crate::guest::keys::Login::default(),
         config_drive: false,
         hardware: nube_types::hardware::Hardware::default(),
@@ -193,31 +194,45 @@ fn version_2_has_a_queue_for_each_vcpu_and_reports_no_shared_pages() {
 /// Guests name their disks and interfaces by these addresses, so they never change.
 #[test]
 fn the_devices_of_hardware_version_2() {
-check("devices_version_2", &devices_of_each_bus(2));
+    check("devices_version_2", &devices_of_each_bus(2));
 }
 
 #[test]
 fn the_devices_of_hardware_version_3() {
-check("devices_version_3", &devices_of_each_bus(3));
+    check("devices_version_3", &devices_of_each_bus(3));
 }
 
 #[test]
 fn only_new_vms_lose_their_sleep_states_and_nesting() {
-let text = |spec: &GuestSpec| line(spec, Accelerator::Kvm).join(" ".as_ref()).display().to_string();
-let mut spec = spec();
-spec.hardware.version = 2;
-let old = text(&spec);
-assert!(old.contains("-cpu host ") && !old.contains("disable_s"), "{old}");
+    let text = |spec: &GuestSpec| {
+        line(spec, Accelerator::Kvm)
+            .join(" ".as_ref())
+            .display()
+            .to_string()
+    };
+    let mut spec = spec();
+    spec.hardware.version = 2;
+    let old = text(&spec);
+    assert!(
+        old.contains("-cpu host ") && !old.contains("disable_s"),
+        "{old}"
+    );
 
-spec.hardware.version = 3;
-spec.without_nesting = true;
-let new = text(&spec);
-assert!(new.contains("-cpu host,vmx=off,svm=off "), "{new}");
-assert!(new.contains("-global ICH9-LPC.disable_s3=1 -global ICH9-LPC.disable_s4=1"), "{new}");
+    spec.hardware.version = 3;
+    spec.without_nesting = true;
+    let new = text(&spec);
+    assert!(new.contains("-cpu host,vmx=off,svm=off "), "{new}");
+    assert!(
+        new.contains("-global ICH9-LPC.disable_s3=1 -global ICH9-LPC.disable_s4=1"),
+        "{new}"
+    );
 
-spec.hardware.devices = Os::Solaris.devices();
-let solaris = text(&spec);
-assert!(solaris.contains(",x2apic=off ") && solaris.contains("PIIX4_PM.disable_s4=1"), "{solaris}");
+    spec.hardware.devices = Os::Solaris.devices();
+    let solaris = text(&spec);
+    assert!(
+        solaris.contains(",x2apic=off ") && solaris.contains("PIIX4_PM.disable_s4=1"),
+        "{solaris}"
+    );
 }
 
 fn devices_of_each_bus(version: u32) -> Vec<OsString> {

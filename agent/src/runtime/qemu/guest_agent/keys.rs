@@ -19,7 +19,9 @@ pub async fn update(agent: &GuestAgent, spec: &GuestSpec) -> Result<(), Error> {
         remove(agent, user, &unwanted).await?;
     }
     let additions = json!({ "username": login.user, "keys": current });
-    agent.ask("guest-ssh-add-authorized-keys", additions).await?;
+    agent
+        .ask("guest-ssh-add-authorized-keys", additions)
+        .await?;
     Ok(())
 }
 
@@ -38,7 +40,9 @@ async fn remove(agent: &GuestAgent, user: &str, markers: &[&String]) -> Result<(
         .collect();
     if !unwanted.is_empty() {
         let removal = json!({ "username": user, "keys": unwanted });
-        agent.ask("guest-ssh-remove-authorized-keys", removal).await?;
+        agent
+            .ask("guest-ssh-remove-authorized-keys", removal)
+            .await?;
     }
     Ok(())
 }

@@ -14,7 +14,9 @@ const DEFAULT_CMDLINE: &str = "root=/dev/vda rw console=ttyS0";
 /// The kernel and the initrd, or nothing without those options.
 pub fn files(options: &ImportOptions) -> Result<Vec<Checked>> {
     let given = [("kernel", &options.kernel), ("initrd", &options.initrd)];
-    let given = given.into_iter().filter_map(|(what, path)| Some((what, path.as_deref()?)));
+    let given = given
+        .into_iter()
+        .filter_map(|(what, path)| Some((what, path.as_deref()?)));
     given.map(|(what, path)| check(what, path)).collect()
 }
 
@@ -24,7 +26,11 @@ fn check(what: &'static str, path: &Path) -> Result<Checked> {
         return Err(Error::usage(text).hint("unpack an archive first"));
     }
     let (sha256, size_bytes) = nube_image::digest(path)?;
-    Ok(Checked { what, path: path.to_owned(), blob: Blob { sha256, size_bytes } })
+    Ok(Checked {
+        what,
+        path: path.to_owned(),
+        blob: Blob { sha256, size_bytes },
+    })
 }
 
 /// Makes the image start the result of [`files`].
@@ -33,7 +39,10 @@ pub fn add(image: &mut Image, files: &[Checked], cmdline: Option<&str>) -> Resul
         return Ok(());
     };
     if image.disk_format() != DiskFormat::Qcow2 {
-        return Err(Error::usage("--kernel is for a VM's disk, not for a container or a disc").hint("leave it out"));
+        return Err(
+            Error::usage("--kernel is for a VM's disk, not for a container or a disc")
+                .hint("leave it out"),
+        );
     }
     image.kernel = Some(kernel.blob.clone());
     image.initrd = Some(initrd.blob.clone());

@@ -2,7 +2,8 @@
 
 use nube_client::error::Result;
 use nube_present::expiry::Expiry;
-use nube_present::text::{mib, time};
+use nube_present::text::{mib, money, time};
+use nube_proto::rpc;
 use nube_proto::v1::{
     InstanceBehavior, RebuildInstanceRequest, ResizeInstanceRequest, UpdateInstanceRequest,
 };
@@ -10,7 +11,7 @@ use nube_proto::v1::{
 use super::{command, done, form, get, path, titled_form};
 use crate::action::Done;
 use crate::pages::{image, launch, ssh_key};
-use crate::view::{Choice, Command, Field, Form};
+use crate::view::{Choice, Command, Field, Form, Part, Tone, Value};
 use crate::visit::Visit;
 
 pub async fn resize_form(visit: Visit) -> Result<Form> {
@@ -31,19 +32,54 @@ pub async fn resize_form(visit: Visit) -> Result<Form> {
     Ok(form
         .field(size)
         .field(disk)
-        .field(keep.flag("--keep-disk").advanced()))
+        .field(keep.flag("--keep-disk").advanced())
+        .preview(resize_quote(&visit, planned).await))
 }
 
-pub async fn resize(visit: Visit) -> Result<Done> {
-    let request = ResizeInstanceRequest {
+async fn resize_quote(visit: &Visit, planned_type: &str) -> Part {
+    let preview = async {
+        let mut request = resize_request(visit)?;
+        if request.instance_type.is_empty() {
+            planned_type.clone_into(&mut request.instance_type);
+        }
+        visit
+            .client
+            .call("resize", rpc::PreviewResize(request))
+            .await
+    };
+    let preview = match preview.await {
+        Ok(preview) => preview,
+        Err(error) => return Part::note(Tone::Warning, Vec::from_iter(error.lines()).join("; ")),
+    };
+    let currency = &preview.currency;
+    let month = format!(
+        "{} {currency} per month (730 h)",
+        money(preview.price_nanos_per_month, 2)
+    );
+    let hourly = |nanos| Value::from(launch::hourly(nanos, currency));
+    Part::facts([
+        ("Disk", mib(preview.disk_mib).into()),
+        (
+            "Price while running",
+            hourly(preview.price_nanos_per_hour).detail(month),
+        ),
+        ("Price while stopped", hourly(preview.always_nanos_per_hour)),
+    ])
+}
+
+fn resize_request(visit: &Visit) -> Result<ResizeInstanceRequest> {
+    Ok(ResizeInstanceRequest {
         request_id: visit.request_id(),
         instance: visit.parameter("id"),
         instance_type: visit.get("instance_type"),
         disk_mib: visit.size_mib("disk_mib")?,
         keep_disk: visit.is_checked("keep_disk"),
         ..Default::default()
-    };
-    let resized = visit.client.call("resize", request).await?;
+    })
+}
+
+pub async fn resize(visit: Visit) -> Result<Done> {
+    let resized = visit.client.call("resize", resize_request(&visit)?).await?;
     let now = resized.instance.unwrap_or_default();
     Ok(match now.next_instance_type.as_str() {
         "" => done(&now, "Resized"),

@@ -64,7 +64,7 @@ async fn screen(visit: Visit) -> Result<Page> {
         .fixed())
 }
 
-/// Blank while the VM reboots, or its host does not answer.
+/// Blank while the VM reboots or sleeps, or its host does not answer.
 async fn thumbnail(visit: Visit) -> Result<Response> {
     let request = GetScreenshotRequest {
         instance: visit.parameter("id"),
@@ -73,7 +73,12 @@ async fn thumbnail(visit: Visit) -> Result<Response> {
     };
     match tokio::time::timeout(THUMBNAIL_WAIT, guest::screenshot(&visit.client, request)).await {
         Ok(Ok(picture)) => Ok(([(CONTENT_TYPE, "image/png")], picture.data).into_response()),
-        Ok(Err(it)) if it.exit() != Exit::Unavailable && it.reason() != "NOT_RUNNING" => Err(it),
+        Ok(Err(error))
+            if error.exit() != Exit::Unavailable
+                && !matches!(error.reason(), "NOT_RUNNING" | "ASLEEP") =>
+        {
+            Err(error)
+        }
         _ => Ok(([(CONTENT_TYPE, "image/svg+xml")], BLANK).into_response()),
     }
 }

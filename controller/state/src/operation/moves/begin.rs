@@ -58,6 +58,7 @@ fn queued(from: NodeId, to: Option<NodeId>, is_live: bool, volumes: Vec<VolumeId
         disk: Mib(0),
         source_owes: false,
         target_owes: false,
+        hibernates: false,
     })
 }
 
@@ -310,6 +311,8 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
         restart: to_stop
             .as_ref()
             .is_some_and(|it| it.state == InstanceState::Running),
+        hibernates: crate::version::of(state) >= crate::version::V3
+            && to_stop.as_ref().is_some_and(Instance::is_hibernated),
         vcpus,
         memory,
         disk,

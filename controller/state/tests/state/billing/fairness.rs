@@ -16,14 +16,23 @@ fn cluster() -> TestCluster {
 
 fn like(state: &State, model: &str, name: &str) -> nube_state::InstanceType {
     let model = state.instance_types.get(&model.to_owned()).expect("a type");
-    nube_state::InstanceType { name: name.to_owned(), ..model.clone() }
+    nube_state::InstanceType {
+        name: name.to_owned(),
+        ..model.clone()
+    }
 }
 
 #[test]
 fn the_default_type_is_the_cheapest_of_its_size() {
     let mut cluster = cluster();
-    for (name, price, default) in [("a1.dear", 9_000_000, "n1.micro"), ("z1.cheap", 1_000, "z1.cheap")] {
-        cluster.done(Command::CreateInstanceType(like(&cluster.state, "n1.micro", name), price));
+    for (name, price, default) in [
+        ("a1.dear", 9_000_000, "n1.micro"),
+        ("z1.cheap", 1_000, "z1.cheap"),
+    ] {
+        cluster.done(Command::CreateInstanceType(
+            like(&cluster.state, "n1.micro", name),
+            price,
+        ));
         let image = cluster.state.images.get(&IMAGE).expect("an image");
         let chosen = instance_type::default_for(&cluster.state, image).expect("a type");
         assert_eq!(chosen.name, default);
@@ -32,19 +41,34 @@ fn the_default_type_is_the_cheapest_of_its_size() {
 
 #[test]
 fn only_a_new_cluster_prices_sleeping_containers_also_of_later_types() {
-    for (defaults_of_0_4, prices) in [(false, [None, None]), (true, [Some(6_000_000), Some(12_000_000)])] {
+    for (defaults_of_0_4, prices) in [
+        (false, [None, None]),
+        (true, [Some(6_000_000), Some(12_000_000)]),
+    ] {
         let Command::InitCluster(first) = fixture::init() else {
             unreachable!("the fixture is the first entry");
         };
-        let init = Command::InitCluster(InitCluster { defaults_of_0_4, ..first });
+        let init = Command::InitCluster(InitCluster {
+            defaults_of_0_4,
+            ..first
+        });
         let state = apply::previewed(&State::default(), &init).expect("initialized");
         let state = apply::previewed(&state, &fixture::raise_version(3)).expect("raised");
         let mut double = like(&state, "c1.medium", "c2.double");
         double.memory = Mib(4096);
-        let state = apply::previewed(&state, &Command::CreateInstanceType(double, 30_000_000)).expect("created");
-        let price = |resource| state.prices.price_at(resource, state.time).map(|(_, price)| price);
+        let state = apply::previewed(&state, &Command::CreateInstanceType(double, 30_000_000))
+            .expect("created");
+        let price = |resource| {
+            state
+                .prices
+                .price_at(resource, state.time)
+                .map(|(_, price)| price)
+        };
         assert_eq!(["asleep.c1.medium", "asleep.c2.double"].map(price), prices);
-        assert_eq!(like(&state, "n1.micro", "").without_nesting, defaults_of_0_4);
+        assert_eq!(
+            like(&state, "n1.micro", "").without_nesting,
+            defaults_of_0_4
+        );
     }
 }
 
@@ -61,7 +85,11 @@ fn a_tenants_details_need_approval_when_they_first_lower_vat() {
     let entered = account::of(&cluster.state, PROJECT);
     assert_eq!(entered.vat(&cluster.state).basis_points(), 1900);
     assert_eq!(entered.pending_buyer, Some(abroad.clone()));
-    let rate = |cluster: &TestCluster, project| account::of(&cluster.state, project).vat(&cluster.state).basis_points();
+    let rate = |cluster: &TestCluster, project| {
+        account::of(&cluster.state, project)
+            .vat(&cluster.state)
+            .basis_points()
+    };
     assert_eq!(rate(&cluster, OTHER), 0);
 
     // An approval outlasts the tenant's corrections and the next change of the seller.
@@ -86,6 +114,13 @@ fn the_users_of_a_deleted_image_are_told() {
     ] {
         cluster.done(command);
     }
-    let told = cluster.state.mail.iter().filter(|mail| matches!(mail.topic, Topic::ImageWithdrawn(_)));
-    assert_eq!(told.map(|mail| mail.id.0).collect::<Vec<_>>(), [Some(OTHER)]);
+    let told = cluster
+        .state
+        .mail
+        .iter()
+        .filter(|mail| matches!(mail.topic, Topic::ImageWithdrawn(_)));
+    assert_eq!(
+        told.map(|mail| mail.id.0).collect::<Vec<_>>(),
+        [Some(OTHER)]
+    );
 }

@@ -347,6 +347,34 @@ fn a_live_move_asks_the_new_host_for_the_same_sleep() {
 }
 
 #[test]
+fn a_sleep_until_woken_lasts_through_a_cold_move() {
+    let (id, from, to) = (storage::VM, storage::SOURCE, storage::TARGET);
+    let mut cluster = accounted_cloud();
+    for command in storage::beginning() {
+        cluster.done(command);
+    }
+    upgrade_agent(&mut cluster, from);
+    upgrade_agent(&mut cluster, to);
+    cluster.done(Command::RequestSleep(PROJECT, id, Request::SleepUntilWoken));
+    cluster.done(storage::queue(storage::MOVE, true));
+    cluster.done(Command::BeginMove(storage::MOVE, to));
+    let stopped = fixture::observed(id, Is::Stopped, cluster.instance(id).generation);
+    cluster.report(from, vec![stopped]);
+    cluster.done(storage::finished(to, Task::Receive));
+
+    let mut running = fixture::observed(id, Is::Running, cluster.instance(id).generation);
+    running.epoch = cluster.instance(id).epoch;
+    cluster.report(to, vec![running]);
+    let moved = cluster.instance(id);
+    assert_eq!((moved.node, moved.state), (to, Is::Running));
+    assert_eq!(
+        moved.sleep.as_ref().map(|sleep| sleep.request),
+        Some(Request::SleepUntilWoken)
+    );
+    assert!(pending(&cluster, id).is_some());
+}
+
+#[test]
 fn only_freed_memory_is_sold_again_and_only_if_the_operator_allows_it() {
     let is_oversold = |it: &TestCluster| it.state.nodes.get(&NODE).expect("registered").oversold;
     let mut cluster = asleep_since(100);

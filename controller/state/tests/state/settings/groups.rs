@@ -401,23 +401,23 @@ fn full_hosts_block_a_group_until_it_has_its_size() {
 
 #[test]
 fn members_that_a_limit_has_stopped_start_again_with_their_disks() {
-let mut cluster = serving(2, None);
-cluster.done(fixture::raise_version(3));
-let members = cluster.members();
-cluster.done(Command::SuspendProject(PROJECT, Some("unpaid".to_owned())));
-for id in &members {
-cluster.observe(*id, InstanceState::Stopped);
-}
-cluster.round(3_600);
-cluster.round(3_600);
-assert_eq!(cluster.group().counts.healthy, 0);
+    let mut cluster = serving(2, None);
+    cluster.done(fixture::raise_version(3));
+    let members = cluster.members();
+    cluster.done(Command::SuspendProject(PROJECT, Some("unpaid".to_owned())));
+    for id in &members {
+        cluster.observe(*id, InstanceState::Stopped);
+    }
+    cluster.round(3_600);
+    cluster.round(3_600);
+    assert_eq!(cluster.group().counts.healthy, 0);
 
-cluster.done(Command::SuspendProject(PROJECT, None));
-cluster.done(cluster.next_step());
-// The boot may take longer than a member may otherwise be unhealthy.
-cluster.now_ms += plan::UNHEALTHY_MS;
-cluster.round(1);
-cluster.round(1);
-assert_eq!(cluster.members(), members);
-assert_eq!(cluster.group().counts.healthy, 2);
+    cluster.done(Command::SuspendProject(PROJECT, None));
+    cluster.done(cluster.next_step());
+    // The boot may take longer than a member may otherwise be unhealthy.
+    cluster.now_ms += plan::UNHEALTHY_MS;
+    cluster.round(1);
+    cluster.round(1);
+    assert_eq!(cluster.members(), members);
+    assert_eq!(cluster.group().counts.healthy, 2);
 }

@@ -13,7 +13,15 @@ const SERVICE: PrincipalId = PrincipalId(77);
 /// Ann is an admin with the key 88, and has rotated the service's key to 91. Key 92 is the
 /// service's alone.
 fn with_keys(version: u32) -> TestCluster {
-    let service_key = |id| fixture::access_key(AccessKeyId(id), SERVICE, Some(PROJECT), AccessRole::Member, None);
+    let service_key = |id| {
+        fixture::access_key(
+            AccessKeyId(id),
+            SERVICE,
+            Some(PROJECT),
+            AccessRole::Member,
+            None,
+        )
+    };
     let mut cluster = after([
         fixture::raise_version(version),
         invite(1, None),
@@ -38,7 +46,12 @@ fn set_role(role: Option<AccessRole>) -> Command {
 }
 
 fn keys(cluster: &TestCluster) -> Vec<u64> {
-    cluster.state.access_keys.iter().map(|key| key.id.0).collect()
+    cluster
+        .state
+        .access_keys
+        .iter()
+        .map(|key| key.id.0)
+        .collect()
 }
 
 #[test]
@@ -66,7 +79,12 @@ fn a_password_reset_ends_what_a_thief_may_have_made() {
     cluster.done(invite(2, Some(ANN)));
     cluster.done(change(ChangePerson::PrintReset(5)));
     assert_eq!(keys(&cluster), [88, 91, 92]);
-    let proof = Proof::Reset { link: 5, revision: ann(&cluster).revision, code: None, password_sealed: vec![9].into() };
+    let proof = Proof::Reset {
+        link: 5,
+        revision: ann(&cluster).revision,
+        code: None,
+        password_sealed: vec![9].into(),
+    };
     cluster.done(log_in(2, proof));
     assert_eq!(keys(&cluster), [92]);
     assert_eq!(invitation::open(&cluster.state, (Some(PROJECT), 2)), None);
@@ -76,24 +94,46 @@ fn a_password_reset_ends_what_a_thief_may_have_made() {
 fn lost_codes_are_reset_and_the_person_is_told() {
     let mut cluster = with_totp();
     cluster.done(fixture::raise_version(3));
-    let password_alone = log_in(2, Proof::Password { revision: ann(&cluster).revision, code: None });
+    let password_alone = log_in(
+        2,
+        Proof::Password {
+            revision: ann(&cluster).revision,
+            code: None,
+        },
+    );
     refuses(&mut cluster, password_alone.clone(), "code");
     assert_eq!(version::needed(&change(ChangePerson::ResetCodes)), 3);
     cluster.done(change(ChangePerson::ResetCodes));
     assert_eq!(ann(&cluster).logins, []);
-    assert!(cluster.state.mail.iter().any(|mail| mail.topic == Topic::CodesReset(ANN)));
+    assert!(
+        cluster
+            .state
+            .mail
+            .iter()
+            .any(|mail| mail.topic == Topic::CodesReset(ANN))
+    );
     cluster.done(password_alone);
 }
 
 #[test]
 fn a_suspended_project_can_revoke_but_not_create_or_send() {
     let mut cluster = with_keys(3);
-    let creating = [invite(2, None), key(93, None), fixture::role(ALICE, Some(PROJECT), Some(AccessRole::Viewer))];
-    let allows = |cluster: &TestCluster, command| suspension::check(&cluster.state, PROJECT, command).is_ok();
+    let creating = [
+        invite(2, None),
+        key(93, None),
+        fixture::role(ALICE, Some(PROJECT), Some(AccessRole::Viewer)),
+    ];
+    let allows = |cluster: &TestCluster, command| {
+        suspension::check(&cluster.state, PROJECT, command).is_ok()
+    };
     assert!(creating.iter().all(|command| allows(&cluster, command)));
     cluster.done(Command::SuspendProject(PROJECT, Some("unpaid".to_owned())));
     assert!(!creating.iter().any(|command| allows(&cluster, command)));
-    let ending = [Command::DeleteAccessKey(AccessKeyId(88)), set_role(None), change(ChangePerson::LogOut(1))];
+    let ending = [
+        Command::DeleteAccessKey(AccessKeyId(88)),
+        set_role(None),
+        change(ChangePerson::LogOut(1)),
+    ];
     assert!(ending.iter().all(|command| allows(&cluster, command)));
 }
 
@@ -110,7 +150,10 @@ fn a_deleted_project_remembers_its_admins() {
 
 #[test]
 fn an_order_waits_as_long_as_the_authority_asks_and_a_binding_ends_with_its_directory() {
-    let binding = AcmeBinding { key_id: "kid".to_owned(), hmac_key_sealed: vec![7].into() };
+    let binding = AcmeBinding {
+        key_id: "kid".to_owned(),
+        hmac_key_sealed: vec![7].into(),
+    };
     let mut cluster = after([
         fixture::raise_version(3),
         Command::UpdateSite(vec![Setting::AcmeBinding(binding)]),
@@ -120,10 +163,14 @@ fn an_order_waits_as_long_as_the_authority_asks_and_a_binding_ends_with_its_dire
             step: OrderStep::Postponed("rate limit".to_owned(), 86_400),
         }),
     ]);
-    let retry_at = certificate(&cluster.state).and_then(|order| order.retry_at).expect("a retry");
+    let retry_at = certificate(&cluster.state)
+        .and_then(|order| order.retry_at)
+        .expect("a retry");
     assert_eq!(retry_at.since_ms(cluster.state.time), 86_400_000);
     for (directory, is_bound) in [(ACME, true), ("https://other.example", false)] {
-        cluster.done(Command::UpdateSite(vec![Setting::Acme(directory.to_owned())]));
+        cluster.done(Command::UpdateSite(vec![Setting::Acme(
+            directory.to_owned(),
+        )]));
         assert_eq!(of(&cluster.state).acme_binding.is_some(), is_bound);
     }
 }

@@ -99,7 +99,8 @@ impl Year {
             cluster_id: CLUSTER_ID,
             project: ProjectId(1),
             network: NetworkId(2),
-            network_prices: true, defaults_of_0_4: false,
+            network_prices: true,
+            defaults_of_0_4: false,
         };
         let version = version::MAX;
         let seller = Seller {

@@ -80,8 +80,8 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"principal": "$person"}"#,
     ),
     ("PersonService/ConfirmPerson", r#"{"principal": "$person"}"#),
-("PersonService/ResetCodes", r#"{"principal": "$person"}"#),
-("PersonService/RemoveUser", r#"{"user": "$person"}"#),
+    ("PersonService/ResetCodes", r#"{"principal": "$person"}"#),
+    ("PersonService/RemoveUser", r#"{"user": "$person"}"#),
     (
         "ClusterService/CreateJoinToken",
         r#"{"role": "JOIN_ROLE_CONTROLLER", "name": "newcomer"}"#,
@@ -476,9 +476,10 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 /// These have a `request_id` field, but no outcome is stored under it.
-const NOT_STORED: [&str; 3] = [
+const NOT_STORED: [&str; 4] = [
     "AccessKeyService/EndSession",
     "InstanceService/PreviewLaunch",
+    "InstanceService/PreviewResize",
     "LoginService/ChangeLoginSettings",
 ];
 /// No access key can call it, so `people` repeats it instead.

@@ -179,14 +179,17 @@ fn a_person_has_the_mapped_role_until_the_provider_removes_the_account() -> Resu
 #[test]
 #[ignore = "suite identity"]
 fn a_person_with_an_unverified_address_logs_in_without_it() -> Result<()> {
-let cloud = &Cloud::up_bare(SIZE)?;
-let _provider = start_provider(cloud)?;
-for (name, is_verified) in [("bob", false), ("eve", true)] {
-let person = Person { cloud, name };
-let page = person.log_in(is_verified)?;
-ensure!(person.sees_project()?, "{page}");
-let members = cloud.ctl(&["user", "list", "--project", "shop"])?;
-ensure!(members.contains(&format!("{name}@example.com")) == is_verified, "{members}");
-}
-Ok(())
+    let cloud = &Cloud::up_bare(SIZE)?;
+    let _provider = start_provider(cloud)?;
+    for (name, is_verified) in [("bob", false), ("eve", true)] {
+        let person = Person { cloud, name };
+        let page = person.log_in(is_verified)?;
+        ensure!(person.sees_project()?, "{page}");
+        let members = cloud.ctl(&["user", "list", "--project", "shop"])?;
+        ensure!(
+            members.contains(&format!("{name}@example.com")) == is_verified,
+            "{members}"
+        );
+    }
+    Ok(())
 }

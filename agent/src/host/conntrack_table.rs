@@ -1,0 +1,77 @@
+//! Sizes the kernel's table of tracked connections, and notices when it fills up. The guests'
+//! internet flows share the host's table with the agent and a local controller.
+
+use std::io;
+
+use nube_os::problem::{Effect, Problem};
+
+use super::fingerprint;
+use super::link::get_sysctl;
+
+const LIMIT: &str = "netfilter/nf_conntrack_max";
+const BUCKETS: &str = "netfilter/nf_conntrack_buckets";
+const COUNT: &str = "netfilter/nf_conntrack_count";
+/// One guest's limit for each 256 MiB. A full table then takes about 2% of the host's memory.
+const FLOWS_PER_MIB: u64 = 64;
+const FLOWS_PER_BUCKET: u64 = 2;
+const FULL_PERCENT: u64 = 80;
+
+fn number(name: &str) -> io::Result<u64> {
+    get_sysctl(name)?.parse().map_err(io::Error::other)
+}
+
+/// Raises the limit to what the host's memory allows. It never lowers the operator's value.
+pub fn grow() -> io::Result<()> {
+    let meminfo = std::fs::read_to_string("/proc/meminfo")?;
+    let memory_mib = fingerprint::memory_mib(&meminfo).ok_or(io::ErrorKind::InvalidData)?;
+    let limit = memory_mib * FLOWS_PER_MIB;
+    for (name, wanted) in [(LIMIT, limit), (BUCKETS, limit / FLOWS_PER_BUCKET)] {
+        // A limit of 0 is none.
+        if !(1..wanted).contains(&number(name)?) {
+            continue;
+        }
+        match std::fs::write(format!("/proc/sys/net/{name}"), wanted.to_string()) {
+            // Only the first network namespace may change these.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+                ) =>
+            {
+                return Ok(());
+            }
+            written => written?,
+        }
+    }
+    Ok(())
+}
+
+/// `None` also before the kernel has loaded connection tracking.
+pub fn problem() -> Option<Problem> {
+    problem_of(number(COUNT).ok()?, number(LIMIT).ok()?)
+}
+
+fn problem_of(count: u64, limit: u64) -> Option<Problem> {
+    if limit == 0 || count * 100 < limit * FULL_PERCENT {
+        return None;
+    }
+    let cause = format!(
+        "over {FULL_PERCENT}% of the {limit} tracked connections are in use; a full table drops new ones"
+    );
+    let command = format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 2);
+    let problem = Problem::new("tracked connections", Effect::Degraded, cause);
+    Some(problem.advise("raise the limit", [command]))
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_table_that_is_nearly_full_is_a_problem() {
+        assert!(problem_of(209_000, 262_144).is_none());
+        assert!(problem_of(1_000_000, 0).is_none());
+        let problem = problem_of(16 * 16_384, 262_144).expect("sixteen guests fill it");
+        assert!(format!("{problem:?}").contains("nf_conntrack_max=524288"));
+    }
+}
