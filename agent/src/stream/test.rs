@@ -157,6 +157,7 @@ fn tunnel(port: u32, wait_ms: u32) -> OpenStream {
             wait_ms,
             knock: false,
         })),
+        traffic: None,
     }
 }
 

@@ -85,7 +85,7 @@ impl<D: Driver> Account<D> {
     pub fn upward(
         self: Arc<Self>,
         messages: impl Stream<Item = StreamUp> + Send + 'static,
-    ) -> BoxStream<'static, StreamUp> {
+    ) -> impl Stream<Item = StreamUp> + Send + 'static {
         let pass = move |message: StreamUp| {
             let account = Arc::clone(&self);
             async move {
@@ -97,7 +97,7 @@ impl<D: Driver> Account<D> {
                 message
             }
         };
-        messages.then(pass).boxed()
+        messages.then(pass)
     }
 
     pub fn downward(

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use nube_client::Client;
-use nube_client::error::{Error, Exit, Result};
+use nube_client::error::{Error, Result};
 use nube_present::resource::principal::Member;
 use nube_present::text::{escape, minute, plural};
 use nube_proto::v1::{

@@ -370,6 +370,12 @@ impl InstanceService for Notes {
     ) -> Answer<ResizeInstanceResponse> {
         Err(Status::unimplemented("not here"))
     }
+    async fn preview_resize(
+        &self,
+        _: Request<ResizeInstanceRequest>,
+    ) -> Answer<nube_proto::v1::ResizePreview> {
+        Err(Status::unimplemented("not here"))
+    }
     async fn update_instance(&self, _: Request<UpdateInstanceRequest>) -> Answer<Instance> {
         Err(Status::unimplemented("not here"))
     }

@@ -5,7 +5,6 @@ use nube_proto::v1::access_key_service_server::AccessKeyService;
 use nube_state::command::CreateAccessKey;
 use nube_state::session::Session;
 use nube_state::{AccessKey, AccessRole, Command, Kind, Outcome, PrincipalKind, State, version};
-use nube_state::{Principal, resource};
 use nube_types::limits::{ACCESS_KEY_TTL_SECONDS_MAX, ACCESS_KEY_TTL_SECONDS_MIN};
 use nube_types::{AccessKeyId, PrincipalId, ProjectId};
 use tonic::{Request, Response, Status};
@@ -100,7 +99,10 @@ fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
         .filter(|id| **id != ending.id)
         .filter_map(|id| state.access_keys.get(id));
     let describe = |key: &AccessKey| {
-        let owner = resource::name_of::<Principal>(state, &key.principal);
+        let owner = state
+            .principals
+            .get(&key.principal)
+            .map_or("", |owner| owner.name.as_str());
         format!(
             "the key {} of {owner} has ended too, because it was created or rotated with {}",
             key.id, ending.id

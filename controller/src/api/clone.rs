@@ -8,7 +8,6 @@ use nube_proto::v1;
 use nube_state::command::RegisterImage;
 use nube_state::{
     Accelerator, Command, DiskFormat, HostNeeds, Image, Instance, Kind, Refusal, State, network,
-    route_table,
 };
 use tonic::Status;
 

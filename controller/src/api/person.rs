@@ -11,7 +11,7 @@ use nube_state::{Command, Outcome, Refusal, State, account, mail};
 use tonic::{Request, Response, Status};
 
 use super::mutate::{self, mutate};
-use super::{principal, resolve};
+use super::principal;
 use crate::auth::token::Token;
 use crate::auth::{self, Caller};
 use crate::context::SharedContext;

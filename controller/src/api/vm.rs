@@ -5,8 +5,8 @@ use std::time::Duration;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::agent::v1::{ScreenTarget, ScreenshotTarget};
 use nube_proto::rpc::Mutation;
+use nube_proto::v1;
 use nube_proto::v1::vm_service_server::VmService;
-use nube_proto::{machine, v1};
 use nube_state::instance::media::{Change, ChangeMedia};
 use nube_state::{Command, Instance, State, image};
 use nube_types::hardware::{Os, VERSION_DEVICES};
@@ -179,7 +179,7 @@ impl VmService for Service {
         let user = instance.hardware().windows_user(&instance.user).to_owned();
         let mut keys = instance.authorized_keys.into_iter();
         Ok(Response::new(v1::Password {
-            user: user,
+            user,
             password: self.0.secret.password(instance.id),
             rsa_public_key: keys
                 .find(|it| it.starts_with("ssh-rsa "))

@@ -191,6 +191,8 @@ pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
 
 #[cfg(test)]
 mod test {
+    use nube_proto::v1::Firmware;
+
     use super::*;
 
     #[test]

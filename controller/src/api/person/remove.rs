@@ -1,8 +1,9 @@
 //! Removes a member or an invited person from a project, in one log entry.
 
 use nube_state::command::SetRole;
+use nube_state::invitation::Invitation;
 use nube_state::principal::removal::Removal;
-use nube_state::{Command, Invitation, State, ssh_key};
+use nube_state::{Command, State, ssh_key};
 use tonic::{Code, Status};
 
 use super::{find, shown, visible};

@@ -9,7 +9,7 @@ use nube_state::budget::Action;
 use nube_state::mail::{LowFunds, Mail, Topic};
 use nube_state::principal;
 use nube_state::webhook::Notice;
-use nube_state::{AccessRole, State, account, invitation, person, site};
+use nube_state::{State, account, invitation, site};
 use nube_types::{Nanos, PrincipalId, ProjectId};
 
 use crate::auth::token::Token;

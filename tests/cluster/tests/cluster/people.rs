@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nube_cluster_tests::api::Api;
-use nube_harness::{Cloud, Size, shell};
+use nube_harness::{Cloud, Cloudctl, Size, shell};
 use nube_proto::rpc::{DRY_RUN_ID, DRY_RUN_REASON};
 use nube_proto::v1::access_key_service_client::AccessKeyServiceClient;
 use nube_proto::v1::instance_service_client::InstanceServiceClient;
