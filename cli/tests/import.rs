@@ -186,7 +186,46 @@ fn undetectable_properties_require_options() {
         &file,
         &["--format", "raw", "--user", "root"],
     ));
-    assert!(said.contains("pass --firmware bios"), "{said}");
+    assert!(
+        said.contains("--firmware bios") && said.contains("--kernel"),
+        "{said}"
+    );
+}
+
+#[test]
+#[ignore = "CI"]
+fn a_disk_beside_its_kernel_needs_the_kernels_options() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let folder = dir.path().join("system");
+    fs::create_dir(&folder).expect("made");
+    let (disk, kernel) = (folder.join("disk.raw"), folder.join("vmlinuz"));
+    fs::write(&disk, craft::bootable(1 << 20)).expect("written");
+    fs::write(
+        &kernel,
+        Craft(vec![0; 4096])
+            .put(0x1fe, b"\x55\xaa")
+            .put(0x202, b"HdrS")
+            .0,
+    )
+    .expect("written");
+    let said = text(&import(dir.path(), &folder, &["--user", "root"]));
+    assert!(
+        said.contains("the kernel `vmlinuz`") && said.contains("--initrd"),
+        "{said}"
+    );
+
+    // Nothing on this disk can be started without the kernel.
+    fs::write(&disk, vec![0; 1 << 20]).expect("written");
+    let kernel = kernel.to_str().expect("a plain path");
+    let said = text(&import(
+        dir.path(),
+        &disk,
+        &["--format=raw", "--user=root", "--kernel", kernel],
+    ));
+    assert!(
+        said.contains("disk") && !said.contains("can be started"),
+        "{said}"
+    );
 }
 
 /// A file with another format's header is rejected even with `--format raw`.

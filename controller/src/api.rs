@@ -40,6 +40,7 @@ pub mod preview;
 pub mod price;
 pub mod principal;
 pub mod project;
+mod quote;
 pub mod resize;
 pub mod resolve;
 mod route;

@@ -22,7 +22,7 @@ use nube_types::{Labels, RequestId};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::resolve;
+use super::{quote, resolve};
 use crate::auth;
 use crate::auth::{Caller, Method, Permit};
 use crate::context::Context;
@@ -313,8 +313,14 @@ enum Step {
 impl Attempt<'_> {
     async fn run(self) -> Result<Done, Status> {
         if self.options.dry_run {
-            self.preview(&*self.context.read().await?)?;
-            return Err(dry_run_passed());
+            let state = self.context.read().await?;
+            return Err(match self.preview(&state)? {
+                Some(after) => status::with_metadata(
+                    &dry_run_passed(),
+                    quote::metadata(&state, &after, self.permit.project),
+                ),
+                None => dry_run_passed(),
+            });
         }
         // `is_newest`: the state includes everything that was acknowledged before the call.
         let (mut state, mut is_newest) = (self.context.views.now(), false);
@@ -359,16 +365,19 @@ impl Attempt<'_> {
         Err(status::from_refusal(&refused))
     }
 
-    fn preview(&self, state: &State) -> Result<(), Status> {
+    /// Returns the state after the command, unless the request was performed before.
+    fn preview(&self, state: &State) -> Result<Option<State>, Status> {
         match self.step(state, true)? {
             Step::Propose(command) => match version::needed(&command) {
                 needed if needed > version::of(state) => {
                     Err(propose::Error::TooNew(needed).status())
                 }
-                _ => apply::preview(state, &command).map_err(|it| status::from_refusal(&it)),
+                _ => apply::previewed(state, &command)
+                    .map(Some)
+                    .map_err(|refusal| status::from_refusal(&refusal)),
             },
-            Step::Known(outcome) => accept(outcome).map(drop),
-            Step::ReadNewest => Ok(()),
+            Step::Known(outcome) => accept(outcome).map(|_| None),
+            Step::ReadNewest => Ok(None),
         }
     }
 

@@ -168,7 +168,7 @@ fn groups_without_keys(state: &State, project: ProjectId) -> Vec<String> {
         let name = &group.name;
         format!(
             "new members of scaling group `{name}` get no SSH key; \
-             `cloudctl scaling-group update {name} --key KEY` gives them one"
+             `cloudctl scaling-group update {name} --ssh-key KEY` gives them one"
         )
     };
     scaling_group::of_project(state, project)

@@ -19,6 +19,14 @@ pub fn with_reason(code: Code, reason: &str, text: String, mut details: ErrorDet
     Status::with_error_details(code, text, details)
 }
 
+/// The same error, with metadata beside its reason.
+pub fn with_metadata(status: &Status, metadata: HashMap<String, String>) -> Status {
+    let mut details = status.get_error_details();
+    let reason = details.error_info().map(|info| info.reason.clone());
+    details.set_error_info(reason.unwrap_or_default(), DOMAIN, metadata);
+    Status::with_error_details(status.code(), status.message(), details)
+}
+
 fn plain(code: Code, reason: &str, text: String) -> Status {
     with_reason(code, reason, text, ErrorDetails::new())
 }

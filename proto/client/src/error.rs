@@ -1,5 +1,6 @@
 //! The client's error type. Maps gRPC statuses to messages, hints and exit codes.
 
+use std::collections::HashMap;
 use std::fmt::Display;
 
 use nube_types::text::escape;
@@ -49,6 +50,7 @@ struct Refusal {
     code: Code,
     field: String,
     reason: String,
+    metadata: HashMap<String, String>,
     subject: Option<Subject>,
 }
 
@@ -88,6 +90,7 @@ impl Error {
             code: Code::InvalidArgument,
             field: field.to_owned(),
             reason: String::new(),
+            metadata: HashMap::new(),
             subject: None,
         };
         Self {
@@ -156,6 +159,10 @@ impl Error {
                 code: status.code(),
                 field,
                 reason,
+                metadata: details
+                    .error_info()
+                    .map(|info| info.metadata.clone())
+                    .unwrap_or_default(),
                 subject,
             })),
         }
@@ -168,6 +175,11 @@ impl Error {
     /// The controller's reason code, such as `COMPACTED`; empty if there is none.
     pub fn reason(&self) -> &str {
         self.refusal.as_ref().map_or("", |refusal| &refusal.reason)
+    }
+
+    /// A value that the controller has given with its reason.
+    pub fn metadata(&self, key: &str) -> Option<&str> {
+        self.refusal.as_ref()?.metadata.get(key).map(String::as_str)
     }
 
     /// Whether the controller does not accept the credentials at all.

@@ -55,6 +55,11 @@ pub fn debian_mirror() -> anyhow::Result<PathBuf> {
     cached(&["debian", "disk"], Some(&parts()?), &[])
 }
 
+/// The same with the traits of other vendors' images, which the script lists.
+pub fn mirror_with_vendor_traits() -> anyhow::Result<PathBuf> {
+    cached(&["debian", "disk"], Some(&parts()?), &["traits"])
+}
+
 /// A catalog file for `image pull`, if [`debian_mirror`] is served on this loopback port.
 pub fn catalog(port: u16) -> String {
     format!("[mirrors]\ndebian = \"http://127.0.0.1:{port}/images/cloud\"\n")

@@ -10,7 +10,7 @@ use super::{choice, label, price};
 use crate::action::Done;
 use crate::route::Route;
 use crate::sitemap::Menu;
-use crate::view::{Button, Command, Field, Form, Page, Part, Table};
+use crate::view::{Button, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 const LIST: &str = "/addresses";
@@ -85,7 +85,7 @@ async fn form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> 
 }
 
 async fn allocate_form(visit: Visit) -> Result<Form> {
-    let price = price::current(&visit, "address").await?;
+    let price = price::quote(&visit, Ok(allocate_request(&visit)), "address").await?;
     let name = Field::text("name", "Name")
         .example("www")
         .help("Leave it empty for a generated name.")
@@ -98,15 +98,19 @@ async fn allocate_form(visit: Visit) -> Result<Form> {
     .summary("It is billed until you release it, even while it is unused.")
     .parent("Addresses", LIST)
     .field(name)
-    .preview(Part::facts([("Price", price)])))
+    .preview(price))
 }
 
-async fn allocate(visit: Visit) -> Result<Done> {
-    let request = AllocateAddressRequest {
+fn allocate_request(visit: &Visit) -> AllocateAddressRequest {
+    AllocateAddressRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
         ..Default::default()
-    };
+    }
+}
+
+async fn allocate(visit: Visit) -> Result<Done> {
+    let request = allocate_request(&visit);
     let held = visit.client.call("allocate address", request).await?;
     Ok(Done::go(LIST, format!("Allocated `{}`.", held.address)))
 }

@@ -10,7 +10,7 @@ use super::{label, price};
 use crate::action::Done;
 use crate::route::Route;
 use crate::sitemap::Menu;
-use crate::view::{Button, Command, Field, Form, Page, Part, Table};
+use crate::view::{Button, Command, Field, Form, Page, Table};
 use crate::visit::{Role, Visit};
 
 const TITLE: &str = "Exposed ports";
@@ -60,7 +60,7 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn expose_form(visit: Visit) -> Result<Form> {
-    let price = price::current(&visit, "exposed-port").await?;
+    let price = price::quote(&visit, expose_request(&visit), "exposed-port").await?;
     Ok(Form::new("Expose a port", "Expose port", "expose")
         .summary("It is billed until you unexpose it or delete its target.")
         .parent(TITLE, LIST)
@@ -82,11 +82,11 @@ async fn expose_form(visit: Visit) -> Result<Form> {
                 .help("Leave it empty for any free one.")
                 .flag("--public-port"),
         )
-        .preview(Part::facts([("Price", price)])))
+        .preview(price))
 }
 
-async fn expose(visit: Visit) -> Result<Done> {
-    let request = ExposePortRequest {
+fn expose_request(visit: &Visit) -> Result<ExposePortRequest> {
+    Ok(ExposePortRequest {
         request_id: visit.request_id(),
         target: visit.get("target"),
         port: visit.get("port"),
@@ -95,7 +95,11 @@ async fn expose(visit: Visit) -> Result<Done> {
             .unwrap_or_default()
             .into(),
         ..Default::default()
-    };
+    })
+}
+
+async fn expose(visit: Visit) -> Result<Done> {
+    let request = expose_request(&visit)?;
     let made = visit.client.call("expose", request).await?;
     Ok(Done::go(
         LIST,

@@ -3,6 +3,7 @@
 use nube_client::error::{Error, Result};
 use nube_present::price_book::parse_effective;
 use nube_present::text::{amount, money, percent, time};
+use nube_proto::rpc::{DRY_RUN_ID, Mutation, Rpc};
 use nube_proto::v1::{
     ApplyPricesRequest, CancelPricesRequest, GetPricesRequest, InstanceType, PreviewPricesRequest,
     Price, PriceBook, PriceChange, PriceUnit, PriceVersion,
@@ -38,8 +39,40 @@ async fn read(visit: &Visit) -> Result<PriceBook> {
     visit.client.call("price", GetPricesRequest {}).await
 }
 
+/// What a request would add to the bill, from its dry run. While the form is incomplete, it is the
+/// list price of `resource`.
+pub async fn quote<R>(visit: &Visit, request: Result<R>, resource: &str) -> Result<Part>
+where
+    R: Rpc<Request: Mutation>,
+{
+    let dry_run = async {
+        let mut request = request?;
+        DRY_RUN_ID.clone_into(request.message().request_id());
+        visit.client.call("quote", request).await.map(drop)
+    };
+    let added = dry_run.await.err().and_then(|answer| added(&answer));
+    Ok(match added {
+        Some(added) => Part::facts([("Adds to the bill", added)]),
+        None => Part::facts([("List price", current(visit, resource).await?)]),
+    })
+}
+
+fn added(answer: &Error) -> Option<Value> {
+    let nanos = |key| answer.metadata(key)?.parse::<i64>().ok();
+    let currency = answer.metadata("currency")?;
+    let hour = format!(
+        "{} {currency} per hour",
+        money(nanos("added_nanos_per_hour")?, 4)
+    );
+    let month = format!(
+        "{} {currency} per month (730 h)",
+        amount(nanos("added_nanos_per_month")?)
+    );
+    Some(Value::from(month).detail(hour))
+}
+
 /// The price in effect, which tenants may read too.
-pub async fn current(visit: &Visit, resource: &str) -> Result<Value> {
+async fn current(visit: &Visit, resource: &str) -> Result<Value> {
     let book = read(visit).await?;
     Ok(
         match book.versions.first().and_then(|it| find(it, resource)) {

@@ -32,7 +32,39 @@ fn boots(
 
     foreign::launch(&cloud, "vm", "system")?;
     assert_eq!(hardware(&cloud.json(&["show", "vm"])?)?, of_image);
-    assert_eq!(Guest::booted(&cloud, "vm")?.drivers()?, drivers);
+    let guest = Guest::booted(&cloud, "vm")?;
+    assert_eq!(guest.drivers()?, drivers);
+    assert_eq!(disks(&guest)?.len(), 1, "the seed is not a disk");
+    Ok(())
+}
+
+fn disks(guest: &Guest<'_>) -> anyhow::Result<Vec<String>> {
+    let devices = guest.run("ls /sys/block")?;
+    let disks = devices
+        .split_whitespace()
+        .filter(|name| name.starts_with("sd") || name.starts_with("vd"));
+    Ok(disks.map(str::to_owned).collect())
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_sata_disk_is_sda_in_ten_boots_and_no_sleep_state_is_offered() -> anyhow::Result<()> {
+    let disk = small_disk(Loader::Bios, SATA)?;
+    let cloud = foreign::cloud(1)?;
+    let folder = export::vmware(&disk, &cloud.scratch().join("export"), export::VMX_SATA)?;
+    foreign::import(&cloud, &folder, "system")?;
+    foreign::launch(&cloud, "vm", "system")?;
+    let mut guest = Guest::booted(&cloud, "vm")?;
+    assert_eq!(
+        guest.run("dmesg | grep -o 'supports S.*)'")?,
+        "supports S0 S5)"
+    );
+    for _ in 1..10 {
+        assert_eq!(disks(&guest)?, ["sda"]);
+        cloud.ctl(&["reboot", "vm", "--force", "--wait"])?;
+        guest = guest.next_boot()?;
+    }
+    assert_eq!(disks(&guest)?, ["sda"]);
     Ok(())
 }
 

@@ -51,6 +51,7 @@ mod sleep;
 mod slow_link;
 mod snapshot;
 mod system_container;
+mod tenant_rules;
 mod together;
 mod uplink;
 mod user_data;

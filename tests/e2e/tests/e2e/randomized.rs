@@ -6,6 +6,7 @@
 mod aws;
 mod check;
 mod disks;
+mod flows;
 mod guests;
 mod hosts;
 mod imports;
@@ -97,7 +98,7 @@ const RARE: [(&str, Action); 23] = [
     ("AdoptDisk RebootInstance", hosts::restore_cluster),
 ];
 /// A new history has each of these once, in a random order between its steps.
-const ONCE: [Once; 16] = [
+const ONCE: [Once; 17] = [
     ("cancel_invitation", people::cancel_invitation),
     ("change_password", people::change_password),
     ("reset_password", people::reset_password),
@@ -114,6 +115,7 @@ const ONCE: [Once; 16] = [
     ("revoke_lan", options::revoke_lan),
     ("power_off", options::power_off),
     ("grow_group", aws::grow_group),
+    ("keep_flows_open", flows::keep_open),
 ];
 const STEPS_BETWEEN_ONCE: usize = 3;
 const EXTRA_STEPS_MAX: usize = 120;
@@ -217,6 +219,16 @@ fn a_short_history_of_containers_matches_the_model() -> Result<()> {
 #[ignore = "suite simulation"]
 fn a_longer_history_of_containers_matches_the_model() -> Result<()> {
     play(1, 0, false, |world| steps(world, 30, Vec::new())).map(drop)
+}
+
+#[test]
+#[ignore = "suite network"]
+fn open_flows_pass_where_they_are_explained() -> Result<()> {
+    let history = |world: &mut World| {
+        flows::keep_open(world)?;
+        check::nothing_is_left(world)
+    };
+    play(1, 0, false, history).map(drop)
 }
 
 /// In a new history, it is left to chance whether a fault follows them.

@@ -206,6 +206,10 @@ fn a_vm_and_a_container_wake_on_a_request_and_count_on() -> Result<()> {
         }
         it.await_text("woken_by", "to port 80")?;
         it.sleep()?;
+        if name == "vm" {
+            let picture = cloud.scratch().join("screen.png").display().to_string();
+            nube_e2e::refuses(cloud, &format!("screenshot vm {picture}"), "is asleep")?;
+        }
         assert_eq!(it.ssh("echo awake")?, "awake");
         it.sleep()?;
         assert_eq!(as_root(cloud, name, "echo awake")?, "awake");

@@ -42,3 +42,37 @@ fn has_egress_rule(spec: &NetworkSpec, port: &NetworkPortSpec) -> bool {
             Peer::Group(_) => false,
         })
 }
+
+#[cfg(test)]
+mod test {
+    use nube_types::{SecurityGroupId, SecurityRuleId};
+
+    use super::*;
+    use crate::network::service::{fuzzing, test::guest};
+    use crate::network::spec::{Protocol, RuleSpec};
+
+    #[test]
+    fn only_a_guest_that_may_reach_the_internet_resolves_outside_names() {
+        let (guest, group) = (guest(5), SecurityGroupId(1));
+        let forwards = |is_restricted, is_private, egress_to: Option<&str>| {
+            let mut spec = fuzzing::network(&guest, true);
+            (spec.restrict_dns, spec.subnets[0].private) = (is_restricted, is_private);
+            spec.ports[&guest.instance].groups.push(group);
+            let rule = egress_to.map(|range| RuleSpec {
+                id: SecurityRuleId(1),
+                ingress: false,
+                protocol: Protocol::Any,
+                ports: None,
+                peer: Peer::Range(range.parse().expect("a range")),
+            });
+            spec.groups.insert(group, Vec::from_iter(rule));
+            may_forward(&spec, guest.instance)
+        };
+        assert!(forwards(false, true, None), "an existing network");
+        assert!(forwards(true, false, Some("0.0.0.0/0")));
+        assert!(forwards(true, false, Some("9.9.9.0/24")));
+        assert!(!forwards(true, true, Some("0.0.0.0/0")));
+        assert!(!forwards(true, false, Some("10.0.0.0/8")));
+        assert!(!forwards(true, false, None));
+    }
+}

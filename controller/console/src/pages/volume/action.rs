@@ -1,7 +1,7 @@
 //! Forms that create, attach, detach, resize and delete a volume.
 
 use nube_client::error::Result;
-use nube_present::text::{amount, mib, money};
+use nube_present::text::mib;
 use nube_proto::v1::{
     AttachVolumeRequest, CreateVolumeRequest, DeleteVolumeRequest, DetachVolumeRequest,
     UpdateVolumeRequest, Volume, VolumeBackend,
@@ -9,9 +9,9 @@ use nube_proto::v1::{
 
 use super::{get, path};
 use crate::action::Done;
-use crate::pages::{choice, launch};
+use crate::pages::{choice, price};
 use crate::route::Route;
-use crate::view::{Choice, Command, Control, Field, Form, Part, Value};
+use crate::view::{Choice, Command, Control, Field, Form};
 use crate::visit::Visit;
 
 pub fn routes() -> Vec<Route> {
@@ -44,21 +44,6 @@ fn size_field(help: &str) -> Field {
         .flag("--size")
 }
 
-/// The project's price of disk space, before any free amount or tier.
-pub async fn price(visit: &Visit) -> Result<Part> {
-    let book = launch::prices(visit).await?;
-    let current = book.versions.first();
-    let disk = current.and_then(|now| now.prices.iter().find(|it| it.resource == "disk"));
-    let (listed, currency) = (disk.map_or(0, |it| it.price_nanos), &book.currency);
-    let mut discounts = current.iter().flat_map(|it| &it.discounts);
-    let own = discounts.find(|it| it.project == visit.who.project_name);
-    let nanos = listed - listed.saturating_mul(own.map_or(0, |it| it.basis_points.into())) / 10_000;
-    let hour = format!("{} {currency} per GiB and hour", money(nanos, 4));
-    let month = amount(nanos.saturating_mul(nube_types::time::HOURS_PER_MONTH as i64));
-    let month = format!("{month} {currency} per GiB and month");
-    Ok(Part::facts([("Price", Value::from(month).detail(hour))]))
-}
-
 /// The fields of a new volume. With a `source`, the size is optional.
 pub fn with_settings(form: Form, source: Option<&str>) -> Form {
     let size = match source {
@@ -81,7 +66,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     let form = Form::new("Create a volume", "Create volume", "volume create")
         .summary("Billing starts at once. The space is allocated at the first attachment.")
         .parent("Volumes", "/volumes")
-        .preview(price(&visit).await?);
+        .preview(price::quote(&visit, create_request(&visit, String::new()), "disk").await?);
     Ok(
         with_settings(form, visit.is_checked("image").then_some("image")).field(
             image
@@ -92,13 +77,13 @@ async fn create_form(visit: Visit) -> Result<Form> {
 }
 
 /// `backup` is empty unless it is restored.
-pub async fn create(visit: Visit, backup: String) -> Result<Done> {
+pub fn create_request(visit: &Visit, backup: String) -> Result<CreateVolumeRequest> {
     let backend = visit.parse("backend", |text| match text {
         "local" => Ok(VolumeBackend::Local),
         "ceph" => Ok(VolumeBackend::Ceph),
         _ => Err("local or ceph"),
     })?;
-    let request = CreateVolumeRequest {
+    Ok(CreateVolumeRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
         size_mib: visit.size_mib("size_mib")?,
@@ -106,7 +91,11 @@ pub async fn create(visit: Visit, backup: String) -> Result<Done> {
         image: visit.get("image"),
         backup,
         ..Default::default()
-    };
+    })
+}
+
+pub async fn create(visit: Visit, backup: String) -> Result<Done> {
+    let request = create_request(&visit, backup)?;
     let volume = visit.client.call("create volume", request).await?;
     Ok(Done::created(path(&volume), &volume.name))
 }
@@ -161,17 +150,21 @@ async fn resize_form(visit: Visit) -> Result<Form> {
         .initially(mib(volume.size_mib));
     Ok(form(&volume, "Resize", "volume resize")
         .summary("A VM must grow its own partitions and file systems afterwards.")
-        .preview(price(&visit).await?)
+        .preview(price::quote(&visit, resize_request(&visit), "disk").await?)
         .field(size))
 }
 
-async fn resize(visit: Visit) -> Result<Done> {
-    let request = UpdateVolumeRequest {
+fn resize_request(visit: &Visit) -> Result<UpdateVolumeRequest> {
+    Ok(UpdateVolumeRequest {
         request_id: visit.request_id(),
         volume: visit.parameter("id"),
         size_mib: visit.size_mib("size_mib")?,
         ..Default::default()
-    };
+    })
+}
+
+async fn resize(visit: Visit) -> Result<Done> {
+    let request = resize_request(&visit)?;
     let volume = visit.client.call("resize volume", request).await?;
     Ok(Done::go(
         path(&volume),

@@ -139,6 +139,8 @@ async fn create(visit: Visit) -> Result<Done> {
 
 async fn restore_form(visit: Visit) -> Result<Form> {
     let backup = get(&visit).await?;
+    let request = action::create_request(&visit, backup.id.clone());
+    let quote = crate::pages::price::quote(&visit, request, "disk").await?;
     let command = Command::new("backup restore").argument(&backup.name);
     let form = Form::new(
         format!("Restore backup {}", backup.name),
@@ -147,7 +149,7 @@ async fn restore_form(visit: Visit) -> Result<Form> {
     )
     .summary("The backup is restored to a new volume. Its original disk does not change.")
     .parent("Backups", LIST)
-    .preview(action::price(&visit).await?);
+    .preview(quote);
     Ok(action::with_settings(form, Some("backup")))
 }
 

@@ -36,7 +36,7 @@ fn with_guest(
     world.ok(&format!("security-group delete {name}")).map(drop)
 }
 
-fn ssh(world: &World, id: &str, script: &str) -> Result<String> {
+pub fn ssh(world: &World, id: &str, script: &str) -> Result<String> {
     let guest = Guest {
         name: id.to_owned(),
         ..Guest::default()
@@ -44,7 +44,7 @@ fn ssh(world: &World, id: &str, script: &str) -> Result<String> {
     check::ssh(world, &guest, KEYS[0], script)
 }
 
-fn expose(world: &mut World, target: &str, port: &str) -> Result<SocketAddr> {
+pub fn expose(world: &mut World, target: &str, port: &str) -> Result<SocketAddr> {
     let line = format!("expose {target} {port}");
     world.ok(&line)?;
     world.bill(&line)?;

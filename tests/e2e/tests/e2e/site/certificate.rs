@@ -16,6 +16,8 @@ use super::{SIZE, curl, kill_leader};
 const NAME: &str = "cloud.nube.test";
 /// A renewal is due after two thirds of it.
 const VALID_SECONDS: u32 = 60;
+/// For the external account binding, in base64url.
+const HMAC_KEY: &str = "bnViZS10ZXN0LWtleS1mb3ItZXh0ZXJuYWwtYWNjb3VudHM";
 
 /// Writes a self-signed certificate for loopback as `NAME.pem`, and its key as `NAME.key`.
 pub fn self_signed(cloud: &Cloud, name: &str) -> Result<PathBuf> {
@@ -56,6 +58,8 @@ fn authority(cloud: &Cloud, port: u16, challenged: u16) -> Result<[Running; 2]> 
         "privateKey": "trusted.key",
         "tlsPort": challenged,
         "certificateValidityPeriod": VALID_SECONDS,
+        "externalAccountBindingRequired": true,
+        "externalAccountMACKeys": { "school": HMAC_KEY },
     }});
     fs::write(dir.join("pebble.json"), config.to_string())?;
     let mut pebble = Command::new("pebble");
@@ -110,6 +114,18 @@ fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
     let _servers = authority(&cloud, port, challenged)?;
     // Setting it again ends the pause after a failure.
     cloud.ctl(&["site", "set", "--acme", &directory])?;
+    cloud.until("the authority asks for a binding", || {
+        ensure!(
+            shown().to_lowercase().contains("external account"),
+            "{}",
+            shown()
+        );
+        Ok(())
+    })?;
+    let key = cloud.scratch().join("hmac").display().to_string();
+    fs::write(&key, HMAC_KEY)?;
+    let binding = ["--acme-key-id", "school", "--acme-hmac-file", &key];
+    cloud.ctl(&[&["site", "set", "--acme", &directory][..], &binding].concat())?;
     cloud
         .until("it is issued", || presented(&cloud, &[1, 2, 3]))
         .with_context(shown)?;
