@@ -150,7 +150,7 @@ pub enum Command {
     Reboot(instance::args::ForceChange),
     #[command(flatten)]
     Sleep(sleep::Verb),
-    Resize(instance::args::Resize),
+    Resize(resize::Resize),
     Rename(update::Rename),
     Update(update::Update),
     Rebuild(update::Rebuild),

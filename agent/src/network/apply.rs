@@ -100,9 +100,8 @@ impl Networks {
             replaced => replaced?,
         };
         if let Some(spec) = spec.filter(|_| replaced > 0) {
-            Translations::of(spec, overlay)
-                .forget_stale_flows(&namespace)
-                .await?;
+            let translations = Translations::of(spec, overlay);
+            translations.forget_stale_flows(&namespace).await?;
         }
         let mut changes = made?;
         changes.extend(counted("rules", replaced));

@@ -1,13 +1,48 @@
 //! `resize`: changes an instance's type or grows its disk.
 
+use clap::Args;
 use nube_client::error::Result;
 use nube_present::quote;
 use nube_present::text::{escape, mib, money};
 use nube_proto::rpc;
 use nube_proto::v1::{ResizeInstanceRequest, ResizeInstanceResponse, ResizePreview};
+use nube_types::Mib;
 
 use super::App;
-use crate::commands::instance::args::Resize;
+use crate::args::size;
+use crate::complete;
+
+/// Grow an instance's disk or change its type.
+///
+/// The disk grows immediately, even while the instance runs; the guest uses the new space by its
+/// next start at the latest. A new type takes effect at the next start or reboot. Until then the
+/// host reserves capacity for it, and the old type is billed. A disk cannot shrink.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  cloudctl resize web --disk 20
+  cloudctl resize web --type n1.small && cloudctl reboot web")]
+pub struct Resize {
+    /// Name or id.
+    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
+    pub instance: String,
+
+    /// Instance type, from `cloudctl type list`. The current type cancels a pending change.
+    #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
+    #[arg(required_unless_present = "disk")]
+    pub instance_type: Option<String>,
+
+    /// Do not grow the disk to the size of the new type's.
+    #[arg(long)]
+    pub keep_disk: bool,
+
+    /// New disk size, at least the current one, such as 20G or 1.5T. A bare number is GiB.
+    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
+    pub disk: Option<u64>,
+
+    /// Show the size and the price that it would have, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+}
 
 pub async fn run(app: &App, args: Resize) -> Result<()> {
     let client = app.client()?;

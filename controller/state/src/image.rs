@@ -420,13 +420,13 @@ fn remove(state: &mut State, id: ImageId) {
             ..image
         };
         kept::index_image(state, &image, true);
-        tell_users(state, &image);
+        notify_users(state, &image);
         state.images.put(image);
     }
 }
 
 /// The other projects that use a deleted image pay for it from now on.
-fn tell_users(state: &mut State, image: &Image) {
+fn notify_users(state: &mut State, image: &Image) {
     if crate::version::of(state) < crate::version::V3 {
         return;
     }

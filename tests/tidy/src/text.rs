@@ -41,6 +41,7 @@ const SHELLS_MEANT: &[(&str, &str)] = &[
         "cli/src/commands/install_packages.rs",
         "a constant script; what a user names is an argument of it",
     ),
+    ("cli/src/commands/doctor/image.rs", "as above, in a guest"),
     (
         "proto/os/tests/firewall.rs",
         "the advice is printed for a shell, so the test gives it to one",

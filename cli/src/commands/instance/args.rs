@@ -257,38 +257,6 @@ pub struct Clone {
     pub wait_timeout: Duration,
 }
 
-/// Grow an instance's disk or change its type.
-///
-/// The disk grows immediately, even while the instance runs; the guest uses the new space by its
-/// next start at the latest. A new type takes effect at the next start or reboot. Until then the
-/// host reserves capacity for it, and the old type is billed. A disk cannot shrink.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  cloudctl resize web --disk 20
-  cloudctl resize web --type n1.small && cloudctl reboot web")]
-pub struct Resize {
-    /// Name or id.
-    #[arg(value_name = "INSTANCE", add = complete::names("instance"))]
-    pub instance: String,
-
-    /// Instance type, from `cloudctl type list`. The current type cancels a pending change.
-    #[arg(long = "type", value_name = "TYPE", add = complete::names("instance_type"))]
-    #[arg(required_unless_present = "disk")]
-    pub instance_type: Option<String>,
-
-    /// Do not grow the disk to the size of the new type's.
-    #[arg(long)]
-    pub keep_disk: bool,
-
-    /// New disk size, at least the current one, such as 20G or 1.5T. A bare number is GiB.
-    #[arg(long, value_name = "GIB", value_parser = size(Mib::GIB, 1..=65_536 * 1024))]
-    pub disk: Option<u64>,
-
-    /// Show the size and the price that it would have, and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
 /// Show an instance's identity: ids, addresses and keys.
 ///
 /// These values are new in every clone and persist across stop, start and reboot. Values that Nube

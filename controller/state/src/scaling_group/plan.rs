@@ -227,6 +227,20 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
     sorted
 }
 
+/// A member that may have clients leaves its load balancers before it is deleted.
+fn retire(state: &State, plan: &mut Plan, seen: Seen<'_>) {
+    let mut member = seen.member;
+    let is_target = load_balancer::of_target(state, seen.instance)
+        .next()
+        .is_some();
+    let may_have_clients = member.phase != Phase::Starting && is_target;
+    (member.phase, member.since) = (Phase::Leaving, state.time);
+    match may_have_clients {
+        true => plan.changed.push(member),
+        false => plan.delete.push(member.instance),
+    }
+}
+
 pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let mut plan = Plan::default();
     let Sorted {
@@ -275,19 +289,8 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
 
     plan.replaced = replaced.iter().map(|it| it.instance.id).collect();
     plan.delete.extend(&plan.replaced);
-    for Seen {
-        mut member,
-        instance,
-        ..
-    } in retired
-    {
-        let is_target = load_balancer::of_target(state, instance).next().is_some();
-        let may_have_clients = member.phase != Phase::Starting && is_target;
-        (member.phase, member.since) = (Phase::Leaving, state.time);
-        match may_have_clients {
-            true => plan.changed.push(member),
-            false => plan.delete.push(member.instance),
-        }
+    for seen in retired {
+        retire(state, &mut plan, seen);
     }
     // A later step deletes those that are being backed up.
     let is_free = |id: &InstanceId| {

@@ -284,6 +284,10 @@ fn i12_a_fallback_font_supplies_what_the_first_lacks() {
     };
     let serif = dejavu::serif::regular();
     assert_eq!(super::lacking(serif, "aש"), "ש");
-    assert!(pdf(&invoice, Some(serif), &[]).is_err());
-    assert!(pdf(&invoice, Some(serif), &[dejavu::sans::regular().to_vec()]).is_ok());
+    let embeds_sans = |fallbacks: &[Vec<u8>]| {
+        let bytes = pdf(&invoice, Some(serif), fallbacks).expect("a PDF");
+        String::from_utf8_lossy(&bytes).contains("+DejaVuSans")
+    };
+    assert!(!embeds_sans(&[]));
+    assert!(embeds_sans(&[dejavu::sans::regular().to_vec()]));
 }

@@ -187,7 +187,7 @@ fn people_get_only_their_roles_and_each_link_and_code_works_once() -> Result<()>
 
 #[test]
 #[ignore = "CI"]
-fn removals_and_rotations_say_what_they_end() -> Result<()> {
+fn removals_and_rotations_report_what_they_end() -> Result<()> {
     // Another test in this process may have installed it already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let cloud = Cloud::up_bare(Size {

@@ -26,7 +26,7 @@ fn streams_are_metered_and_quotes_clones_and_warnings_hold() -> Result<()> {
     a_resize_costs_what_it_is_quoted(cloud)?;
     a_launch_costs_what_it_is_quoted(cloud)?;
     a_clone_is_in_its_sources_subnet(cloud)?;
-    the_loss_of_a_groups_last_key_is_said(cloud)?;
+    the_loss_of_a_groups_last_key_gives_a_warning(cloud)?;
     cloud.verify_bill()
 }
 
@@ -131,7 +131,7 @@ fn a_clone_is_in_its_sources_subnet(cloud: &Cloud) -> Result<()> {
     Ok(())
 }
 
-fn the_loss_of_a_groups_last_key_is_said(cloud: &Cloud) -> Result<()> {
+fn the_loss_of_a_groups_last_key_gives_a_warning(cloud: &Cloud) -> Result<()> {
     for key in ["first", "last"] {
         ctl(cloud, &format!("ssh-key generate {key}"))?;
     }

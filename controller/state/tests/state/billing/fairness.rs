@@ -100,7 +100,7 @@ fn a_tenants_details_need_approval_when_they_first_lower_vat() {
 }
 
 #[test]
-fn the_users_of_a_deleted_image_are_told() {
+fn the_users_of_a_deleted_image_are_notified() {
     let mut cluster = cluster();
     let mut launch = fixture::launch(vec![fixture::new_instance(InstanceId(1), "web", NodeId(1))]);
     launch.project = OTHER;

@@ -359,12 +359,22 @@ fn a_sleep_until_woken_lasts_through_a_cold_move() {
     cluster.done(storage::queue(storage::MOVE, true));
     cluster.done(Command::BeginMove(storage::MOVE, to));
     let stopped = fixture::observed(id, Is::Stopped, cluster.instance(id).generation);
-    cluster.report(from, vec![stopped]);
+    cluster.done(Command::ReportInstances(fixture::report(
+        from,
+        1,
+        100,
+        vec![stopped],
+    )));
     cluster.done(storage::finished(to, Task::Receive));
 
     let mut running = fixture::observed(id, Is::Running, cluster.instance(id).generation);
     running.epoch = cluster.instance(id).epoch;
-    cluster.report(to, vec![running]);
+    cluster.done(Command::ReportInstances(fixture::report(
+        to,
+        1,
+        100,
+        vec![running],
+    )));
     let moved = cluster.instance(id);
     assert_eq!((moved.node, moved.state), (to, Is::Running));
     assert_eq!(

@@ -91,7 +91,7 @@ fn a_password_reset_ends_what_a_thief_may_have_made() {
 }
 
 #[test]
-fn lost_codes_are_reset_and_the_person_is_told() {
+fn lost_codes_are_reset_and_the_person_is_notified() {
     let mut cluster = with_totp();
     cluster.done(fixture::raise_version(3));
     let password_alone = log_in(
