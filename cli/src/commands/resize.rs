@@ -126,7 +126,8 @@ mod test {
             instance: Some(now.clone()),
             disk_grown: true,
         };
-        let grown = "web has a disk of 20 GiB\nweb is n1.micro, 0.0020 USD per hour\n";
+        let grown =
+            "web has a disk of 20 GiB\nweb is n1.micro, 0.0020 USD per hour, while running\n";
         assert_eq!(text(&done, true), grown);
         now.next_instance_type = "n1.small".to_owned();
         (done.instance, done.disk_grown) = (Some(now), false);

@@ -126,9 +126,15 @@ impl PersonService for Service {
         request: Request<v1::RemoveUserRequest>,
     ) -> Reply<v1::RemoveUserResponse> {
         let (permit, change) = mutate::take(request)?;
-        let notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
+        let mut notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
         let remove = |state: &State| remove::command(state, &permit, &change.user);
-        mutate(&self.0, &change, &permit, remove).await?;
+        let done = mutate(&self.0, &change, &permit, remove).await?;
+        let has_ssh_keys = nube_state::ssh_key::of_project(&done.state, permit.project)
+            .next()
+            .is_some();
+        if has_ssh_keys && matches!(done.outcome, Outcome::Principal(_)) {
+            notes.push("SSH keys stay until you revoke them".to_owned());
+        }
         Ok(Response::new(v1::RemoveUserResponse { notes }))
     }
 

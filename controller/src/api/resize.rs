@@ -200,7 +200,7 @@ mod test {
 
     #[test]
     fn an_hours_bill_equals_the_quote_running_and_stopped() {
-        let types = ["n1.nano", "n1.micro", "n1.small", "n1.medium"];
+        let types = ["n1.micro", "n1.small", "n1.medium", "n1.large"];
         for first in types {
             for second in types {
                 for (disk_mib, keep_disk) in [(0, false), (0, true), (9_000, false), (9_000, true)]

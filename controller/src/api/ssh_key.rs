@@ -275,6 +275,9 @@ mod test {
     const ED25519: &str =
         "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJdD7y3aLq454yWBdwLWbieU1ebz9/cu7/QEXn9OIeZJ me@host";
 
+    const OTHER: &str =
+        "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHvLkBSaksvLzndE1e/6Hj7AzKK/VC2p2gE5EhUsQGX0";
+
     #[test]
     fn good_keys_are_taken_with_or_without_a_final_newline() {
         assert!(parse(ED25519).is_ok());
@@ -287,7 +290,7 @@ mod test {
             String::new(),
             format!("command=\"/bin/sh\" {ED25519}"),
             format!("no-pty,from=\"*\" {ED25519}"),
-            format!("{ED25519}\n{ED25519}"),
+            format!("{ED25519}\n{OTHER}"),
             format!("{ED25519}\rssh-ed25519"),
             "ssh-ed25519 AAAA".to_owned(),
             "-----BEGIN OPENSSH PRIVATE KEY-----".to_owned(),

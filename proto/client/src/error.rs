@@ -365,7 +365,8 @@ mod test {
             text,
             "error: launch: the request is not valid\n  name: at most 63 bytes\n"
         );
-        let status = Status::not_found("image `x` not found");
+        let details = ErrorDetails::with_resource_info("image", "x", "", "not found");
+        let status = Status::with_error_details(Code::NotFound, "image `x` not found", details);
         let text = Error::from_status("launch", &status).render();
         assert!(text.starts_with("error: launch: image `x` not found\nhint: "));
     }
@@ -385,7 +386,6 @@ mod test {
             (Code::OutOfRange, "COMPACTED", 1, "--after"),
             (Code::PermissionDenied, "PERMISSION_DENIED", 7, "whoami"),
             (Code::Unauthenticated, "UNAUTHENTICATED", 7, "context show"),
-            (Code::NotFound, "NOT_FOUND", 3, "cloudctl list"),
             (Code::FailedPrecondition, "IN_USE", 1, "delete that first"),
             (Code::FailedPrecondition, "NOT_EMPTY", 1, "--project"),
             (Code::FailedPrecondition, "USED_ELSEWHERE", 1, "unshare"),

@@ -299,7 +299,11 @@ mod test {
     fn a_refusal_has_the_guest_s_message() {
         let said = b"{\"error\": {\"class\": \"x\", \"desc\": \"has been disabled\"}}\n";
         let refused = answer("guest-exec", said).expect_err("refused");
-        assert!(refused.to_string().ends_with("has been disabled"));
+        let text = refused.to_string();
+        assert!(
+            text.contains("has been disabled; ") && text.contains("qemu-ga"),
+            "{text}"
+        );
         assert!(answer("guest-exec", b"[]\n").is_err());
         assert!(answer("guest-exec", b"{}").is_err());
     }

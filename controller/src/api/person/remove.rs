@@ -3,7 +3,7 @@
 use nube_state::command::SetRole;
 use nube_state::invitation::Invitation;
 use nube_state::principal::removal::Removal;
-use nube_state::{Command, State, ssh_key};
+use nube_state::{Command, State};
 use tonic::{Code, Status};
 
 use super::{find, shown, visible};
@@ -36,7 +36,7 @@ pub fn command(state: &State, caller: &Caller, typed: &str) -> Result<Command, S
     }
 }
 
-/// What else ends with the member, and what the admin has to end.
+/// What else ends with the member.
 pub fn notes(state: &State, caller: &Caller, typed: &str) -> Vec<String> {
     let Ok(Command::SetRole(change)) = command(state, caller, typed) else {
         return Vec::new();
@@ -56,8 +56,5 @@ pub fn notes(state: &State, caller: &Caller, typed: &str) -> Vec<String> {
     notes.extend(removal.billing_address.map(|email| {
         format!("invoices go to the admins instead of {email}; `cloudctl invoice buyer` sets another address")
     }));
-    if ssh_key::of_project(state, caller.project).next().is_some() {
-        notes.push("SSH keys stay until you revoke them".to_owned());
-    }
     notes
 }

@@ -121,7 +121,10 @@ fn the_bill(cloud: &Cloud) -> anyhow::Result<()> {
         .sum();
     assert_eq!(bill["total_nanos"].as_str(), Some(sum.to_string().as_str()));
     assert!(sum > 0);
-    let line = lines[0]["id"].as_str().context("a line id")?;
+    let of_instance = lines.iter().find(|line| line["resource"] == "n1.micro");
+    let line = of_instance
+        .and_then(|line| line["id"].as_str())
+        .context("a line id")?;
     assert!(cloud.ctl(&["bill", "explain", line])?.contains("run 1"));
     assert!(cloud.ctl(&["bill", "-o", "csv"])?.lines().count() > 2);
     cloud.verify_bill()

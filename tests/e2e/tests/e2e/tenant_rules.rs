@@ -33,9 +33,9 @@ fn streams_are_metered_and_quotes_clones_and_warnings_hold() -> Result<()> {
 fn streams_are_metered_and_limited(cloud: &Cloud) -> Result<()> {
     ctl(
         cloud,
-        "type create slow --containers --vcpus 1 --memory 128M --disk 512M --price 0.01 --bandwidth-mbit 8",
+        "type create c9.slow --containers --vcpus 1 --memory 128M --disk 512M --price 0.01 --bandwidth-mbit 8",
     )?;
-    ctl(cloud, "launch micro-container --name slow --type slow")?;
+    ctl(cloud, "launch micro-container --name slow --type c9.slow")?;
     let fetch = format!("head -c {} /dev/zero", 3 * MEGABYTE);
     for (command, total) in [("exec", 3 * MEGABYTE), ("ssh", 6 * MEGABYTE)] {
         let begun = Instant::now();

@@ -355,6 +355,7 @@ fn a_sleep_until_woken_lasts_through_a_cold_move() {
     }
     upgrade_agent(&mut cluster, from);
     upgrade_agent(&mut cluster, to);
+    cluster.done(fixture::raise_version(3));
     cluster.done(Command::RequestSleep(PROJECT, id, Request::SleepUntilWoken));
     cluster.done(storage::queue(storage::MOVE, true));
     cluster.done(Command::BeginMove(storage::MOVE, to));
