@@ -208,6 +208,15 @@ fn a_disk_beside_its_kernel_needs_the_kernels_options() {
             .0,
     )
     .expect("written");
+    let initrd = folder.join("initrd");
+    fs::write(&initrd, "070701").expect("written");
+    assert!(
+        Command::new("gzip")
+            .arg(initrd)
+            .status()
+            .expect("gzip")
+            .success()
+    );
     let said = text(&import(dir.path(), &folder, &["--user", "root"]));
     assert!(
         said.contains("the kernel `vmlinuz`") && said.contains("--initrd"),
