@@ -90,11 +90,16 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
             site.ctl("explain-path b internet --port 80")?
                 .contains(&address)
         );
+        // The probe has come through a tunnel, which is metered too.
+        let probe_bytes = usize::try_from(site.probe.path().metadata()?.len())?;
         for guest in ["a", "b"] {
             eventually("the traffic is billed once", PATIENCE, || {
                 let billed: usize =
                     text(&site.json(&format!("show {guest}"))?, "internet_bytes_in")?.parse()?;
-                ensure!(billed / ANSWER_BYTES == 1, "{billed}");
+                ensure!(
+                    billed.saturating_sub(probe_bytes) / ANSWER_BYTES == 1,
+                    "{billed}"
+                );
                 Ok(())
             })?;
         }
