@@ -225,16 +225,17 @@ fn a_disk_beside_its_kernel_needs_the_kernels_options() {
 
     // Nothing on this disk can be started without the kernel.
     fs::write(&disk, vec![0; 1 << 20]).expect("written");
-    let kernel = kernel.to_str().expect("a plain path");
-    let said = text(&import(
+    let option = |name: &str, file: &Path| format!("--{name}={}", file.display());
+    let (kernel, initrd) = (
+        option("kernel", &kernel),
+        option("initrd", &folder.join("initrd.gz")),
+    );
+    let imported = import(
         dir.path(),
         &disk,
-        &["--format=raw", "--user=root", "--kernel", kernel],
-    ));
-    assert!(
-        said.contains("disk") && !said.contains("can be started"),
-        "{said}"
+        &["--format=raw", "--user=root", &kernel, &initrd],
     );
+    assert!(imported.status.success(), "{}", text(&imported));
 }
 
 /// A file with another format's header is rejected even with `--format raw`.

@@ -124,6 +124,7 @@ async fn grow(context: &Context, instance: &Instance) -> Result<(), String> {
 
 #[cfg(test)]
 mod test {
+    use nube_billing::Subject;
     use nube_state::command::{ChangeInstance, PowerAction};
     use nube_types::{InstanceId, TimestampMs};
 
@@ -132,7 +133,7 @@ mod test {
 
     const HOUR_MS: u64 = 3_600_000;
 
-    /// What the ledger's open runs cost in an hour, long after the minimum time.
+    /// What the instance's open runs cost in an hour, long after the minimum time.
     fn hourly_bill(state: &State) -> i64 {
         let amount = |hours: u64| -> i64 {
             let day = TimestampMs(0)..TimestampMs(24 * HOUR_MS);
@@ -142,7 +143,10 @@ mod test {
                 TimestampMs(hours * HOUR_MS),
                 day,
             );
-            lines.iter().map(|line| line.amount.0).sum()
+            let own = lines
+                .iter()
+                .filter(|line| matches!(line.subject, Subject::Instance(_) | Subject::Disk(_)));
+            own.map(|line| line.amount.0).sum()
         };
         amount(2) - amount(1)
     }

@@ -70,7 +70,7 @@ fn each_broken_image_has_its_defect_named() -> anyhow::Result<()> {
             &format!("{breakage} && sync"),
         ])?;
         cloud.ctl(&["image", "create", name, "--from", name])?;
-        cloud.ctl(&["delete", "--yes", name])?;
+        cloud.ctl(&["delete", name, "--wait"])?;
         assert_eq!(defects(&cloud, name)?.0, [defect]);
     }
     Ok(())

@@ -115,11 +115,7 @@ fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
     // Setting it again ends the pause after a failure.
     cloud.ctl(&["site", "set", "--acme", &directory])?;
     cloud.until("the authority asks for a binding", || {
-        ensure!(
-            shown().to_lowercase().contains("external account"),
-            "{}",
-            shown()
-        );
+        ensure!(shown().contains("externalAccountRequired"), "{}", shown());
         Ok(())
     })?;
     let key = cloud.scratch().join("hmac").display().to_string();
