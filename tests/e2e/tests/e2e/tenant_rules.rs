@@ -88,13 +88,18 @@ fn hourly_bill(cloud: &Cloud) -> Result<u64> {
 
 fn a_launch_costs_what_it_is_quoted(cloud: &Cloud) -> Result<()> {
     ctl(cloud, "delete slow --wait")?;
+    let of_images = hourly_bill(cloud)?;
     for options in ["", " --disk 3G --expose 80", " --count 2 --new-volume 2G"] {
         let launch = format!("launch micro-container --name quoted --wait running{options}");
         let quote = json(cloud, &format!("{launch} --dry-run"))?;
         let is_billed = |field: &str| {
             cloud.until(&format!("`{launch}` costs its {field}"), || {
                 let billed = hourly_bill(cloud)?;
-                ensure!(billed == number(&quote[field])?, "{billed}: {quote}");
+                let quoted = number(&quote[field])?;
+                ensure!(
+                    billed == of_images + quoted,
+                    "{billed}, not {of_images} + {quoted}"
+                );
                 Ok(())
             })
         };
