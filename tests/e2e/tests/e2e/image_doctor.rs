@@ -1,6 +1,7 @@
 //! `doctor --launch --image` on working and broken images.
 
 use anyhow::Context;
+use nube_harness::storage::text;
 use nube_harness::{Cloud, Size};
 
 const ONE_HOST: Size = Size {
@@ -16,8 +17,8 @@ fn defects(cloud: &Cloud, image: &str) -> anyhow::Result<(Vec<String>, usize)> {
     let checks = Vec::from_iter(checks.iter().filter(|check| check["area"] == "image"));
     println!("{image}: {}", serde_json::to_string(&checks)?);
     let failed = checks.iter().filter(|check| check["verdict"] != "ok");
-    let names = failed.filter_map(|check| Some(check["name"].as_str()?.to_owned()));
-    Ok((names.collect(), checks.len()))
+    let names = failed.map(|check| text(check, "check"));
+    Ok((names.collect::<anyhow::Result<_>>()?, checks.len()))
 }
 
 #[test]
