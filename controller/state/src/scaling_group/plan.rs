@@ -39,6 +39,8 @@ pub struct Plan {
     pub makes_room: bool,
     /// Members that a limit has stopped, and that may run again.
     pub restart: Vec<InstanceId>,
+    /// A limit that has stopped members is still in force.
+    pub is_held: bool,
 }
 
 impl Plan {
@@ -48,7 +50,8 @@ impl Plan {
             || !self.changed.is_empty()
             || !self.delete.is_empty()
             || !self.restart.is_empty()
-            || self.missing == 0 && group.obstacle.is_some()
+            || self.is_held && group.obstacle.is_none()
+            || self.missing == 0 && !self.is_held && group.obstacle.is_some()
             || count(state, group) != group.counts
     }
 }
@@ -91,18 +94,25 @@ fn is_held(state: &State, id: InstanceId) -> bool {
     version::of(state) >= version::V3 && is_excused(state, id)
 }
 
-/// The held members that start again.
-fn restarts<'a>(
+/// Held members start again once their limit has ended. Until then they block the group.
+fn plan_restarts<'a>(
     state: &State,
     group: &ScalingGroup,
     staying: impl Iterator<Item = &'a Instance>,
-) -> Vec<InstanceId> {
+    plan: &mut Plan,
+) {
+    let mut held = staying.filter(|instance| is_held(state, instance.id));
     if crate::budget::check_limit(state, group.project).is_err() {
-        return Vec::new();
+        plan.is_held = held.next().is_some();
+        return;
     }
-    let stopped = staying
-        .filter(|instance| instance.state == InstanceState::Stopped && is_held(state, instance.id));
-    stopped.map(|instance| instance.id).collect()
+    let is_off = |instance: &&Instance| {
+        matches!(
+            instance.state,
+            InstanceState::Stopped | InstanceState::Failed
+        )
+    };
+    plan.restart = held.filter(is_off).map(|instance| instance.id).collect();
 }
 
 /// A member in its next phase.
@@ -300,7 +310,8 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     plan.delete.retain(is_free);
     plan.replaced.retain(is_free);
     let staying = current.iter().chain(&outdated).chain(&broken);
-    plan.restart = restarts(state, group, staying.clone().map(|seen| seen.instance));
+    let instances = staying.clone().map(|seen| seen.instance);
+    plan_restarts(state, group, instances, &mut plan);
     plan.changed
         .extend(staying.filter(|it| it.is_changed).map(|it| it.member));
     plan

@@ -264,7 +264,9 @@ pub(crate) fn step(state: &mut State, command: &StepScalingGroup) -> Result<Outc
                 .update(&(group.id, *id), |member| member.moved_at = now);
         }
     }
-    if plan.missing == 0 || plan.makes_room {
+    if plan.is_held {
+        group.obstacle.get_or_insert(Obstacle::Refused);
+    } else if plan.missing == 0 || plan.makes_room {
         group.obstacle = None;
     }
     if plan.makes_room {

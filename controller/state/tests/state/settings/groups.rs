@@ -411,6 +411,7 @@ fn members_that_a_limit_has_stopped_start_again_with_their_disks() {
     cluster.round(3_600);
     cluster.round(3_600);
     assert_eq!(cluster.group().counts.healthy, 0);
+    assert!(cluster.group().obstacle.is_some(), "it is shown as blocked");
 
     cluster.done(Command::SuspendProject(PROJECT, None));
     cluster.done(cluster.next_step());
@@ -420,4 +421,5 @@ fn members_that_a_limit_has_stopped_start_again_with_their_disks() {
     cluster.round(1);
     assert_eq!(cluster.members(), members);
     assert_eq!(cluster.group().counts.healthy, 2);
+    assert_eq!(cluster.group().obstacle, None);
 }
