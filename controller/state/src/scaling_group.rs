@@ -337,6 +337,7 @@ pub fn count(state: &State, group: &ScalingGroup) -> Counts {
     for member in members(state, group.id) {
         counts.outdated += u32::from(member.template != current);
         *match member.phase {
+            Phase::Starting if plan::is_held(state, member.instance) => &mut counts.unhealthy,
             Phase::Starting | Phase::Warming => &mut counts.starting,
             Phase::Healthy => &mut counts.healthy,
             Phase::Unhealthy => &mut counts.unhealthy,

@@ -90,7 +90,7 @@ pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
 }
 
 /// A limit deletes nothing: a member that it has stopped waits for the limit's end.
-fn is_held(state: &State, id: InstanceId) -> bool {
+pub(super) fn is_held(state: &State, id: InstanceId) -> bool {
     version::of(state) >= version::V3 && is_excused(state, id)
 }
 
