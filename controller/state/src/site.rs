@@ -41,7 +41,7 @@ pub struct Site {
 pub struct AcmeBinding {
     #[n(0)]
     pub key_id: String,
-    /// In base64url.
+    /// The key as base64url text, sealed with the cluster secret.
     #[n(1)]
     pub hmac_key_sealed: ByteVec,
 }

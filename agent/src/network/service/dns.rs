@@ -112,6 +112,7 @@ pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
         let of = context.clone();
         context.spawn(async move {
             let _place = place;
+            // Only the guest causes these errors, by closing its connection or leaving it idle.
             let _ = tokio::time::timeout(CONNECTION, converse(&of, stream, instance)).await;
         });
     }

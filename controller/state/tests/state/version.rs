@@ -221,3 +221,14 @@ fn a_start_that_was_given_up_fails_without_an_earlier_report() {
     let report = Command::ReportInstances(fixture::report(NODE, 1, 9, vec![given_up(2)]));
     assert_eq!(version::needed(&report), 2);
 }
+
+#[test]
+fn only_a_network_that_restricts_dns_needs_version_3() {
+    let range = crate::fixture::networks::range("10.1.0.0/24");
+    let mut command = crate::fixture::networks::network(7, "lab", range);
+    assert_eq!(version::needed(&command), 0);
+    if let Command::CreateNetwork(network) = &mut command {
+        network.restrict_dns = true;
+    }
+    assert_eq!(version::needed(&command), version::V3);
+}
