@@ -74,7 +74,7 @@ use crate::context::SharedContext;
 macro_rules! services {
     ($context:ident, $($module:ident: $generated:ident::$server:ident,)*) => {
         Routes::default()$(.add_service(
-            v1::$generated::$server::new($module::Service(Arc::clone($context)))
+            v1::$generated::$server::new($module::Service { context: Arc::clone($context) })
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         ))*
     };

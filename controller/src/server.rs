@@ -368,12 +368,16 @@ fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::R
     let router = builder()
         // The first layer is the outermost.
         .layer(Observe)
-        .layer(Authorize(Arc::clone(&context)))
+        .layer(Authorize {
+            context: Arc::clone(&context),
+        })
         .add_routes(api::routes(&context))
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
-        .add_service(api::watch::Service(Arc::clone(&context)))
+        .add_service(api::watch::Service {
+            context: Arc::clone(&context),
+        })
         .add_service(bounded!(
             context,
             JoinServiceServer,

@@ -25,11 +25,19 @@ use crate::sessions::SESSION_QUEUE;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, field};
 
-pub struct Service(SharedContext, Arc<Cache>, Arc<FullReports>);
+pub struct Service {
+    context: SharedContext,
+    cache: Arc<Cache>,
+    full_reports: Arc<FullReports>,
+}
 
 impl Service {
     pub fn new(context: SharedContext) -> Self {
-        Self(context, Arc::default(), Arc::default())
+        Self {
+            context,
+            cache: Arc::default(),
+            full_reports: Arc::default(),
+        }
     }
 }
 
@@ -64,13 +72,13 @@ impl AgentService for Service {
         request: Request<Streaming<AgentMessage>>,
     ) -> Reply<Self::SessionStream> {
         let (node, installation) = node_of(&request)?;
-        check_current(&self.0.views.now(), node, installation)?;
+        check_current(&self.context.views.now(), node, installation)?;
         let (down, said) = mpsc::channel(SESSION_QUEUE);
         let (streams, asked) = mpsc::channel(SESSION_QUEUE);
         let session = Session {
-            context: Arc::clone(&self.0),
-            cache: Arc::clone(&self.1),
-            place: Arc::new(Place::new(Arc::clone(&self.2))),
+            context: Arc::clone(&self.context),
+            cache: Arc::clone(&self.cache),
+            place: Arc::new(Place::new(Arc::clone(&self.full_reports))),
             node,
             installation,
             down,
@@ -83,9 +91,9 @@ impl AgentService for Service {
 
     async fn attach(&self, request: Request<Streaming<StreamUp>>) -> Reply<Self::AttachStream> {
         let (node, installation) = node_of(&request)?;
-        check_current(&self.0.views.now(), node, installation)?;
+        check_current(&self.context.views.now(), node, installation)?;
         let down = self
-            .0
+            .context
             .agents
             .waiting()
             .attach(node, request.into_inner())
@@ -95,18 +103,18 @@ impl AgentService for Service {
 
     async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Reply<Self::FetchBlobStream> {
         let (node, installation) = node_of(&request)?;
-        check_current(&self.0.views.now(), node, installation)?;
+        check_current(&self.context.views.now(), node, installation)?;
         let message = request.into_inner();
         let sha256 = field::sha256("sha256", &message.sha256)?;
         let absent = || Status::not_found("no instance on this node needs this file");
         // A follower may lag behind the desired state that named the blob.
-        if !desired::needs_blob(&self.0.views.now(), node, &sha256) {
-            let state = self.0.read().await?;
+        if !desired::needs_blob(&self.context.views.now(), node, &sha256) {
+            let state = self.context.read().await?;
             if !desired::needs_blob(&state, node, &sha256) {
                 return Err(absent());
             }
         }
-        let bytes = replication::read(&self.0, &sha256, message.offset_bytes).await;
+        let bytes = replication::read(&self.context, &sha256, message.offset_bytes).await;
         // The instance's owner sees this error text.
         let bytes = bytes.map_err(|error| blob_status("image", &error))?;
         let chunks = bytes.map(|chunk| chunk.map(|data| BlobChunk { data }));

@@ -16,7 +16,9 @@ use crate::auth::{Caller, KeyPermissions, Permit, TOKEN_PREFIX};
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 pub fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
     match seconds {
@@ -138,9 +140,13 @@ impl AccessKeyService for Service {
         request: Request<v1::CreateAccessKeyRequest>,
     ) -> Reply<v1::CreateAccessKeyResponse> {
         let (caller, change) = mutate::ask(request)?;
-        let asked = mutate::look(&self.0, |state| may_make(state, &caller, &change)).await?;
+        let asked = mutate::look(&self.context, |state| may_make(state, &caller, &change)).await?;
         let permit = &asked.permit;
-        let secret = |id| self.0.secret.access_key_secret(permit, id, change.id());
+        let secret = |id| {
+            self.context
+                .secret
+                .access_key_secret(permit, id, change.id())
+        };
         let create = |_: &State| {
             let id = AccessKeyId(rand::random());
             Ok(Command::CreateAccessKey(CreateAccessKey {
@@ -153,7 +159,7 @@ impl AccessKeyService for Service {
                 made_with: permit.access_key,
             }))
         };
-        let done = mutate(&self.0, &change, permit, create).await?;
+        let done = mutate(&self.context, &change, permit, create).await?;
         let key = made(&done)?;
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
@@ -167,7 +173,7 @@ impl AccessKeyService for Service {
         request: Request<v1::ListAccessKeysRequest>,
     ) -> Reply<v1::ListAccessKeysResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let permissions = KeyPermissions::of(&caller);
         let keys = state.access_keys.iter().filter(|key| permissions.sees(key));
         let show = |it: &_| convert::access_key(&state, it);
@@ -185,15 +191,15 @@ impl AccessKeyService for Service {
         }
         let may_end =
             |state: &State| KeyPermissions::of(&caller).ends(find(state, &caller, reference));
-        let permit = mutate::look(&self.0, may_end).await?;
+        let permit = mutate::look(&self.context, may_end).await?;
         let delete = |state: &State| {
             // Check again: the key may have appeared since the check above.
             KeyPermissions::of(&caller).ends(find(state, &caller, reference))?;
             let key = require(state, &caller, reference)?;
             Ok(Command::DeleteAccessKey(key.id))
         };
-        let warnings = dependents(&*self.0.read().await?, &caller, reference);
-        mutate(&self.0, &change, &permit, delete).await?;
+        let warnings = dependents(&*self.context.read().await?, &caller, reference);
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteAccessKeyResponse { warnings }))
     }
 
@@ -210,8 +216,12 @@ impl AccessKeyService for Service {
                 owner.is_some_and(|it| it.kind == PrincipalKind::Service),
             )
         };
-        let permit = mutate::look(&self.0, may_rotate).await?;
-        let secret = |id| self.0.secret.access_key_secret(&permit, id, change.id());
+        let permit = mutate::look(&self.context, may_rotate).await?;
+        let secret = |id| {
+            self.context
+                .secret
+                .access_key_secret(&permit, id, change.id())
+        };
         let absent = || status::not_found(Kind::AccessKey, &change.access_key);
         let rotate = |state: &State| {
             may_rotate(state)?;
@@ -242,8 +252,8 @@ impl AccessKeyService for Service {
                 .filter(|caller| *caller != old.principal && version::of(state) >= version::V3);
             Ok(Command::RotateAccessKey(old.id, new, rotated_by))
         };
-        let mut warnings = dependents(&*self.0.read().await?, &caller, &change.access_key);
-        let done = mutate(&self.0, &change, &permit, rotate).await?;
+        let mut warnings = dependents(&*self.context.read().await?, &caller, &change.access_key);
+        let done = mutate(&self.context, &change, &permit, rotate).await?;
         let Outcome::AccessKey(id) = done.outcome else {
             return Err(absent());
         };
@@ -266,7 +276,7 @@ impl AccessKeyService for Service {
             let key = require(state, &permit, reference)?;
             Ok(Command::ConfirmAccessKey(key.id))
         };
-        let done = mutate(&self.0, &change, &permit, confirm).await?;
+        let done = mutate(&self.context, &change, &permit, confirm).await?;
         let key = require(&done.state, &permit, reference)?;
         Ok(Response::new(convert::access_key(&done.state, key)))
     }
@@ -280,7 +290,7 @@ impl AccessKeyService for Service {
             let text = "only an access key can start a session".to_owned();
             return Err(status::precondition("ACCESS_KEY_NEEDED", text));
         };
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         if version::of(&state) < version::SESSIONS {
             let text = "logins are possible once every controller has been upgraded".to_owned();
             return Err(status::precondition("UPGRADE_PENDING", text));
@@ -290,7 +300,12 @@ impl AccessKeyService for Service {
         let key = key.ok_or_else(|| status::unauthenticated(auth::BAD_KEY))?;
         let session = Session::new(&state, key, rand::random());
         Ok(Response::new(v1::CreateSessionResponse {
-            token: auth::session::token(&self.0.secret, &self.0.config.cluster_id, key, session),
+            token: auth::session::token(
+                &self.context.secret,
+                &self.context.config.cluster_id,
+                key,
+                session,
+            ),
             expires_at_ms: session.expires_at.0,
             ttl_seconds: session.expires_at.since_ms(state.time) / 1000,
         }))
@@ -303,7 +318,10 @@ impl AccessKeyService for Service {
         let (caller, change) = mutate::ask(request)?;
         let (permit, command) = KeyPermissions::of(&caller).logs_out()?;
         // The stored outcome of the same request id could be the logout of another session.
-        mutate(&self.0, &change.aside(), &permit, |_| Ok(command.clone())).await?;
+        mutate(&self.context, &change.aside(), &permit, |_| {
+            Ok(command.clone())
+        })
+        .await?;
         Ok(Response::new(v1::EndSessionResponse {}))
     }
 
@@ -323,18 +341,24 @@ impl AccessKeyService for Service {
                 "required when you call with a certificate",
             ));
         }
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let key = require(&state, &permit, &reference)?;
         let text = "this controller serves no EC2 endpoint; the operator can set `console_listen`";
-        let endpoint = self.0.config.console_url();
+        let endpoint = self.context.config.console_url();
         let endpoint_url =
             endpoint.ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?;
         if caller.access_key != Some(key.id) && version::of(&state) >= version::ACCOUNTING {
-            mutate::submit(&self.0, &caller, Command::RevealAwsSecret(key.id), true).await?;
+            mutate::submit(
+                &self.context,
+                &caller,
+                Command::RevealAwsSecret(key.id),
+                true,
+            )
+            .await?;
         }
         Ok(Response::new(v1::AwsCredentials {
             access_key_id: key.id.to_string(),
-            secret_access_key: self.0.secret.signing_secret(key),
+            secret_access_key: self.context.secret.signing_secret(key),
             endpoint_url,
             region: nube_types::net::REGION.to_owned(),
         }))
@@ -344,8 +368,8 @@ impl AccessKeyService for Service {
         let (caller, _) = auth::take(request)?;
         // Clients wait for a quorum with this call, but the console must be able to show its loss.
         let state = match caller.can_log_out() {
-            true => self.0.views.now(),
-            false => self.0.read().await?,
+            true => self.context.views.now(),
+            false => self.context.read().await?,
         };
         let person = caller
             .login

@@ -14,7 +14,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 const FIELD: &str = "address";
 
@@ -50,12 +52,12 @@ impl AddressService for Service {
                 name: name.clone(),
             }))
         };
-        made(&mutate(&self.0, &change, &permit, allocate).await?)
+        made(&mutate(&self.context, &change, &permit, allocate).await?)
     }
 
     async fn get_address(&self, request: Request<v1::GetAddressRequest>) -> Reply<v1::Address> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let held = resolve::address(&state, caller.project, FIELD, &message.address)?;
         Ok(Response::new(convert::address(&state, held)))
     }
@@ -65,7 +67,7 @@ impl AddressService for Service {
         request: Request<v1::ListAddressesRequest>,
     ) -> Reply<v1::ListAddressesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = address::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Address, it.id.0, &message.labels));
         let show = |it: &_| convert::address(&state, it);
@@ -86,7 +88,7 @@ impl AddressService for Service {
                 take: change.r#move,
             }))
         };
-        made(&mutate(&self.0, &change, &permit, associate).await?)
+        made(&mutate(&self.context, &change, &permit, associate).await?)
     }
 
     async fn disassociate_address(
@@ -98,7 +100,7 @@ impl AddressService for Service {
             let held = resolve::address(state, permit.project, FIELD, &change.address)?;
             Ok(Command::DisassociateAddress(permit.project, held.id))
         };
-        made(&mutate(&self.0, &change, &permit, disassociate).await?)
+        made(&mutate(&self.context, &change, &permit, disassociate).await?)
     }
 
     async fn release_address(
@@ -110,7 +112,7 @@ impl AddressService for Service {
             let held = resolve::address(state, permit.project, FIELD, &change.address)?;
             Ok(Command::ReleaseAddress(permit.project, held.id))
         };
-        mutate(&self.0, &change, &permit, release).await?;
+        mutate(&self.context, &change, &permit, release).await?;
         Ok(Response::new(v1::ReleaseAddressResponse {}))
     }
 
@@ -121,7 +123,7 @@ impl AddressService for Service {
         let (permit, change) = mutate::take(request)?;
         let range = field::prefix("cidr", &change.cidr)?;
         let add = |_: &State| Ok(Command::AddAddressPool(range));
-        let done = mutate(&self.0, &change, &permit, add).await?;
+        let done = mutate(&self.context, &change, &permit, add).await?;
         pool(&done.state, range).map(Response::new)
     }
 
@@ -130,7 +132,7 @@ impl AddressService for Service {
         request: Request<v1::ListAddressPoolsRequest>,
     ) -> Reply<v1::ListAddressPoolsResponse> {
         drop(request);
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let pools = state.address_pools.iter();
         Ok(Response::new(v1::ListAddressPoolsResponse {
             pools: pools
@@ -147,7 +149,7 @@ impl AddressService for Service {
         let (permit, change) = mutate::take(request)?;
         let range = field::prefix("cidr", &change.cidr)?;
         let remove = |_: &State| Ok(Command::RemoveAddressPool(range));
-        mutate(&self.0, &change, &permit, remove).await?;
+        mutate(&self.context, &change, &permit, remove).await?;
         Ok(Response::new(v1::RemoveAddressPoolResponse {}))
     }
 }

@@ -16,7 +16,9 @@ use super::{instance_type, resolve};
 use crate::context::SharedContext;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 type Aliases = BTreeMap<String, String>;
 
@@ -136,7 +138,7 @@ impl AwsService for Service {
         &self,
         _: Request<v1::GetAwsSettingsRequest>,
     ) -> Reply<v1::AwsSettings> {
-        Ok(show(&*self.0.read().await?))
+        Ok(show(&*self.context.read().await?))
     }
 
     async fn update_aws_settings(
@@ -145,10 +147,10 @@ impl AwsService for Service {
     ) -> Reply<v1::AwsSettings> {
         let (permit, change) = mutate::take(request)?;
         let asked = change.settings.clone().unwrap_or_default();
-        self.0.read().await?;
+        self.context.read().await?;
         let update = |state: &State| command(state, permit.project, &asked);
         Ok(show(
-            &mutate(&self.0, &change, &permit, update).await?.state,
+            &mutate(&self.context, &change, &permit, update).await?.state,
         ))
     }
 }

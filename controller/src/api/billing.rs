@@ -23,7 +23,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::billing as convert;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// The requested range of days. The default is the month to date.
 fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Status> {
@@ -79,9 +81,9 @@ impl Service {
     ) -> Reply<T> {
         let (caller, message) = auth::take(request)?;
         let scope = caller.scope(all_projects(&message))?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let work = move |reader: &mut Reader<'_>| work(reader, scope, &message);
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 }
 
@@ -89,13 +91,13 @@ impl Service {
 impl BillingService for Service {
     async fn get_bill(&self, request: Request<v1::GetBillRequest>) -> Reply<v1::Bill> {
         let (caller, message) = auth::take(request)?;
-        let (state, project) = (self.0.read().await?, caller.project);
+        let (state, project) = (self.context.read().await?, caller.project);
         let range = range(&state, &message.from_day, &message.to_day)?;
         let only = wanted_instance(&state, project, &message.instance)?;
         let work = move |reader: &mut Reader<'_>| {
             reader.ledger(project, range.start, |ledger| bill(ledger, range, only))
         };
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 
     async fn explain_bill_line(
@@ -106,7 +108,7 @@ impl BillingService for Service {
         let text = message.line_id;
         let rule = "a line id as `cloudctl bill -o wide` shows it";
         let id: LineId = text.parse().map_err(|_| status::invalid("line_id", rule))?;
-        let (state, project, day) = (self.0.read().await?, caller.project, id.day);
+        let (state, project, day) = (self.context.read().await?, caller.project, id.day);
         let explain = move |ledger: Ledger<'_>| {
             let lines = ledger.lines(|subject| subject == id.subject, day.start()..day.end());
             let found = lines.iter().find(|line| line.id() == id);
@@ -114,7 +116,7 @@ impl BillingService for Service {
             convert::explanation(ledger, found)
         };
         let work = move |reader: &mut Reader<'_>| reader.ledger(project, day.start(), explain)?;
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 
     async fn verify_bill(
@@ -125,11 +127,13 @@ impl BillingService for Service {
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
         let only = (!caller.sees_all_projects()).then_some(caller.project);
         let proof =
-            crate::replica::replay::prove(&self.0.proofs, self.0.raft.dir(), || self.0.read())
-                .await?;
+            crate::replica::replay::prove(&self.context.proofs, self.context.raft.dir(), || {
+                self.context.read()
+            })
+            .await?;
         let state = proof.state.clone();
         let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only);
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 
     async fn list_usage(
@@ -137,15 +141,15 @@ impl BillingService for Service {
         request: Request<v1::ListUsageRequest>,
     ) -> Reply<v1::ListUsageResponse> {
         let (caller, message) = auth::take(request)?;
-        let (state, project) = (self.0.read().await?, caller.project);
+        let (state, project) = (self.context.read().await?, caller.project);
         let work = move |reader: &mut Reader<'_>| usage::page(reader, project, &message);
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 
     async fn check_storage(&self, _: Request<v1::CheckStorageRequest>) -> Reply<v1::StorageCheck> {
         // Read first: a file is stored before the state refers to it.
-        let state = self.0.read().await?;
-        let stored = self.0.blobs.sizes().await;
+        let state = self.context.read().await?;
+        let stored = self.context.blobs.sizes().await;
         let stored = stored.map_err(|error| status::blob_status("store", &error))?;
         Ok(Response::new(storage::compare(&state, &stored)))
     }

@@ -21,7 +21,9 @@ use crate::wire::{Reply, convert, field, page, status};
 
 const ETAG_BYTES: usize = 8;
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn thresholds(given: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
     field::at_most("thresholds", given.len(), THRESHOLDS_PER_BUDGET_MAX)?;
@@ -213,7 +215,7 @@ fn project_id(field: &str, text: &str) -> Result<Option<ProjectId>, Status> {
 impl Service {
     async fn show(&self, caller: &Caller, project: ProjectId, state: View) -> Reply<v1::Budget> {
         let work = move |reader: &mut Reader<'_>| Ok(show(reader.state, project));
-        with_reader(&self.0, caller, state, work).await
+        with_reader(&self.context, caller, state, work).await
     }
 
     async fn change<T: Sync>(
@@ -222,7 +224,7 @@ impl Service {
         change: &Change<T>,
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Reply<v1::Budget> {
-        let done = mutate(&self.0, change, permit, command).await?;
+        let done = mutate(&self.context, change, permit, command).await?;
         self.show(permit, permit.project, done.state).await
     }
 }
@@ -231,7 +233,7 @@ impl Service {
 impl BudgetService for Service {
     async fn get_budget(&self, request: Request<v1::GetBudgetRequest>) -> Reply<v1::Budget> {
         let caller = auth::caller(&request)?;
-        self.show(&caller, caller.project, self.0.read().await?)
+        self.show(&caller, caller.project, self.context.read().await?)
             .await
     }
 
@@ -253,7 +255,7 @@ impl BudgetService for Service {
     ) -> Reply<v1::ListAccountsResponse> {
         let (caller, message) = auth::take(request)?;
         let work = move |reader: &mut Reader<'_>| accounts(reader.state, &message);
-        with_reader(&self.0, &caller, self.0.read().await?, work).await
+        with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
     async fn add_credit(&self, request: Request<v1::AddCreditRequest>) -> Reply<v1::Budget> {
@@ -272,7 +274,7 @@ impl BudgetService for Service {
                 note: change.note.clone(),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, add).await?;
+        let done = mutate(&self.context, &change, &permit, add).await?;
         self.show(&permit, project, done.state).await
     }
 

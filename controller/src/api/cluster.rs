@@ -29,7 +29,9 @@ use crate::wire::{Reply, field, status};
 /// How long a request waits for a removal or promotion to take effect.
 const CHANGE: Duration = Duration::from_secs(5);
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// The members table combined with each member's Raft status. While a new cluster's table is still
 /// empty, the members come from the configuration.
@@ -92,7 +94,7 @@ fn not_leader(leader: Option<u64>) -> Status {
 impl Service {
     /// Waits up to `CHANGE` for this controller's Raft status to satisfy `done`.
     async fn wait(&self, done: impl FnMut(&nube_consensus::Status) -> bool) -> bool {
-        let mut raft = self.0.raft.watch_status();
+        let mut raft = self.context.raft.watch_status();
         let seen = tokio::time::timeout(CHANGE, raft.wait_for(done)).await;
         matches!(seen, Ok(Ok(_)))
     }
@@ -161,8 +163,8 @@ impl ClusterService for Service {
         };
         let name = field::host_name("name", &change.name)?;
         let ceiling = ceiling(change.ceiling.as_ref())?;
-        self.0.await_members().await?;
-        let secret = self.0.secret.join_token(&permit, change.id());
+        self.context.await_members().await?;
+        let secret = self.context.secret.join_token(&permit, change.id());
         let create = |_: &State| {
             Ok(Command::CreateJoinToken(CreateJoinToken {
                 hash: token::hash(&secret),
@@ -171,13 +173,13 @@ impl ClusterService for Service {
                 ceiling: ceiling.clone(),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         let Outcome::JoinToken(expires_at) = done.outcome else {
             let seen = format!("outcome {:?}", done.outcome);
             return Err(status::fault("creating a token", &seen));
         };
         Ok(Response::new(v1::CreateJoinTokenResponse {
-            token: token::text(&self.0.issuer.fingerprint(), &secret),
+            token: token::text(&self.context.issuer.fingerprint(), &secret),
             expires_at_ms: expires_at.0,
             controllers: redeem::addresses(&done.state, change.role()),
         }))
@@ -193,7 +195,7 @@ impl ClusterService for Service {
             let id = resolve::node(state, &change.node)?.facts.id;
             Ok(Command::SetNodeCeiling(id, ceiling.clone()))
         };
-        mutate(&self.0, &change, &permit, set).await?;
+        mutate(&self.context, &change, &permit, set).await?;
         Ok(Response::new(v1::SetNodeCeilingResponse {}))
     }
 
@@ -201,7 +203,7 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::RenewOperatorCertificateRequest>,
     ) -> Reply<v1::RenewOperatorCertificateResponse> {
-        super::operator::renew(&self.0, request)
+        super::operator::renew(&self.context, request)
             .await
             .map(Response::new)
     }
@@ -210,7 +212,7 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::RevokeOperatorCertificatesRequest>,
     ) -> Reply<v1::RevokeOperatorCertificatesResponse> {
-        super::operator::revoke(&self.0, request)
+        super::operator::revoke(&self.context, request)
             .await
             .map(Response::new)
     }
@@ -220,7 +222,10 @@ impl ClusterService for Service {
         request: Request<v1::ConfirmClockRequest>,
     ) -> Reply<v1::ConfirmClockResponse> {
         let (permit, change) = mutate::take(request)?;
-        mutate(&self.0, &change, &permit, |_| Ok(Command::ConfirmClock())).await?;
+        mutate(&self.context, &change, &permit, |_| {
+            Ok(Command::ConfirmClock())
+        })
+        .await?;
         Ok(Response::new(v1::ConfirmClockResponse {}))
     }
 
@@ -228,14 +233,16 @@ impl ClusterService for Service {
         &self,
         _request: Request<v1::ListDifferencesRequest>,
     ) -> Reply<v1::ListDifferencesResponse> {
-        adoption::differences(&self.0).await.map(Response::new)
+        adoption::differences(&self.context)
+            .await
+            .map(Response::new)
     }
 
     async fn adopt_disk(
         &self,
         request: Request<v1::AdoptDiskRequest>,
     ) -> Reply<v1::AdoptDiskResponse> {
-        adoption::adopt(&self.0, request).await?;
+        adoption::adopt(&self.context, request).await?;
         Ok(Response::new(v1::AdoptDiskResponse {}))
     }
 
@@ -243,31 +250,31 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::DiscardDiskRequest>,
     ) -> Reply<v1::DiscardDiskResponse> {
-        adoption::discard(&self.0, request).await?;
+        adoption::discard(&self.context, request).await?;
         Ok(Response::new(v1::DiscardDiskResponse {}))
     }
 
     async fn promote_member(&self, request: Request<v1::ChangeMemberRequest>) -> Reply<v1::Member> {
         let id = request.get_ref().member_id;
         let is_dry_run = request.get_ref().request_id.starts_with(DRY_RUN_ID);
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let row = member::present(&state).find(|row| row.id == id);
         let row = row.ok_or_else(|| status::not_found("member", &id.to_string()))?;
         if is_dry_run {
             return Err(mutate::dry_run_passed());
         }
         let votes = |raft: &nube_consensus::Status| is_voter(raft, id);
-        let raft = self.0.raft.status();
+        let raft = self.context.raft.status();
         if !votes(&raft) && !raft.is_leader() {
             return Err(not_leader(raft.leader));
         }
         // The leader's reconciler promotes learners. This call only waits for it.
         let done = self.wait(votes).await;
-        let raft = self.0.raft.status();
+        let raft = self.context.raft.status();
         if !done {
             return Err(status::precondition("NOT_CAUGHT_UP", Self::lack(&raft, id)));
         }
-        Ok(Response::new(convert(row, &raft, self.0.config.id)))
+        Ok(Response::new(convert(row, &raft, self.context.config.id)))
     }
 
     async fn remove_member(
@@ -284,10 +291,10 @@ impl ClusterService for Service {
                 silent: Vec::new(),
             }))
         };
-        mutate(&self.0, &change, &permit, remove).await?;
+        mutate(&self.context, &change, &permit, remove).await?;
         // The removal is committed, and the Raft configuration follows shortly. The removed member
         // does not observe that, because it is about to exit.
-        if id != self.0.config.id {
+        if id != self.context.config.id {
             self.wait(|raft| !raft.is_member(id)).await;
         }
         Ok(Response::new(v1::RemoveMemberResponse {}))
@@ -297,16 +304,16 @@ impl ClusterService for Service {
         &self,
         _request: Request<v1::BackupClusterRequest>,
     ) -> Reply<Self::BackupClusterStream> {
-        backup::stream(&self.0).await.map(Response::new)
+        backup::stream(&self.context).await.map(Response::new)
     }
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Reply<v1::Cluster> {
         let state = if request.get_ref().stale {
-            self.0.views.now()
+            self.context.views.now()
         } else {
-            self.0.read().await?
+            self.context.read().await?
         };
-        let raft = self.0.raft.status();
+        let raft = self.context.raft.status();
         let count = |wanted: fn(InstanceState) -> bool| {
             let found = state
                 .instances
@@ -315,9 +322,9 @@ impl ClusterService for Service {
                 .count();
             u32::try_from(found).unwrap_or(u32::MAX)
         };
-        let members = members(&state, &raft, &self.0.config);
+        let members = members(&state, &raft, &self.context.config);
         let with_version = |member: v1::Member| {
-            let known = self.0.versions.of(member.id);
+            let known = self.context.versions.of(member.id);
             v1::Member {
                 version: known.version,
                 cluster_version_max: known.cluster_version_max,
@@ -326,7 +333,7 @@ impl ClusterService for Service {
         };
         let nodes_ready = state.hosts().filter(|node| node.reachable).count();
         Ok(Response::new(v1::Cluster {
-            id: self.0.config.cluster_id.clone(),
+            id: self.context.config.cluster_id.clone(),
             members: members.into_iter().map(with_version).collect(),
             cluster_version: nube_state::version::of(&state),
             leader_id: raft.leader.unwrap_or_default(),
@@ -341,10 +348,10 @@ impl ClusterService for Service {
             nodes_ready: u32::try_from(nodes_ready).unwrap_or(u32::MAX),
             instances: count(|state| state != InstanceState::Deleted),
             instances_running: count(|state| state == InstanceState::Running),
-            answered_by: self.0.config.id,
+            answered_by: self.context.config.id,
             version: nube_os::version::text().to_owned(),
             projects: u32::try_from(state.projects.len()).unwrap_or(u32::MAX),
-            watchers: u32::try_from(self.0.watchers.taken()).unwrap_or(u32::MAX),
+            watchers: u32::try_from(self.context.watchers.taken()).unwrap_or(u32::MAX),
         }))
     }
 
@@ -358,7 +365,7 @@ impl ClusterService for Service {
         } else {
             dry_run
         };
-        let raft = self.0.raft.status();
+        let raft = self.context.raft.status();
         if !is_voter(&raft, to) {
             return Err(status::invalid("member_id", "a voter of this cluster"));
         }
@@ -372,7 +379,7 @@ impl ClusterService for Service {
             // The client tries the other endpoints until it reaches the leader.
             return Err(not_leader(raft.leader));
         }
-        match self.0.raft.transfer_leader(Some(to)).await {
+        match self.context.raft.transfer_leader(Some(to)).await {
             Ok(_) => Ok(Response::new(v1::TransferLeadershipResponse {})),
             Err(error) => Err(status::unavailable(&error)),
         }

@@ -18,7 +18,9 @@ use crate::replication;
 use crate::wire::convert::storage;
 use crate::wire::{Reply, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn origin(
     state: &State,
@@ -68,12 +70,15 @@ impl BackupService for Service {
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
             }))
         };
-        operation::shown(&mutate(&self.0, &change, &permit, start).await?, &permit)
+        operation::shown(
+            &mutate(&self.context, &change, &permit, start).await?,
+            &permit,
+        )
     }
 
     async fn get_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let found = resolve::owned(&state, caller.project, &message.backup)?;
         Ok(Response::new(storage::backup(&state, found)))
     }
@@ -83,7 +88,7 @@ impl BackupService for Service {
         request: Request<v1::ListBackupsRequest>,
     ) -> Reply<v1::ListBackupsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = backup::of_project(&state, caller.project)
             .filter(|it| label::selects(&state, Kind::Backup, it.id.0, &message.labels));
         let show = |it: &_| storage::backup(&state, it);
@@ -93,15 +98,15 @@ impl BackupService for Service {
     async fn verify_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
         let (backup, shown) = {
-            let state = self.0.read().await?;
+            let state = self.context.read().await?;
             let found: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
             (found.clone(), storage::backup(&state, found))
         };
         // It loads the object store as an upload does.
-        let share = self.0.blobs.uploads.take(caller.actor.clone());
+        let share = self.context.blobs.uploads.take(caller.actor.clone());
         let _share = share.ok_or_else(|| status::too_many("uploads and verifications"))?;
         for file in backup.blobs() {
-            if let Some(damage) = replication::damage(&self.0, file).await? {
+            if let Some(damage) = replication::damage(&self.context, file).await? {
                 let text = format!(
                     "backup `{}` is damaged: {damage}; take a new one",
                     backup.name
@@ -121,7 +126,7 @@ impl BackupService for Service {
             let found: &Backup = resolve::owned(state, permit.project, &change.backup)?;
             Ok(Command::DeleteBackup(permit.project, found.id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteBackupResponse {}))
     }
 
@@ -139,7 +144,7 @@ impl BackupService for Service {
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
             }))
         };
-        let state = mutate(&self.0, &change, &permit, set).await?.state;
+        let state = mutate(&self.context, &change, &permit, set).await?.state;
         let origin = find(&state)?;
         let found = state.backup_schedules.get(&origin);
         let found =
@@ -152,7 +157,7 @@ impl BackupService for Service {
         request: Request<v1::ListBackupSchedulesRequest>,
     ) -> Reply<v1::ListBackupSchedulesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = state
             .backup_schedules
             .iter()
@@ -177,7 +182,7 @@ impl BackupService for Service {
                 all_disks: false,
             }))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteBackupScheduleResponse {}))
     }
 }

@@ -12,7 +12,9 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 const ACTOR_BYTES_MAX: usize = 128;
 /// Archive files that one call searches.
@@ -107,10 +109,10 @@ impl EventService for Service {
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
         let whose = caller.scope(message.all_projects)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let own = caller.clone();
         let work =
             move |reader: &mut Reader<'_>| page(reader, &own, whose, &message, (size, before));
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 }

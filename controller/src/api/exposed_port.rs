@@ -15,7 +15,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::uplink::exposed_port as show;
 use crate::wire::{Reply, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Takes the protocol on either side, as Docker and `--listener` write it.
 fn service(field: &str, text: &str) -> Result<exposed_port::Service, Status> {
@@ -78,7 +80,7 @@ impl ExposedPortService for Service {
                 public_port,
             }))
         };
-        let done = mutate(&self.0, &change, &permit, expose).await?;
+        let done = mutate(&self.context, &change, &permit, expose).await?;
         done.show(ExposedPortId(done.digits()?), show)
     }
 
@@ -87,7 +89,7 @@ impl ExposedPortService for Service {
         request: Request<v1::ListExposedPortsRequest>,
     ) -> Reply<v1::ListExposedPortsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = exposed_port::of(&state, (Kind::Project, caller.project.0));
         let all =
             all.filter(|it| label::selects(&state, Kind::ExposedPort, it.id.0, &message.labels));
@@ -110,7 +112,7 @@ impl ExposedPortService for Service {
                 found.ok_or_else(|| status::not_found(Kind::ExposedPort, &service.to_string()))?;
             Ok(Command::UnexposePort(permit.project, found.id))
         };
-        mutate(&self.0, &change, &permit, unexpose).await?;
+        mutate(&self.context, &change, &permit, unexpose).await?;
         Ok(Response::new(v1::UnexposePortResponse {}))
     }
 }

@@ -26,7 +26,9 @@ use crate::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn registered(done: &Done) -> Reply<v1::Image> {
     match done.outcome {
@@ -231,17 +233,17 @@ impl ImageService for Service {
         request: Request<Streaming<v1::UploadBlobRequest>>,
     ) -> Reply<v1::UploadBlobResponse> {
         let caller = auth::caller(&request)?;
-        let stored = upload::receive(&self.0, &caller, request.into_inner()).await?;
+        let stored = upload::receive(&self.context, &caller, request.into_inner()).await?;
         Ok(Response::new(stored))
     }
 
     async fn register_image(&self, request: Request<v1::RegisterImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
-        wait_for_hints(&self.0).await;
+        wait_for_hints(&self.context).await;
         let register = |state: &State| {
             registration(state, permit.project, change.image.as_ref()).map(Command::RegisterImage)
         };
-        registered(&mutate(&self.0, &change, &permit, register).await?)
+        registered(&mutate(&self.context, &change, &permit, register).await?)
     }
 
     async fn preview_image(
@@ -249,7 +251,7 @@ impl ImageService for Service {
         request: Request<v1::PreviewImageRequest>,
     ) -> Reply<v1::PreviewImageResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let command = meaning(&state, caller.project, message.image.as_ref(), announced)?;
         image::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
         Ok(Response::new(v1::PreviewImageResponse {}))
@@ -257,12 +259,12 @@ impl ImageService for Service {
 
     async fn create_image(&self, request: Request<v1::CreateImageRequest>) -> Reply<v1::Image> {
         let (permit, change) = mutate::take(request)?;
-        registered(&create::create(&self.0, &permit, &change).await?)
+        registered(&create::create(&self.context, &permit, &change).await?)
     }
 
     async fn get_image(&self, request: Request<v1::GetImageRequest>) -> Reply<v1::Image> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let image = resolve::image(&state, caller.project, &message.image)?;
         let image = convert::image_for(&state, image, caller.project);
         Ok(Response::new(image))
@@ -273,7 +275,7 @@ impl ImageService for Service {
         request: Request<v1::ListImagesRequest>,
     ) -> Reply<v1::ListImagesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         // A filter must not reveal the labels of another project's image.
         let is_visible = |image: &&nube_state::Image| match message.labels.is_empty() {
             true => image.is_for(caller.project),
@@ -290,7 +292,7 @@ impl ImageService for Service {
         request: Request<v1::DownloadImageRequest>,
     ) -> Reply<Self::DownloadImageStream> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let image = resolve::own_image(&state, caller.project, &message.image)?;
         let disk = match (&image.spec.layer, message.base, message.layer) {
             (None, _, false) | (Some(_), true, false) => &image.spec.disk,
@@ -302,7 +304,7 @@ impl ImageService for Service {
                 return Err(status::invalid("layer", rule));
             }
         };
-        let file = replication::read(&self.0, &disk.sha256, message.offset_bytes).await;
+        let file = replication::read(&self.context, &disk.sha256, message.offset_bytes).await;
         let file = file.map_err(|error| blob_status("image.disk", &error))?;
         let answer = |data| v1::DownloadImageResponse { data };
         let chunks = file.map(move |chunk| chunk.map(answer));
@@ -314,12 +316,12 @@ impl ImageService for Service {
         request: Request<v1::DeleteImageRequest>,
     ) -> Reply<v1::DeleteImageResponse> {
         let (permit, change) = mutate::take(request)?;
-        offer::read_newest(&self.0, &change.image).await?;
+        offer::read_newest(&self.context, &change.image).await?;
         let delete = |state: &State| {
             let image = resolve::own_image(state, permit.project, &change.image)?;
             delete(state, image, &change)
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteImageResponse {}))
     }
 
@@ -333,7 +335,7 @@ impl ImageService for Service {
             with: None,
             offered: change.public,
         };
-        registered(&offer::change(&self.0, &permit, &change, offer).await?)
+        registered(&offer::change(&self.context, &permit, &change, offer).await?)
     }
 
     async fn set_image_share(
@@ -346,6 +348,6 @@ impl ImageService for Service {
             with: Some(field::name("project", &change.project)?),
             offered: change.shared,
         };
-        registered(&offer::change(&self.0, &permit, &change, offer).await?)
+        registered(&offer::change(&self.context, &permit, &change, offer).await?)
     }
 }

@@ -20,7 +20,9 @@ use crate::context::SharedContext;
 use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, convert, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 impl Service {
     async fn change(
@@ -40,7 +42,7 @@ impl Service {
                 by_name: reference.parse::<InstanceId>().is_err(),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, command).await?;
+        let done = mutate(&self.context, &change, &permit, command).await?;
         changed(&done, &permit)
     }
 }
@@ -113,7 +115,7 @@ impl InstanceService for Service {
         request: Request<v1::LaunchInstancesRequest>,
     ) -> Reply<v1::LaunchPreview> {
         let (caller, message) = auth::take(request)?;
-        let preview = preview::preview(&self.0, &caller, &message).await?;
+        let preview = preview::preview(&self.context, &caller, &message).await?;
         Ok(Response::new(preview))
     }
 
@@ -122,7 +124,7 @@ impl InstanceService for Service {
         request: Request<v1::GetInstanceRequest>,
     ) -> Reply<v1::PlacementExplanation> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         preview::explain(&state, &caller, &message.instance).map(Response::new)
     }
 
@@ -131,13 +133,13 @@ impl InstanceService for Service {
         request: Request<Streaming<v1::ConsoleRequest>>,
     ) -> Reply<Self::OpenConsoleStream> {
         let (caller, messages) = auth::take(request)?;
-        let console = serial::console(&self.0, caller.project, messages).await?;
+        let console = serial::console(&self.context, caller.project, messages).await?;
         Ok(Response::new(console))
     }
 
     async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Reply<Self::ExecStream> {
         let (caller, messages) = auth::take(request)?;
-        let answers = exec::exec(&self.0, caller, messages).await?;
+        let answers = exec::exec(&self.context, caller, messages).await?;
         Ok(Response::new(answers))
     }
 
@@ -146,12 +148,15 @@ impl InstanceService for Service {
         request: Request<v1::LaunchInstancesRequest>,
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
-        launch::catch_up(&self.0, permit.project, &change).await?;
-        super::uplink::probe_launch(&self.0, &permit, &change).await?;
-        let launch = |state: &State| launch::command(&self.0, state, &permit, &change);
-        let turn = self.0.pace.admit(&self.0.views.now(), permit.project);
+        launch::catch_up(&self.context, permit.project, &change).await?;
+        super::uplink::probe_launch(&self.context, &permit, &change).await?;
+        let launch = |state: &State| launch::command(&self.context, state, &permit, &change);
+        let turn = self
+            .context
+            .pace
+            .admit(&self.context.views.now(), permit.project);
         let turn = turn.await;
-        let done = mutate(&self.0, &change, &permit, launch).await?;
+        let done = mutate(&self.context, &change, &permit, launch).await?;
         if let Outcome::Instances(ids) = &done.outcome {
             turn.launched(ids);
         }
@@ -163,26 +168,27 @@ impl InstanceService for Service {
         request: Request<v1::CloneInstanceRequest>,
     ) -> Reply<v1::LaunchInstancesResponse> {
         let (permit, change) = mutate::take(request)?;
-        let done = clone::clone(&self.0, &permit, &change).await?;
+        let done = clone::clone(&self.context, &permit, &change).await?;
         launched(&done, &permit)
     }
 
     async fn get_instance(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::Instance> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let instance = resolve::instance(&state, caller.project, &message.instance)?;
         let mut found = convert::instance(&state, instance, caller.sees_hosts());
         if message.with_user_data_state && found.has_user_data {
-            let (state, detail) = super::user_data::state(&self.0, caller.project, &found.id).await;
+            let (state, detail) =
+                super::user_data::state(&self.context, caller.project, &found.id).await;
             found.set_user_data_state(state);
             found.user_data_detail = detail;
         }
         let is_running_vm = found.hardware.is_some() && found.state() == v1::InstanceState::Running;
         if let Some(it) = found.sleep.as_mut().filter(|_| message.with_sleep_state) {
-            it.awake_because = sleep::awake_because(&self.0, &state, instance).await;
+            it.awake_because = sleep::awake_because(&self.context, &state, instance).await;
         }
         if message.with_boot_state && is_running_vm {
-            super::boot::fill(&self.0, &state, instance, &mut found).await;
+            super::boot::fill(&self.context, &state, instance, &mut found).await;
         }
         Ok(Response::new(found))
     }
@@ -193,7 +199,7 @@ impl InstanceService for Service {
     ) -> Reply<v1::ListInstancesResponse> {
         let (caller, message) = auth::take(request)?;
         let mut is_wanted = filter::of(&message)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let after = page::after(&message.page_token)?;
         let all: Box<dyn Iterator<Item = _>> = match caller.scope(message.all_projects)? {
             Some(project) => Box::new(state.instances_of(project, after)),
@@ -212,9 +218,9 @@ impl InstanceService for Service {
         request: Request<v1::GetInstanceRequest>,
     ) -> Reply<Self::WatchInstanceStream> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let id = resolve::instance(&state, caller.project, &message.instance)?.id;
-        let stream = follow(Arc::clone(&self.0), id, caller.sees_hosts());
+        let stream = follow(Arc::clone(&self.context), id, caller.sees_hosts());
         Ok(Response::new(stream))
     }
 
@@ -230,7 +236,10 @@ impl InstanceService for Service {
         };
         let command =
             |state: &State| sleep::command(state, permit.project, &change.instance, asked);
-        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        changed(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn wake_instance(
@@ -239,7 +248,10 @@ impl InstanceService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| sleep::command(state, permit.project, &change.instance, Wake);
-        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        changed(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn start_instance(
@@ -268,7 +280,7 @@ impl InstanceService for Service {
         request: Request<v1::ResizeInstanceRequest>,
     ) -> Reply<v1::ResizeInstanceResponse> {
         let (permit, change) = mutate::take(request)?;
-        let (done, disk_grown) = resize::resize(&self.0, &permit, &change).await?;
+        let (done, disk_grown) = resize::resize(&self.context, &permit, &change).await?;
         let instance = changed(&done, &permit)?.into_inner();
         Ok(Response::new(v1::ResizeInstanceResponse {
             instance: Some(instance),
@@ -281,7 +293,7 @@ impl InstanceService for Service {
         request: Request<v1::ResizeInstanceRequest>,
     ) -> Reply<v1::ResizePreview> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         resize::preview(&state, caller.project, &message).map(Response::new)
     }
 
@@ -290,16 +302,20 @@ impl InstanceService for Service {
         request: Request<v1::UpdateInstanceRequest>,
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
-        let command = |state: &State| update::command(&self.0, state, permit.project, &change);
-        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        let command =
+            |state: &State| update::command(&self.context, state, permit.project, &change);
+        changed(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn get_user_data(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::UserData> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let instance = resolve::instance(&state, caller.project, &message.instance)?;
         let data = self
-            .0
+            .context
             .secret
             .open(caller.project, &instance.user_data_sealed);
         let data = data.ok_or_else(|| status::fault("reading user-data", &"another secret"))?;
@@ -312,9 +328,13 @@ impl InstanceService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         // A stale view could resolve a name to another instance or an older image.
-        self.0.read().await?;
-        let command = |state: &State| update::rebuild(&self.0, state, permit.project, &change);
-        changed(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        self.context.read().await?;
+        let command =
+            |state: &State| update::rebuild(&self.context, state, permit.project, &change);
+        changed(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn delete_instance(
@@ -329,7 +349,7 @@ impl InstanceService for Service {
         request: Request<v1::ReadSerialLogRequest>,
     ) -> Reply<Self::ReadSerialLogStream> {
         let (caller, message) = auth::take(request)?;
-        let log = serial::log(&self.0, caller.project, message).await?;
+        let log = serial::log(&self.context, caller.project, message).await?;
         Ok(Response::new(log))
     }
 
@@ -338,7 +358,7 @@ impl InstanceService for Service {
         request: Request<Streaming<v1::TunnelRequest>>,
     ) -> Reply<Self::OpenTunnelStream> {
         let (caller, messages) = auth::take(request)?;
-        let tunnel = stream::tunnel(&self.0, caller.project, messages).await?;
+        let tunnel = stream::tunnel(&self.context, caller.project, messages).await?;
         Ok(Response::new(tunnel))
     }
 }

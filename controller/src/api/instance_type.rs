@@ -15,7 +15,9 @@ use super::mutate::{self, mutate};
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn name(text: &str) -> Result<String, Status> {
     let name = field::printable("name", text, nube_billing::price::RESOURCE_BYTES_MAX)?;
@@ -45,7 +47,7 @@ impl InstanceTypeService for Service {
         request: Request<v1::ListInstanceTypesRequest>,
     ) -> Reply<v1::ListInstanceTypesResponse> {
         let project = crate::auth::caller(&request)?.project;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let is_listed = |size: &&InstanceType| {
             request.get_ref().include_retired || !instance_type::is_retired(&state, &size.name)
         };
@@ -101,7 +103,7 @@ impl InstanceTypeService for Service {
             };
             Ok(Command::CreateInstanceType(size, price))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         show(&done.state, permit.project, &size.name)
     }
 
@@ -119,7 +121,7 @@ impl InstanceTypeService for Service {
             }
             Ok(Command::SetInstanceTypeAlias(alias.clone(), name.clone()))
         };
-        mutate(&self.0, &change, &permit, set).await?;
+        mutate(&self.context, &change, &permit, set).await?;
         Ok(Response::new(v1::SetInstanceTypeAliasResponse {}))
     }
 
@@ -136,7 +138,7 @@ impl InstanceTypeService for Service {
             ))
         };
         show(
-            &mutate(&self.0, &change, &permit, set).await?.state,
+            &mutate(&self.context, &change, &permit, set).await?.state,
             permit.project,
             &name,
         )

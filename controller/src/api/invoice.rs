@@ -17,7 +17,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::invoice as convert;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Accepts codes in any case, and with the spaces and dots that they are printed with.
 fn code(text: &str) -> String {
@@ -93,7 +95,7 @@ impl Service {
         (permit, change): &(Permit, Change<T>),
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Reply<v1::BillingDetails> {
-        let done = mutate(&self.0, change, permit, command).await?;
+        let done = mutate(&self.context, change, permit, command).await?;
         details(&done.state, permit)
     }
 }
@@ -107,14 +109,14 @@ impl InvoiceService for Service {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
         let work = move |reader: &mut Reader<'_>| read::list(reader, only, &message);
-        with_reader(&self.0, &caller, self.0.read().await?, work).await
+        with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
     async fn get_invoice(&self, request: Request<v1::GetInvoiceRequest>) -> Reply<v1::Invoice> {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::get(reader, &own, &message.invoice);
-        with_reader(&self.0, &caller, self.0.read().await?, work).await
+        with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
     async fn export_invoice_usage(
@@ -124,7 +126,7 @@ impl InvoiceService for Service {
         let (caller, message) = auth::take(request)?;
         let own = caller.clone();
         let work = move |reader: &mut Reader<'_>| read::export(reader, &own, &message);
-        with_reader(&self.0, &caller, self.0.read().await?, work).await
+        with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
     async fn credit_invoice(
@@ -140,7 +142,7 @@ impl InvoiceService for Service {
         };
         party::check_text("reason", &command.reason).map_err(broken)?;
         let credit = |_: &State| Ok(Command::CreditInvoice(command.clone()));
-        let done = mutate(&self.0, &change, &permit, credit).await?;
+        let done = mutate(&self.context, &change, &permit, credit).await?;
         let Outcome::Made(first) = done.outcome else {
             return Err(done.unexpected("crediting"));
         };
@@ -162,7 +164,7 @@ impl InvoiceService for Service {
         let (permit, change) = mutate::take(request)?;
         let number = read::number(&change.number)?;
         let set = |_: &State| Ok(Command::SetInvoicePaid(number, change.paid));
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         let invoice = done.state.invoices.get(&number.0);
         let invoice = invoice.ok_or_else(|| status::not_found(Kind::Invoice, &change.number))?;
         Ok(Response::new(convert::issued(&done.state, invoice)))
@@ -182,7 +184,7 @@ impl InvoiceService for Service {
         request: Request<v1::GetBillingDetailsRequest>,
     ) -> Reply<v1::BillingDetails> {
         let caller = auth::caller(&request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         details(&state, &caller)
     }
 

@@ -20,12 +20,14 @@ use crate::wire::{Reply, status};
 /// Small, because unauthenticated callers can reach this service.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 #[tonic::async_trait]
 impl JoinService for Service {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Reply<v1::JoinResponse> {
-        redeem::join(&self.0, request.into_inner())
+        redeem::join(&self.context, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -37,18 +39,18 @@ impl JoinService for Service {
         let caller = identity::of(&request)?;
         let request = request.into_inner();
         // Linearizable: a partitioned controller may not know of a removal yet.
-        let state = self.0.read().await?;
-        if !may_renew(&state, &self.0.raft.status(), &caller) {
+        let state = self.context.read().await?;
+        if !may_renew(&state, &self.context.raft.status(), &caller) {
             let text = format!("{} is not part of this cluster any more", caller.actor());
             return Err(Status::permission_denied(text));
         }
         let name = identity::agent_name(&caller.name, caller.installation);
         let csr = &request.certificate_signing_request;
-        let certificate = issue(&self.0, caller.role, &name, csr)?;
+        let certificate = issue(&self.context, caller.role, &name, csr)?;
         tracing::info!(actor = caller.actor(), "certificate renewed");
         Ok(Response::new(v1::RenewCertificateResponse {
             certificate,
-            ca: self.0.issuer.ca_pem().to_owned(),
+            ca: self.context.issuer.ca_pem().to_owned(),
         }))
     }
 }

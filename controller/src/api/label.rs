@@ -14,7 +14,9 @@ use crate::auth::{self, Caller};
 use crate::context::SharedContext;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 pub(super) fn kind(word: &str) -> Result<Kind, Status> {
     let found = Kind::LABELED.into_iter().find(|kind| kind.word() == word);
@@ -132,7 +134,7 @@ impl LabelService for Service {
                 if_revision: (change.if_revision != 0).then_some(change.if_revision),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         let Outcome::Made(id) = done.outcome else {
             return Err(status::fault(
                 "setting labels",
@@ -148,7 +150,7 @@ impl LabelService for Service {
     ) -> Reply<v1::ResourceLabels> {
         let (caller, message) = auth::take(request)?;
         let kind = kind(&message.kind)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         show(
             &state,
             &caller,

@@ -17,15 +17,19 @@ use crate::context::SharedContext;
 use crate::wire::convert::launch_template as show;
 use crate::wire::{Reply, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 impl Service {
     fn seal(&self, project: ProjectId, it: &v1::LaunchTemplateVersion) -> Result<ByteVec, Status> {
         field::description("version.description", &it.description)?;
         match it.encoded_len() {
-            ..=TEMPLATE_VERSION_BYTES_MAX => {
-                Ok(self.0.secret.seal(project, &it.encode_to_vec()).into())
-            }
+            ..=TEMPLATE_VERSION_BYTES_MAX => Ok(self
+                .context
+                .secret
+                .seal(project, &it.encode_to_vec())
+                .into()),
             bytes => Err(status::invalid(
                 "version",
                 format!("{bytes} bytes are more than {TEMPLATE_VERSION_BYTES_MAX}"),
@@ -34,7 +38,7 @@ impl Service {
     }
 
     fn open(&self, it: &TemplateVersion) -> Result<v1::LaunchTemplateVersion, Status> {
-        let clear = self.0.secret.open(it.project, &it.sealed);
+        let clear = self.context.secret.open(it.project, &it.sealed);
         let clear = clear.and_then(|it| v1::LaunchTemplateVersion::decode(it.as_slice()).ok());
         let clear = clear
             .ok_or_else(|| status::fault("reading a launch template", &"it cannot be decrypted"))?;
@@ -72,7 +76,7 @@ impl LaunchTemplateService for Service {
                 new.clone(),
             ))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         done.show(LaunchTemplateId(done.digits()?), show)
     }
 
@@ -81,7 +85,7 @@ impl LaunchTemplateService for Service {
         request: Request<v1::ListLaunchTemplatesRequest>,
     ) -> Reply<v1::ListLaunchTemplatesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = launch_template::of_project(&state, caller.project);
         let all =
             all.filter(|it| label::selects(&state, Kind::LaunchTemplate, it.id.0, &message.labels));
@@ -93,7 +97,7 @@ impl LaunchTemplateService for Service {
         request: Request<v1::ListLaunchTemplateVersionsRequest>,
     ) -> Reply<v1::ListLaunchTemplateVersionsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let it: &LaunchTemplate = resolve::owned(&state, caller.project, &message.launch_template)?;
         let all = launch_template::versions(&state, it.project, it.id)
             .filter(|it| [0, it.number].contains(&message.number));
@@ -122,7 +126,7 @@ impl LaunchTemplateService for Service {
         };
         let update =
             |state: &State| command(state, permit.project, &change.launch_template, new.clone());
-        let done = mutate(&self.0, &change, &permit, update).await?;
+        let done = mutate(&self.context, &change, &permit, update).await?;
         done.show(LaunchTemplateId(done.digits()?), show)
     }
 
@@ -139,7 +143,7 @@ impl LaunchTemplateService for Service {
                 Change::Delete,
             )
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteLaunchTemplateResponse {}))
     }
 }

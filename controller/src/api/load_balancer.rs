@@ -16,7 +16,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 const INTERVAL_SECONDS_MAX: u32 = 300;
 const THRESHOLD_MAX: u32 = 10;
@@ -132,7 +134,7 @@ impl LoadBalancerService for Service {
                 elastic_address,
             }))
         };
-        made(&mutate(&self.0, &change, &permit, create).await?)
+        made(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_load_balancer(
@@ -140,7 +142,7 @@ impl LoadBalancerService for Service {
         request: Request<v1::GetLoadBalancerRequest>,
     ) -> Reply<v1::LoadBalancer> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let found = resolve::load_balancer(&state, caller.project, &message.load_balancer)?;
         Ok(Response::new(convert::load_balancer(&state, found)))
     }
@@ -150,7 +152,7 @@ impl LoadBalancerService for Service {
         request: Request<v1::ListLoadBalancersRequest>,
     ) -> Reply<v1::ListLoadBalancersResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = load_balancer::of_project(&state, caller.project);
         let all =
             all.filter(|it| label::selects(&state, Kind::LoadBalancer, it.id.0, &message.labels));
@@ -173,7 +175,7 @@ impl LoadBalancerService for Service {
                 draining: change.draining,
             }))
         };
-        made(&mutate(&self.0, &change, &permit, drain).await?)
+        made(&mutate(&self.context, &change, &permit, drain).await?)
     }
 
     async fn delete_load_balancer(
@@ -185,7 +187,7 @@ impl LoadBalancerService for Service {
             let id = resolve::load_balancer(state, permit.project, &change.load_balancer)?.id;
             Ok(Command::DeleteLoadBalancer(permit.project, id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteLoadBalancerResponse {}))
     }
 }

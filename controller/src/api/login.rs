@@ -24,7 +24,9 @@ use crate::context::SharedContext;
 use crate::provider::{self, Provider};
 use crate::wire::{Reply, convert, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Of the codes that are on, or that this login would turn on. It differs after each change, so a
 /// secret that was shown once is never shown again.
@@ -56,9 +58,13 @@ impl Service {
     /// The token of an open link, and what it is for.
     async fn open_link(&self, text: &str) -> Result<(Token, v1::Link), Status> {
         let invalid = || status::from_refusal(&Refusal::LinkInvalid);
-        let token = Token::verify(text.trim(), &self.0.secret, &self.0.config.cluster_id)
-            .ok_or_else(invalid)?;
-        let state = self.0.read().await?;
+        let token = Token::verify(
+            text.trim(),
+            &self.context.secret,
+            &self.context.config.cluster_id,
+        )
+        .ok_or_else(invalid)?;
+        let state = self.context.read().await?;
         let (email, project) = match token {
             Token::Invitation(key) => (
                 invitation::open(&state, key).map(|it| &it.spec.email),
@@ -98,7 +104,7 @@ impl Service {
             };
             let (site, email) = (escaped(site::of(state).title()), escaped(&person.email));
             settings.totp_secret =
-                Generator::new(&self.0.secret, person.id, seed(person, login)).base32();
+                Generator::new(&self.context.secret, person.id, seed(person, login)).base32();
             settings.totp_uri = format!(
                 "otpauth://totp/{site}:{email}?secret={}&issuer={site}",
                 settings.totp_secret
@@ -108,14 +114,14 @@ impl Service {
     }
 
     async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider<'_>, Status> {
-        if site::of(&*self.0.read().await?).provider.is_none() {
+        if site::of(&*self.context.read().await?).provider.is_none() {
             return Err(status::precondition(
                 "NO_PROVIDER",
                 "this site has no identity provider".to_owned(),
             ));
         }
         attempt.count(None)?;
-        Provider::discover(&self.0)
+        Provider::discover(&self.context)
             .await
             .map_err(|it| refused_by(attempt, &it))
     }
@@ -136,11 +142,11 @@ fn refused_by(attempt: &Attempt<'_>, error: &provider::Error) -> Status {
 #[tonic::async_trait]
 impl LoginService for Service {
     async fn log_in(&self, request: Request<v1::LogInRequest>) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (attempt, asked) = Attempt::of(&self.context, request);
         let email = field::email("email", &asked.email)?;
-        let id = self.0.secret.person("", &email);
+        let id = self.context.secret.person("", &email);
         attempt.count(Some(id))?;
-        let people = accounts::of(&self.0.secret, &*self.0.read().await?, &email);
+        let people = accounts::of(&self.context.secret, &*self.context.read().await?, &email);
         let person = attempt
             .require_password(people, &email, &asked.password)
             .await?;
@@ -167,7 +173,7 @@ impl LoginService for Service {
     }
 
     async fn accept_link(&self, request: Request<v1::AcceptLinkRequest>) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (attempt, asked) = Attempt::of(&self.context, request);
         let (token, link) = self.open_link(&asked.token).await?;
         let email = field::email(
             "email",
@@ -178,8 +184,8 @@ impl LoginService for Service {
             },
         )?;
         password::check_new("password", &asked.password)?;
-        let id = self.0.secret.person("", &email);
-        let (state, invalid) = (self.0.views.now(), || {
+        let id = self.context.secret.person("", &email);
+        let (state, invalid) = (self.context.views.now(), || {
             status::from_refusal(&Refusal::LinkInvalid)
         });
         // A reset must work while somebody guesses the old password.
@@ -200,7 +206,7 @@ impl LoginService for Service {
             Token::Invitation(key) => key,
             Token::Login(..) => return Err(invalid()),
         };
-        let people = accounts::of(&self.0.secret, &state, &email);
+        let people = accounts::of(&self.context.secret, &state, &email);
         if let Some(person) = attempt
             .check_password(people, &email, &asked.password)
             .await?
@@ -214,7 +220,7 @@ impl LoginService for Service {
                 .await;
         }
         let invite = &invitation::open(&state, key).ok_or_else(invalid)?.spec;
-        let id = accounts::invited(&self.0.secret, &state, invite, &email);
+        let id = accounts::invited(&self.context.secret, &state, invite, &email);
         if state.people.get(&id).is_some() {
             attempt.report(format!("{email}: wrong password"));
             let rule = "enter the password that this address already has here, or reset it first";
@@ -232,17 +238,17 @@ impl LoginService for Service {
         &self,
         request: Request<v1::RequestResetRequest>,
     ) -> Reply<v1::RequestResetResponse> {
-        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (attempt, asked) = Attempt::of(&self.context, request);
         let email = field::email("email", &asked.email)?;
         attempt.count(None)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         if !mail::is_on(&state) {
             return Err(status::precondition(
                 "NO_MAIL",
                 "this site sends no mail; ask its operator for a reset link".to_owned(),
             ));
         }
-        let (context, by) = (Arc::clone(&self.0), attempt.by());
+        let (context, by) = (Arc::clone(&self.context), attempt.by());
         // In the background, so that the answer takes as long for an unknown address.
         tokio::spawn(async move {
             // Never a separate account, which somebody else may have made.
@@ -263,7 +269,7 @@ impl LoginService for Service {
         request: Request<v1::BeginProviderLoginRequest>,
     ) -> Reply<v1::BeginProviderLoginResponse> {
         let ((attempt, _), secret) = (
-            Attempt::of(&self.0, request),
+            Attempt::of(&self.context, request),
             hex::encode(rand::random::<[u8; 32]>()),
         );
         let url = self
@@ -281,8 +287,11 @@ impl LoginService for Service {
         &self,
         request: Request<v1::FinishProviderLoginRequest>,
     ) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.0, request);
-        if !auth::is_same(&asked.state, &self.0.secret.digest("state", &asked.attempt)) {
+        let (attempt, asked) = Attempt::of(&self.context, request);
+        if !auth::is_same(
+            &asked.state,
+            &self.context.secret.digest("state", &asked.attempt),
+        ) {
             return Err(status::invalid(
                 "state",
                 "this login began in another browser, or too long ago; start again",
@@ -300,7 +309,7 @@ impl LoginService for Service {
                     .to_owned(),
             );
         }
-        let id = self.0.secret.person(&claims.issuer, &claims.subject);
+        let id = self.context.secret.person(&claims.issuer, &claims.subject);
         attempt.finish(id, Proof::Provider(claims), None).await
     }
 
@@ -321,7 +330,7 @@ impl LoginService for Service {
                 code: u64::from_be_bytes(bytes),
             },
         );
-        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
+        mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(v1::ApproveTerminalResponse {}))
     }
 
@@ -329,10 +338,16 @@ impl LoginService for Service {
         &self,
         request: Request<v1::LogInTerminalRequest>,
     ) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (attempt, asked) = Attempt::of(&self.context, request);
         let hash = auth::hash(&asked.secret);
         let code = u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
-        let person = self.0.views.now().approvals.get(&code).map(|it| it.person);
+        let person = self
+            .context
+            .views
+            .now()
+            .approvals
+            .get(&code)
+            .map(|it| it.person);
         let person = person.ok_or_else(|| {
             status::precondition(
                 "NOT_APPROVED",
@@ -348,7 +363,7 @@ impl LoginService for Service {
         request: Request<v1::GetLoginSettingsRequest>,
     ) -> Reply<v1::LoginSettings> {
         let (_, id, login) = Permit::of_login(&auth::caller(&request)?)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         Ok(Response::new(self.settings(
             &state,
             own(&state, id)?,
@@ -362,10 +377,10 @@ impl LoginService for Service {
     ) -> Reply<v1::LoginSettings> {
         let (permit, id, login) = Permit::of_login(&auth::caller(&request)?)?;
         let change = without_secrets(&request)?;
-        let (attempt, asked) = Attempt::of(&self.0, request);
+        let (attempt, asked) = Attempt::of(&self.context, request);
         // A dry run counts too, because it shows whether the password and the code are right.
         attempt.count(Some(id))?;
-        let known = own(&*self.0.read().await?, id)?.clone();
+        let known = own(&*self.context.read().await?, id)?.clone();
         let person = attempt
             .require_password(vec![known.clone()], &known.email, &asked.password)
             .await?;
@@ -389,11 +404,11 @@ impl LoginService for Service {
             seed,
         };
         let command = Command::ChangePerson(id, ChangePerson::Credentials(new));
-        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
-        let state = self.0.views.now();
+        mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
+        let state = self.context.views.now();
         let mut settings = self.settings(&state, own(&state, id)?, login);
         if let (None, Some(seed)) = (person.totp, seed) {
-            let generator = Generator::new(&self.0.secret, id, seed);
+            let generator = Generator::new(&self.context.secret, id, seed);
             settings.recovery_codes = (0..RECOVERY_CODES)
                 .map(|it| generator.recovery_code(it))
                 .collect();

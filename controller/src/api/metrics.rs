@@ -12,7 +12,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, page};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 #[tonic::async_trait]
 impl MetricsService for Service {
@@ -21,8 +23,8 @@ impl MetricsService for Service {
         request: Request<v1::GetInstanceMetricsRequest>,
     ) -> Reply<v1::InstanceMetrics> {
         let (caller, message) = auth::take(request)?;
-        let instance = stream::find(&self.0, caller.project, &message.instance).await?;
-        let mut one = measure(&self.0, vec![&instance], true).await;
+        let instance = stream::find(&self.context, caller.project, &message.instance).await?;
+        let mut one = measure(&self.context, vec![&instance], true).await;
         Ok(Response::new(one.pop().unwrap_or_default()))
     }
 
@@ -31,14 +33,14 @@ impl MetricsService for Service {
         request: Request<v1::ListInstanceMetricsRequest>,
     ) -> Reply<v1::ListInstanceMetricsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let wanted = state
             .instances_of(caller.project, page::after(&message.page_token)?)
             .filter(|it| it.state == InstanceState::Running)
             .filter(|it| label::matches(&it.labels, &message.labels));
         let (page, next_page_token) =
             page::cut(wanted, |it| it.id, message.page_size, &message.page_token)?;
-        let instances = measure(&self.0, page, false).await;
+        let instances = measure(&self.context, page, false).await;
         Ok(Response::new(v1::ListInstanceMetricsResponse {
             instances,
             next_page_token,

@@ -14,7 +14,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::nat_gateway as show;
 use crate::wire::{Reply, field, page};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 #[tonic::async_trait]
 impl NatGatewayService for Service {
@@ -33,7 +35,7 @@ impl NatGatewayService for Service {
                 Change::Create(name.clone(), subnet.id, address.id),
             ))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         done.show(NatGatewayId(done.digits()?), show)
     }
 
@@ -42,7 +44,7 @@ impl NatGatewayService for Service {
         request: Request<v1::ListNatGatewaysRequest>,
     ) -> Reply<v1::ListNatGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = nat_gateway::of(&state, (Kind::Project, caller.project.0));
         let all =
             all.filter(|it| label::selects(&state, Kind::NatGateway, it.id.0, &message.labels));
@@ -58,7 +60,7 @@ impl NatGatewayService for Service {
             let it: &NatGateway = resolve::owned(state, permit.project, &change.nat_gateway)?;
             Ok(Command::ChangeNatGateway(it.project, it.id, Change::Delete))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteNatGatewayResponse {}))
     }
 }

@@ -17,7 +17,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Default range of a network's first subnet.
 const CIDR: &str = "10.0.0.0/16";
@@ -53,12 +55,12 @@ impl NetworkService for Service {
                 restrict_dns: change.restrict_dns,
             }))
         };
-        made(&mutate(&self.0, &change, &permit, create).await?)
+        made(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_network(&self, request: Request<v1::GetNetworkRequest>) -> Reply<v1::Network> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let network = resolve::named_network(&state, caller.project, &message.network)?;
         Ok(Response::new(convert::network(&state, network)))
     }
@@ -68,7 +70,7 @@ impl NetworkService for Service {
         request: Request<v1::ListNetworksRequest>,
     ) -> Reply<v1::ListNetworksResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = network::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Network, it.id.0, &message.labels));
         let show = |it: &_| convert::network(&state, it);
@@ -85,7 +87,7 @@ impl NetworkService for Service {
             let project = permit.project;
             Ok(Command::SetInternetGateway(project, id, change.attached))
         };
-        made(&mutate(&self.0, &change, &permit, set).await?)
+        made(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_network(
@@ -97,7 +99,7 @@ impl NetworkService for Service {
             let id = resolve::named_network(state, permit.project, &change.network)?.id;
             Ok(Command::DeleteNetwork(permit.project, id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteNetworkResponse {}))
     }
 
@@ -106,7 +108,7 @@ impl NetworkService for Service {
         request: Request<v1::GetNetworkMapRequest>,
     ) -> Reply<v1::NetworkMap> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let networks = match message.network.as_str() {
             "" => network::of_project(&state, caller.project).collect(),
             named => vec![resolve::named_network(&state, caller.project, named)?],
@@ -120,7 +122,7 @@ impl NetworkService for Service {
         request: Request<v1::ExplainPathRequest>,
     ) -> Reply<v1::PathExplanation> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let explained = path::explain(&state, caller.project, &message)?;
         Ok(Response::new(explained))
     }

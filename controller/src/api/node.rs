@@ -15,7 +15,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 impl Service {
     fn show(&self, state: &State, reference: &str) -> Reply<v1::Node> {
@@ -24,7 +26,7 @@ impl Service {
     }
 
     fn with_health(&self, state: &State, node: &nube_state::Node) -> v1::Node {
-        let health = self.0.agents.health(node.facts.id);
+        let health = self.context.agents.health(node.facts.id);
         v1::Node {
             problems: health.problems,
             capabilities: health.capabilities,
@@ -42,7 +44,7 @@ impl Service {
             let id = resolve::node(state, &change.node)?.facts.id;
             Ok(Command::SetNodeDrained(id, drained))
         };
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         self.show(&done.state, &change.node)
     }
 }
@@ -50,7 +52,7 @@ impl Service {
 #[tonic::async_trait]
 impl NodeService for Service {
     async fn get_node(&self, request: Request<v1::GetNodeRequest>) -> Reply<v1::Node> {
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         self.show(&state, &request.get_ref().node)
     }
 
@@ -59,7 +61,7 @@ impl NodeService for Service {
         request: Request<v1::ListNodesRequest>,
     ) -> Reply<v1::ListNodesResponse> {
         let (_, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let show = |it: &_| self.with_health(&state, it);
         page::list(&message, &state, state.hosts(), |it| it.facts.id, show)
     }
@@ -86,7 +88,7 @@ impl NodeService for Service {
             let id = resolve::node(state, &change.node)?.facts.id;
             Ok(Command::SetNodeOvercommit(id, percent))
         };
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         self.show(&done.state, &change.node)
     }
 
@@ -100,7 +102,7 @@ impl NodeService for Service {
             let force = change.force;
             Ok(Command::RemoveNode(RemoveNode { node, force }))
         };
-        mutate(&self.0, &change, &permit, remove).await?;
+        mutate(&self.context, &change, &permit, remove).await?;
         Ok(Response::new(v1::RemoveNodeResponse {}))
     }
 
@@ -119,7 +121,7 @@ impl NodeService for Service {
                 remove: change.remove.clone(),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         self.show(&done.state, &change.node)
     }
 }

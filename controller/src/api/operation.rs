@@ -16,7 +16,9 @@ use crate::reconcile::moves::{self, Target};
 use crate::wire::convert::storage;
 use crate::wire::{Reply, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 pub(super) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
     show(&done.state, done.made(OperationId)?, caller)
@@ -75,8 +77,11 @@ impl OperationService for Service {
         request: Request<v1::MoveInstanceRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let command = |state: &State| queue(&self.0, state, &permit, &change);
-        shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        let command = |state: &State| queue(&self.context, state, &permit, &change);
+        shown(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn evacuate_node(
@@ -93,7 +98,7 @@ impl OperationService for Service {
         };
         let Done {
             state, revision, ..
-        } = mutate(&self.0, &change, &permit, evacuate).await?;
+        } = mutate(&self.context, &change, &permit, evacuate).await?;
         let node = resolve::node(&state, &change.node)?.facts.id;
         // One that has failed already is listed too.
         let all = state
@@ -112,7 +117,7 @@ impl OperationService for Service {
         request: Request<v1::GetOperationRequest>,
     ) -> Reply<v1::Operation> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let found = find(&state, &caller, &message.operation)?;
         show(&state, found, &caller)
     }
@@ -123,7 +128,7 @@ impl OperationService for Service {
     ) -> Reply<v1::ListOperationsResponse> {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = state.operations.iter();
         let all = all.filter(|it| only.is_none_or(|project| project == it.project));
         let show = |it: &_| storage::operation(&state, it, caller.sees_hosts());
@@ -143,6 +148,9 @@ impl OperationService for Service {
             }
             Ok(Command::CancelOperation(found.project, found.id))
         };
-        shown(&mutate(&self.0, &change, &permit, cancel).await?, &permit)
+        shown(
+            &mutate(&self.context, &change, &permit, cancel).await?,
+            &permit,
+        )
     }
 }

@@ -17,7 +17,9 @@ use crate::auth::{self, Caller};
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn visible<'a>(state: &'a State, caller: &Caller) -> impl Iterator<Item = &'a Invitation> {
     let of_cluster = caller
@@ -45,7 +47,7 @@ fn shown(state: &State, invitation: &Invitation) -> v1::Invitation {
 impl Service {
     fn check_console(&self, state: &State) -> Result<(), Status> {
         let text = "a link needs the console; the operator can set `console_listen`, and `cloudctl site set --url`";
-        self.0
+        self.context
             .site_url(state)
             .map(drop)
             .ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))
@@ -81,14 +83,14 @@ impl PersonService for Service {
             }))
         };
         // Whether the caller sees the link must not depend on a stale view.
-        self.0.read().await?;
-        let done = mutate(&self.0, &change, &permit, invite).await?;
+        self.context.read().await?;
+        let done = mutate(&self.context, &change, &permit, invite).await?;
         let (state, key) = (&done.state, (scope, done.digits()?));
         let made = state
             .invitations
             .get(&key)
             .ok_or_else(|| status::not_found("invitation", &email))?;
-        let url = (!made.spec.is_mailed).then(|| self.0.link(state, Token::Invitation(key)));
+        let url = (!made.spec.is_mailed).then(|| self.context.link(state, Token::Invitation(key)));
         Ok(Response::new(v1::Invitation {
             url: url.unwrap_or_default(),
             ..shown(state, made)
@@ -99,7 +101,7 @@ impl PersonService for Service {
         &self,
         request: Request<v1::ListInvitationsRequest>,
     ) -> Reply<v1::ListInvitationsResponse> {
-        let (caller, state) = (auth::caller(&request)?, self.0.read().await?);
+        let (caller, state) = (auth::caller(&request)?, self.context.read().await?);
         let invitations = visible(&state, &caller)
             .map(|it| shown(&state, it))
             .collect();
@@ -117,7 +119,7 @@ impl PersonService for Service {
                 .map(|it| Command::CancelInvitation(it.spec.key))
                 .ok_or_else(|| status::not_found("invitation", &change.invitation))
         };
-        mutate(&self.0, &change, &permit, cancel).await?;
+        mutate(&self.context, &change, &permit, cancel).await?;
         Ok(Response::new(v1::CancelInvitationResponse {}))
     }
 
@@ -126,9 +128,9 @@ impl PersonService for Service {
         request: Request<v1::RemoveUserRequest>,
     ) -> Reply<v1::RemoveUserResponse> {
         let (permit, change) = mutate::take(request)?;
-        let mut notes = remove::notes(&*self.0.read().await?, &permit, &change.user);
+        let mut notes = remove::notes(&*self.context.read().await?, &permit, &change.user);
         let remove = |state: &State| remove::command(state, &permit, &change.user);
-        let done = mutate(&self.0, &change, &permit, remove).await?;
+        let done = mutate(&self.context, &change, &permit, remove).await?;
         let has_ssh_keys = nube_state::ssh_key::of_project(&done.state, permit.project)
             .next()
             .is_some();
@@ -144,7 +146,10 @@ impl PersonService for Service {
             let id = find::password_user(state, &change.principal)?.id;
             Ok(Command::ChangePerson(id, ChangePerson::ResetCodes))
         };
-        principal::made(&permit, &mutate(&self.0, &change, &permit, reset).await?)
+        principal::made(
+            &permit,
+            &mutate(&self.context, &change, &permit, reset).await?,
+        )
     }
 
     async fn create_reset_link(
@@ -160,7 +165,7 @@ impl PersonService for Service {
                 ChangePerson::PrintReset(rand::random()),
             ))
         };
-        let done = mutate(&self.0, &change, &permit, reset).await?;
+        let done = mutate(&self.context, &change, &permit, reset).await?;
         let (state, used) = (&done.state, || status::from_refusal(&Refusal::LinkInvalid));
         let Outcome::Principal(id) = done.outcome else {
             return Err(used());
@@ -171,7 +176,7 @@ impl PersonService for Service {
             .and_then(|it| it.open_reset(state))
             .ok_or_else(used)?;
         Ok(Response::new(v1::ResetLink {
-            url: self.0.link(state, Token::Reset(id, reset.id)),
+            url: self.context.link(state, Token::Reset(id, reset.id)),
             expires_at_ms: reset.expires_at.0,
         }))
     }
@@ -187,6 +192,9 @@ impl PersonService for Service {
                 ChangePerson::Confirm,
             ))
         };
-        principal::made(&permit, &mutate(&self.0, &change, &permit, confirm).await?)
+        principal::made(
+            &permit,
+            &mutate(&self.context, &change, &permit, confirm).await?,
+        )
     }
 }

@@ -15,7 +15,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::prefix_list as show;
 use crate::wire::{Reply, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn entries<'a>(
     name: &str,
@@ -66,7 +68,7 @@ impl PrefixListService for Service {
                 new.clone(),
             ))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         done.show(PrefixListId(done.digits()?), show)
     }
 
@@ -75,7 +77,7 @@ impl PrefixListService for Service {
         request: Request<v1::ListPrefixListsRequest>,
     ) -> Reply<v1::ListPrefixListsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = prefix_list::of_project(&state, caller.project);
         let all =
             all.filter(|it| label::selects(&state, Kind::PrefixList, it.id.0, &message.labels));
@@ -96,7 +98,7 @@ impl PrefixListService for Service {
         };
         let update =
             |state: &State| command(state, permit.project, &change.prefix_list, new.clone());
-        let done = mutate(&self.0, &change, &permit, update).await?;
+        let done = mutate(&self.context, &change, &permit, update).await?;
         done.show(PrefixListId(done.digits()?), show)
     }
 
@@ -107,7 +109,7 @@ impl PrefixListService for Service {
         let (permit, change) = mutate::take(request)?;
         let delete =
             |state: &State| command(state, permit.project, &change.prefix_list, Change::Delete);
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeletePrefixListResponse {}))
     }
 }

@@ -23,7 +23,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::billing::price_book;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn terms(price: &v1::Price) -> Result<Terms, Status> {
     let amount = |nanos| field::price("prices", &price.resource, nanos);
@@ -113,32 +115,38 @@ impl PriceService for Service {
     async fn get_prices(&self, request: Request<v1::GetPricesRequest>) -> Reply<v1::PriceBook> {
         let caller = auth::caller(&request)?;
         let only = (!caller.sees_all_projects()).then_some(caller.project);
-        Ok(Response::new(price_book(&*self.0.read().await?, only)))
+        Ok(Response::new(price_book(
+            &*self.context.read().await?,
+            only,
+        )))
     }
 
     async fn apply_prices(&self, request: Request<v1::ApplyPricesRequest>) -> Reply<v1::PriceBook> {
         let (permit, change) = mutate::take(request)?;
         // Checked here too, so that an oversized version does not reach the log.
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let command = command(&state, &change.currency, change.version.as_ref())?;
-        if mutate::remembered(&self.0, &change, &permit)
+        if mutate::remembered(&self.context, &change, &permit)
             .await?
             .is_none()
         {
             price::changed(&state, &command).map_err(|it| status::from_refusal(&it))?;
         }
         let apply = |_: &State| Ok(Command::ApplyPrices(command.clone()));
-        let done = mutate(&self.0, &change, &permit, apply).await?;
+        let done = mutate(&self.context, &change, &permit, apply).await?;
         // Prices for now start with the next second. Until then, a read would show the old ones,
         // and applying that result would undo this change.
-        let (mut views, newest) = (self.0.views.clone(), done.state.prices.versions.last());
+        let (mut views, newest) = (
+            self.context.views.clone(),
+            done.state.prices.versions.last(),
+        );
         let from = newest.map_or(done.state.time, |it| it.effective_from);
         let started = async { while views.take().time < from && views.changed().await {} };
         if from.since_ms(done.state.time) <= 2 * TICK_MS {
             // If ticks are late, the response shows the version as scheduled.
             let _ = tokio::time::timeout(Duration::from_millis(3 * TICK_MS), started).await;
         }
-        Ok(Response::new(price_book(&self.0.views.now(), None)))
+        Ok(Response::new(price_book(&self.context.views.now(), None)))
     }
 
     async fn preview_prices(
@@ -146,10 +154,10 @@ impl PriceService for Service {
         request: Request<v1::PreviewPricesRequest>,
     ) -> Reply<v1::PricePreview> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let command = command(&state, &message.currency, message.version.as_ref())?;
         let work = move |reader: &mut Reader<'_>| preview(reader.state, &command);
-        with_reader(&self.0, &caller, state, work).await
+        with_reader(&self.context, &caller, state, work).await
     }
 
     async fn cancel_prices(
@@ -157,7 +165,10 @@ impl PriceService for Service {
         request: Request<v1::CancelPricesRequest>,
     ) -> Reply<v1::PriceBook> {
         let (permit, change) = mutate::take(request)?;
-        let done = mutate(&self.0, &change, &permit, |_| Ok(Command::CancelPrices())).await?;
+        let done = mutate(&self.context, &change, &permit, |_| {
+            Ok(Command::CancelPrices())
+        })
+        .await?;
         Ok(Response::new(price_book(&done.state, None)))
     }
 }

@@ -16,7 +16,9 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Converts an API role. `None` means unspecified.
 pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
@@ -107,7 +109,10 @@ impl PrincipalService for Service {
                 kind,
             }))
         };
-        made(&permit, &mutate(&self.0, &change, &permit, create).await?)
+        made(
+            &permit,
+            &mutate(&self.context, &change, &permit, create).await?,
+        )
     }
 
     async fn get_principal(
@@ -115,7 +120,7 @@ impl PrincipalService for Service {
         request: Request<v1::GetPrincipalRequest>,
     ) -> Reply<v1::Principal> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let found = resolve::principal(&state, &message.principal)?;
         if !visible(&caller, found) {
             return Err(status::not_found(Kind::Principal, &message.principal));
@@ -128,7 +133,7 @@ impl PrincipalService for Service {
         request: Request<v1::ListPrincipalsRequest>,
     ) -> Reply<v1::ListPrincipalsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let only = (!caller.sees_all_projects()).then_some(caller.project);
         let principals = state.principals.iter().filter(|p| visible(&caller, p));
         let show = |it: &_| convert::principal(&state, it, only);
@@ -160,7 +165,10 @@ impl PrincipalService for Service {
                 role,
             }))
         };
-        made(&permit, &mutate(&self.0, &change, &permit, set).await?)
+        made(
+            &permit,
+            &mutate(&self.context, &change, &permit, set).await?,
+        )
     }
 
     async fn delete_principal(
@@ -172,7 +180,7 @@ impl PrincipalService for Service {
             let id = resolve::principal(state, &change.principal)?.id;
             Ok(Command::DeletePrincipal(id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeletePrincipalResponse {}))
     }
 }

@@ -15,7 +15,9 @@ use crate::auth::Caller;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn quota(quota: &v1::Quota) -> Quota {
     let mut stored = Quota {
@@ -81,7 +83,7 @@ impl ProjectService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let create = |_: &State| Ok(Command::CreateProject(new(&name, change.quota.as_ref())));
-        made(&mutate(&self.0, &change, &permit, create).await?)
+        made(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn onboard_project(
@@ -92,7 +94,11 @@ impl ProjectService for Service {
         let name = field::name("name", &change.name)?;
         let user = field::name("user", &change.user)?;
         let ttl_ms = access_key::ttl_ms(change.ttl_seconds)?;
-        let secret = |id| self.0.secret.access_key_secret(&permit, id, change.id());
+        let secret = |id| {
+            self.context
+                .secret
+                .access_key_secret(&permit, id, change.id())
+        };
         let onboard = |_: &State| {
             let key = AccessKeyId(rand::random());
             Ok(Command::OnboardProject(Box::new(OnboardProject {
@@ -109,8 +115,8 @@ impl ProjectService for Service {
                 made_with: None,
             })))
         };
-        self.0.await_members().await?;
-        let done = mutate(&self.0, &change, &permit, onboard).await?;
+        self.context.await_members().await?;
+        let done = mutate(&self.context, &change, &permit, onboard).await?;
         let key = access_key::made(&done)?;
         Ok(Response::new(v1::OnboardProjectResponse {
             project: key.project.map(|id| show(&done.state, id)).transpose()?,
@@ -122,7 +128,7 @@ impl ProjectService for Service {
 
     async fn get_project(&self, request: Request<v1::GetProjectRequest>) -> Reply<v1::Project> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         if message.project.is_empty() {
             return show(&state, caller.project).map(Response::new);
         }
@@ -135,7 +141,7 @@ impl ProjectService for Service {
         request: Request<v1::ListProjectsRequest>,
     ) -> Reply<v1::ListProjectsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = state.projects.iter().filter(|it| visible(&caller, it.id));
         let all = all.filter(|it| label::selects(&state, Kind::Project, it.id.0, &message.labels));
         let show = |it: &_| convert::project(&state, it);
@@ -158,7 +164,7 @@ impl ProjectService for Service {
             }
             Ok(Command::SetProjectQuota(project.id, wanted))
         };
-        made(&mutate(&self.0, &change, &permit, set).await?)
+        made(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn set_project_isolation(
@@ -182,7 +188,7 @@ impl ProjectService for Service {
                 binding: change.binding,
             }))
         };
-        made(&mutate(&self.0, &change, &permit, set).await?)
+        made(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_project(
@@ -194,7 +200,7 @@ impl ProjectService for Service {
             let id = resolve::project(state, &change.project)?.id;
             Ok(Command::DeleteProject(id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteProjectResponse {}))
     }
 }

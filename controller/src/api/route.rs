@@ -15,7 +15,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn made_gateway(project: ProjectId, done: &Done) -> Reply<v1::Gateway> {
     let found = gateway::find(&done.state, project, GatewayId(done.digits()?));
@@ -43,7 +45,10 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let create = |_: &State| Ok(Command::CreateGateway(project, GatewayId(rand::random())));
-        made_gateway(project, &mutate(&self.0, &change, &permit, create).await?)
+        made_gateway(
+            project,
+            &mutate(&self.context, &change, &permit, create).await?,
+        )
     }
 
     async fn list_gateways(
@@ -51,7 +56,7 @@ impl RouteService for Service {
         request: Request<v1::ListGatewaysRequest>,
     ) -> Reply<v1::ListGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = gateway::of_project(&state, caller.project);
         let show = |it: &_| convert::gateway(&state, it);
         page::list(&message, &state, all.iter(), |it| it.id, show)
@@ -68,7 +73,10 @@ impl RouteService for Service {
                 field::optional(&change.network, |it| resolve::network(state, project, it))?;
             Ok(Command::AttachGateway(project, id, network.map(|it| it.id)))
         };
-        made_gateway(project, &mutate(&self.0, &change, &permit, attach).await?)
+        made_gateway(
+            project,
+            &mutate(&self.context, &change, &permit, attach).await?,
+        )
     }
 
     async fn delete_gateway(
@@ -78,7 +86,7 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::Gateway, &change.gateway)?;
         let delete = |_: &State| Ok(Command::DeleteGateway(permit.project, id));
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteGatewayResponse {}))
     }
 
@@ -96,7 +104,10 @@ impl RouteService for Service {
                 network,
             ))
         };
-        made_table(project, &mutate(&self.0, &change, &permit, create).await?)
+        made_table(
+            project,
+            &mutate(&self.context, &change, &permit, create).await?,
+        )
     }
 
     async fn list_route_tables(
@@ -104,7 +115,7 @@ impl RouteService for Service {
         request: Request<v1::ListRouteTablesRequest>,
     ) -> Reply<v1::ListRouteTablesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = route_table::of_project(&state, caller.project);
         let show = |it: &_| convert::route_table(&state, it);
         page::list(&message, &state, all.iter(), |it| it.id, show)
@@ -126,7 +137,10 @@ impl RouteService for Service {
                 resolve::owned::<NatGateway>(state, project, &change.gateway)?.id,
             )),
         };
-        made_table(project, &mutate(&self.0, &change, &permit, set).await?)
+        made_table(
+            project,
+            &mutate(&self.context, &change, &permit, set).await?,
+        )
     }
 
     async fn set_subnet_route_table(
@@ -142,7 +156,10 @@ impl RouteService for Service {
             let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
             Ok(Command::SetSubnetRouteTable(project, subnet.id, table))
         };
-        made_table(project, &mutate(&self.0, &change, &permit, set).await?)
+        made_table(
+            project,
+            &mutate(&self.context, &change, &permit, set).await?,
+        )
     }
 
     async fn set_acl_entry(&self, request: Request<v1::SetAclEntryRequest>) -> Reply<v1::Network> {
@@ -166,7 +183,7 @@ impl RouteService for Service {
                 is_ipv6: (!change.remove).then_some(entry.ipv6),
             }))
         };
-        super::network::made(&mutate(&self.0, &change, &permit, set).await?)
+        super::network::made(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_route_table(
@@ -176,7 +193,7 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::RouteTable, &change.route_table)?;
         let delete = |_: &State| Ok(Command::DeleteRouteTable(permit.project, id));
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteRouteTableResponse {}))
     }
 }

@@ -15,7 +15,9 @@ use crate::auth::{self, Caller};
 use crate::context::{Context, SharedContext};
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn shown(done: &Done) -> Reply<v1::ScalingGroup> {
     done.show(ScalingGroupId(done.digits()?), convert::scaling_group)
@@ -241,9 +243,9 @@ impl ScalingGroupService for Service {
     ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
         // The template keeps the image version and the key that the names mean now.
-        self.0.read().await?;
-        let command = |state: &State| create(&self.0, state, &permit, &change);
-        shown(&mutate(&self.0, &change, &permit, command).await?)
+        self.context.read().await?;
+        let command = |state: &State| create(&self.context, state, &permit, &change);
+        shown(&mutate(&self.context, &change, &permit, command).await?)
     }
 
     async fn get_scaling_group(
@@ -251,7 +253,7 @@ impl ScalingGroupService for Service {
         request: Request<v1::GetScalingGroupRequest>,
     ) -> Reply<v1::ScalingGroup> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let group = resolve::owned(&state, caller.project, &message.scaling_group)?;
         Ok(Response::new(convert::scaling_group(&state, group)))
     }
@@ -261,7 +263,7 @@ impl ScalingGroupService for Service {
         request: Request<v1::ListScalingGroupsRequest>,
     ) -> Reply<v1::ListScalingGroupsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = scaling_group::of_project(&state, caller.project)
             .filter(|it| label::selects(&state, Kind::ScalingGroup, it.id.0, &message.labels));
         let show = |it: &_| convert::scaling_group(&state, it);
@@ -273,7 +275,7 @@ impl ScalingGroupService for Service {
         request: Request<v1::ListScalingGroupMembersRequest>,
     ) -> Reply<v1::ListScalingGroupMembersResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let group: &ScalingGroup = resolve::owned(&state, caller.project, &message.scaling_group)?;
         let (all, template) = (
             scaling_group::members(&state, group.id),
@@ -289,9 +291,9 @@ impl ScalingGroupService for Service {
     ) -> Reply<v1::ScalingGroup> {
         let (permit, change) = mutate::take(request)?;
         // An image's name must mean its newest version.
-        self.0.read().await?;
-        let command = |state: &State| update(&self.0, state, &permit, &change);
-        shown(&mutate(&self.0, &change, &permit, command).await?)
+        self.context.read().await?;
+        let command = |state: &State| update(&self.context, state, &permit, &change);
+        shown(&mutate(&self.context, &change, &permit, command).await?)
     }
 
     async fn delete_scaling_group(
@@ -304,7 +306,7 @@ impl ScalingGroupService for Service {
                 resolve::owned(state, permit.project, &change.scaling_group)?;
             Ok(Command::DeleteScalingGroup(permit.project, group.id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteScalingGroupResponse {}))
     }
 }

@@ -16,7 +16,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Parses an API protocol name.
 pub fn protocol(field: &str, word: &str) -> Result<Protocol, Status> {
@@ -230,7 +232,7 @@ impl SecurityGroupService for Service {
                 ),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         made(permit.project, &done)
     }
 
@@ -239,7 +241,7 @@ impl SecurityGroupService for Service {
         request: Request<v1::GetSecurityGroupRequest>,
     ) -> Reply<v1::SecurityGroup> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let (field, reference) = ("security_group", &message.security_group);
         let group = resolve::security_group(&state, caller.project, field, reference)?;
         Ok(Response::new(convert::security_group(&state, &group)))
@@ -250,7 +252,7 @@ impl SecurityGroupService for Service {
         request: Request<v1::ListSecurityGroupsRequest>,
     ) -> Reply<v1::ListSecurityGroupsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let mut groups = security_group::of_project(&state, caller.project);
         groups.sort_by_key(|group| group.id);
         let all = groups.iter();
@@ -287,7 +289,10 @@ impl SecurityGroupService for Service {
                 }),
             })
         };
-        made(project, &mutate(&self.0, &change, &permit, add).await?)
+        made(
+            project,
+            &mutate(&self.context, &change, &permit, add).await?,
+        )
     }
 
     async fn remove_security_rule(
@@ -301,7 +306,10 @@ impl SecurityGroupService for Service {
             let group = group(state, project, &change.security_group)?;
             Ok(Command::RemoveSecurityRule(project, group, rule))
         };
-        made(project, &mutate(&self.0, &change, &permit, remove).await?)
+        made(
+            project,
+            &mutate(&self.context, &change, &permit, remove).await?,
+        )
     }
 
     async fn change_security_rules(
@@ -312,7 +320,7 @@ impl SecurityGroupService for Service {
         let command = |state: &State| change_rules(state, permit.project, &change);
         made(
             permit.project,
-            &mutate(&self.0, &change, &permit, command).await?,
+            &mutate(&self.context, &change, &permit, command).await?,
         )
     }
 
@@ -327,7 +335,7 @@ impl SecurityGroupService for Service {
             let groups = groups(state, project, &change.security_groups)?;
             Ok(Command::SetInstanceSecurityGroups(project, id, groups))
         };
-        let done = mutate(&self.0, &change, &permit, set).await?;
+        let done = mutate(&self.context, &change, &permit, set).await?;
         instance::changed(&done, &permit)
     }
 
@@ -340,7 +348,7 @@ impl SecurityGroupService for Service {
             let group = group(state, permit.project, &change.security_group)?;
             Ok(Command::DeleteSecurityGroup(permit.project, group))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteSecurityGroupResponse {}))
     }
 }

@@ -14,7 +14,9 @@ use crate::context::SharedContext;
 use crate::wire::convert::site as convert;
 use crate::wire::{Reply, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn mail_id(text: &str) -> Result<MailId, Status> {
     text.trim()
@@ -30,7 +32,7 @@ impl Service {
     ) -> Reply<R> {
         let (permit, change) = mutate::take(request)?;
         let command = Command::ChangeMail(meaning(&change)?);
-        mutate(&self.0, &change, &permit, |_| Ok(command.clone())).await?;
+        mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(R::default()))
     }
 }
@@ -42,13 +44,13 @@ impl SiteService for Service {
         request: Request<v1::GetSiteProfileRequest>,
     ) -> Reply<v1::SiteProfile> {
         Ok(Response::new(convert::profile(
-            &self.0.views.now(),
+            &self.context.views.now(),
             request.get_ref().with_logo,
         )))
     }
 
     async fn get_site(&self, _: Request<v1::GetSiteRequest>) -> Reply<v1::Site> {
-        Ok(Response::new(convert::site(&*self.0.read().await?)))
+        Ok(Response::new(convert::site(&*self.context.read().await?)))
     }
 
     async fn update_site(&self, mut request: Request<v1::UpdateSiteRequest>) -> Reply<v1::Site> {
@@ -60,14 +62,15 @@ impl SiteService for Service {
             .map(|it| &mut it.password)
             .chain(provider.iter_mut().map(|it| &mut it.client_secret))
         {
-            *secret = self.0.secret.digest("request", secret);
+            *secret = self.context.secret.digest("request", secret);
         }
         let (permit, change) = mutate::take(request)?;
         // A secret that is kept must be the newest.
-        self.0.read().await?;
-        let update =
-            |state: &State| settings::of(&self.0.secret, state, &asked).map(Command::UpdateSite);
-        let done = mutate(&self.0, &change, &permit, update).await?;
+        self.context.read().await?;
+        let update = |state: &State| {
+            settings::of(&self.context.secret, state, &asked).map(Command::UpdateSite)
+        };
+        let done = mutate(&self.context, &change, &permit, update).await?;
         Ok(Response::new(convert::site(&done.state)))
     }
 
@@ -75,7 +78,7 @@ impl SiteService for Service {
         &self,
         request: Request<v1::ListMailRequest>,
     ) -> Reply<v1::ListMailResponse> {
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         page::list(
             request.get_ref(),
             &state,

@@ -24,7 +24,9 @@ use crate::context::SharedContext;
 use crate::sessions::attach::{Attached, FromGuest};
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Long enough for a host to fetch a large blob.
 const FETCH_MAX: Duration = Duration::from_secs(3600);
@@ -87,18 +89,18 @@ impl SnapshotService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         // Do not copy the disk for a retried request.
-        if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
+        if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return made(&done);
         }
-        let instance = stream::find(&self.0, permit.project, &change.instance).await?;
-        let state = self.0.views.now();
+        let instance = stream::find(&self.context, permit.project, &change.instance).await?;
+        let state = self.context.views.now();
         if snapshot::of_project(&state, permit.project).any(|known| known.name == name) {
             let kind = Kind::Snapshot;
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
         let (whose, version) = (instance.id, format!("of {}", instance.name));
         let image = create::of_disk(
-            &self.0,
+            &self.context,
             &state,
             (&permit, &change),
             instance,
@@ -119,12 +121,12 @@ impl SnapshotService for Service {
                 },
             }))
         };
-        made(&mutate(&self.0, &change, &permit, create).await?)
+        made(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<v1::Snapshot> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let found = find(&state, caller.project, &message.snapshot)?;
         Ok(Response::new(convert::snapshot(&state, found)))
     }
@@ -134,7 +136,7 @@ impl SnapshotService for Service {
         request: Request<v1::ListSnapshotsRequest>,
     ) -> Reply<v1::ListSnapshotsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = snapshot::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::Snapshot, it.id.0, &message.labels));
         let show = |it: &_| convert::snapshot(&state, it);
@@ -147,12 +149,12 @@ impl SnapshotService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         // A retry must not wait for the host, or fetch a blob that has since been deleted.
-        if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
+        if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return instance::changed(&done, &permit);
         }
         let project = permit.project;
         let (whose, image) = {
-            let state = self.0.read().await?;
+            let state = self.context.read().await?;
             target(&state, project, &change.snapshot)?
         };
         let restore = |state: &State| {
@@ -160,15 +162,15 @@ impl SnapshotService for Service {
             Ok(Command::RestoreSnapshot(project, id))
         };
         if change.is_dry_run() {
-            mutate(&self.0, &change, &permit, restore).await?;
+            mutate(&self.context, &change, &permit, restore).await?;
         }
         // The fetch may take long, so the permission is checked throughout.
-        let fetching = fetch(Arc::clone(&self.0), whose, image).into_stream();
-        stream::guarded(Arc::clone(&self.0), permit.caller(), fetching.boxed())
+        let fetching = fetch(Arc::clone(&self.context), whose, image).into_stream();
+        stream::guarded(Arc::clone(&self.context), permit.caller(), fetching.boxed())
             .next()
             .await
             .ok_or_else(create::lost)??;
-        let done = mutate(&self.0, &change, &permit, restore).await?;
+        let done = mutate(&self.context, &change, &permit, restore).await?;
         instance::changed(&done, &permit)
     }
 
@@ -181,7 +183,7 @@ impl SnapshotService for Service {
             let id = find(state, permit.project, &change.snapshot)?.id;
             Ok(Command::DeleteSnapshot(permit.project, id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteSnapshotResponse {}))
     }
 }

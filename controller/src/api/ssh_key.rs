@@ -23,7 +23,9 @@ use crate::auth::secret;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, page, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 const FIELD: &str = "public_key";
 
@@ -192,7 +194,7 @@ impl SshKeyService for Service {
                 change.allow_duplicate,
             )
         };
-        let done = mutate(&self.0, &change, &permit, import).await?;
+        let done = mutate(&self.context, &change, &permit, import).await?;
         done.show(made(&done)?, convert::ssh_key)
     }
 
@@ -203,7 +205,7 @@ impl SshKeyService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let pair = |id| {
-            let secret = &self.0.secret;
+            let secret = &self.context.secret;
             let mut pair = secret.generated_ssh_key(&permit, id, change.id());
             pair.set_comment(name.as_str());
             pair
@@ -212,7 +214,7 @@ impl SshKeyService for Service {
             let id = SshKeyId(rand::random());
             import(permit.project, id, &name, pair(id).public_key(), false)
         };
-        let done = mutate(&self.0, &change, &permit, generate).await?;
+        let done = mutate(&self.context, &change, &permit, generate).await?;
         // On a retry, this is the id that the first attempt registered.
         let id = made(&done)?;
         Ok(Response::new(GenerateSshKeyResponse {
@@ -223,7 +225,7 @@ impl SshKeyService for Service {
 
     async fn get_ssh_key(&self, request: Request<GetSshKeyRequest>) -> Reply<SshKey> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let key = resolve::ssh_key(&state, caller.project, &message.ssh_key)?;
         Ok(Response::new(convert::ssh_key(&state, key)))
     }
@@ -233,7 +235,7 @@ impl SshKeyService for Service {
         request: Request<ListSshKeysRequest>,
     ) -> Reply<ListSshKeysResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let all = ssh_key::of_project(&state, caller.project);
         let all = all.filter(|it| label::selects(&state, Kind::SshKey, it.id.0, &message.labels));
         let show = |it: &_| convert::ssh_key(&state, it);
@@ -246,10 +248,10 @@ impl SshKeyService for Service {
     ) -> Reply<RevokeSshKeyResponse> {
         let (permit, change) = mutate::take(request)?;
         // On a stale view the name could still refer to an earlier key.
-        self.0.read().await?;
+        self.context.read().await?;
         let revoke = |state: &State| revoke(state, permit.project, &change.ssh_key);
-        mutate(&self.0, &change, &permit, revoke).await?;
-        let warnings = groups_without_keys(&self.0.views.now(), permit.project);
+        mutate(&self.context, &change, &permit, revoke).await?;
+        let warnings = groups_without_keys(&self.context.views.now(), permit.project);
         Ok(Response::new(RevokeSshKeyResponse { warnings }))
     }
 
@@ -262,8 +264,8 @@ impl SshKeyService for Service {
             let id = resolve::ssh_key(state, permit.project, &change.ssh_key)?.id;
             Ok(Command::DeleteSshKey(permit.project, id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
-        let warnings = groups_without_keys(&self.0.views.now(), permit.project);
+        mutate(&self.context, &change, &permit, delete).await?;
+        let warnings = groups_without_keys(&self.context.views.now(), permit.project);
         Ok(Response::new(DeleteSshKeyResponse { warnings }))
     }
 }

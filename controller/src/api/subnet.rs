@@ -14,7 +14,9 @@ use crate::auth;
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
     let subnets = network::subnets(state, network.id);
@@ -56,7 +58,10 @@ impl SubnetService for Service {
                 public_addresses: change.public_addresses,
             }))
         };
-        made(project, &mutate(&self.0, &change, &permit, create).await?)
+        made(
+            project,
+            &mutate(&self.context, &change, &permit, create).await?,
+        )
     }
 
     async fn set_subnet_public_addresses(
@@ -69,7 +74,10 @@ impl SubnetService for Service {
             let (_, found) = resolve::subnet(state, project, &change.network, &change.subnet)?;
             Ok(Command::SetSubnetPublicAddresses(project, found.id, on))
         };
-        made(project, &mutate(&self.0, &change, &permit, set).await?)
+        made(
+            project,
+            &mutate(&self.context, &change, &permit, set).await?,
+        )
     }
 
     async fn set_subnet_public_ipv6(
@@ -88,13 +96,13 @@ impl SubnetService for Service {
         };
         made(
             permit.project,
-            &mutate(&self.0, &change, &permit, set).await?,
+            &mutate(&self.context, &change, &permit, set).await?,
         )
     }
 
     async fn get_subnet(&self, request: Request<v1::GetSubnetRequest>) -> Reply<v1::Subnet> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let (network, found) =
             resolve::subnet(&state, caller.project, &message.network, &message.subnet)?;
         Ok(Response::new(convert::subnet(&state, network, &found)))
@@ -105,7 +113,7 @@ impl SubnetService for Service {
         request: Request<v1::ListSubnetsRequest>,
     ) -> Reply<v1::ListSubnetsResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let mut subnets: Vec<_> = match message.network.as_str() {
             "" => network::of_project(&state, caller.project)
                 .flat_map(|network| of_network(&state, network))
@@ -129,7 +137,7 @@ impl SubnetService for Service {
             let (_, found) = resolve::subnet(state, project, &change.network, &change.subnet)?;
             Ok(Command::DeleteSubnet(project, found.id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteSubnetResponse {}))
     }
 }

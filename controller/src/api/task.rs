@@ -23,7 +23,9 @@ use super::{instance, mutate, operation, resolve, snapshot, stream};
 use crate::context::SharedContext;
 use crate::wire::{Reply, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// Calls the method that does the same in the foreground.
 async fn copy(
@@ -38,19 +40,19 @@ async fn copy(
     }
     match work {
         Work::Clone(it) => {
-            instance::Service(context)
+            instance::Service { context }
                 .clone_instance(request(it, caller, id))
                 .map_ok(drop)
                 .await
         }
         Work::Snapshot(it) => {
-            snapshot::Service(context)
+            snapshot::Service { context }
                 .create_snapshot(request(it, caller, id))
                 .map_ok(drop)
                 .await
         }
         Work::Restore(it) => {
-            snapshot::Service(context)
+            snapshot::Service { context }
                 .restore_snapshot(request(it, caller, id))
                 .map_ok(drop)
                 .await
@@ -76,8 +78,8 @@ impl TaskService for Service {
 
     async fn import_image(&self, request: Request<v1::ImportImageRequest>) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let source = Source::parse(&self.0.views.now(), change.source.trim())?;
-        import::start(&self.0, &permit, &change, source).await
+        let source = Source::parse(&self.context.views.now(), change.source.trim())?;
+        import::start(&self.context, &permit, &change, source).await
     }
 
     async fn upload_image(
@@ -96,7 +98,7 @@ impl TaskService for Service {
             part.map(|it| it.data)
         });
         let started = import::start(
-            &self.0,
+            &self.context,
             &permit,
             &change,
             Source::Upload(first.size_bytes, data.boxed()),
@@ -114,11 +116,12 @@ impl TaskService for Service {
             .work
             .clone()
             .ok_or_else(|| status::invalid("work", "required"))?;
-        if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
+        if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return operation::shown(&done, &permit);
         }
         caller.insert(permit.detached());
-        let copying = |id| copy(Arc::clone(&self.0), work.clone(), caller.clone(), id).boxed();
+        let copying =
+            |id| copy(Arc::clone(&self.context), work.clone(), caller.clone(), id).boxed();
         if let Err(refused) = copying(DRY_RUN_ID.to_owned()).await
             && nube_client::error::reason_of(&refused) != DRY_RUN_REASON
         {
@@ -129,15 +132,19 @@ impl TaskService for Service {
             Work::Snapshot(it) => (TaskKind::Snapshot, it.instance.clone()),
             Work::Restore(it) => (
                 TaskKind::Restore,
-                resolve::owned::<Snapshot>(&self.0.views.now(), permit.project, &it.snapshot)?
-                    .instance
-                    .to_string(),
+                resolve::owned::<Snapshot>(
+                    &self.context.views.now(),
+                    permit.project,
+                    &it.snapshot,
+                )?
+                .instance
+                .to_string(),
             ),
         };
-        let instance = stream::find(&self.0, permit.project, &instance).await?;
+        let instance = stream::find(&self.context, permit.project, &instance).await?;
         let work = copying(RequestId(rand::random()).to_string());
         run::start(
-            &self.0,
+            &self.context,
             (&permit, &change),
             (kind, Some(instance.id), instance.name),
             work,

@@ -26,7 +26,9 @@ use crate::context::{Context, SharedContext};
 use crate::wire::convert::uplink::uplink as show;
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn ports(it: &v1::PortRange) -> Result<Ports, Status> {
     let address = field::ipv4("address", it.address.trim())?.to_bits();
@@ -195,7 +197,7 @@ pub(super) async fn probe_launch(
 #[tonic::async_trait]
 impl UplinkService for Service {
     async fn get_uplink(&self, _: Request<v1::GetUplinkRequest>) -> Reply<v1::Uplink> {
-        Ok(Response::new(show(&*self.0.read().await?)))
+        Ok(Response::new(show(&*self.context.read().await?)))
     }
 
     async fn change_uplink(&self, request: Request<v1::ChangeUplinkRequest>) -> Reply<v1::Uplink> {
@@ -204,14 +206,14 @@ impl UplinkService for Service {
             .change
             .as_ref()
             .ok_or_else(|| status::invalid("change", "required"))?;
-        if let Some(done) = mutate::remembered(&self.0, &request, &permit).await? {
+        if let Some(done) = mutate::remembered(&self.context, &request, &permit).await? {
             return Ok(Response::new(show(&done.state)));
         }
-        let state = self.0.views.now();
+        let state = self.context.views.now();
         let hosts = match asked {
-            Asked::LinkMtu(_) => links::all(&self.0, &state, true).await,
+            Asked::LinkMtu(_) => links::all(&self.context, &state, true).await,
             Asked::AddPortRange(_) | Asked::AddIpv6Prefix(_) | Asked::AddExternalNetwork(_) => {
-                links::all(&self.0, &state, false).await
+                links::all(&self.context, &state, false).await
             }
             _ => Vec::new(),
         };
@@ -232,15 +234,15 @@ impl UplinkService for Service {
             && !uplink::of(&state).external.contains_key(name)
         {
             let all = lan.range.address().to_bits()..=lan.range.last().to_bits();
-            probe(&self.0, &state, lan, all.collect()).await?;
+            probe(&self.context, &state, lan, all.collect()).await?;
         }
-        let done = mutate(&self.0, &request, &permit, |_| Ok(command.clone())).await?;
+        let done = mutate(&self.context, &request, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(show(&done.state)))
     }
 
     async fn check_uplink(&self, _: Request<v1::CheckUplinkRequest>) -> Reply<v1::UplinkCheck> {
-        let (state, mut answer) = (self.0.read().await?, v1::UplinkCheck::default());
-        let hosts = links::all(&self.0, &state, true).await;
+        let (state, mut answer) = (self.context.read().await?, v1::UplinkCheck::default());
+        let hosts = links::all(&self.context, &state, true).await;
         for host in &hosts {
             match host {
                 Ok(host) => answer.problems.extend(check::problems(&state, host)),

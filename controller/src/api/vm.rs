@@ -24,7 +24,9 @@ const SCREENSHOT_MAX: Duration = Duration::from_secs(12);
 /// In order of preference.
 const RESCUE_IMAGES: [&str; 2] = ["rescue", "micro"];
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 /// The instance that a request names, its change, and whether to cut the power.
 type Asked<'a> = Result<(&'a str, Change, bool), Status>;
@@ -37,7 +39,7 @@ impl Service {
     ) -> Reply<v1::Instance> {
         let (permit, message) = mutate::take(request)?;
         // A stale view could resolve a name to another instance or an older image.
-        self.0.read().await?;
+        self.context.read().await?;
         let project = permit.project;
         let command = |state: &State| {
             let (name, change, force) = read(&message, state, project)?;
@@ -49,7 +51,7 @@ impl Service {
                 force,
             }))
         };
-        let done = mutate(&self.0, &message, &permit, command).await?;
+        let done = mutate(&self.context, &message, &permit, command).await?;
         instance::changed(&done, &permit)
     }
 
@@ -58,7 +60,7 @@ impl Service {
             return serial::must_have_power(instance, "screen");
         }
         let name = &instance.name;
-        let next = match convert::kind(&self.0.views.now(), instance) {
+        let next = match convert::kind(&self.context.views.now(), instance) {
             v1::InstanceKind::Machine => {
                 format!("stop it, and run `cloudctl update {name} --hardware-version latest`")
             }
@@ -91,11 +93,15 @@ impl VmService for Service {
         request: Request<Streaming<v1::ConsoleRequest>>,
     ) -> Reply<Self::OpenScreenStream> {
         let (caller, mut client) = auth::take(request)?;
-        let instance = serial::wanted(&self.0, caller.project, &mut client).await?;
+        let instance = serial::wanted(&self.context, caller.project, &mut client).await?;
         self.check_screen(&instance)?;
-        let attached = stream::open(&self.0, &instance, Kind::Screen(ScreenTarget {}), 0).await?;
+        let attached =
+            stream::open(&self.context, &instance, Kind::Screen(ScreenTarget {}), 0).await?;
         Ok(Response::new(serial::relay(
-            &self.0, &instance, client, attached,
+            &self.context,
+            &instance,
+            client,
+            attached,
         )))
     }
 
@@ -104,7 +110,7 @@ impl VmService for Service {
         request: Request<v1::GetScreenshotRequest>,
     ) -> Reply<v1::Screenshot> {
         let (caller, asked) = auth::take(request)?;
-        let instance = stream::find(&self.0, caller.project, &asked.instance).await?;
+        let instance = stream::find(&self.context, caller.project, &asked.instance).await?;
         self.check_screen(&instance)?;
         if instance.is_billed_asleep() {
             let name = &instance.name;
@@ -116,7 +122,7 @@ impl VmService for Service {
             width_max: asked.width_max,
             jpeg: asked.jpeg,
         });
-        self.0
+        self.context
             .agents
             .ask(place, kind, SCREENSHOT_MAX)
             .await
@@ -168,7 +174,7 @@ impl VmService for Service {
 
     async fn get_password(&self, request: Request<v1::GetPasswordRequest>) -> Reply<v1::Password> {
         let (caller, asked) = auth::take(request)?;
-        let instance = stream::find(&self.0, caller.project, &asked.instance).await?;
+        let instance = stream::find(&self.context, caller.project, &asked.instance).await?;
         if instance.hardware().devices.os != Os::Windows {
             let text = format!(
                 "only a VM with `--os windows` has a password; try `cloudctl ssh {}`",
@@ -180,7 +186,7 @@ impl VmService for Service {
         let mut keys = instance.authorized_keys.into_iter();
         Ok(Response::new(v1::Password {
             user,
-            password: self.0.secret.password(instance.id),
+            password: self.context.secret.password(instance.id),
             rsa_public_key: keys
                 .find(|it| it.starts_with("ssh-rsa "))
                 .unwrap_or_default(),

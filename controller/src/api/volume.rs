@@ -25,7 +25,9 @@ use crate::wire::{Reply, field, page, status};
 /// A guest agent that takes longer is treated as absent.
 const MOUNTS_DEADLINE: Duration = Duration::from_secs(8);
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn shown(done: &Done, caller: &Caller) -> Reply<v1::Volume> {
     show(&done.state, done.made(VolumeId)?, caller)
@@ -144,15 +146,18 @@ impl VolumeService for Service {
         let (permit, change) = mutate::take(request)?;
         if !change.image.is_empty() {
             // An image's name must mean its newest version.
-            self.0.read().await?;
+            self.context.read().await?;
         }
         let command = |state: &State| create(state, &permit, &change);
-        shown(&mutate(&self.0, &change, &permit, command).await?, &permit)
+        shown(
+            &mutate(&self.context, &change, &permit, command).await?,
+            &permit,
+        )
     }
 
     async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Reply<v1::Volume> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let volume = find(&state, &caller, &message.volume)?;
         show(&state, volume, &caller)
     }
@@ -162,7 +167,7 @@ impl VolumeService for Service {
         request: Request<v1::ListVolumesRequest>,
     ) -> Reply<v1::ListVolumesResponse> {
         let (caller, message) = auth::take(request)?;
-        let state = self.0.read().await?;
+        let state = self.context.read().await?;
         let instance = match message.instance.as_str() {
             "" => None,
             named => Some(resolve::instance(&state, caller.project, named)?.id),
@@ -190,19 +195,25 @@ impl VolumeService for Service {
                 operation: OperationId(rand::random()),
             }))
         };
-        shown(&mutate(&self.0, &change, &permit, attach).await?, &permit)
+        shown(
+            &mutate(&self.context, &change, &permit, attach).await?,
+            &permit,
+        )
     }
 
     async fn detach_volume(&self, request: Request<v1::DetachVolumeRequest>) -> Reply<v1::Volume> {
         let (permit, change) = mutate::take(request)?;
-        if let Some(done) = mutate::remembered(&self.0, &change, &permit).await? {
+        if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
             return shown(&done, &permit);
         }
-        let state = self.0.views.now();
+        let state = self.context.views.now();
         let volume = find(&state, &permit, &change.volume)?;
-        let may_be_mounted = !change.force && may_be_mounted(&self.0, &state, volume).await?;
+        let may_be_mounted = !change.force && may_be_mounted(&self.context, &state, volume).await?;
         let detach = |_: &State| Ok(Command::DetachVolume(permit.project, volume.id));
-        let mut answer = shown(&mutate(&self.0, &change, &permit, detach).await?, &permit)?;
+        let mut answer = shown(
+            &mutate(&self.context, &change, &permit, detach).await?,
+            &permit,
+        )?;
         answer.get_mut().may_be_mounted = may_be_mounted;
         Ok(answer)
     }
@@ -213,7 +224,7 @@ impl VolumeService for Service {
         let update = |state: &State| {
             let volume = find(state, &permit, &change.volume)?;
             if change.size_mib > volume.size.0 {
-                check_growth(&self.0, state, volume)?;
+                check_growth(&self.context, state, volume)?;
             }
             Ok(Command::UpdateVolume(UpdateVolume {
                 project: permit.project,
@@ -224,7 +235,10 @@ impl VolumeService for Service {
                 mib_per_s,
             }))
         };
-        shown(&mutate(&self.0, &change, &permit, update).await?, &permit)
+        shown(
+            &mutate(&self.context, &change, &permit, update).await?,
+            &permit,
+        )
     }
 
     async fn delete_volume(
@@ -236,7 +250,7 @@ impl VolumeService for Service {
             let id = find(state, &permit, &change.volume)?.id;
             Ok(Command::DeleteVolume(permit.project, id))
         };
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteVolumeResponse {}))
     }
 }

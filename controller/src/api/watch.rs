@@ -24,7 +24,9 @@ use crate::replica::watch::{Compacted, Shown, show};
 use crate::wire::status;
 
 #[derive(Clone)]
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 const NAME: &str = "nube.v1.WatchService";
 /// Objects per message of the initial list, unless they are large.
@@ -59,7 +61,9 @@ impl tower::Service<http::Request<Body>> for Service {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let handler = Handler(Arc::clone(&self.0));
+        let handler = Handler {
+            context: Arc::clone(&self.context),
+        };
         Box::pin(async move {
             if request.uri().path() != "/nube.v1.WatchService/Watch" {
                 return Ok(Status::unimplemented("no such method").into_http());
@@ -71,7 +75,9 @@ impl tower::Service<http::Request<Body>> for Service {
     }
 }
 
-struct Handler(SharedContext);
+struct Handler {
+    context: SharedContext,
+}
 
 impl ServerStreamingService<v1::WatchRequest> for Handler {
     type Response = Encoded;
@@ -79,7 +85,7 @@ impl ServerStreamingService<v1::WatchRequest> for Handler {
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<v1::WatchRequest>) -> Self::Future {
-        let context = Arc::clone(&self.0);
+        let context = Arc::clone(&self.context);
         Box::pin(async move {
             let (caller, message) = auth::take(request)?;
             watch(context, caller, &message).await.map(Response::new)

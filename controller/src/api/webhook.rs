@@ -16,7 +16,9 @@ use crate::context::SharedContext;
 use crate::outbound::{Targets, literal, parse_url};
 use crate::wire::{Reply, field, status};
 
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn visible<'a>(state: &'a State, caller: &Caller) -> impl Iterator<Item = &'a Webhook> {
     let shared = caller
@@ -85,13 +87,13 @@ impl WebhookService for Service {
                 url: url.to_string(),
             }))
         };
-        let done = mutate(&self.0, &change, &permit, create).await?;
+        let done = mutate(&self.context, &change, &permit, create).await?;
         let made = match done.outcome {
             Outcome::Made(id) => done.state.webhooks.get(&(owner, WebhookId(id))),
             _ => None,
         };
         let made = made.ok_or_else(|| status::not_found(Kind::Webhook, &change.name))?;
-        let key = STANDARD.encode(self.0.secret.webhook_key(made.spec.key.1));
+        let key = STANDARD.encode(self.context.secret.webhook_key(made.spec.key.1));
         Ok(Response::new(v1::Webhook {
             secret: format!("whsec_{key}"),
             ..convert(&done.state, made)
@@ -103,7 +105,7 @@ impl WebhookService for Service {
         request: Request<v1::ListWebhooksRequest>,
     ) -> Reply<v1::ListWebhooksResponse> {
         let caller = auth::caller(&request)?;
-        Ok(list(&*self.0.read().await?, &caller))
+        Ok(list(&*self.context.read().await?, &caller))
     }
 
     async fn delete_webhook(
@@ -113,7 +115,7 @@ impl WebhookService for Service {
         let (permit, change) = mutate::take(request)?;
         let delete =
             |state: &State| find(state, &permit, &change.webhook).map(Command::DeleteWebhook);
-        mutate(&self.0, &change, &permit, delete).await?;
+        mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteWebhookResponse {}))
     }
 
@@ -126,7 +128,7 @@ impl WebhookService for Service {
             let key = find(state, &permit, &change.webhook)?;
             Ok(Command::TestWebhook(key, permit.project))
         };
-        mutate(&self.0, &change, &permit, test).await?;
+        mutate(&self.context, &change, &permit, test).await?;
         Ok(Response::new(v1::TestWebhookResponse {}))
     }
 
@@ -140,7 +142,7 @@ impl WebhookService for Service {
         let networks = given.map(|text| field::prefix("networks", text));
         let networks = networks.collect::<Result<Vec<_>, _>>()?;
         let allow = |_: &State| Ok(Command::AllowWebhookNetworks(networks.clone()));
-        let done = mutate(&self.0, &change, &permit, allow).await?;
+        let done = mutate(&self.context, &change, &permit, allow).await?;
         Ok(list(&done.state, &permit))
     }
 }

@@ -42,13 +42,15 @@ const WITHOUT_QUORUM: [&str; 2] = [
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub struct Authorize(pub SharedContext);
+pub struct Authorize {
+    pub context: SharedContext,
+}
 
 impl<S> Layer<S> for Authorize {
     type Service = Guard<S>;
 
     fn layer(&self, inner: S) -> Guard<S> {
-        let context = Arc::clone(&self.0);
+        let context = Arc::clone(&self.context);
         Guard { context, inner }
     }
 }

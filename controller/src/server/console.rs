@@ -84,7 +84,9 @@ pub async fn start(
     }
     let incoming = listener::serve(sockets, tls, limits)?;
     let context = Arc::clone(context);
-    let routes = api::routes(&context).add_service(api::watch::Service(Arc::clone(&context)));
+    let routes = api::routes(&context).add_service(api::watch::Service {
+        context: Arc::clone(&context),
+    });
     let routes = routes.prepare();
     let services = move |peer: TlsConnectInfo<Connection>| {
         let source = peer.get_ref().remote().ip().to_string();
@@ -107,7 +109,12 @@ fn services(
     routes: &Routes,
     peer: TlsConnectInfo<Connection>,
 ) -> Services {
-    let stack = Observe.layer(Authorize(Arc::clone(context)).layer(routes.clone()));
+    let stack = Observe.layer(
+        Authorize {
+            context: Arc::clone(context),
+        }
+        .layer(routes.clone()),
+    );
     Services(Arc::new(move |mut request: Request<Body>| {
         request.extensions_mut().insert(peer.clone());
         // Routes are always ready.

@@ -22,7 +22,9 @@ use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, field, status};
 
 #[derive(Clone)]
-pub struct Service(pub SharedContext);
+pub struct Service {
+    pub context: SharedContext,
+}
 
 fn member_of<T>(request: &Request<T>) -> Result<u64, Status> {
     let identity = identity::of(request)?;
@@ -42,7 +44,7 @@ impl Service {
                 hello.from
             )));
         }
-        self.0
+        self.context
             .raft
             .check_peer(&hello)
             .map_err(|error| refuse(error.to_string()))?;
@@ -58,7 +60,7 @@ impl Service {
         // Decode first: an unreadable entry in the log would stop every replica.
         let envelope = codec::decode_envelope(&proposal.envelope)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let committed = self.0.proposer.append(envelope).await;
+        let committed = self.context.proposer.append(envelope).await;
         let committed = committed.map_err(|error| propose::forwarded(&error))?;
         Ok(ProposeResponse {
             index: committed.index,
@@ -69,7 +71,7 @@ impl Service {
     /// Rejects a removed member, whose old log must not vote again. An unknown member is accepted,
     /// because this replica may lag.
     fn check_removed(&self, member: u64) -> Result<(), Status> {
-        let (state, raft) = (self.0.views.now(), self.0.raft.status());
+        let (state, raft) = (self.context.views.now(), self.context.raft.status());
         if directory::is_out(&state, &raft, member) {
             return Err(status::member_removed(member));
         }
@@ -91,13 +93,13 @@ impl PeerService for Service {
             let known = match &hello {
                 None => {
                     let known = self.check(member, &frame.hello)?;
-                    self.0.peers.introduce(member, &frame.address);
+                    self.context.peers.introduce(member, &frame.address);
                     known
                 }
                 // A newer incarnation of the peer may have connected since.
                 Some(known) => {
                     let known: &PeerHello = known;
-                    self.0
+                    self.context
                         .raft
                         .check_peer(known)
                         .map_err(|error| Status::permission_denied(error.to_string()))?;
@@ -105,7 +107,7 @@ impl PeerService for Service {
                 }
             };
             hello = Some(known);
-            let refused = self.0.raft.step_peer(member, frame.messages);
+            let refused = self.context.raft.step_peer(member, frame.messages);
             if refused > 0 {
                 tracing::debug!(member, refused, "inbox full, messages dropped");
             }
@@ -126,7 +128,7 @@ impl PeerService for Service {
         let wrong =
             |error: nube_consensus::ReceiveError| status::fault("receiving a snapshot", &error);
         let mut receiver = self
-            .0
+            .context
             .raft
             .receive_snapshot(member, first.preamble)
             .map_err(wrong)?;
@@ -154,7 +156,7 @@ impl PeerService for Service {
         let message = request.into_inner();
         let sha256 = field::sha256("sha256", &message.sha256)?;
         // Serve only local blobs, or two controllers that lack one would ask each other forever.
-        let file = self.0.blobs.read(&sha256, message.offset_bytes).await;
+        let file = self.context.blobs.read(&sha256, message.offset_bytes).await;
         let file = file.map_err(|error| Status::not_found(error.to_string()))?;
         let chunks =
             crate::wire::stream::chunks(file).map(|chunk| chunk.map(|data| FileChunk { data }));
@@ -169,7 +171,7 @@ impl PeerService for Service {
             sha256: field::sha256("sha256", &message.sha256)?,
             size_bytes: message.size_bytes,
         };
-        replication::keep(&self.0, &file, Some(member)).await?;
+        replication::keep(&self.context, &file, Some(member)).await?;
         Ok(Response::new(KeepFileResponse {}))
     }
 
