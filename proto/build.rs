@@ -82,7 +82,7 @@ fn files() -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The module that has the types of a file.
+/// Returns the path of the module that has the types of a file.
 fn module(file: &FileDescriptorProto) -> String {
     let package = file.package().trim_start_matches("nube.");
     package.replace('.', "::")
@@ -119,7 +119,7 @@ fn callers(compiler: &Compiler) -> Result<String, String> {
     ))
 }
 
-/// Generates the list of what can be watched.
+/// Generates the list of the kinds of objects that can be watched.
 fn watched(compiler: &Compiler) -> Result<String, String> {
     let pool = compiler.descriptor_pool();
     let change = pool.get_message_by_name("nube.v1.Change");
@@ -163,12 +163,12 @@ fn mutations(compiler: &Compiler) -> Result<String, String> {
     let option = option.ok_or("caller.proto has no option `labels_of`")?;
     let mut code = String::new();
     let messages = pool.all_messages();
-    for message in messages.filter(|it| it.get_field_by_name("request_id").is_some()) {
+    for message in messages.filter(|message| message.get_field_by_name("request_id").is_some()) {
         let mut labels = String::new();
         for field in message.fields() {
             let options = field.options();
             let kind = options.get_extension(&option);
-            if let Some(kind) = kind.as_str().filter(|it| !it.is_empty()) {
+            if let Some(kind) = kind.as_str().filter(|kind| !kind.is_empty()) {
                 labels += &format!("({kind:?}, &mut self.{}),", field.name());
             }
         }
@@ -184,59 +184,74 @@ fn mutations(compiler: &Compiler) -> Result<String, String> {
     Ok(code)
 }
 
-/// Generates the search of a request for fields with the option `since`.
+/// Generates the code that searches a request for fields with the option `since`.
 fn added(compiler: &Compiler) -> Result<String, String> {
     let pool = compiler.descriptor_pool();
     let option = pool.get_extension_by_name("nube.v1.since");
     let option = option.ok_or("caller.proto has no option `since`")?;
-    let services = pool.services().filter(|it| it.package_name() == "nube.v1");
+    let services = pool
+        .services()
+        .filter(|service| service.package_name() == "nube.v1");
     let mut arms = String::new();
-    for method in services.flat_map(|it| it.methods().collect::<Vec<_>>()) {
-        let (name, input) = (method.name(), method.input());
-        if let Some(search) = search(&input, &option) {
+    for method in services.flat_map(|service| service.methods().collect::<Vec<_>>()) {
+        let name = method.name();
+        let input = method.input();
+        if let Some(search) = search_expression(&input, &option) {
             let decode = format!("v1::{}::decode(request).ok()", input.name());
-            arms += &format!("{name:?} => {decode}.and_then(|it| {search}),\n");
+            arms += &format!("{name:?} => {decode}.and_then(|message| {search}),\n");
         }
     }
     Ok(format!("match method {{ {arms} _ => None }}"))
 }
 
-/// An expression for the first such field that is set in the message `it`, if it can have any.
-fn search(message: &MessageDescriptor, option: &ExtensionDescriptor) -> Option<String> {
-    let is_plain = |it: &FieldDescriptor| it.containing_oneof().is_none_or(|it| it.is_synthetic());
-    let each = message.fields().filter(is_plain).filter_map(|field| {
-        let (name, since) = (
-            field.name(),
-            field.options().get_extension(option).as_u32()?,
-        );
+/// Generates an expression that finds the first field with the option `since` that is set in a
+/// variable called `message`. Returns `None` if the message cannot contain such a field.
+fn search_expression(message: &MessageDescriptor, option: &ExtensionDescriptor) -> Option<String> {
+    let is_outside_oneof = |field: &FieldDescriptor| {
+        field
+            .containing_oneof()
+            .is_none_or(|oneof| oneof.is_synthetic())
+    };
+    let fields = message.fields().filter(is_outside_oneof);
+    let searches = fields.filter_map(|field| {
+        let name = field.name();
+        let since = field.options().get_extension(option).as_u32()?;
         Some(match field.kind() {
-            _ if since > 0 => format!("is_set(&it.{name}).then_some(({name:?}, {since}))"),
+            _ if since > 0 => format!("is_set(&message.{name}).then_some(({name:?}, {since}))"),
             Kind::Message(inner) => format!(
-                "it.{name}.iter().find_map(|it| {})",
-                search(&inner, option)?
+                "message.{name}.iter().find_map(|message| {})",
+                search_expression(&inner, option)?
             ),
             _ => return None,
         })
     });
-    each.reduce(|first, next| format!("{first}.or({next})"))
+    searches.reduce(|first, next| format!("{first}.or({next})"))
 }
 
 /// Implements `Rpc` for each unary method of the public API, and `Paged` for those with pages.
 fn rpcs(compiler: &Compiler) -> String {
-    let (pool, mut code) = (compiler.descriptor_pool(), String::new());
-    let services = pool.services().filter(|it| it.package_name() == "nube.v1");
-    let methods = services.flat_map(|it| it.methods().collect::<Vec<_>>());
-    for method in methods.filter(|it| !it.is_client_streaming() && !it.is_server_streaming()) {
-        let (name, input, output) = (method.name(), method.input(), method.output());
-        let (request, response) = (input.name(), output.name());
-        let (own, message) = if request == format!("{name}Request") {
+    let pool = compiler.descriptor_pool();
+    let mut code = String::new();
+    let services = pool
+        .services()
+        .filter(|service| service.package_name() == "nube.v1");
+    let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
+    for method in
+        methods.filter(|method| !method.is_client_streaming() && !method.is_server_streaming())
+    {
+        let name = method.name();
+        let input = method.input();
+        let output = method.output();
+        let request = input.name();
+        let response = output.name();
+        let (rpc_type, message) = if request == format!("{name}Request") {
             (format!("v1::{request}"), "self")
         } else {
             code += &format!("pub struct {name}(pub v1::{request});\n");
             (name.to_owned(), "&mut self.0")
         };
         code += &format!(
-            "impl Rpc for {own} {{
+            "impl Rpc for {rpc_type} {{
                 const PATH: &str = \"/{}/{name}\";
                 type Request = v1::{request};
                 type Response = v1::{response};
@@ -244,13 +259,18 @@ fn rpcs(compiler: &Compiler) -> String {
             }}\n",
             method.parent_service().full_name()
         );
-        let list = output.fields().find(|it| it.is_list());
-        let is_paged = ["page_size", "page_token"].map(|it| input.get_field_by_name(it).is_some());
-        if let (Some(list), [true, true]) = (list, is_paged) {
-            let (kind, list) = (list.kind(), list.name());
-            let item = kind.as_message().map(|it| it.name()).unwrap_or_default();
+        let list = output.fields().find(|field| field.is_list());
+        let has_paging_fields =
+            ["page_size", "page_token"].map(|field| input.get_field_by_name(field).is_some());
+        if let (Some(list), [true, true]) = (list, has_paging_fields) {
+            let kind = list.kind();
+            let list = list.name();
+            let item = kind
+                .as_message()
+                .map(|message| message.name())
+                .unwrap_or_default();
             code += &format!(
-                "impl Paged for {own} {{
+                "impl Paged for {rpc_type} {{
                     type Item = v1::{item};
                     fn set_page(&mut self, size: u32, token: String) {{
                         (self.page_size, self.page_token) = (size, token);
@@ -260,8 +280,8 @@ fn rpcs(compiler: &Compiler) -> String {
                     fn respond({list}: Vec<Self::Item>, next_page_token: String, revision: u64) -> Self::Response {{
                         v1::{response} {{ {list}, next_page_token, revision, ..Default::default() }}
                     }}
-                    fn page(it: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String) {{
-                        (&mut it.{list}, &mut it.next_page_token)
+                    fn page(response: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String) {{
+                        (&mut response.{list}, &mut response.next_page_token)
                     }}
                 }}\n"
             );

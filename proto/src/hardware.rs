@@ -8,15 +8,15 @@ use crate::image::Violation;
 use crate::v1;
 
 impl v1::Hardware {
-    /// The fields that are set. Fails for a value that this version does not know.
+    /// Returns the fields that are set. It fails for a value that this version does not know.
     pub fn choice(&self) -> Result<Choice, Violation> {
         fn read<T>(
             field: &'static str,
             number: i32,
-            (known, words): (impl Fn(i32) -> Option<T>, &[&str]),
+            (from_number, words): (impl Fn(i32) -> Option<T>, &[&str]),
         ) -> Result<Option<T>, Violation> {
             let unknown = || (field, format!("{number} is none of {}", words.join(", ")));
-            let value = (number != 0).then(|| known(number).ok_or_else(unknown));
+            let value = (number != 0).then(|| from_number(number).ok_or_else(unknown));
             value.transpose()
         }
         let switch = (Switch::from_number, Switch::WORDS);
@@ -52,7 +52,7 @@ impl v1::Hardware {
         })
     }
 
-    /// With the defaults for fields that are not set.
+    /// Returns the devices, with the defaults for fields that are not set.
     pub fn devices(&self) -> Result<Devices, Violation> {
         Ok(Devices::default().with(self.choice()?))
     }
@@ -62,14 +62,14 @@ impl From<Choice> for v1::Hardware {
     fn from(choice: Choice) -> Self {
         Self {
             version: 0,
-            disk_bus: choice.disk_bus.map_or(0, |it| it as i32),
-            network_card: choice.network_card.map_or(0, |it| it as i32),
-            machine: choice.machine.map_or(0, |it| it as i32),
-            clock: choice.clock.map_or(0, |it| it as i32),
-            os: choice.os.map_or(0, |it| it as i32),
-            firmware: choice.firmware.map_or(0, |it| it as i32),
-            secure_boot: choice.secure_boot.map_or(0, |it| it as i32),
-            tpm: choice.tpm.map_or(0, |it| it as i32),
+            disk_bus: choice.disk_bus.map_or(0, |bus| bus as i32),
+            network_card: choice.network_card.map_or(0, |card| card as i32),
+            machine: choice.machine.map_or(0, |machine| machine as i32),
+            clock: choice.clock.map_or(0, |clock| clock as i32),
+            os: choice.os.map_or(0, |os| os as i32),
+            firmware: choice.firmware.map_or(0, |firmware| firmware as i32),
+            secure_boot: choice.secure_boot.map_or(0, |switch| switch as i32),
+            tpm: choice.tpm.map_or(0, |switch| switch as i32),
         }
     }
 }
@@ -104,26 +104,37 @@ impl From<Hardware> for v1::Hardware {
 mod test {
     use super::*;
 
-    fn same<T: std::fmt::Display>(all: &[T], name: impl Fn(&T) -> Option<&'static str>) {
-        for value in all {
+    fn same<T: std::fmt::Display>(values: &[T], name: impl Fn(&T) -> Option<&'static str>) {
+        for value in values {
             let word = value.to_string().replace('-', "_").to_uppercase();
-            assert!(name(value).is_some_and(|it| it.ends_with(&word)), "{word}");
+            assert!(
+                name(value).is_some_and(|api_name| api_name.ends_with(&word)),
+                "{word}"
+            );
         }
     }
 
     #[test]
     fn each_value_has_its_number_in_the_api() {
-        same(DiskBus::ALL, |it| {
-            Some(v1::DiskBus::try_from(*it as i32).ok()?.as_str_name())
+        same(DiskBus::ALL, |bus| {
+            Some(v1::DiskBus::try_from(*bus as i32).ok()?.as_str_name())
         });
-        same(NetworkCard::ALL, |it| {
-            Some(v1::NetworkCard::try_from(*it as i32).ok()?.as_str_name())
+        same(NetworkCard::ALL, |card| {
+            Some(v1::NetworkCard::try_from(*card as i32).ok()?.as_str_name())
         });
-        same(MachineType::ALL, |it| {
-            Some(v1::MachineType::try_from(*it as i32).ok()?.as_str_name())
+        same(MachineType::ALL, |machine| {
+            Some(
+                v1::MachineType::try_from(*machine as i32)
+                    .ok()?
+                    .as_str_name(),
+            )
         });
-        same(Clock::ALL, |it| {
-            Some(v1::HardwareClock::try_from(*it as i32).ok()?.as_str_name())
+        same(Clock::ALL, |clock| {
+            Some(
+                v1::HardwareClock::try_from(*clock as i32)
+                    .ok()?
+                    .as_str_name(),
+            )
         });
     }
 

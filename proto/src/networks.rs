@@ -7,12 +7,15 @@ use crate::agent::v1::{DesiredNetwork, NetworkPart};
 /// The id of the record with a network's settings.
 pub const SETTINGS: u64 = 0;
 
-/// The network that these parts form, as `node` sees it. `None` if its settings are missing.
+/// Returns the network that these parts form, as `node` sees it, or `None` if its settings are
+/// missing.
 pub fn assemble(
     parts: impl IntoIterator<Item = NetworkPart>,
     node: NodeId,
 ) -> Option<DesiredNetwork> {
-    let (mut settings, mut ports, mut addresses) = (None, Vec::new(), Vec::new());
+    let mut settings = None;
+    let mut ports = Vec::new();
+    let mut addresses = Vec::new();
     for part in parts {
         settings = settings.or(part.settings);
         ports.extend(part.port);
@@ -21,16 +24,17 @@ pub fn assemble(
     let mut settings = settings?;
     ports.append(&mut settings.ports);
     addresses.append(&mut settings.addresses);
-    let is_own = |id: &mut u64| std::mem::take(id) == node.0;
+    // A host's view names no hosts, so comparing an id also clears it.
+    let take_is_own = |id: &mut u64| std::mem::take(id) == node.0;
     for port in &mut ports {
-        port.local |= is_own(&mut port.node);
+        port.local |= take_is_own(&mut port.node);
         if !port.local {
             port.image_id.clear();
         }
     }
     let has_gateway = settings.internet_gateway || settings.partial_gateway;
     for address in &mut addresses {
-        address.announced |= is_own(&mut address.announcer) && has_gateway;
+        address.announced |= take_is_own(&mut address.announcer) && has_gateway;
     }
     Some(DesiredNetwork {
         ports,

@@ -14,6 +14,7 @@ pub const DRY_RUN_ID: &str = "dry-run";
 /// The reason of the error with which a dry run succeeds.
 pub const DRY_RUN_REASON: &str = "DRY_RUN";
 
+/// A unary method of the public API.
 pub trait Rpc {
     const PATH: &str;
     type Request: Message;
@@ -25,21 +26,22 @@ pub trait Rpc {
 pub trait Paged: Rpc + Clone {
     type Item;
     fn set_page(&mut self, size: u32, token: String);
-    /// The requested size and token.
+    /// Returns the requested page size and page token.
     fn asked(&self) -> (u32, &str);
     fn respond(items: Vec<Self::Item>, next_page_token: String, revision: u64) -> Self::Response;
-    /// The items of a page, and the token of the next.
+    /// Returns the items of a page, and the token of the next page.
     fn page(response: &mut Self::Response) -> (&mut Vec<Self::Item>, &mut String);
 }
 
 /// A message that asks for a change. Its request id makes it safe to send it again.
 pub trait Mutation: Message {
     fn request_id(&mut self) -> &mut String;
-    /// The fields that have the option `labels_of`, each with the kind that it names.
+    /// Returns the fields that have the option `labels_of`, each with the kind that it names.
     fn labels(&mut self) -> Vec<(&'static str, &mut Labels)>;
 }
 
-/// The first field with the option `since` that is set in an encoded request, and that version.
+/// Returns the first field with the option `since` that is set in an encoded request, and the
+/// cluster version that the option names.
 pub fn added_field(method: &str, request: &[u8]) -> Option<(&'static str, u32)> {
     fn is_set<T: Default + PartialEq>(value: &T) -> bool {
         *value != T::default()

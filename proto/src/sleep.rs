@@ -10,31 +10,33 @@ use crate::v1::{Instance, InstanceState, SleepPolicy};
 
 impl Instance {
     pub fn is_asleep(&self) -> bool {
-        self.state() == InstanceState::Running && self.sleep.as_ref().is_some_and(|it| it.asleep)
+        self.state() == InstanceState::Running
+            && self.sleep.as_ref().is_some_and(|sleep| sleep.asleep)
     }
 }
 
-fn list<T>(
+const CPU_PERCENT_MAX: u32 = 100_000;
+const SECONDS_PER_DAY: u32 = 86_400;
+
+/// Parses an optional list. An empty text, `any` and `all` give an empty list, which sets no limit.
+fn parse_list<T>(
     text: Option<&String>,
     parse: fn(&str) -> Result<Vec<T>, String>,
 ) -> Result<Option<Vec<T>>, String> {
-    let is_any = |it: &str| {
-        ["", "any", "all"]
-            .iter()
-            .any(|word| it.eq_ignore_ascii_case(word))
+    let Some(text) = text else {
+        return Ok(None);
     };
-    let text = text.map(|it| it.trim().trim_end_matches(','));
-    text.map(|it| {
-        if is_any(it) {
-            Ok(Vec::new())
-        } else {
-            parse(it)
-        }
-    })
-    .transpose()
+    let text = text.trim().trim_end_matches(',');
+    let is_any = ["", "any", "all"]
+        .iter()
+        .any(|word| text.eq_ignore_ascii_case(word));
+    if is_any {
+        return Ok(Some(Vec::new()));
+    }
+    parse(text).map(Some)
 }
 
-fn ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
+fn parse_ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
     let ends = port::parse_ranges(text)?
         .into_iter()
         .map(std::ops::RangeInclusive::into_inner);
@@ -45,13 +47,14 @@ fn ports(text: &str) -> Result<Vec<(u16, u16)>, String> {
     .collect()
 }
 
-fn sources(text: &str) -> Result<Vec<IpPrefix>, String> {
+fn parse_sources(text: &str) -> Result<Vec<IpPrefix>, String> {
     if text.split(',').nth(WAKE_SOURCES_MAX).is_some() {
         return Err(format!("at most {WAKE_SOURCES_MAX}; use larger ranges"));
     }
     text.split(',')
-        .map(|it| {
-            it.trim()
+        .map(|source| {
+            source
+                .trim()
                 .parse::<IpPrefix>()
                 .map_err(|error| error.to_string())
         })
@@ -59,11 +62,12 @@ fn sources(text: &str) -> Result<Vec<IpPrefix>, String> {
 }
 
 impl SleepPolicy {
-    /// The error has the field and its rule.
+    /// Validates the policy and converts it. An error names the field and the rule that it breaks.
     pub fn check(&self) -> Result<Policy, (&'static str, String)> {
+        // Zero restores the default, so it is always allowed.
         let within = |field, value: Option<u32>, min, max| match value {
-            Some(it @ 1..) if !(min..=max).contains(&it) => {
-                Err((field, format!("{it} is not {min} to {max}")))
+            Some(number @ 1..) if !(min..=max).contains(&number) => {
+                Err((field, format!("{number} is not {min} to {max}")))
             }
             _ => Ok(value),
         };
@@ -74,18 +78,24 @@ impl SleepPolicy {
                 SLEEP_AFTER_SECONDS_MIN,
                 SLEEP_AFTER_SECONDS_MAX,
             )?,
-            cpu_percent: within("cpu_percent", self.cpu_percent, 1, 100_000)?,
-            ports: list(self.wake_ports.as_ref(), ports).map_err(|rule| ("wake_ports", rule))?,
-            sources: list(self.wake_sources.as_ref(), sources)
+            cpu_percent: within("cpu_percent", self.cpu_percent, 1, CPU_PERCENT_MAX)?,
+            ports: parse_list(self.wake_ports.as_ref(), parse_ports)
+                .map_err(|rule| ("wake_ports", rule))?,
+            sources: parse_list(self.wake_sources.as_ref(), parse_sources)
                 .map_err(|rule| ("wake_sources", rule))?,
-            seconds_per_day: within("wake_seconds_per_day", self.wake_seconds_per_day, 1, 86_400)?,
+            seconds_per_day: within(
+                "wake_seconds_per_day",
+                self.wake_seconds_per_day,
+                1,
+                SECONDS_PER_DAY,
+            )?,
         })
     }
 }
 
 impl From<Policy> for SleepPolicy {
-    fn from(it: Policy) -> Self {
-        let range = |(first, last): &(u16, u16)| {
+    fn from(policy: Policy) -> Self {
+        let range_text = |(first, last): &(u16, u16)| {
             if first == last {
                 first.to_string()
             } else {
@@ -93,31 +103,31 @@ impl From<Policy> for SleepPolicy {
             }
         };
         Self {
-            after_seconds: it.after_seconds,
-            cpu_percent: it.cpu_percent,
-            wake_ports: it
+            after_seconds: policy.after_seconds,
+            cpu_percent: policy.cpu_percent,
+            wake_ports: policy
                 .ports
-                .map(|all| Vec::from_iter(all.iter().map(range)).join(",")),
-            wake_sources: it
+                .map(|ranges| Vec::from_iter(ranges.iter().map(range_text)).join(",")),
+            wake_sources: policy
                 .sources
-                .map(|all| Vec::from_iter(all.iter().map(ToString::to_string)).join(",")),
-            wake_seconds_per_day: it.seconds_per_day,
+                .map(|sources| Vec::from_iter(sources.iter().map(ToString::to_string)).join(",")),
+            wake_seconds_per_day: policy.seconds_per_day,
         }
     }
 }
 
 impl From<Entry> for SleepEntry {
-    fn from(it: Entry) -> Self {
+    fn from(entry: Entry) -> Self {
         Self {
-            sequence: it.sequence,
-            at_ms: it.at_ms,
-            asleep: it.is_asleep,
-            saved_mib: it.saved_mib,
-            cause: it.cause,
-            problem: it.problem,
-            request: it.request,
-            brief: it.is_brief,
-            without_guest_agent: it.lacks_guest_agent,
+            sequence: entry.sequence,
+            at_ms: entry.at_ms,
+            asleep: entry.is_asleep,
+            saved_mib: entry.saved_mib,
+            cause: entry.cause,
+            problem: entry.problem,
+            request: entry.request,
+            brief: entry.is_brief,
+            without_guest_agent: entry.lacks_guest_agent,
         }
     }
 }

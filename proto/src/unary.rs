@@ -52,12 +52,12 @@ fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-pub async fn call<T, Asked: Message, Answer: Message + Default>(
+pub async fn call<T, Input: Message, Output: Message + Default>(
     grpc: &mut client::Grpc<T>,
-    request: Request<Asked>,
+    request: Request<Input>,
     path: http::uri::PathAndQuery,
     codec: Raw,
-) -> Result<Response<Answer>, Status>
+) -> Result<Response<Output>, Status>
 where
     T: GrpcService<Body>,
     T::ResponseBody: HttpBody<Error: Into<StdError>> + Send + 'static,
@@ -94,14 +94,17 @@ impl UnaryService<Bytes> for Method {
     }
 }
 
-pub fn method<Asked: Message + Default, S>(mut typed: S) -> Method
+pub fn method<Input: Message + Default, S>(mut typed: S) -> Method
 where
-    S: UnaryService<Asked, Response: Message, Future: Send + 'static> + Send + 'static,
+    S: UnaryService<Input, Response: Message, Future: Send + 'static> + Send + 'static,
 {
     Method(Box::new(move |request| {
         let (metadata, extensions, bytes) = request.into_parts();
-        let answer =
-            decode(bytes).map(|it| typed.call(Request::from_parts(metadata, extensions, it)));
-        Box::pin(async move { Ok(answer?.await?.map(|it| Bytes::from(it.encode_to_vec()))) })
+        let pending = decode(bytes)
+            .map(|message| typed.call(Request::from_parts(metadata, extensions, message)));
+        Box::pin(async move {
+            let response = pending?.await?;
+            Ok(response.map(|message| Bytes::from(message.encode_to_vec())))
+        })
     }))
 }

@@ -12,24 +12,26 @@ use crate::Link;
 /// A field's name, and the cluster version of the release that added it.
 type Field = (&'static str, u32);
 
-/// Such a field that is set in an encoded request for the method at `path`.
+/// Returns an added field that is set in an encoded request for the method at `path`.
 pub fn field(path: &str, request: &[u8]) -> Option<Field> {
     let method = path.rsplit('/').next()?;
     rpc::added_field(method, request).or_else(|| match method {
-        "PreviewImage" => image(v1::PreviewImageRequest::decode(request).ok()?.image?),
-        "RegisterImage" => image(v1::RegisterImageRequest::decode(request).ok()?.image?),
+        "PreviewImage" => image_field(v1::PreviewImageRequest::decode(request).ok()?.image?),
+        "RegisterImage" => image_field(v1::RegisterImageRequest::decode(request).ok()?.image?),
         _ => None,
     })
 }
 
-/// Only some values of these are new: an import also names the default devices, those of 0.2.0.
-fn image(mut it: v1::Image) -> Option<Field> {
-    it.hardware
-        .take_if(|it| it.devices().is_ok_and(|it| it.is_default()));
-    if it.hardware.is_some() {
+/// Returns an image's field that has a new value. Being set is not enough, because an import also
+/// names the default devices, which are those of 0.2.0.
+fn image_field(mut image: v1::Image) -> Option<Field> {
+    image
+        .hardware
+        .take_if(|hardware| hardware.devices().is_ok_and(|devices| devices.is_default()));
+    if image.hardware.is_some() {
         return Some(("hardware", 2));
     }
-    (it.datasource() == v1::Datasource::ConfigDrive).then_some(("datasource", 2))
+    (image.datasource() == v1::Datasource::ConfigDrive).then_some(("datasource", 2))
 }
 
 /// Fails unless the controller at the other end of this very link knows the field.
@@ -40,7 +42,7 @@ pub(crate) async fn require(link: Link, (field, since): Field) -> Result<(), Sta
         .map_err(|error| Status::internal(error.to_string()))?
         .cluster_version_max
     {
-        known if known >= since => Ok(()),
+        version_max if version_max >= since => Ok(()),
         _ => Err(Status::failed_precondition(format!(
             "this cluster does not support `{field}` yet; ask the operator to upgrade all \
              controllers to {}",

@@ -13,11 +13,11 @@ use nube_types::limits::NAME_BYTES_MAX;
 use crate::Client;
 use crate::error::{Error, Exit, Result};
 
-/// For one controller's answer, before the next is asked.
+/// The time to wait for one controller's answer, before the next is asked.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The key that AWS clients act as; `None` for the caller's own. AWS clients cannot name a project,
-/// so a cluster admin gets a key of the current project's service principal.
+/// Returns the key that AWS clients act as, or `None` for the caller's own. AWS clients cannot name
+/// a project, so a cluster admin gets a key of the current project's service principal.
 pub async fn key(
     client: &Client,
     role: Option<AccessRole>,
@@ -29,7 +29,7 @@ pub async fn key(
             let role = role.unwrap_or(AccessRole::Member);
             service_key(client, &me, role, now_ms).await.map(Some)
         }
-        AccessRole::Unspecified if role.is_none_or(|it| it == me.project_role()) => Ok(None),
+        AccessRole::Unspecified if role.is_none_or(|role| role == me.project_role()) => Ok(None),
         AccessRole::Unspecified => {
             let text = "AWS clients act as your access key, which has another role";
             Err(Error::failed(text).hint("leave out --role, or use a key with that role"))
@@ -41,7 +41,7 @@ pub async fn key(
     }
 }
 
-/// The oldest valid key with this role, or else a new one.
+/// Returns the oldest valid key with this role, and creates one if there is none.
 async fn service_key(
     client: &Client,
     me: &WhoAmIResponse,
@@ -52,7 +52,7 @@ async fn service_key(
     let principal = service_principal(client, me).await?;
     // Never lower the role, because that would restrict the principal's other keys.
     let mut roles = principal.roles.iter();
-    if !roles.any(|it| it.project_id == me.project_id && it.role() >= role) {
+    if !roles.any(|binding| binding.project_id == me.project_id && binding.role() >= role) {
         let request = SetRoleRequest {
             request_id: client.request_id(),
             principal: principal.id.clone(),
@@ -62,16 +62,16 @@ async fn service_key(
         client.call("set role", request).await?;
     }
     let request = ListAccessKeysRequest::default();
-    let all = client.all("list access keys", request).await?;
-    let fits = |it: &AccessKey| {
-        let is_valid = !it.asleep && (it.expires_at_ms == 0 || it.expires_at_ms > now_ms);
+    let listed = client.all("list access keys", request).await?;
+    let fits = |key: &AccessKey| {
+        let is_valid = !key.asleep && (key.expires_at_ms == 0 || key.expires_at_ms > now_ms);
         is_valid
-            && it.principal_id == principal.id
-            && it.project_id == me.project_id
-            && it.role() == role
+            && key.principal_id == principal.id
+            && key.project_id == me.project_id
+            && key.role() == role
     };
-    let fitting = all.access_keys.into_iter().filter(fits);
-    if let Some(key) = fitting.min_by_key(|it| it.created_at_ms) {
+    let fitting = listed.access_keys.into_iter().filter(fits);
+    if let Some(key) = fitting.min_by_key(|key| key.created_at_ms) {
         return Ok(key);
     }
     let request = CreateAccessKeyRequest {
@@ -81,19 +81,20 @@ async fn service_key(
         role: role.into(),
         ttl_seconds: 0,
     };
-    let made = client.call("create access key", request).await?;
-    made.access_key
+    let created = client.call("create access key", request).await?;
+    created
+        .access_key
         .ok_or_else(|| Error::failed("create access key: the answer has no key"))
 }
 
 async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Principal> {
-    let name = Some(format!("aws-{}", me.project_name)).filter(|it| it.len() <= NAME_BYTES_MAX);
+    let name = Some(format!("aws-{}", me.project_name)).filter(|name| name.len() <= NAME_BYTES_MAX);
     let name = name.unwrap_or_else(|| format!("aws-{}", me.project_id));
     let request = GetPrincipalRequest {
         principal: name.clone(),
     };
     match client.call("show principal", request).await {
-        Ok(found) if found.kind() == PrincipalKind::Service => Ok(found),
+        Ok(principal) if principal.kind() == PrincipalKind::Service => Ok(principal),
         Ok(_) => Err(
             Error::failed(format!("principal `{name}` is a user, not a service"))
                 .hint("run this command with an access key of the project"),
@@ -110,8 +111,8 @@ async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Princ
     }
 }
 
-/// `access_key` is empty for the caller's. Each controller answers with its own endpoint, so they
-/// are asked in a fixed order.
+/// Returns the AWS credentials of an access key, or of the caller's if `access_key` is empty. Each
+/// controller answers with its own endpoint, so they are asked in a fixed order.
 pub async fn credentials(client: &Client, access_key: String) -> Result<AwsCredentials> {
     let request = GetAwsCredentialsRequest { access_key };
     let mut controllers: Vec<_> = client.each().collect();

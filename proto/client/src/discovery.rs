@@ -41,8 +41,9 @@ struct Known {
 }
 
 fn list(text: &str) -> Vec<String> {
-    let is_valid =
-        |it: &&str| check_endpoint(it).is_ok() && it.parse::<tonic::transport::Uri>().is_ok();
+    let is_valid = |address: &&str| {
+        check_endpoint(address).is_ok() && address.parse::<tonic::transport::Uri>().is_ok()
+    };
     let addresses = text.split(',').filter(is_valid).take(ENDPOINTS_MAX);
     addresses.map(str::to_owned).collect()
 }
@@ -74,30 +75,43 @@ impl Discovery {
     /// All addresses in the order in which to try them, and how many of them are equally good.
     pub(crate) fn addresses(&self) -> (Vec<String>, usize) {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let (removed, mut all): (Vec<_>, Vec<_>) = self
+        let (removed, mut addresses): (Vec<_>, Vec<_>) = self
             .configured
             .iter()
-            .partition(|it| known.removed.contains(it));
-        let preferred = if all.is_empty() {
+            .partition(|address| known.removed.contains(address));
+        let preferred = if addresses.is_empty() {
             known.members.len()
         } else {
-            all.len()
+            addresses.len()
         };
-        all.extend(known.members.iter().filter(|it| !self.is_configured(it)));
-        (all.into_iter().chain(removed).cloned().collect(), preferred)
+        addresses.extend(
+            known
+                .members
+                .iter()
+                .filter(|address| !self.is_configured(address)),
+        );
+        (
+            addresses.into_iter().chain(removed).cloned().collect(),
+            preferred,
+        )
     }
 
     pub(crate) fn learn(&self, metadata: &MetadataMap) {
         let header = metadata.get(nube_proto::CONTROLLERS_METADATA);
-        let members = list(header.and_then(|it| it.to_str().ok()).unwrap_or_default());
+        let members = list(
+            header
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default(),
+        );
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if members.is_empty() || members == known.members {
             return;
         }
-        let was_member = |it: &&String| known.members.contains(it) || known.removed.contains(it);
+        let was_member =
+            |address: &&String| known.members.contains(address) || known.removed.contains(address);
         let removed = self.configured.iter().filter(was_member);
         let removed: Vec<_> = removed
-            .filter(|it| !members.contains(it))
+            .filter(|address| !members.contains(address))
             .cloned()
             .collect();
         let text = format!("{}\n{}\n", members.join(","), removed.join(","));

@@ -136,8 +136,10 @@ impl Error {
         lines.retain(|line| !message.contains(line.as_str()));
         let violation = details
             .bad_request()
-            .and_then(|it| it.field_violations.first());
-        let field = violation.map(|it| it.field.clone()).unwrap_or_default();
+            .and_then(|request| request.field_violations.first());
+        let field = violation
+            .map(|violation| violation.field.clone())
+            .unwrap_or_default();
         let reason = reason_of(status);
         let server_hint = details.help().and_then(|help| help.links.first());
         let hint = match server_hint {
@@ -185,13 +187,13 @@ impl Error {
     /// Whether the controller does not accept the credentials at all.
     pub fn is_unauthenticated(&self) -> bool {
         let refusal = self.refusal.as_ref();
-        refusal.is_some_and(|it| it.code == Code::Unauthenticated)
+        refusal.is_some_and(|refusal| refusal.code == Code::Unauthenticated)
     }
 
     /// Whether the controller is older than the call.
     pub fn is_unimplemented(&self) -> bool {
         let refusal = self.refusal.as_ref();
-        refusal.is_some_and(|it| it.code == Code::Unimplemented)
+        refusal.is_some_and(|refusal| refusal.code == Code::Unimplemented)
     }
 
     /// The request's invalid field; empty if there is none.

@@ -72,7 +72,11 @@ async fn console_once(
         false => InstanceServiceClient::new(link).open_console(queue).await?,
     };
     let mut from_guest = response.into_inner();
-    match from_guest.message().await?.and_then(|it| it.message) {
+    match from_guest
+        .message()
+        .await?
+        .and_then(|response| response.message)
+    {
         Some(console_response::Message::Opened(_)) => Ok(Response::new(Console {
             to_guest,
             from_guest,
@@ -91,7 +95,11 @@ async fn exec_once(link: Link, instance: String) -> Result<Response<Exec>, Statu
     let mut client = InstanceServiceClient::new(link);
     let response = client.exec(ReceiverStream::new(queue)).await?;
     let mut from_guest = response.into_inner();
-    match from_guest.message().await?.and_then(|it| it.message) {
+    match from_guest
+        .message()
+        .await?
+        .and_then(|response| response.message)
+    {
         Some(exec_response::Message::Opened(opened)) => Ok(Response::new(Exec {
             is_machine: opened.is_machine,
             to_guest,

@@ -150,7 +150,7 @@ impl Client {
     fn is_remote(&self) -> bool {
         self.targets
             .iter()
-            .any(|it| matches!(it.transport, Transport::Remote(_)))
+            .any(|target| matches!(target.transport, Transport::Remote(_)))
     }
 
     fn link(&self, target: &Target) -> Link {
@@ -201,8 +201,10 @@ impl Client {
         let discovery = self.discovery.as_ref();
         self.targets
             .iter()
-            .filter(move |t| discovery.is_none_or(|it| it.is_configured(&t.address)))
-            .map(move |t| (t.address.as_str(), self.link(t)))
+            .filter(move |target| {
+                discovery.is_none_or(|discovery| discovery.is_configured(&target.address))
+            })
+            .map(move |target| (target.address.as_str(), self.link(target)))
     }
 
     /// Repeats an attempt until it is answered or the deadline has passed. For streams, which

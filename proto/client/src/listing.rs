@@ -2,7 +2,7 @@
 
 use nube_types::Kind;
 
-fn of_kind(kind: Kind) -> &'static str {
+fn command_for(kind: Kind) -> &'static str {
     match kind {
         Kind::Instance | Kind::RootDisk | Kind::Port => "list",
         Kind::Image => "image list",
@@ -50,11 +50,11 @@ const OTHERS: [(&str, &str); 5] = [
     ("zone", "status"),
 ];
 
-/// The arguments of `cloudctl`, by the resource type of a controller's error.
+/// Returns the resource types of a controller's errors, with the `cloudctl` arguments to list each.
 pub fn commands() -> impl Iterator<Item = (String, &'static str)> {
     let kinds = Kind::ALL
         .iter()
-        .map(|kind| (kind.to_string(), of_kind(*kind)));
+        .map(|kind| (kind.to_string(), command_for(*kind)));
     kinds.chain(OTHERS.map(|(word, command)| (word.to_owned(), command)))
 }
 

@@ -35,8 +35,10 @@ pub async fn add_rules(
         };
         for added in now.rules {
             let ports = (added.port_min, added.port_max);
-            let has_ports = rules.iter().any(|it| (it.port_min, it.port_max) == ports);
-            if has_ports && before.rules.iter().all(|it| it.id != added.id) {
+            let has_ports = rules
+                .iter()
+                .any(|rule| (rule.port_min, rule.port_max) == ports);
+            if has_ports && before.rules.iter().all(|rule| rule.id != added.id) {
                 remove_rule(client, request_id(&added.id), now.id.clone(), added.id).await?;
             }
         }

@@ -57,8 +57,13 @@ pub fn of_esp(start: &[u8]) -> Option<&'static str> {
         (b"BOOTARM EFI", "arm"),
     ];
     let entries = start.chunks_exact(32).filter(|entry| entry[0] == b'B');
-    let found = entries.filter_map(|entry| loaders.iter().position(|it| contains(entry, it.0)));
-    Some(loaders[found.min()?].1)
+    let positions = entries.filter_map(|entry| {
+        loaders
+            .iter()
+            .position(|&(file_name, _)| contains(entry, file_name))
+    });
+    let (_, architecture) = loaders[positions.min()?];
+    Some(architecture)
 }
 
 /// Detects by a keyword in a volume label or a hypervisor's name for an operating system.

@@ -75,7 +75,7 @@ pub fn partitions(start: &[u8]) -> Vec<Partition> {
 /// Refuses a disk without partitions that is shorter than the ext4 file system on it.
 pub fn check_ext4_size(start: &[u8], len: u64) -> Result<(), Refused> {
     let size = || {
-        let superblock = slice(start, 1024, 1024).filter(|it| it[56..58] == [0x53, 0xef])?;
+        let superblock = slice(start, 1024, 1024).filter(|block| block[56..58] == [0x53, 0xef])?;
         let block = 1024_u64.checked_shl(u32_le(superblock, 24)?)?;
         block.checked_mul(u32_le(superblock, 4)?.into())
     };

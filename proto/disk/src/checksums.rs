@@ -42,14 +42,14 @@ pub fn find(text: &[u8], file: &str) -> Option<Checksum> {
     };
     text.lines().map(str::trim).find_map(|line| {
         let (digest, name) = parse(line)
-            .map(|it| (it.digest, it.file))
+            .map(|parsed| (parsed.digest, parsed.file))
             .or_else(|| gnu(line))?;
         let algorithm = match digest.len() {
             64 => Algorithm::Sha256,
             128 => Algorithm::Sha512,
             _ => return None,
         };
-        let is_digest = digest.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_digest = digest.bytes().all(|byte| byte.is_ascii_hexdigit());
         (is_digest && name == file).then(|| Checksum {
             algorithm,
             file: name,

@@ -46,7 +46,7 @@ fn disks<'a, 'b>(root: Node<'a, 'b>) -> Result<(Node<'a, 'b>, Vec<Node<'a, 'b>>)
     }
     let named = disks
         .iter()
-        .position(|it| attribute(*it, "diskId") == first);
+        .position(|disk| attribute(*disk, "diskId") == first);
     Ok((disks.remove(named.unwrap_or(0)), disks))
 }
 
@@ -66,7 +66,8 @@ fn file_of(root: Node<'_, '_>, disk: Node<'_, '_>) -> Result<File, Refused> {
 pub fn data_files(text: &[u8], count_max: usize) -> Result<Vec<File>, Refused> {
     let document = machine::xml("OVF", text)?;
     let root = document.root();
-    let others = disks(root)?.1.into_iter().take(count_max);
+    let (_, data_disks) = disks(root)?;
+    let others = data_disks.into_iter().take(count_max);
     others.map(|disk| file_of(root, disk)).collect()
 }
 
@@ -97,21 +98,24 @@ pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
 /// VirtualBox's own section says more than its items, which name no virtio network card.
 fn devices(root: Node<'_, '_>) -> Machine {
     let parent = item(root, DISK_DRIVE).and_then(|drive| field(drive, "Parent"));
-    let is_parent = |it: &Node<'_, '_>| {
-        parent.is_some() && field(*it, "InstanceID").or_else(|| field(*it, "InstanceId")) == parent
+    let is_parent = |node: &Node<'_, '_>| {
+        parent.is_some()
+            && field(*node, "InstanceID").or_else(|| field(*node, "InstanceId")) == parent
     };
     let controller = root.descendants().find(is_parent);
-    let controller = controller.and_then(|it| match field(it, "ResourceType")? {
+    let controller = controller.and_then(|controller| match field(controller, "ResourceType")? {
         IDE_CONTROLLER => Some("IDE"),
-        _ => field(it, "ResourceSubType").or_else(|| field(it, "ElementName")),
+        _ => field(controller, "ResourceSubType").or_else(|| field(controller, "ElementName")),
     });
-    let card = item(root, NETWORK_CARD).and_then(|it| field(it, "ResourceSubType"));
-    let system = all(root, "OperatingSystemSection").next().and_then(|it| {
-        attribute(it, "osType")
-            .or_else(|| field(it, "OSType"))
-            .or_else(|| field(it, "Description"))
-    });
-    let own = all(root, "Machine")
+    let card = item(root, NETWORK_CARD).and_then(|card| field(card, "ResourceSubType"));
+    let system = all(root, "OperatingSystemSection")
+        .next()
+        .and_then(|section| {
+            attribute(section, "osType")
+                .or_else(|| field(section, "OSType"))
+                .or_else(|| field(section, "Description"))
+        });
+    let from_vbox = all(root, "Machine")
         .next()
         .map(vbox::devices)
         .unwrap_or_default();
@@ -124,13 +128,13 @@ fn devices(root: Node<'_, '_>) -> Machine {
         .flat_map(|hardware| hardware.attributes())
         .map(|setting| (setting.name().to_owned(), setting.value().to_owned()));
     Machine {
-        disk_controller: own.disk_controller.or(controller.map(Into::into)),
-        network_card: own.network_card.or(card.map(Into::into)),
-        system: own.system.or(system.map(Into::into)),
+        disk_controller: from_vbox.disk_controller.or(controller.map(Into::into)),
+        network_card: from_vbox.network_card.or(card.map(Into::into)),
+        system: from_vbox.system.or(system.map(Into::into)),
         has_secure_boot: secure_boot.map(|value| value.eq_ignore_ascii_case("true")),
-        has_tpm: own.has_tpm.or(has_tpm.then_some(true)),
+        has_tpm: from_vbox.has_tpm.or(has_tpm.then_some(true)),
         nube_settings: nube_settings.collect(),
-        ..own
+        ..from_vbox
     }
 }
 

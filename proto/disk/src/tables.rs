@@ -189,7 +189,8 @@ pub fn vmdk_grains(
         }
         Ok(grains)
     };
-    Ok(allocated(directory).flat_map(move |it| of_table(it).unwrap_or_else(|no| vec![Err(no)])))
+    Ok(allocated(directory)
+        .flat_map(move |table| of_table(table).unwrap_or_else(|refused| vec![Err(refused)])))
 }
 
 fn vhdx(file: &dyn ReadAt) -> Result<(), Refused> {

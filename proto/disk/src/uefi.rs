@@ -21,103 +21,117 @@ const SWITCH: &str = "SecureBootEnable";
 const START: [u8; 2] = [0xaa, 0x55];
 const STATE_AT: usize = 2;
 const ADDED: u8 = 0x3f;
-/// It is being replaced, and stays in effect unless its successor is complete.
+/// A record in this state stays in effect unless its successor is complete.
 const BEING_REPLACED: u8 = 0x3e;
+const NAME_SIZE_AT: u64 = 36;
 /// The vendor and the name follow each other, and identify a variable.
 const VENDOR_AT: usize = 44;
 const HEADER_BYTES: usize = 60;
-/// Non-volatile, with access during the boot and at run time.
+/// These mark a variable as non-volatile, with access during the boot and at run time.
 const ATTRIBUTES: u32 = 7;
 const ERASED: u8 = 0xff;
 
-/// Where a flash image has its records.
+/// Returns the range of a flash image that holds its records.
 fn area(flash: &[u8]) -> Option<Range<usize>> {
-    let at = u64::from(u16_le(flash, 48)?);
-    let size = u32_le(flash, at + 16)?;
-    let is_known =
-        slice(flash, 40, 4)? == b"_FVH" && slice(flash, at, size.into())?.starts_with(STORE);
-    let (at, size) = (usize::try_from(at).ok()?, usize::try_from(size).ok()?);
-    (is_known && size >= STORE_HEADER_BYTES).then(|| at + STORE_HEADER_BYTES..at + size)
+    // These offsets are in the firmware volume header, except for the size in the store header.
+    const SIGNATURE_AT: u64 = 40;
+    const HEADER_LENGTH_AT: u64 = 48;
+    const STORE_SIZE_AT: u64 = 16;
+    let start = u64::from(u16_le(flash, HEADER_LENGTH_AT)?);
+    let size = u32_le(flash, start + STORE_SIZE_AT)?;
+    let is_store = slice(flash, SIGNATURE_AT, 4)? == b"_FVH"
+        && slice(flash, start, size.into())?.starts_with(STORE);
+    let start = usize::try_from(start).ok()?;
+    let size = usize::try_from(size).ok()?;
+    (is_store && size >= STORE_HEADER_BYTES).then(|| start + STORE_HEADER_BYTES..start + size)
 }
 
-/// Each record with its vendor and name, up to the first one that is incomplete.
+/// Returns each record with its key, the vendor and name, up to the first incomplete record.
 fn records(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
-        let (name, data) = (u32_le(rest, 36)? as usize, u32_le(rest, 40)? as usize);
+        let name_bytes = u32_le(rest, NAME_SIZE_AT)? as usize;
+        let data_bytes = u32_le(rest, NAME_SIZE_AT + 4)? as usize;
         let record = rest
-            .get(..HEADER_BYTES + name + data)
-            .filter(|it| it.starts_with(&START))?;
+            .get(..HEADER_BYTES + name_bytes + data_bytes)
+            .filter(|record| record.starts_with(&START))?;
         rest = rest
             .get(record.len().next_multiple_of(4)..)
             .unwrap_or_default();
-        Some((record, &record[VENDOR_AT..HEADER_BYTES + name]))
+        Some((record, &record[VENDOR_AT..HEADER_BYTES + name_bytes]))
     })
 }
 
-fn push(all: &mut Vec<u8>, record: &[u8]) {
-    let at = all.len();
-    all.extend(record);
-    all[at + STATE_AT] = ADDED;
-    all.resize(all.len().next_multiple_of(4), ERASED);
+/// Appends a record to a log, marks it as added, and pads it to four bytes.
+fn push(log: &mut Vec<u8>, record: &[u8]) {
+    let at = log.len();
+    log.extend(record);
+    log[at + STATE_AT] = ADDED;
+    log.resize(log.len().next_multiple_of(4), ERASED);
 }
 
-/// The records in effect of at most `record_bytes_max` each, ordered by vendor and name. `None` if
-/// the flash has no store.
+/// Returns the records in effect that have at most `record_bytes_max` each, ordered by vendor and
+/// name. Returns `None` if the flash has no store.
 pub fn read(flash: &[u8], record_bytes_max: usize) -> Option<Vec<u8>> {
-    let mut found = std::collections::BTreeMap::new();
+    let mut in_effect = std::collections::BTreeMap::new();
     for (record, key) in records(flash.get(area(flash)?)?) {
         match record[STATE_AT] {
-            ADDED => drop(found.insert(key, record)),
-            BEING_REPLACED => drop(found.entry(key).or_insert(record)),
+            ADDED => drop(in_effect.insert(key, record)),
+            BEING_REPLACED => drop(in_effect.entry(key).or_insert(record)),
             _ => {}
         }
     }
-    let mut all = Vec::new();
-    for record in found.values().filter(|it| it.len() <= record_bytes_max) {
-        push(&mut all, record);
+    let mut log = Vec::new();
+    for record in in_effect
+        .values()
+        .filter(|record| record.len() <= record_bytes_max)
+    {
+        push(&mut log, record);
     }
-    Some(all)
+    Some(log)
 }
 
-/// Replaces the records of a flash image. `None` if it has no store, or they do not fit.
+/// Replaces the records of a flash image. Returns `None` if it has no store, or they do not fit.
 pub fn write(mut flash: Vec<u8>, variables: &[u8]) -> Option<Vec<u8>> {
-    let mut all = Vec::new();
-    records(variables).for_each(|(record, _)| push(&mut all, record));
+    let mut log = Vec::new();
+    records(variables).for_each(|(record, _)| push(&mut log, record));
     let area = area(&flash)?;
     let area = flash.get_mut(area)?;
     area.fill(ERASED);
-    area.get_mut(..all.len())?.copy_from_slice(&all);
+    area.get_mut(..log.len())?.copy_from_slice(&log);
     Some(flash)
 }
 
-/// The records of `own`, and the Secure Boot keys of `template` that it lacks. Those also get the
-/// DER `certificates` that name them. Keys that a guest has updated stay as they are.
+/// Returns the records of `own`, with the Secure Boot keys of `template` that it lacks. Each added
+/// key also gets the DER `certificates` with its name. Keys that a guest has updated are kept.
 pub fn enroll(own: &[u8], template: &[u8], certificates: &[(&str, Vec<u8>)]) -> Vec<u8> {
-    let mut all = own.to_vec();
+    let mut log = own.to_vec();
     for (record, key) in records(template) {
         let is_named = |name: &str| key[HEADER_BYTES - VENDOR_AT..] == utf16(name);
-        if !KEYS.into_iter().chain([SWITCH]).any(is_named) || records(own).any(|it| it.1 == key) {
+        let is_secure_boot_variable = KEYS.into_iter().chain([SWITCH]).any(is_named);
+        if !is_secure_boot_variable || records(own).any(|(_, own_key)| own_key == key) {
             continue;
         }
-        let mut longer = record.to_vec();
+        let mut extended = record.to_vec();
         for (name, der) in certificates {
-            if is_named(name) && !record.windows(der.len()).any(|it| it == der) {
-                // An `EFI_SIGNATURE_LIST`: its size, that of its extra header, and that of an entry.
-                let entry = (MICROSOFT.len() + der.len()) as u32;
-                let sizes = [28 + entry, 0, entry].map(u32::to_le_bytes).concat();
-                longer.extend([&X509[..], &sizes, MICROSOFT, der].concat());
+            if is_named(name) && !record.windows(der.len()).any(|window| window == der) {
+                // An `EFI_SIGNATURE_LIST` has three sizes: its own, its header's and an entry's.
+                let entry_bytes = (MICROSOFT.len() + der.len()) as u32;
+                let sizes = [28 + entry_bytes, 0, entry_bytes]
+                    .map(u32::to_le_bytes)
+                    .concat();
+                extended.extend([&X509[..], &sizes, MICROSOFT, der].concat());
             }
         }
-        let data_bytes = (longer.len() - VENDOR_AT - key.len()) as u32;
-        longer[40..VENDOR_AT].copy_from_slice(&data_bytes.to_le_bytes());
-        push(&mut all, &longer);
+        let data_bytes = (extended.len() - VENDOR_AT - key.len()) as u32;
+        extended[40..VENDOR_AT].copy_from_slice(&data_bytes.to_le_bytes());
+        push(&mut log, &extended);
     }
-    all
+    log
 }
 
 /// Turns Secure Boot on or off, and keeps its keys.
 pub fn switch(own: &[u8], is_on: bool) -> Vec<u8> {
-    let mut all = Vec::new();
+    let mut log = Vec::new();
     for (record, _) in records(own) {
         let mut record = record.to_vec();
         if let [name @ .., value] = &mut record[HEADER_BYTES..]
@@ -125,9 +139,9 @@ pub fn switch(own: &[u8], is_on: bool) -> Vec<u8> {
         {
             *value = is_on.into();
         }
-        push(&mut all, &record);
+        push(&mut log, &record);
     }
-    all
+    log
 }
 
 fn utf16(text: &str) -> Vec<u8> {
@@ -137,22 +151,24 @@ fn utf16(text: &str) -> Vec<u8> {
         .collect()
 }
 
-fn push_global(all: &mut Vec<u8>, name: &str, data: &[u8]) {
-    let (name, mut record) = (utf16(name), vec![0; 36]);
+fn push_global(log: &mut Vec<u8>, name: &str, data: &[u8]) {
+    let name = utf16(name);
+    let mut record = vec![0; 36];
     record[..2].copy_from_slice(&START);
     record[4..8].copy_from_slice(&ATTRIBUTES.to_le_bytes());
     record.extend((name.len() as u32).to_le_bytes());
     record.extend((data.len() as u32).to_le_bytes());
-    push(all, &[&record, &GLOBAL[..], &name, data].concat());
+    push(log, &[&record, &GLOBAL[..], &name, data].concat());
 }
 
-/// Boot entries that start these files, such as `\EFI\debian\grubx64.efi`, in this order. They name
-/// no device, so the firmware searches all partitions on any bus.
+/// Returns boot entries that start these files, such as `\EFI\debian\grubx64.efi`, in this order.
+/// They name no device, so the firmware searches all partitions on any bus.
 pub fn boot_entries(paths: &[String]) -> Vec<u8> {
     const ACTIVE: u32 = 1;
     const FILE_PATH: [u8; 2] = [4, 4];
     const END: [u8; 4] = [0x7f, 0xff, 4, 0];
-    let (mut all, mut order) = (Vec::new(), Vec::new());
+    let mut log = Vec::new();
+    let mut order = Vec::new();
     for (number, path) in (0_u16..).zip(paths) {
         let file = utf16(path);
         let node_bytes = file.len() as u16 + 4;
@@ -165,11 +181,11 @@ pub fn boot_entries(paths: &[String]) -> Vec<u8> {
             &file,
             &END,
         ];
-        push_global(&mut all, &format!("Boot{number:04X}"), &option.concat());
+        push_global(&mut log, &format!("Boot{number:04X}"), &option.concat());
         order.extend(number.to_le_bytes());
     }
-    push_global(&mut all, "BootOrder", &order);
-    all
+    push_global(&mut log, "BootOrder", &order);
+    log
 }
 
 #[cfg(test)]
@@ -224,7 +240,9 @@ mod test {
             for byte in [0, 0x7f, 0xff] {
                 let mut damaged = whole.clone();
                 damaged[at] = byte;
-                assert!(read(&damaged, usize::MAX).is_none_or(|it| it.len() < whole.len()));
+                assert!(
+                    read(&damaged, usize::MAX).is_none_or(|records| records.len() < whole.len())
+                );
             }
         }
     }

@@ -16,7 +16,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         return Err(wrong("has snapshots; export the VM as an appliance (OVA)"));
     }
     let drives =
-        all(root, "AttachedDevice").filter(|it| attribute(*it, "type") == Some("HardDisk"));
+        all(root, "AttachedDevice").filter(|device| attribute(*device, "type") == Some("HardDisk"));
     let images = drives.filter_map(|drive| attribute(machine::child(drive, "Image")?, "uuid"));
     let images: Vec<&str> = images.collect();
     let first = images.first().copied();
@@ -40,16 +40,17 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
 /// leaves out what has its default value.
 pub(crate) fn devices(vm: Node<'_, '_>) -> Machine {
     let value = |element: &str, name: &str| attribute(all(vm, element).next()?, name);
-    let is_disk = |it: &Node<'_, '_>| attribute(*it, "type") == Some("HardDisk");
+    let is_disk = |device: &Node<'_, '_>| attribute(*device, "type") == Some("HardDisk");
     let controller = all(vm, "AttachedDevice")
         .find(is_disk)
-        .and_then(|it| it.parent());
-    let card = all(vm, "Adapter").find(|it| attribute(*it, "enabled") == Some("true"));
+        .and_then(|device| device.parent());
+    let card = all(vm, "Adapter").find(|adapter| attribute(*adapter, "enabled") == Some("true"));
     Machine {
         disk_controller: controller
-            .and_then(|it| attribute(it, "type"))
+            .and_then(|controller| attribute(controller, "type"))
             .map(Into::into),
-        network_card: card.map(|it| attribute(it, "type").unwrap_or("Am79C973").to_owned()),
+        network_card: card
+            .map(|adapter| attribute(adapter, "type").unwrap_or("Am79C973").to_owned()),
         system: value("Machine", "OSType").map(Into::into),
         is_i440fx: value("Chipset", "type") != Some("ICH9"),
         has_local_clock: Some(value("RTC", "localOrUTC") != Some("UTC")),

@@ -128,7 +128,7 @@ fn extent(line: &str) -> Result<(u64, Extent), Refused> {
         let bytes = sectors
             .parse::<u64>()
             .ok()
-            .and_then(|it| it.checked_mul(SECTOR));
+            .and_then(|sectors| sectors.checked_mul(SECTOR));
         bytes.ok_or(damaged("an extent has no valid size or offset"))
     };
     let mut parts = line.split('"');

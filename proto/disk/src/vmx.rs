@@ -22,7 +22,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         if let Some(drive) = key.strip_suffix(".filename")
             && file.to_ascii_lowercase().ends_with(".vmdk")
             && !value(&format!("{drive}.present"))
-                .is_some_and(|it| it.eq_ignore_ascii_case("false"))
+                .is_some_and(|present| present.eq_ignore_ascii_case("false"))
         {
             disks.push((drive, file));
         }
@@ -35,17 +35,19 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let none = || Refused::Description("VMX", "names no disk with a file".to_owned());
     let (drive, disk) = disk.ok_or_else(none)?;
     let controller = drive.split(':').next().unwrap_or_default();
-    let controller = match controller.trim_end_matches(|it: char| it.is_ascii_digit()) {
+    let controller = match controller.trim_end_matches(|character: char| character.is_ascii_digit())
+    {
         "scsi" => value(&format!("{controller}.virtualdev")).unwrap_or("buslogic"),
         bus => bus,
     };
     let card = (0..10).find_map(|number| {
-        let of = |key: &str| value(&format!("ethernet{number}.{key}"));
-        let is_present = of("present").map(|it| it.eq_ignore_ascii_case("true"));
+        let card_setting = |key: &str| value(&format!("ethernet{number}.{key}"));
+        let is_present =
+            card_setting("present").map(|present| present.eq_ignore_ascii_case("true"));
         // The default depends on the system, and is this one for all 64-bit ones.
         is_present
-            .unwrap_or(of("virtualdev").is_some())
-            .then(|| of("virtualdev").unwrap_or("e1000"))
+            .unwrap_or(card_setting("virtualdev").is_some())
+            .then(|| card_setting("virtualdev").unwrap_or("e1000"))
     });
     let memory_mib = value("memsize").and_then(|mib| mib.parse::<u64>().ok());
     let os = value("guestos").and_then(architecture::in_text);

@@ -12,8 +12,8 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let list = member(document.root_element(), "objects");
     let list = list.and_then(|list| child(child(list, "array")?, "data"));
     let objects = |class: &'static str| {
-        let all = list.into_iter().flat_map(|list| list.children());
-        let of_class = all.filter(move |object| field(*object, "class") == Some(class));
+        let objects = list.into_iter().flat_map(|list| list.children());
+        let of_class = objects.filter(move |object| field(*object, "class") == Some(class));
         of_class.filter_map(|object| Some((field(object, "id")?, member(object, "snapshot")?)))
     };
     let no_disk = || Refused::Foreign {
@@ -23,8 +23,8 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let vm = objects("VM").min_by_key(|(_, vm)| is_set(*vm, "is_a_snapshot"));
     let (id, vm) = vm.ok_or_else(no_disk)?;
     let drives = objects("VBD").map(|(_, drive)| drive);
-    let drives =
-        drives.filter(|it| (field(*it, "VM"), field(*it, "type")) == (Some(id), Some("Disk")));
+    let drives = drives
+        .filter(|drive| (field(*drive, "VM"), field(*drive, "type")) == (Some(id), Some("Disk")));
     let drives: Vec<_> = drives.collect();
     let order = |drive: &&Node<'_, '_>| {
         let number = number(**drive, "userdevice");
@@ -33,17 +33,19 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let wanted = drives
         .iter()
         .min_by_key(order)
-        .and_then(|it| field(*it, "VDI"));
+        .and_then(|drive| field(*drive, "VDI"));
     let disk = objects("VDI").find(|(id, _)| Some(*id) == wanted);
     let (folder, disk) = disk.ok_or_else(no_disk)?;
-    let firmware = member(vm, "HVM_boot_params").and_then(|it| field(it, "firmware"));
-    let platform = |key| member(vm, "platform").and_then(|it| field(it, key));
+    let firmware =
+        member(vm, "HVM_boot_params").and_then(|parameters| field(parameters, "firmware"));
+    let platform = |key| member(vm, "platform").and_then(|platform| field(platform, key));
     // What XenServer emulates until the guest's Xen drivers take over.
     let (controller, card) = match platform("device-model") {
         Some("qemu-upstream-uefi") => ("nvme", "e1000"),
         _ => ("ide", "rtl8139"),
     };
-    let template = member(vm, "other_config").and_then(|it| field(it, "base_template_name"));
+    let template =
+        member(vm, "other_config").and_then(|config| field(config, "base_template_name"));
     let machine = Machine {
         firmware: firmware.and_then(machine::firmware),
         memory_bytes: number(vm, "memory_static_max"),
@@ -55,7 +57,9 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         system: template
             .or_else(|| field(vm, "reference_label"))
             .map(Into::into),
-        has_local_clock: platform("timeoffset").filter(|it| *it != "0").map(|_| true),
+        has_local_clock: platform("timeoffset")
+            .filter(|offset| *offset != "0")
+            .map(|_| true),
         has_secure_boot: platform("secureboot").and_then(|word| word.parse().ok()),
         has_tpm: objects("VTPM").next().map(|_| true),
         ..Machine::default()
@@ -63,14 +67,16 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     Ok((folder.to_owned(), machine))
 }
 
-/// Of a `<value>` that holds a `<struct>`.
+/// Returns the named member of a `<value>` that holds a `<struct>`.
 fn member<'a, 'b>(value: Node<'a, 'b>, name: &str) -> Option<Node<'a, 'b>> {
     let mut members = child(value, "struct")?.children();
-    let has_name = |it: &Node<'_, '_>| child(*it, "name").and_then(|it| it.text()) == Some(name);
+    let has_name = |member: &Node<'_, '_>| {
+        child(*member, "name").and_then(|element| element.text()) == Some(name)
+    };
     child(members.find(has_name)?, "value")
 }
 
-/// A scalar, with or without an element for its type.
+/// Returns a scalar member, which may or may not have an element for its type.
 fn field<'a>(value: Node<'a, '_>, name: &str) -> Option<&'a str> {
     let value = member(value, name)?;
     Some(value.first_element_child().unwrap_or(value).text()?.trim())

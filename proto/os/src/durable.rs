@@ -49,7 +49,7 @@ pub fn write_with(
 /// Renames a file within its directory, and makes the new name durable.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
-    let parent = to.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync_directory(parent.unwrap_or(Path::new(".")))
 }
 

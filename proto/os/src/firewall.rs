@@ -100,7 +100,10 @@ impl Firewall {
         for filter in self.ipv6.iter().filter(|_| links == UPLINK_PREFIX) {
             for way in [Traffic::From(links), Traffic::To(links)] {
                 // One command of ufw covers both families.
-                let command = filter.tool.allow(way).filter(|it| !commands.contains(it));
+                let command = filter
+                    .tool
+                    .allow(way)
+                    .filter(|command| !commands.contains(command));
                 commands.extend(command.filter(|_| filter.blocks(way)));
             }
         }
@@ -142,7 +145,7 @@ fn routes_public_ipv6() -> bool {
         let mut fields = route.split_whitespace();
         let has_next_hop = fields
             .nth(4)
-            .is_some_and(|it| it.bytes().any(|digit| digit != b'0'));
+            .is_some_and(|next_hop| next_hop.bytes().any(|digit| digit != b'0'));
         has_next_hop
             && fields
                 .next_back()
@@ -153,7 +156,7 @@ fn routes_public_ipv6() -> bool {
 fn of_families(ruleset: &str, families: &[&str]) -> Vec<Filter> {
     let ruleset = format!("\n{ruleset}");
     let tables = ruleset.split("\ntable ").skip(1);
-    let tables = tables.filter(|table| families.iter().any(|it| table.starts_with(*it)));
+    let tables = tables.filter(|table| families.iter().any(|family| table.starts_with(*family)));
     let named = tables.filter_map(|table| table.split_once(" {"));
     named.flat_map(nft_filters).collect()
 }

@@ -97,7 +97,9 @@ pub fn missing(uses: &[Use]) -> Vec<Missing> {
 /// The command that installs what is missing for these uses. A plain `apt-get install` may remove
 /// packages, and follows recommendations as far as a kernel.
 pub fn install_command(uses: &[Use]) -> String {
-    let words = uses.iter().map(|it| format!("{it:?}").to_lowercase());
+    let words = uses
+        .iter()
+        .map(|purpose| format!("{purpose:?}").to_lowercase());
     format!(
         "cloudctl install-packages {}",
         words.collect::<Vec<_>>().join(" ")

@@ -110,12 +110,12 @@ mod test {
         assert!(
             ["1000", "1.00", "0.125", "1000.000"]
                 .into_iter()
-                .all(|it| doubt_about_amount(it).is_none())
+                .all(|amount| doubt_about_amount(amount).is_none())
         );
         assert!(
             ["19", "0", "5.5", "0.19%"]
                 .into_iter()
-                .all(|it| doubt_about_rate(it).is_none())
+                .all(|rate| doubt_about_rate(rate).is_none())
         );
     }
 

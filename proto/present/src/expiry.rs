@@ -57,7 +57,7 @@ mod test {
 
     #[test]
     fn an_expiry_is_a_duration_or_a_time_with_a_zone() {
-        let read = |text| Expiry::parse(text).map(|it| (it.in_seconds, it.at_ms));
+        let read = |text| Expiry::parse(text).map(|expiry| (expiry.in_seconds, expiry.at_ms));
         assert_eq!(read("90m"), Ok((5400, 0)));
         assert_eq!(read(" 8 H"), Ok((28_800, 0)));
         assert_eq!(read("Never"), Ok((0, 0)));

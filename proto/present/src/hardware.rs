@@ -2,48 +2,58 @@
 
 use nube_proto::v1::{BootState, GuestOs, Hardware, Instance};
 
-/// Empty for a container, and from a controller that is older than the field.
+/// Describes a VM's hardware in one line. The line is empty for a container, and if the controller
+/// is older than the field.
 pub fn line(hardware: Option<Hardware>) -> String {
     let Some(hardware) = hardware else {
         return String::new();
     };
     let unknown = |_| "devices of a later release".to_owned();
-    let devices = hardware.devices().map_or_else(unknown, |it| it.to_string());
+    let devices = hardware
+        .devices()
+        .map_or_else(unknown, |devices| devices.to_string());
     match hardware.version {
         0 => devices,
         version => format!("version {version}: {devices}"),
     }
 }
 
+/// Returns whether the VM runs Windows now. It does not while it runs a rescue system.
 pub fn runs_windows(instance: &Instance) -> bool {
     instance.hardware.unwrap_or_default().os() == GuestOs::Windows
         && instance.rescue_image_id.is_empty()
 }
 
-/// What is unusual about a VM's devices, with the next step.
+/// Returns a note on each thing that is unusual about a VM's devices, with the next step.
 pub fn notes(instance: &Instance) -> impl Iterator<Item = String> {
-    let (name, problem) = (&instance.name, &instance.cd_problem);
+    let name = &instance.name;
+    let problem = &instance.cd_problem;
     let is_rescued = !instance.rescue_image_id.is_empty();
-    [
-        is_rescued.then(|| format!("it is in rescue, with its own disk at /dev/vdb; `cloudctl unrescue {name}` ends that")),
-        instance.tpm_failed.then(|| format!("its TPM has failed, but keeps its contents; `cloudctl reboot {name}` restarts it")),
-        (!problem.is_empty()).then(|| format!("its host cannot change a CD: {problem}")),
-    ].into_iter().flatten()
+    let rescue = is_rescued.then(|| {
+        format!(
+            "it is in rescue, with its own disk at /dev/vdb; `cloudctl unrescue {name}` ends that"
+        )
+    });
+    let tpm = instance.tpm_failed.then(|| {
+        format!("its TPM has failed, but keeps its contents; `cloudctl reboot {name}` restarts it")
+    });
+    let cd = (!problem.is_empty()).then(|| format!("its host cannot change a CD: {problem}"));
+    [rescue, tpm, cd].into_iter().flatten()
 }
 
-/// Why a VM has not come up: the lines that say what is known, and the next step.
+/// Explains why a VM has not come up. Returns the lines with what is known, and the next step.
 pub fn obstacle(instance: &Instance) -> Option<(Vec<String>, String)> {
     let name = &instance.name;
     let hardware = instance.hardware.unwrap_or_default();
     let devices = hardware.devices().unwrap_or_default();
-    let change =
+    let change_commands =
         |option| format!("`cloudctl stop {name} --force`, `cloudctl update {name} {option}`");
-    let (cause, next) = match instance.boot_state() {
+    let (cause, next_step) = match instance.boot_state() {
         BootState::Unspecified | BootState::Up => return None,
         BootState::NoCloudInit | BootState::NoSsh if runs_windows(instance) => return None,
         BootState::NoBootableDisk if devices.secure_boot.is_on() => (
 "its firmware found no bootable disk; with Secure Boot, it refuses unsigned boot loaders".to_owned(),
-format!("if the system is not signed: {}", change("--secure-boot off")),
+format!("if the system is not signed: {}", change_commands("--secure-boot off")),
 ),
 BootState::NoBootableDisk => (
             "its firmware found no bootable disk".to_owned(),
@@ -55,7 +65,7 @@ BootState::NoBootableDisk => (
             match hardware.version {
                 1 => format!(
                     "it may need a display: {}",
-                    change("--hardware-version latest")
+                    change_commands("--hardware-version latest")
                 ),
                 _ => format!("see `cloudctl screen {name}` and `cloudctl console {name}`"),
             },
@@ -68,7 +78,7 @@ BootState::NoBootableDisk => (
             ),
             format!(
                 "see `cloudctl logs {name}`; to try other devices: {}",
-                change("--disk-bus BUS --network-card CARD")
+                change_commands("--disk-bus BUS --network-card CARD")
             ),
         ),
         BootState::NoCloudInit => (
@@ -84,9 +94,9 @@ BootState::NoBootableDisk => (
             format!("`cloudctl logs {name}` shows whether it is still starting"),
         ),
     };
-    let screen = Some(&instance.boot_detail).filter(|it| !it.is_empty());
+    let screen = Some(&instance.boot_detail).filter(|line| !line.is_empty());
     let screen = screen.map(|line| format!("last line on its screen: {line}"));
-    Some(([cause].into_iter().chain(screen).collect(), next))
+    Some(([cause].into_iter().chain(screen).collect(), next_step))
 }
 
 #[cfg(test)]

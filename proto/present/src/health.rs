@@ -110,9 +110,9 @@ pub fn links(found: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
         found
             .problems
             .iter()
-            .map(|it| Check::problem("load", &it.check, it)),
+            .map(|problem| Check::problem("load", &problem.check, problem)),
     );
-    if found.path_mtu > 0 && checks.iter().all(|it| it.name != "path MTU") {
+    if found.path_mtu > 0 && checks.iter().all(|check| check.name != "path MTU") {
         checks.push(Check::ok(
             "load",
             "path MTU",

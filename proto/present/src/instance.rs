@@ -73,7 +73,7 @@ pub fn key_state(instance: &Instance) -> String {
                 && instance
                     .sleep
                     .as_ref()
-                    .is_some_and(|it| !it.without_guest_agent) =>
+                    .is_some_and(|sleep| !sleep.without_guest_agent) =>
         {
             "when it wakes, before it gets any traffic".to_owned()
         }

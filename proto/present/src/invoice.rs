@@ -19,7 +19,7 @@ pub use self::plain::text;
 pub use self::ubl::ubl;
 use crate::text::{escape, percent};
 
-/// `Invoice`, `Credit note` or `Draft invoice`.
+/// Returns `Invoice`, `Credit note` or `Draft invoice`.
 pub fn title(invoice: &Invoice) -> &'static str {
     match invoice.kind() {
         InvoiceKind::Invoice | InvoiceKind::Unspecified => "Invoice",
@@ -41,7 +41,7 @@ pub fn signed(invoice: &Invoice, nanos: i64) -> String {
     }
 }
 
-/// The status, and whether it is paid; `None` if there is nothing to pay.
+/// Returns the status in words, and whether it is paid, which is `None` if there is nothing to pay.
 pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
     let is_credited = invoice.credited_nanos > 0;
     match invoice.kind() {
@@ -54,15 +54,17 @@ pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
         _ if invoice.open_nanos == Some(0) => ("paid".into(), Some(true)),
         _ => {
             let word = if invoice.overdue { "overdue" } else { "due" };
-            let part = invoice.open_nanos.filter(|it| *it != invoice.gross_nanos);
-            let part = part.map(|it| format!(", {} open", rounded(invoice, it)));
+            let part = invoice
+                .open_nanos
+                .filter(|open_nanos| *open_nanos != invoice.gross_nanos);
+            let part = part.map(|open_nanos| format!(", {} open", rounded(invoice, open_nanos)));
             let text = format!("{word} {}{}", invoice.due_day, part.unwrap_or_default());
             (text, Some(false))
         }
     }
 }
 
-/// The due date, IBAN and payment terms. A credit note asks for no payment.
+/// Returns the due date, IBAN and payment terms. A credit note asks for no payment.
 fn payment(invoice: &Invoice) -> [&str; 3] {
     match invoice.kind() {
         InvoiceKind::CreditNote => [""; 3],
@@ -70,7 +72,7 @@ fn payment(invoice: &Invoice) -> [&str; 3] {
     }
 }
 
-/// Without an extension. The server's text must not choose a directory.
+/// Returns a file name without an extension. The server's text must not choose a directory.
 pub fn file_name(invoice: &Invoice) -> String {
     let name = match invoice.kind() {
         InvoiceKind::Draft => format!("draft-{}", invoice.month),
@@ -79,12 +81,12 @@ pub fn file_name(invoice: &Invoice) -> String {
     name.replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }
 
-/// What a line charges or deducts. The result is escaped.
+/// Describes what a line charges or deducts. The result is escaped.
 pub fn describe(line: &InvoiceLine) -> String {
     let asleep = line
         .resource
         .strip_prefix(nube_types::sleep::RESOURCE_PREFIX)
-        .map(|it| format!("{it} asleep"));
+        .map(|instance_type| format!("{instance_type} asleep"));
     let resource = escape(match line.resource.as_str() {
         _ if !line.description.is_empty() => &line.description,
         "address" => "Elastic address",
@@ -107,7 +109,7 @@ pub fn describe(line: &InvoiceLine) -> String {
     }
 }
 
-/// The quantity of a usage line in the unit of its price, and that unit's symbol.
+/// Returns the quantity of a usage line in the unit of its price, and that unit's symbol.
 fn quantity(line: &InvoiceLine) -> (String, &'static str) {
     quantity_with(line, 3)
 }
@@ -138,34 +140,41 @@ fn decimal(dividend: i128, divisor: i64, decimals: u32) -> String {
     }
 }
 
-/// The rows of the invoice list as CSV, for an accountant. Credit notes are negative.
-pub fn spreadsheet(all: &[Invoice]) -> Vec<Vec<String>> {
+/// Returns the rows of the invoice list for an accountant's CSV file. Credit notes are negative.
+pub fn spreadsheet(invoices: &[Invoice]) -> Vec<Vec<String>> {
     let header = "number kind issue_day due_day month project buyer country vat_id currency net vat gross open status";
-    let row = |it: &Invoice| {
-        let (buyer, kind) = (it.buyer.clone().unwrap_or_default(), title(it).to_owned());
+    let row = |invoice: &Invoice| {
+        let buyer = invoice.buyer.clone().unwrap_or_default();
+        let kind = title(invoice).to_owned();
+        let (status_text, _) = status(invoice);
         let texts = [
-            &it.number,
+            &invoice.number,
             &kind,
-            &it.issue_day,
-            &it.due_day,
-            &it.month,
-            &it.project_name,
+            &invoice.issue_day,
+            &invoice.due_day,
+            &invoice.month,
+            &invoice.project_name,
             &buyer.name,
             &buyer.country,
             &buyer.vat_id,
-            &it.currency,
+            &invoice.currency,
         ];
-        let amounts = [it.net_nanos, it.vat_nanos, it.gross_nanos, it.open_nanos()]
-            .map(|nanos| signed(it, nanos));
+        let amounts = [
+            invoice.net_nanos,
+            invoice.vat_nanos,
+            invoice.gross_nanos,
+            invoice.open_nanos(),
+        ]
+        .map(|nanos| signed(invoice, nanos));
         texts
             .into_iter()
             .cloned()
             .chain(amounts)
-            .chain([status(it).0])
+            .chain([status_text])
             .collect()
     };
     [header.split(' ').map(str::to_owned).collect()]
         .into_iter()
-        .chain(all.iter().map(row))
+        .chain(invoices.iter().map(row))
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use crate::text::money;
 
-/// What an hour costs while an instance runs, and what is billed while it is stopped too.
+/// Describes what an hour costs while an instance runs, and what it costs while it is stopped.
 pub fn hourly(running_nanos: i64, always_nanos: i64, currency: &str) -> String {
     let running = format!(
         "{} {currency} per hour, while running",

@@ -30,11 +30,11 @@ struct Scale {
 }
 
 impl Scale {
-    fn of(all: &[Series], top_min: u64) -> Self {
-        let points = || all.iter().flat_map(|it| &it.points);
-        let first_ms = points().map(|it| it.0).min().unwrap_or(0);
-        let last_ms = points().map(|it| it.0).max().unwrap_or(0);
-        let peak = points().map(|it| it.1).max().unwrap_or(0);
+    fn of(series: &[Series], top_min: u64) -> Self {
+        let points = || series.iter().flat_map(|line| &line.points);
+        let first_ms = points().map(|&(time_ms, _)| time_ms).min().unwrap_or(0);
+        let last_ms = points().map(|&(time_ms, _)| time_ms).max().unwrap_or(0);
+        let peak = points().map(|&(_, value)| value).max().unwrap_or(0);
         let span_ms = last_ms.saturating_sub(first_ms).max(SPAN_MS_MIN);
         let mut top = top_min.max(STEPS);
         while top < peak {
@@ -144,7 +144,9 @@ mod test {
 
     fn draw(points: &[(u64, u64)], top_min: u64) -> String {
         let (name, points) = ("Used", points.to_vec());
-        svg(&[Series { name, points }], top_min, |it| format!("<{it}>"))
+        svg(&[Series { name, points }], top_min, |label| {
+            format!("<{label}>")
+        })
     }
 
     #[test]

@@ -7,7 +7,9 @@ use crate::expiry::parse_span;
 use crate::text::{mib, time};
 use crate::view::Fields;
 
-/// Seconds, or 0 for `never`.
+const SECONDS_PER_DAY: u32 = 86_400;
+
+/// Parses the idle time after which an instance sleeps. Returns seconds, or 0 for `never`.
 pub fn parse_after(text: &str) -> Result<u32, &'static str> {
     let text = text.to_ascii_lowercase().replace(' ', "");
     if ["never", "off", "0"].contains(&text.as_str()) {
@@ -16,76 +18,76 @@ pub fn parse_after(text: &str) -> Result<u32, &'static str> {
     let spelled = || u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_secs()).ok();
     let seconds = parse_span(&text)
         .or_else(spelled)
-        .and_then(|it| it.try_into().ok());
+        .and_then(|seconds| seconds.try_into().ok());
     seconds
-        .filter(|it| *it > 0)
+        .filter(|seconds| *seconds > 0)
         .ok_or("a duration such as 30s, 15m or 2h, or `never`")
 }
 
-/// Seconds a day, or 0 for all day. A bare number is hours.
+/// Parses a time per day, where a bare number is hours. Returns seconds, or 0 for all day.
 pub fn parse_hours(text: &str) -> Result<u32, &'static str> {
     match parse_after(text).or_else(|_| parse_after(&format!("{text}h"))) {
-        Ok(seconds @ 1..=86_400) => Ok(seconds % 86_400),
+        Ok(seconds @ 1..=SECONDS_PER_DAY) => Ok(seconds % SECONDS_PER_DAY),
         _ => Err("more than 0 and up to 24 hours, as 8 or 90m; 24 is no limit"),
     }
 }
 
-/// In the largest unit that divides it.
+/// Formats a duration in the largest unit that divides it, such as `90m`.
 pub fn span(seconds: u32) -> String {
-    let unit = [(86_400, 'd'), (3_600, 'h'), (60, 'm')]
+    let unit = [(SECONDS_PER_DAY, 'd'), (3_600, 'h'), (60, 'm')]
         .into_iter()
-        .find(|it| seconds.is_multiple_of(it.0));
+        .find(|(length, _)| seconds.is_multiple_of(*length));
     let (length, letter) = unit.unwrap_or((1, 's'));
     format!("{}{letter}", seconds / length)
 }
 
-fn wakes(policy: &SleepPolicy) -> String {
+fn wake_conditions(policy: &SleepPolicy) -> String {
     let mut text = "on traffic".to_owned();
-    text.extend(
-        policy
-            .wake_ports
-            .as_ref()
-            .map(|it| format!(" to port {it}")),
-    );
-    text.extend(policy.wake_sources.as_ref().map(|it| format!(" from {it}")));
-    text.extend(
-        policy
-            .wake_seconds_per_day
-            .map(|it| format!(" for up to {} a day", span(it))),
-    );
+    if let Some(ports) = &policy.wake_ports {
+        text += &format!(" to port {ports}");
+    }
+    if let Some(sources) = &policy.wake_sources {
+        text += &format!(" from {sources}");
+    }
+    if let Some(seconds) = policy.wake_seconds_per_day {
+        text += &format!(" for up to {} a day", span(seconds));
+    }
     text + ", and on ssh, exec or the console"
 }
 
+/// Adds the sleep policy and the sleep state to an instance's details.
 pub(crate) fn describe(fields: Fields, instance: &Instance) -> Fields {
-    let Some(it) = &instance.sleep else {
+    let Some(sleep) = &instance.sleep else {
         return fields;
     };
-    let policy = it.policy.clone().unwrap_or_default();
+    let policy = sleep.policy.clone().unwrap_or_default();
     let cpu = policy.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT);
-    let sleeps = policy.after_seconds.map_or("on request".to_owned(), |it| {
-        format!(
-            "after {} without traffic, a session or more than {cpu}% CPU",
-            span(it)
-        )
-    });
-    let wakes = if it.until_woken {
+    let sleeps = policy
+        .after_seconds
+        .map_or("on request".to_owned(), |seconds| {
+            format!(
+                "after {} without traffic, a session or more than {cpu}% CPU",
+                span(seconds)
+            )
+        });
+    let wakes = if sleep.until_woken {
         "on request, and not on traffic".to_owned()
     } else {
-        wakes(&policy)
+        wake_conditions(&policy)
     };
-    let mut asleep = format!("since {}", time(it.changed_at_ms));
-    asleep.extend(
-        (it.saved_mib > 0).then(|| format!(", with {} of saved memory", mib(it.saved_mib))),
-    );
+    let mut asleep = format!("since {}", time(sleep.changed_at_ms));
+    if sleep.saved_mib > 0 {
+        asleep += &format!(", with {} of saved memory", mib(sleep.saved_mib));
+    }
     let no_agent = "none: after a wake its clock is behind, and revoked keys work until a reboot";
     fields
         .with("sleeps", sleeps)
         .with("wakes", wakes)
         .with_if(instance.is_asleep(), "asleep", asleep)
-        .with("kept awake|Kept awake by", &it.awake_because)
-        .with("woken by|Last woken by", &it.woken_by)
-        .with("sleep problem", &it.problem)
-        .with_if(it.without_guest_agent, "guest agent", no_agent)
+        .with("kept awake|Kept awake by", &sleep.awake_because)
+        .with("woken by|Last woken by", &sleep.woken_by)
+        .with("sleep problem", &sleep.problem)
+        .with_if(sleep.without_guest_agent, "guest agent", no_agent)
 }
 
 #[cfg(test)]

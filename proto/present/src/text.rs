@@ -157,7 +157,7 @@ pub fn capitalized(text: &str) -> String {
         "ssh keys" => "SSH keys".to_owned(),
         _ => {
             let mut letters = text.chars();
-            let first = letters.next().map(|it| it.to_ascii_uppercase());
+            let first = letters.next().map(|letter| letter.to_ascii_uppercase());
             first.into_iter().chain(letters).collect()
         }
     }
@@ -167,7 +167,7 @@ pub fn capitalized(text: &str) -> String {
 pub fn minute(ms: u64) -> String {
     time(ms)
         .rsplit_once(':')
-        .map(|it| format!("{} UTC", it.0))
+        .map(|(up_to_minute, _)| format!("{up_to_minute} UTC"))
         .unwrap_or_default()
 }
 
@@ -182,12 +182,12 @@ pub fn duration(seconds: u64) -> String {
 
 /// The ISO 3166-1 codes and English names, in the order of the names.
 pub fn countries() -> impl Iterator<Item = (&'static str, &'static str)> {
-    isocountry::CountryCode::iter().map(|it| (it.alpha2(), it.name()))
+    isocountry::CountryCode::iter().map(|country| (country.alpha2(), country.name()))
 }
 
 /// The code itself if it has no name.
 pub fn country(code: &str) -> &str {
-    isocountry::CountryCode::for_alpha2(code).map_or(code, |it| it.name())
+    isocountry::CountryCode::for_alpha2(code).map_or(code, |country| country.name())
 }
 
 #[cfg(test)]

@@ -22,24 +22,25 @@ pub trait View {
     /// What a terminal prints for an empty list.
     const NONE: &str;
 
+    /// Returns the resource's row in a list.
     fn columns(&self, now_ms: u64) -> Fields;
 
-    /// Those without a value are not shown.
+    /// Returns the fields of the resource's own page. Fields without a value are not shown.
     fn details(&self) -> Fields {
         Fields::default()
     }
 
-    /// What it consists of, such as a network's subnets.
+    /// Lists what the resource consists of, such as a network's subnets.
     fn parts(&self) -> Option<List> {
         None
     }
 
-    /// A line below a terminal's list.
+    /// Returns a line that a terminal prints below the list.
     fn footnote(&self) -> Option<String> {
         None
     }
 
-    /// Its state in a few words, for a watch.
+    /// Returns the resource's state in a few words, for a watch.
     fn summary(&self) -> Value {
         Value::default()
     }
@@ -56,13 +57,14 @@ pub enum Tone {
     Neutral,
 }
 
+/// The value of a column or a detail, with hints for the terminal and the console.
 #[derive(Debug, Clone, Default)]
 pub struct Value {
     pub text: String,
     pub tone: Option<Tone>,
-    /// Replaces the text with `-o wide`.
+    /// This replaces the text with `-o wide`.
     pub exact: Option<String>,
-    /// Replaces the text in the console, where a link or a second line has the rest.
+    /// This replaces the text in the console, where a link or a second line has the rest.
     pub brief: Option<String>,
     /// The console's second line.
     pub detail: String,
@@ -97,7 +99,7 @@ impl Value {
         }
     }
 
-    /// An id, address or fingerprint.
+    /// Returns a value that is shown as code, such as an id, an address or a fingerprint.
     pub fn code(text: impl Display) -> Self {
         Self {
             is_code: true,
@@ -115,10 +117,13 @@ impl Value {
     }
 
     pub fn labels(labels: &Labels) -> Self {
-        Self::items(labels.iter().map(|(k, v)| format!("{k}={v}")), ",")
+        Self::items(
+            labels.iter().map(|(key, value)| format!("{key}={value}")),
+            ",",
+        )
     }
 
-    /// Rounded for reading.
+    /// Returns an amount that is rounded for reading, and exact with `-o wide`.
     pub fn money(nanos: i64) -> Self {
         Self {
             exact: Some(money(nanos, 9)),
@@ -136,7 +141,7 @@ impl Value {
         self
     }
 
-    /// A terminal has no room for the currency.
+    /// Appends the currency in the console only, because a terminal has no room for it.
     pub fn of_currency(self, currency: &str) -> Self {
         let text = format!("{} {currency}", self.text);
         self.brief(text)
@@ -159,17 +164,18 @@ impl Heading {
         self.0.trim_start_matches(Self::MARKS)
     }
 
+    /// Returns whether the heading has any of these marks.
     pub fn has(self, marks: &str) -> bool {
-        let mut own = self.0.chars().take_while(|it| Self::MARKS.contains(it));
-        own.any(|it| marks.contains(it))
+        let mut own_marks = self.0.chars().take_while(|mark| Self::MARKS.contains(mark));
+        own_marks.any(|mark| marks.contains(mark))
     }
 
-    /// For a terminal.
+    /// Returns the heading for a terminal.
     pub fn name(self) -> &'static str {
         self.words().split('|').next().unwrap_or_default()
     }
 
-    /// For the console; `None` if it is left out there.
+    /// Returns the heading for the console, or `None` if the console leaves the field out.
     pub fn label(self) -> Option<String> {
         (!self.has("-+?")).then(|| match self.words().split_once('|') {
             Some((_, label)) => label.to_owned(),
@@ -184,6 +190,7 @@ impl Heading {
 pub struct Fields(pub Vec<(Heading, Value)>);
 
 impl Fields {
+    /// Starts a row or a list of details with its first field.
     pub fn of(name: &'static str, value: impl Into<Value>) -> Self {
         Self::default().with(name, value)
     }
@@ -200,32 +207,39 @@ impl Fields {
         }
     }
 
-    /// The last details of most resources.
+    /// Adds the labels and the time of creation, with which the details of most resources end.
     pub fn with_labels_and_age(self, labels: &Labels, created_at_ms: u64) -> Self {
         self.with("labels", Value::labels(labels))
             .with("created", crate::text::time(created_at_ms))
     }
 
-    /// Moves those with these names out.
+    /// Removes the fields with these names, and returns them.
     pub fn take(&mut self, names: &[&str]) -> Self {
-        let taken = self.0.extract_if(.., |it| names.contains(&it.0.name()));
+        let taken = self
+            .0
+            .extract_if(.., |(heading, _)| names.contains(&heading.name()));
         Self(taken.collect())
     }
 }
 
+/// A table with one row for each resource.
 #[derive(Debug, Clone)]
 pub struct List {
     pub rows: Vec<Fields>,
+    /// The text that a terminal prints if there are no rows.
     pub none: &'static str,
     pub footnotes: Vec<String>,
 }
 
 impl List {
-    pub fn of<V: View>(all: &[V], now_ms: u64) -> Self {
+    pub fn of<V: View>(resources: &[V], now_ms: u64) -> Self {
         Self {
-            rows: all.iter().map(|it| it.columns(now_ms)).collect(),
+            rows: resources
+                .iter()
+                .map(|resource| resource.columns(now_ms))
+                .collect(),
             none: V::NONE,
-            footnotes: all.iter().filter_map(V::footnote).collect(),
+            footnotes: resources.iter().filter_map(V::footnote).collect(),
         }
     }
 }

@@ -13,12 +13,13 @@ const DIRECTORIES: [&str; 4] = [
     "/Library/Fonts",
     "/System/Library/Fonts",
 ];
-/// Also ends a loop of symbolic links.
+const FONT_EXTENSIONS: [&str; 3] = ["ttf", "otf", "ttc"];
+/// The limit on nested directories also ends a loop of symbolic links.
 const DEPTH_MAX: u32 = 4;
 
-/// `font` replaces the built-in one.
+/// Renders an invoice as a PDF. If `font` is given, it replaces the built-in font.
 pub async fn pdf(document: Invoice, font: Option<Vec<u8>>) -> Result<Vec<u8>> {
-    let make = move || {
+    let render = move || {
         let text = invoice::text(&document);
         let lacking = match &font {
             Some(font) => invoice::lacking(font, &text),
@@ -28,28 +29,31 @@ pub async fn pdf(document: Invoice, font: Option<Vec<u8>>) -> Result<Vec<u8>> {
         invoice::pdf(&document, font.as_deref(), &fallbacks(lacking))
             .or_else(|_| invoice::pdf(&document, font.as_deref(), &[]))
     };
-    let made = tokio::task::spawn_blocking(make).await;
-    made.map_err(|error| Error::failed(error.to_string()))?
+    let rendered = tokio::task::spawn_blocking(render).await;
+    rendered
+        .map_err(|error| Error::failed(error.to_string()))?
         .map_err(Error::failed)
 }
 
-/// The first installed fonts that have these characters.
+/// Returns the first installed fonts that together have the `lacking` characters.
 fn fallbacks(mut lacking: String) -> Vec<Vec<u8>> {
-    let own = std::env::home_dir().map(|it| it.join(".local/share/fonts"));
-    let mut directories = DIRECTORIES.into_iter().map(PathBuf::from).chain(own);
-    let (mut files, mut fonts) = (Vec::new(), Vec::new());
+    let user_fonts = std::env::home_dir().map(|home| home.join(".local/share/fonts"));
+    let mut directories = DIRECTORIES.into_iter().map(PathBuf::from).chain(user_fonts);
+    let mut files = Vec::new();
+    let mut fonts = Vec::new();
     while !lacking.is_empty() {
         if let Some(file) = files.pop() {
             // An unreadable font has no characters.
             let font = std::fs::read(file).unwrap_or_default();
-            let left = invoice::lacking(&font, &lacking);
-            if std::mem::replace(&mut lacking, left) != lacking {
+            let still_lacking = invoice::lacking(&font, &lacking);
+            if still_lacking != lacking {
+                lacking = still_lacking;
                 fonts.push(font);
             }
         } else if let Some(directory) = directories.next() {
             files = font_files(&directory, DEPTH_MAX);
             // Regular weights are taken first, and the order is the same on every machine.
-            files.sort_by_key(|it| (!it.to_string_lossy().contains("Regular"), it.clone()));
+            files.sort_by_key(|file| (!file.to_string_lossy().contains("Regular"), file.clone()));
             files.reverse();
         } else {
             break;
@@ -59,14 +63,16 @@ fn fallbacks(mut lacking: String) -> Vec<Vec<u8>> {
 }
 
 fn font_files(path: &Path, depth: u32) -> Vec<PathBuf> {
-    let ending = path.extension().map(|it| it.to_ascii_lowercase());
-    if ending.is_some_and(|it| ["ttf", "otf", "ttc"].iter().any(|known| it == *known)) {
+    let extension = path
+        .extension()
+        .map(|extension| extension.to_ascii_lowercase());
+    if extension.is_some_and(|extension| FONT_EXTENSIONS.iter().any(|font| extension == *font)) {
         return vec![path.to_owned()];
     }
     // Most machines lack some of the directories.
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let entries = entries.filter(|_| depth > 0);
     entries
-        .flat_map(|it| font_files(&it.path(), depth - 1))
+        .flat_map(|entry| font_files(&entry.path(), depth - 1))
         .collect()
 }

@@ -47,22 +47,22 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
 
 /// One round of [`controllers`]. It needs no quorum.
 pub async fn ask_all(client: &Client) -> Vec<Answer> {
-    let mut asked = Vec::new();
+    let mut calls = Vec::new();
     for (address, link) in client.each() {
         let address = address.to_owned();
-        asked.push(async move {
+        calls.push(async move {
             let said = ask(link).await;
             Answer { address, said }
         });
     }
-    futures::future::join_all(asked).await
+    futures::future::join_all(calls).await
 }
 
 /// Whether all responding controllers were observed at a common log index.
 fn have_met(answers: &[Answer]) -> bool {
     let said: Vec<&Reply> = answers
         .iter()
-        .filter_map(|a| a.said.as_ref().ok())
+        .filter_map(|answer| answer.said.as_ref().ok())
         .collect();
     let Some(first) = said.first() else {
         return true;
@@ -140,10 +140,10 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
             adjust(&mut load);
             health::load::check(&load)
         }
-        Err(found) => vec![Check::fail(
+        Err(problem) => vec![Check::fail(
             "load",
             "nodes, instances",
-            found,
+            problem,
             "run this again",
         )],
     };
@@ -152,7 +152,7 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
         .call("check uplink", nube_proto::v1::CheckUplinkRequest {})
         .await
     {
-        Ok(found) => checks.extend(health::links(&found)),
+        Ok(links) => checks.extend(health::links(&links)),
         Err(error) if error.is_unimplemented() => {}
         Err(error) => checks.push(Check::warn(
             "load",
@@ -164,7 +164,7 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
     let todo = "upgrade all controllers, and run this again";
     match billing(client).await.map_err(first_line) {
         Ok(billing) => checks.extend(billing),
-        Err(found) => checks.push(Check::warn("bill", "prices", found, todo)),
+        Err(problem) => checks.push(Check::warn("bill", "prices", problem, todo)),
     }
     match client
         .call("show site", nube_proto::v1::GetSiteRequest {})
@@ -191,11 +191,11 @@ async fn load(client: &Client) -> Result<Load> {
         all_projects: true,
         ..Default::default()
     };
-    let all = client.all("list", request).await?;
+    let listed = client.all("list", request).await?;
     Ok(Load {
         now_ms: cluster.time_ms,
         nodes: nodes.nodes,
-        instances: all.instances,
+        instances: listed.instances,
     })
 }
 
@@ -227,16 +227,16 @@ async fn billing(client: &Client) -> Result<Vec<Check>> {
 
 /// A controller that does not answer is reported by the cluster's checks.
 async fn stores(client: &Client) -> Vec<(String, StorageCheck)> {
-    let mut asked = Vec::new();
+    let mut calls = Vec::new();
     for (address, link) in client.each() {
         let address = address.to_owned();
-        asked.push(async move {
+        calls.push(async move {
             let mut service = BillingServiceClient::new(link);
             let call = service.check_storage(CheckStorageRequest {});
             let answer = tokio::time::timeout(SILENT, call).await.ok()?.ok()?;
             Some((address, answer.into_inner()))
         });
     }
-    let answers = futures::future::join_all(asked).await;
+    let answers = futures::future::join_all(calls).await;
     answers.into_iter().flatten().collect()
 }

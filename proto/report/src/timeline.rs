@@ -6,7 +6,8 @@ use nube_present::instance::Timeline;
 use nube_proto::rpc;
 use nube_proto::v1::{GetInstanceRequest, Instance, ListEventsRequest};
 
-/// `instance` is `None` if its record is gone. The newest events are kept.
+/// Collects the timeline of an instance, with its newest `events_max` events. `instance` is `None`
+/// if its record is gone.
 pub async fn timeline(
     client: &Client,
     name: String,
@@ -18,8 +19,8 @@ pub async fn timeline(
         resource: id.clone(),
         ..ListEventsRequest::default()
     };
-    let mut known = event::newest(client, query, events_max).await?;
-    known.events.reverse();
+    let mut history = event::newest(client, query, events_max).await?;
+    history.events.reverse();
     let request = GetInstanceRequest {
         instance: id.clone(),
         ..GetInstanceRequest::default()
@@ -35,8 +36,8 @@ pub async fn timeline(
         name,
         id,
         instance,
-        events: known.events,
+        events: history.events,
         placement,
-        oldest_revision: known.oldest_revision,
+        oldest_revision: history.oldest_revision,
     })
 }

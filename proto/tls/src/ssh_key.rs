@@ -26,13 +26,14 @@ pub enum Refused {
     Unreadable(usize),
 }
 
-/// The distinct keys of a file, as OpenSSH lines.
+/// Returns the distinct keys of a file, as OpenSSH lines.
 pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
     let text = text::decode(bytes).map_err(|_| Refused::NotText)?;
     if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
         return Err(Refused::Private);
     }
-    let (mut lines, mut keys) = (text::content_lines(&text), Vec::<PublicKey>::new());
+    let mut lines = text::content_lines(&text);
+    let mut keys = Vec::<PublicKey>::new();
     let mut encoded = Vec::new();
     while let Some((number, line)) = lines.next() {
         let unreadable = Refused::Unreadable(number);
@@ -50,7 +51,10 @@ pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
                 false => unreadable.clone(),
             }
         })?;
-        if keys.iter().all(|known| known.key_data() != key.key_data()) {
+        if keys
+            .iter()
+            .all(|earlier| earlier.key_data() != key.key_data())
+        {
             encoded.push(key.to_openssh().map_err(|_| unreadable)?);
             keys.push(key);
         }
@@ -64,8 +68,8 @@ pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
     }
 }
 
-/// An OpenSSH line that mail or a terminal may have broken into several. It takes further lines
-/// only while the key is incomplete.
+/// Parses an OpenSSH line that mail or a terminal may have broken into several. It takes further
+/// lines only while the key is incomplete.
 fn wrapped<'a>(first: &str, mut following: impl Iterator<Item = &'a str>) -> Option<PublicKey> {
     let mut line = first.to_owned();
     loop {
@@ -81,7 +85,7 @@ fn wrapped<'a>(first: &str, mut following: impl Iterator<Item = &'a str>) -> Opt
     }
 }
 
-/// `TYPE BASE64 COMMENT`, separated by any white space.
+/// Parses `TYPE BASE64 COMMENT`, separated by any white space.
 fn openssh(line: &str) -> Option<PublicKey> {
     let (kind, rest) = line.split_once(char::is_whitespace)?;
     let rest = rest.trim_start();
@@ -96,8 +100,10 @@ fn from_wire(base64: &str) -> Option<KeyData> {
     Some(key.key_data().clone()).filter(|key| !key.is_other())
 }
 
+/// Parses the lines between the `BEGIN` and `END` lines of an RFC 4716 or PEM block.
 fn block<'a>(kind: &str, mut lines: impl Iterator<Item = &'a str>) -> Option<PublicKey> {
-    let (mut base64, mut comment) = (String::new(), String::new());
+    let mut base64 = String::new();
+    let mut comment = String::new();
     while let Some(line) = lines.next() {
         let Some((header, value)) = line.split_once(':') else {
             base64.push_str(line);
@@ -132,7 +138,8 @@ fn pkcs1(der: &[u8]) -> Option<KeyData> {
 
 fn spki(der: &[u8]) -> Option<KeyData> {
     let (_, info) = SubjectPublicKeyInfo::from_der(der).ok()?;
-    let (algorithm, data) = (&info.algorithm.algorithm, &*info.subject_public_key.data);
+    let algorithm = &info.algorithm.algorithm;
+    let data = &*info.subject_public_key.data;
     if *algorithm == oid::OID_PKCS1_RSAENCRYPTION {
         return pkcs1(data);
     }

@@ -1,13 +1,16 @@
 //! E-mail addresses as people type or paste them.
 
-/// RFC 5321 allows no longer one.
+/// RFC 5321 allows no longer address.
 const BYTES_MAX: usize = 254;
+const QUOTED_CHARACTERS_MAX: usize = 60;
 
-/// The address in lower case. `Name <address>` and `mailto:address` are accepted too. The error is
-/// the rule.
+/// Returns the address in lower case, or the rule that the text breaks. The forms `Name <address>`
+/// and `mailto:address` are accepted too.
 pub fn parse(text: &str) -> Result<String, String> {
     let trimmed = text.trim();
-    let named = trimmed.strip_suffix('>').and_then(|it| it.split_once('<'));
+    let named = trimmed
+        .strip_suffix('>')
+        .and_then(|rest| rest.split_once('<'));
     // Another address before the bracket would be dropped as if it were a name.
     let is_only_address = |(name, address): &(&str, &str)| {
         !name.contains('@')
@@ -29,7 +32,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     if address.len() <= BYTES_MAX && is_dotted(local, "#&'*+-/=_~") && is_dotted(domain, "-") {
         return Ok(address.to_owned());
     }
-    let shown: String = trimmed.chars().take(60).collect();
+    let shown: String = trimmed.chars().take(QUOTED_CHARACTERS_MAX).collect();
     Err(format!(
         "`{}` is not one e-mail address in ASCII, such as name@example.com",
         shown.escape_debug()
@@ -66,11 +69,11 @@ mod test {
     #[test]
     fn a_list_is_refused_and_not_cut_to_its_last_address() {
         assert!(parse("a@example.org, Bo <b@example.org>").is_err());
-        for one in [
+        for text in [
             "\"Doe, Bo\" <b@example.org>",
             "B@example.org <b@example.org>",
         ] {
-            assert_eq!(parse(one).as_deref(), Ok("b@example.org"));
+            assert_eq!(parse(text).as_deref(), Ok("b@example.org"));
         }
     }
 }

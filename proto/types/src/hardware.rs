@@ -54,7 +54,7 @@ macro_rules! choice {
             pub const WORDS: &[&str] = &[$word, $($other,)*];
 
             pub fn from_number(number: i32) -> Option<Self> {
-                Self::ALL.iter().copied().find(|it| *it as i32 == number)
+                Self::ALL.iter().copied().find(|choice| *choice as i32 == number)
             }
         }
 
@@ -73,9 +73,9 @@ macro_rules! choice {
             /// Ignores case, spaces, `-` and `_`.
             fn from_str(text: &str) -> Result<Self, String> {
                 let plain = |text: &str| text.replace([' ', '-', '_'], "").to_ascii_lowercase();
-                let mut all = Self::ALL.iter().copied();
-                let found = all.find(|it| plain(&it.to_string()) == plain(text));
-                found.ok_or_else(|| format!("one of {}", Self::WORDS.join(", ")))
+                let mut choices = Self::ALL.iter().copied();
+                let choice = choices.find(|choice| plain(&choice.to_string()) == plain(text));
+                choice.ok_or_else(|| format!("one of {}", Self::WORDS.join(", ")))
             }
         }
     };
@@ -176,7 +176,7 @@ pub struct Choice {
     pub machine: Option<MachineType>,
     #[n(3)]
     pub clock: Option<Clock>,
-    /// Another system than the current one brings its [`Os::devices`].
+    /// Choosing another system than the current one resets the devices to its [`Os::devices`].
     #[n(4)]
     pub os: Option<Os>,
     #[n(5)]
@@ -205,8 +205,8 @@ impl Default for Hardware {
 }
 
 impl Hardware {
-    /// The account that gets a Windows VM's password. An image that names no user has `root`.
-    /// `Administrator` is disabled on Windows 10 and 11, so newer VMs get `Admin`, which
+    /// Returns the account that gets a Windows VM's password. An image that names no user has
+    /// `root`. `Administrator` is disabled on Windows 10 and 11, so newer VMs get `Admin`, which
     /// cloudbase-init creates as an administrator.
     pub fn windows_user(self, image_user: &str) -> &str {
         match image_user {
@@ -244,7 +244,7 @@ impl Switch {
 }
 
 impl Os {
-    /// What its installer has drivers for, or demands.
+    /// Returns the devices that the system's installer has drivers for, or demands.
     pub fn devices(self) -> Devices {
         let plain = Devices {
             os: self,
@@ -288,17 +288,21 @@ impl Devices {
         }
     }
 
-    /// Unless they are chosen too, IDE brings its machine, Secure Boot brings UEFI, and a BIOS or
-    /// i440FX ends Secure Boot.
+    /// Applies a choice. Unless it says otherwise, IDE implies i440FX, Secure Boot implies UEFI,
+    /// and a BIOS or i440FX turns Secure Boot off.
     pub fn with(self, choice: Choice) -> Self {
         let base = choice
             .os
-            .filter(|it| *it != self.os)
+            .filter(|os| *os != self.os)
             .map_or(self, Os::devices);
-        let machine = (choice.disk_bus == Some(DiskBus::Ide)).then_some(MachineType::I440fx);
-        let machine = choice.machine.or(machine).unwrap_or(base.machine);
-        let firmware = (choice.secure_boot == Some(Switch::On)).then_some(Firmware::Uefi);
-        let firmware = choice.firmware.or(firmware).unwrap_or(base.firmware);
+        let implied_machine =
+            (choice.disk_bus == Some(DiskBus::Ide)).then_some(MachineType::I440fx);
+        let machine = choice.machine.or(implied_machine).unwrap_or(base.machine);
+        let implied_firmware = (choice.secure_boot == Some(Switch::On)).then_some(Firmware::Uefi);
+        let firmware = choice
+            .firmware
+            .or(implied_firmware)
+            .unwrap_or(base.firmware);
         let is_legacy = firmware == Firmware::Bios || machine == MachineType::I440fx;
         let secure_boot = choice.secure_boot.or(is_legacy.then_some(Switch::Off));
         Self {
@@ -313,9 +317,10 @@ impl Devices {
         }
     }
 
-    /// The rule that these devices break, and what to do.
+    /// Checks that the devices work together. An error names the broken rule and what to do.
     pub fn check(self, is_image_uefi: bool) -> Result<(), String> {
-        let (bus, is_uefi) = (self.disk_bus, self.is_uefi(is_image_uefi));
+        let bus = self.disk_bus;
+        let is_uefi = self.is_uefi(is_image_uefi);
         if bus == DiskBus::Ide && self.machine != MachineType::I440fx {
             let machine = self.machine;
             Err(format!(
@@ -335,8 +340,13 @@ impl Devices {
 
 impl fmt::Display for Devices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (bus, card) = (self.disk_bus, self.network_card);
-        let (machine, clock) = (self.machine, self.clock);
+        let Self {
+            disk_bus: bus,
+            network_card: card,
+            machine,
+            clock,
+            ..
+        } = *self;
         write!(f, "{bus} disks, {card} network, {machine}, {clock} clock")?;
         if self.firmware != Firmware::Image {
             write!(f, ", {}", self.firmware)?;
@@ -373,7 +383,7 @@ impl Accelerator {
         }
     }
 
-    /// `hardware`, or `none`: QEMU promises no isolation for emulated guests.
+    /// Returns `hardware` or `none`, because QEMU promises no isolation for emulated guests.
     pub fn isolation(self) -> &'static str {
         match self {
             Self::Kvm => "hardware",

@@ -175,7 +175,7 @@ impl IpPrefix {
     /// The range of this length that contains the address. Too great a length gives the address.
     pub fn around(address: impl Into<IpAddr>, length: u8) -> Self {
         let address = address.into();
-        Self(IpNet::new(address, length).map_or(address.into(), |it| it.trunc()))
+        Self(IpNet::new(address, length).map_or(address.into(), |range| range.trunc()))
     }
 
     pub fn contains(self, other: Self) -> bool {
@@ -336,10 +336,10 @@ impl PublicPrefix {
 /// Whether the kernel takes this name for an interface, and it means nothing in a path or a rule.
 pub fn is_interface_name(name: &str) -> bool {
     name.len() <= 15
-        && name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 /// The address of a host inside guest networks, computed from its overlay address.

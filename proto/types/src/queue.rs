@@ -9,9 +9,10 @@ use std::task::{Poll, Waker};
 /// Callers beyond this number count as never served, which is where they would sort anyway.
 const REMEMBERED_MAX: usize = 1_024;
 
-/// When each caller was last served.
+/// Remembers when each caller was last served.
 #[derive(Debug)]
 pub struct Rotation<K> {
+    /// The value of `count` when each caller was last served.
     served: BTreeMap<K, u64>,
     count: u64,
 }
@@ -26,11 +27,12 @@ impl<K> Default for Rotation<K> {
 }
 
 impl<K: Ord + Clone> Rotation<K> {
-    /// The lowest rank is next. `held` is the number of slots that the caller has.
+    /// Returns the caller's rank, of which the lowest is served next. The caller has `held` slots.
     pub fn rank(&self, caller: &K, held: usize) -> (usize, u64) {
         (held, self.served.get(caller).copied().unwrap_or_default())
     }
 
+    /// Records that the caller was served, which puts it behind the others.
     pub fn serve(&mut self, caller: K) {
         self.count += 1;
         self.served.insert(caller, self.count);
@@ -41,6 +43,7 @@ impl<K: Ord + Clone> Rotation<K> {
     }
 }
 
+/// A limited number of slots, for which tasks wait in the order of a [`Rotation`].
 #[derive(Debug, Clone)]
 pub struct Queue<K>(Arc<Mutex<State<K>>>);
 
@@ -49,10 +52,11 @@ struct State<K> {
     slots: usize,
     spare: usize,
     rotation: Rotation<K>,
-    /// Tickets in the order of their arrival. No entry is empty.
+    /// Each caller's tickets, in the order of their arrival. No entry is empty.
     waiting: BTreeMap<K, VecDeque<u64>>,
     held: BTreeMap<K, BTreeSet<u64>>,
     wakers: BTreeMap<u64, Waker>,
+    /// The number of tickets issued so far, which is also the newest ticket.
     tickets: u64,
 }
 
@@ -96,7 +100,7 @@ impl<K: Ord + Clone> Queue<K> {
             if state
                 .held
                 .get(&turn.caller)
-                .is_some_and(|it| it.contains(&ticket))
+                .is_some_and(|tickets| tickets.contains(&ticket))
             {
                 return Poll::Ready(());
             }
@@ -109,6 +113,7 @@ impl<K: Ord + Clone> Queue<K> {
 }
 
 impl<K: Ord + Clone> State<K> {
+    /// Puts the caller in the queue, and returns its ticket.
     fn join(&mut self, caller: K) -> u64 {
         self.tickets += 1;
         self.waiting
@@ -119,17 +124,18 @@ impl<K: Ord + Clone> State<K> {
         self.tickets
     }
 
+    /// Returns the caller and the ticket that are served next, if a slot is free for them.
     fn next(&self) -> Option<(K, u64)> {
         let held = |caller| self.held.get(caller).map_or(0, BTreeSet::len);
-        let first = self
+        let oldest_tickets = self
             .waiting
             .iter()
-            .filter_map(|(caller, all)| Some((caller, *all.front()?)));
-        let (caller, ticket) = first
+            .filter_map(|(caller, tickets)| Some((caller, *tickets.front()?)));
+        let (caller, ticket) = oldest_tickets
             .min_by_key(|(caller, ticket)| (self.rotation.rank(caller, held(*caller)), *ticket))?;
-        let room = self.slots + if held(caller) == 0 { self.spare } else { 0 };
-        let taken: usize = self.held.values().map(BTreeSet::len).sum();
-        (taken < room).then(|| (caller.clone(), ticket))
+        let usable_slots = self.slots + if held(caller) == 0 { self.spare } else { 0 };
+        let taken_slots: usize = self.held.values().map(BTreeSet::len).sum();
+        (taken_slots < usable_slots).then(|| (caller.clone(), ticket))
     }
 
     fn grant(&mut self) {
@@ -141,9 +147,10 @@ impl<K: Ord + Clone> State<K> {
         }
     }
 
+    /// Removes a ticket, whether it waits or holds a slot, and returns its waker.
     fn leave(&mut self, caller: &K, ticket: u64) -> Option<Waker> {
         if let Some(waiting) = self.waiting.get_mut(caller) {
-            waiting.retain(|it| *it != ticket);
+            waiting.retain(|queued| *queued != ticket);
             if waiting.is_empty() {
                 self.waiting.remove(caller);
             }
@@ -193,10 +200,10 @@ mod test {
         let mut waiting: Vec<_> = callers.chars().map(take).collect();
         let (mut order, mut turns) = (String::new(), VecDeque::new());
         while !waiting.is_empty() {
-            waiting.retain_mut(|it| {
-                let turn = poll(it);
-                order.extend(turn.as_ref().map(|it| it.caller));
-                turn.map(|it| turns.push_back(it)).is_none()
+            waiting.retain_mut(|future| {
+                let turn = poll(future);
+                order.extend(turn.as_ref().map(|turn| turn.caller));
+                turn.map(|turn| turns.push_back(turn)).is_none()
             });
             order.push(' ');
             turns.pop_front().expect("a slot is in use");
@@ -218,9 +225,9 @@ mod test {
     #[test]
     fn a_caller_that_leaves_takes_no_slot_along() {
         let queue = Queue::new(1, 0);
-        let mut all = ['a', 'b', 'c'].map(|it| Box::pin(queue.take(it)) as Waiting<'_>);
-        let turns = all.each_mut().map(poll);
-        let [_, granted, mut last] = all;
+        let mut futures = ['a', 'b', 'c'].map(|caller| Box::pin(queue.take(caller)) as Waiting<'_>);
+        let turns = futures.each_mut().map(poll);
+        let [_, granted, mut last] = futures;
         drop(turns);
         assert!(poll(&mut last).is_none());
         drop(granted);

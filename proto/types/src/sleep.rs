@@ -9,18 +9,18 @@ use crate::net::IpPrefix;
 
 /// CPU use above this percentage of one vCPU keeps an instance awake.
 pub const CPU_PERCENT_DEFAULT: u32 = 10;
-/// Before a type's name, this is the resource of its seconds asleep.
+/// This prefix and an instance type's name form the billed resource for that type's time asleep.
 pub const RESOURCE_PREFIX: &str = "asleep.";
 
-/// `None` is the default in a record, and no change in a command. There, 0 or an empty list
-/// restores the default.
+/// When an instance sleeps and what wakes it. In a stored record, `None` stands for the default.
+/// In a command, `None` keeps the value, and 0 or an empty list restores the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct Policy {
     #[n(0)]
     pub after_seconds: Option<u32>,
     #[n(1)]
     pub cpu_percent: Option<u32>,
-    /// The first and last of each range.
+    /// The first and the last port of each range.
     #[n(2)]
     pub ports: Option<Vec<(u16, u16)>>,
     #[n(3)]
@@ -30,49 +30,57 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Applies this policy as a change to `old`, and returns the policy to store.
     #[must_use]
     pub fn over(self, old: Self) -> Self {
-        let number = |new: Option<u32>, old| new.or(old).filter(|it| *it > 0);
+        let number = |new: Option<u32>, old| new.or(old).filter(|number| *number > 0);
         Self {
             after_seconds: number(self.after_seconds, old.after_seconds),
             cpu_percent: number(self.cpu_percent, old.cpu_percent),
-            ports: self.ports.or(old.ports).filter(|it| !it.is_empty()),
-            sources: self.sources.or(old.sources).filter(|it| !it.is_empty()),
+            ports: self.ports.or(old.ports).filter(|ports| !ports.is_empty()),
+            sources: self
+                .sources
+                .or(old.sources)
+                .filter(|sources| !sources.is_empty()),
             seconds_per_day: number(self.seconds_per_day, old.seconds_per_day),
         }
     }
 
+    /// Returns the policy to store, or `None` if it has only defaults.
     pub fn unless_default(self) -> Option<Self> {
-        Some(self.over(Self::default())).filter(|it| *it != Self::default())
+        Some(self.over(Self::default())).filter(|policy| *policy != Self::default())
     }
 
-    /// Whether this traffic counts as use. The port is 0 for a protocol without ports.
+    /// Returns whether this traffic counts as use. The port is 0 for a protocol without ports.
     pub fn admits(&self, source: IpAddr, port: u16) -> bool {
-        self.ports
+        let admits_port = self.ports.as_ref().is_none_or(|ranges| {
+            ranges
+                .iter()
+                .any(|&(first, last)| (first..=last).contains(&port))
+        });
+        let admits_source = self
+            .sources
             .as_ref()
-            .is_none_or(|all| all.iter().any(|it| (it.0..=it.1).contains(&port)))
-            && self
-                .sources
-                .as_ref()
-                .is_none_or(|all| all.iter().any(|it| it.has(source)))
+            .is_none_or(|prefixes| prefixes.iter().any(|prefix| prefix.has(source)));
+        admits_port && admits_source
     }
 }
 
 /// An instance's state after a sleep, a wake, or an attempt at either.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct Entry {
-    /// Increases over the instance's whole life.
+    /// The sequence number increases over the instance's whole life.
     #[n(0)]
     pub sequence: u64,
-    /// Since the epoch.
+    /// The time in milliseconds since the Unix epoch.
     #[n(1)]
     pub at_ms: u64,
     #[n(2)]
     pub is_asleep: bool,
-    /// 0 for a container.
+    /// The size of the saved memory, which is 0 for a container.
     #[n(3)]
     pub saved_mib: u64,
-    /// Of the last wake.
+    /// The cause of the last wake.
     #[n(4)]
     pub cause: String,
     #[n(5)]
@@ -80,7 +88,7 @@ pub struct Entry {
     /// The number of the owner's last request that the host has dealt with.
     #[n(6)]
     pub request: u64,
-    /// It is awake only for work such as a backup or a move, and then sleeps again.
+    /// The instance is awake only for work such as a backup or a move, and then sleeps again.
     #[n(7)]
     pub is_brief: bool,
     #[n(8)]

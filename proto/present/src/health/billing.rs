@@ -13,7 +13,10 @@ use crate::text::{bytes, plural};
 const NAMED_MAX: usize = 5;
 
 pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
-    let priced = book.versions.first().map_or(0, |it| it.prices.len());
+    let priced = book
+        .versions
+        .first()
+        .map_or(0, |version| version.prices.len());
     let prices = match book.unpriced.as_slice() {
         [] => Check::ok("bill", "prices", plural(priced, "resource") + " priced"),
         unpriced => Check::warn(
@@ -55,18 +58,30 @@ pub fn check(book: &PriceBook, details: &BillingDetails) -> Vec<Check> {
     vec![prices, invoices]
 }
 
-/// Warnings about buyers' details; none if all are in order.
+/// Returns warnings about buyers' details, and none if all are in order.
 pub fn buyers(accounts: &[Account]) -> Vec<Check> {
-    let check = |name, found: &dyn Fn(&Account) -> Option<String>, todo: &str| {
-        let existing = accounts.iter().filter(|it| !it.deleted);
-        let named = existing.filter_map(|it| Some(format!("{}: {}", it.project_name, found(it)?)));
-        let mut all: Vec<_> = named.collect();
-        let more = all.drain(all.len().min(NAMED_MAX)..).count();
-        all.extend((more > 0).then(|| format!("and {more} more; see `cloudctl credit list`")));
-        (!all.is_empty()).then(|| Check::warn("bill", name, all.join("; "), todo))
+    let check = |name, problem_of: &dyn Fn(&Account) -> Option<String>, todo: &str| {
+        let existing = accounts.iter().filter(|account| !account.deleted);
+        let problems = existing.filter_map(|account| {
+            Some(format!(
+                "{}: {}",
+                account.project_name,
+                problem_of(account)?
+            ))
+        });
+        let mut lines: Vec<_> = problems.collect();
+        let more = lines.len().saturating_sub(NAMED_MAX);
+        lines.truncate(NAMED_MAX);
+        if more > 0 {
+            lines.push(format!("and {more} more; see `cloudctl credit list`"));
+        }
+        (!lines.is_empty()).then(|| Check::warn("bill", name, lines.join("; "), todo))
     };
-    let wrong = |it: &Account| Some(it.buyer_problem.clone()).filter(|it| !it.is_empty());
-    let pending = |it: &Account| Some(it.pending_buyer.clone()).filter(|it| !it.is_empty());
+    let wrong = |account: &Account| {
+        Some(account.buyer_problem.clone()).filter(|problem| !problem.is_empty())
+    };
+    let pending =
+        |account: &Account| Some(account.pending_buyer.clone()).filter(|buyer| !buyer.is_empty());
     let approve = "these details lower VAT; `cloudctl invoice buyer --project NAME` shows them, and \
                    takes --approve or --reject";
     let correct = "correct them with `cloudctl invoice buyer --project NAME`";
@@ -77,7 +92,7 @@ pub fn buyers(accounts: &[Account]) -> Vec<Check> {
     checks.into_iter().flatten().collect()
 }
 
-/// The months whose invoices the next three closings archive, oldest first.
+/// Returns the months whose invoices the next three closings archive, oldest first.
 pub fn expiring_months(open_month: &str) -> Vec<String> {
     let month = |ahead: i64| {
         let open: Date = format!("{open_month}-01").parse().ok()?;
@@ -89,12 +104,10 @@ pub fn expiring_months(open_month: &str) -> Vec<String> {
     (0..3).filter_map(month).collect()
 }
 
-/// A warning about the unpaid invoices of [`expiring_months`].
+/// Returns a warning about the unpaid invoices of [`expiring_months`].
 pub fn expiring(unpaid: &[Invoice]) -> Option<Check> {
-    let (month, count) = (
-        &unpaid.first()?.month,
-        plural(unpaid.len(), "unpaid invoice"),
-    );
+    let month = &unpaid.first()?.month;
+    let count = plural(unpaid.len(), "unpaid invoice");
     let found = format!("{count} from {month} on will become read-only");
     let todo = format!(
         "an invoice can be marked as paid or credited for {INVOICE_OPEN_MONTHS} months; see \
@@ -103,35 +116,34 @@ pub fn expiring(unpaid: &[Invoice]) -> Option<Check> {
     Some(Check::warn("bill", "old invoices", found, todo))
 }
 
-/// Each controller's address, and how its store compares with the account.
+/// Checks how each controller's store, given with its address, compares with the account.
 pub fn stored_files(stores: &[(String, StorageCheck)]) -> Option<Check> {
     let warn = |found: String, todo| Some(Check::warn("bill", "stored files", found, todo));
-    if let Some((address, it)) = stores.iter().find(|(_, it)| it.missing_files > 0) {
-        let (count, size) = (
-            plural(it.missing_files as usize, "file"),
-            bytes(it.missing_bytes),
-        );
+    if let Some((address, store)) = stores.iter().find(|(_, store)| store.missing_files > 0) {
+        let count = plural(store.missing_files as usize, "file");
+        let size = bytes(store.missing_bytes);
         let todo = "it copies them from other controllers; if this stays, import the images again";
         return warn(format!("{address} lacks {count} of {size}"), todo);
     }
-    if let Some((address, it)) = stores.iter().find(|(_, it)| it.foreign_files > 0) {
-        let (count, size) = (
-            plural(it.foreign_files as usize, "file"),
-            bytes(it.foreign_bytes),
-        );
+    if let Some((address, store)) = stores.iter().find(|(_, store)| store.foreign_files > 0) {
+        let count = plural(store.foreign_files as usize, "file");
+        let size = bytes(store.foreign_bytes);
         let todo = "move what is not named by a digest out of its store's directory `sha256`";
         return warn(
             format!("{address} has {count} of {size} that no project has"),
             todo,
         );
     }
-    let (_, it) = stores.iter().max_by_key(|(_, it)| it.unreferenced_bytes)?;
-    let (paid, waiting) = (bytes(it.accounted_bytes), bytes(it.unreferenced_bytes));
+    let (_, store) = stores
+        .iter()
+        .max_by_key(|(_, store)| store.unreferenced_bytes)?;
+    let paid = bytes(store.accounted_bytes);
+    let waiting = bytes(store.unreferenced_bytes);
     let found = format!("{paid} in the account, {waiting} await removal");
     Some(Check::ok("bill", "stored files", found))
 }
 
-/// Warnings about the mail and the certificate that customers get; none if both are in order.
+/// Returns warnings about the mail and the certificate that customers get, if they have problems.
 pub fn site(site: &Site) -> Vec<Check> {
     let mail = (site.failing_mail > 0).then(|| {
         let found = plural(site.failing_mail as usize, "message") + " not delivered";
@@ -143,9 +155,9 @@ pub fn site(site: &Site) -> Vec<Check> {
         )
     });
     let todo = "remove the cause; `cloudctl site set --acme DIRECTORY` then orders at once";
-    let problem = Some(&site.certificate_problem).filter(|it| !it.is_empty());
+    let problem = Some(&site.certificate_problem).filter(|problem| !problem.is_empty());
     mail.into_iter()
-        .chain(problem.map(|it| Check::warn("bill", "site certificate", it, todo)))
+        .chain(problem.map(|problem| Check::warn("bill", "site certificate", problem, todo)))
         .collect()
 }
 
@@ -166,7 +178,7 @@ mod test {
             buyers(&[account])[0].found,
             "acme: it has no street or city"
         );
-        let verdict = |it| stored_files(&[("one".to_owned(), it)]).map(|it| it.verdict);
+        let verdict = |store| stored_files(&[("one".to_owned(), store)]).map(|check| check.verdict);
         let mut store = StorageCheck::default();
         assert_eq!(verdict(store), Some(Verdict::Ok));
         store.missing_files = 1;

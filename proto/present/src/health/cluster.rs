@@ -177,7 +177,7 @@ fn hashes(answers: &[Answer]) -> Check {
 /// The leader's view if it answered, because it knows the newest membership.
 pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
     let views = replies(answers).map(|said| &said.cluster);
-    views.max_by_key(|it| (it.answered_by == it.leader_id, it.applied_index))
+    views.max_by_key(|view| (view.answered_by == view.leader_id, view.applied_index))
 }
 
 fn votes(member: &Member) -> bool {
@@ -196,7 +196,9 @@ pub enum Standing {
 pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing {
     let behind = |index| Standing::Up(Some(view.commit_index.saturating_sub(index)));
     let is_leaders = view.answered_by == view.leader_id;
-    let was_asked = answers.iter().any(|it| it.address == member.address);
+    let was_asked = answers
+        .iter()
+        .any(|answer| answer.address == member.address);
     match replies(answers).find(|said| said.cluster.answered_by == member.id) {
         Some(own) => behind(own.cluster.applied_index),
         None if is_leaders && member.reachable => behind(member.matched_index),
@@ -208,17 +210,20 @@ pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing
 
 /// Like [`margin`], for a client that may not reach every controller.
 pub fn known_margin(answers: &[Answer], view: &Cluster) -> Check {
-    let voters = view.members.iter().filter(|it| votes(it));
-    let all: Vec<Standing> = voters.map(|it| standing(answers, view, it)).collect();
-    if view.leader_id != 0 && all.contains(&Standing::Unknown) {
+    let voters = view.members.iter().filter(|member| votes(member));
+    let standings: Vec<Standing> = voters
+        .map(|member| standing(answers, view, member))
+        .collect();
+    if view.leader_id != 0 && standings.contains(&Standing::Unknown) {
         let found = format!(
             "a majority follows controller {}; only that one knows the state of all",
             view.leader_id
         );
         return Check::ok(AREA, "quorum", found);
     }
-    let is_good = |it: &&Standing| matches!(it, Standing::Up(lag) if *lag <= Some(LAG_MAX));
-    margin(all.len(), all.iter().filter(is_good).count())
+    let is_good =
+        |standing: &&Standing| matches!(standing, Standing::Up(lag) if *lag <= Some(LAG_MAX));
+    margin(standings.len(), standings.iter().filter(is_good).count())
 }
 
 /// Replaces [`check`] inside a controller, which can query only itself.
@@ -258,7 +263,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
     let Some(view) = best_view(answers) else {
         return Vec::new();
     };
-    let voters: Vec<&Member> = view.members.iter().filter(|it| votes(it)).collect();
+    let voters: Vec<&Member> = view.members.iter().filter(|member| votes(member)).collect();
     let newest = replies(answers).map(|said| said.cluster.commit_index).max();
     let newest = newest.unwrap_or_default();
     let mut checks = Vec::new();
@@ -366,8 +371,11 @@ mod test {
                 took_ms: 0,
             }),
         }];
-        let all = view.members.iter().map(|it| standing(&answers, &view, it));
-        (all.collect(), known_margin(&answers, &view).verdict)
+        let standings = view
+            .members
+            .iter()
+            .map(|member| standing(&answers, &view, member));
+        (standings.collect(), known_margin(&answers, &view).verdict)
     }
 
     #[test]

@@ -27,8 +27,11 @@ pub struct Document {
 impl Document {
     pub fn new(invoice: &Invoice) -> Self {
         let currency = escape(&invoice.currency);
-        let address = |it| address(it, invoice.wording);
-        let seller = invoice.seller.iter().map(|it| ("Seller", address(it)));
+        let address = |party| address(party, invoice.wording);
+        let seller = invoice
+            .seller
+            .iter()
+            .map(|seller| ("Seller", address(seller)));
         let project = || vec![escape(&invoice.project_name)];
         let buyer = invoice.buyer.as_ref().map_or_else(project, address);
         let (prepaid, due) = match invoice.kind() {

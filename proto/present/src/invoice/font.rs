@@ -17,8 +17,9 @@ const IDENTITY: SystemInfo<'static> = SystemInfo {
 /// The characters of a text that a font file cannot draw: all of them if it has no outlines.
 pub fn lacking(font: &[u8], text: &str) -> String {
     let font = Font::new(font).ok();
-    let font = font.filter(|it| it.face.tables().glyf.is_some() || it.face.tables().cff.is_some());
-    let is_lacking = |c: &char| !c.is_control() && !font.as_ref().is_some_and(|it| it.has(*c));
+    let font =
+        font.filter(|font| font.face.tables().glyf.is_some() || font.face.tables().cff.is_some());
+    let is_lacking = |c: &char| !c.is_control() && !font.as_ref().is_some_and(|font| font.has(*c));
     text.chars().filter(is_lacking).collect()
 }
 
@@ -134,7 +135,7 @@ impl<'a> Font<'a> {
 
         let bounds = self.face.global_bounding_box();
         let [left, bottom, right, top] =
-            [bounds.x_min, bounds.y_min, bounds.x_max, bounds.y_max].map(|it| self.scale(it));
+            [bounds.x_min, bounds.y_min, bounds.x_max, bounds.y_max].map(|units| self.scale(units));
         let ascender = self.face.ascender();
         let mut descriptor = pdf.font_descriptor(descriptor_id);
         descriptor

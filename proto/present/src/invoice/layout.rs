@@ -179,7 +179,11 @@ impl Layout<'_> {
                 self.block(Column::Right(edge, RIGHT), style, amount),
             ]
         };
-        let subtotals: Vec<_> = document.subtotals.iter().map(|it| sum(BODY, it)).collect();
+        let subtotals: Vec<_> = document
+            .subtotals
+            .iter()
+            .map(|subtotal| sum(BODY, subtotal))
+            .collect();
         let total = sum(TOTAL, &document.total);
         let needed: f32 = subtotals.iter().map(|row| height(row)).sum();
         self.y -= PADDING;

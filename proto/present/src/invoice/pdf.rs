@@ -25,14 +25,15 @@ pub fn pdf(
     fallbacks: &[Vec<u8>],
 ) -> Result<Vec<u8>, String> {
     let document = Document::new(invoice);
-    let own = [dejavu::sans::regular(), dejavu::sans::bold()].map(|it| font.unwrap_or(it));
+    let own =
+        [dejavu::sans::regular(), dejavu::sans::bold()].map(|built_in| font.unwrap_or(built_in));
     let files = own.into_iter().chain(fallbacks.iter().map(Vec::as_slice));
     let mut fonts = files.map(Font::new).collect::<Result<Vec<_>, _>>()?;
     let mut pdf = Pdf::new();
     let mut next = Ref::new(1);
     let [catalog, info, tree] = [(); 3].map(|()| next.bump());
     let font_ids: Vec<_> = (0..fonts.len())
-        .map(|it| (font_name(it), next.bump()))
+        .map(|index| (font_name(index), next.bump()))
         .collect();
     pdf.catalog(catalog).pages(tree).lang(TextStr("en"));
     pdf.document_info(info).title(TextStr(&document.heading()));

@@ -238,8 +238,8 @@ fn i13_the_status_names_what_is_open_and_a_credit_note_asks_for_nothing() {
         ..sample()
     };
     assert_eq!(super::status(&invoice).0, "overdue 2026-11-15, 0.40 open");
-    let asks = |it: &Invoice| {
-        let both = text(it) + &ubl(it).expect("UBL");
+    let asks = |invoice: &Invoice| {
+        let both = text(invoice) + &ubl(invoice).expect("UBL");
         ["2026-11-15", "DE8937", "by transfer"].map(|part| both.contains(part))
     };
     assert_eq!(asks(&invoice), [true; 3]);

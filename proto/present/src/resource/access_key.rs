@@ -12,8 +12,10 @@ impl View for AccessKey {
         let expires = match self.expires_at_ms {
             _ if self.asleep => Value::new("asleep", Tone::Bad),
             0 => "never".into(),
-            at if at <= now_ms => Value::new(time(at), Tone::Bad).detail("expired"),
-            at => time(at).into(),
+            expires_at_ms if expires_at_ms <= now_ms => {
+                Value::new(time(expires_at_ms), Tone::Bad).detail("expired")
+            }
+            expires_at_ms => time(expires_at_ms).into(),
         };
         Fields::of("KEY", Value::code(&self.id))
             .with("PRINCIPAL|Owner", &self.principal_name)
@@ -30,7 +32,7 @@ impl View for AccessKey {
                 format!("asleep; `cloudctl access-key confirm {id}` reactivates it").into()
             }
             0 => Value::from("never; `cloudctl access-key delete` revokes it").brief("never"),
-            at => time(at).into(),
+            expires_at_ms => time(expires_at_ms).into(),
         };
         Fields::of("key", Value::code(id))
             .with("principal|Owner", &self.principal_name)

@@ -5,14 +5,21 @@ use nube_proto::v1::Account;
 use crate::text::or_dash;
 use crate::view::{Fields, Tone, Value, View};
 
-/// Keeps those whose name or legal name has the text, debtors first and then by name.
-pub fn select(all: &mut Vec<Account>, search: &str) {
+/// Keeps the accounts whose project name or buyer name contains `search`, and sorts them by name
+/// with overdue ones first. A deleted project is kept only while it has unpaid invoices.
+pub fn select(accounts: &mut Vec<Account>, search: &str) {
     let search = search.trim().to_lowercase();
-    let has = |text: &str| text.to_lowercase().contains(&search);
-    all.retain(|it| {
-        (!it.deleted || it.open_nanos > 0) && (has(&it.project_name) || has(&it.buyer_name))
+    let matches = |text: &str| text.to_lowercase().contains(&search);
+    accounts.retain(|account| {
+        let is_listed = !account.deleted || account.open_nanos > 0;
+        is_listed && (matches(&account.project_name) || matches(&account.buyer_name))
     });
-    all.sort_by_cached_key(|it| (it.overdue_nanos == 0, it.project_name.to_lowercase()));
+    accounts.sort_by_cached_key(|account| {
+        (
+            account.overdue_nanos == 0,
+            account.project_name.to_lowercase(),
+        )
+    });
 }
 
 impl View for Account {
@@ -32,14 +39,16 @@ impl View for Account {
     }
 
     fn summary(&self) -> Value {
-        match self {
-            it if it.deleted => Value::new("deleted", Tone::Neutral),
-            it if !it.suspension.is_empty() => Value::new("suspended", Tone::Bad),
-            it if !it.pending_buyer.is_empty() => {
-                Value::new("VAT change to approve", Tone::Warning)
-            }
-            it if it.overdue_nanos > 0 => Value::new("overdue", Tone::Warning),
-            _ => Value::new("active", Tone::Good),
+        if self.deleted {
+            Value::new("deleted", Tone::Neutral)
+        } else if !self.suspension.is_empty() {
+            Value::new("suspended", Tone::Bad)
+        } else if !self.pending_buyer.is_empty() {
+            Value::new("VAT change to approve", Tone::Warning)
+        } else if self.overdue_nanos > 0 {
+            Value::new("overdue", Tone::Warning)
+        } else {
+            Value::new("active", Tone::Good)
         }
     }
 }

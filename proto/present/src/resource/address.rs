@@ -36,7 +36,8 @@ impl View for Address {
             (name, _) => format!("load balancer {name}"),
         };
         let ending = "released when its instance is deleted or gets another address";
-        let (price, currency) = (money(self.price_nanos_per_hour, 4), &self.currency);
+        let price = money(self.price_nanos_per_hour, 4);
+        let currency = &self.currency;
         let price = format!("{price} {currency} per hour until it is released");
         Fields::of("name", &self.name)
             .with("address", &self.address)

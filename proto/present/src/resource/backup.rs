@@ -6,17 +6,17 @@ use super::image::consistency;
 use crate::text::{amount_mib, mib, money, or_dash, time};
 use crate::view::{Fields, Value, View};
 
-/// The names of the backups of volumes that were taken with this one.
+/// Returns the names of the backups of volumes that were taken with this backup.
 pub fn volume_backups(backup: &Backup) -> String {
     let disks = backup
         .instance
         .iter()
-        .flat_map(|it| it.disks.iter().skip(1));
-    let names = disks.map(|it| it.backup_name.as_str());
-    Vec::from_iter(names.filter(|it| !it.is_empty())).join(", ")
+        .flat_map(|instance| instance.disks.iter().skip(1));
+    let names = disks.map(|disk| disk.backup_name.as_str());
+    Vec::from_iter(names.filter(|name| !name.is_empty())).join(", ")
 }
 
-/// As `--every` takes it.
+/// Formats an interval as `--every` takes it.
 pub fn interval(seconds: u64) -> String {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
     let exact = units
@@ -49,7 +49,8 @@ impl View for Backup {
     }
 
     fn details(&self) -> Fields {
-        let (stored, currency) = (amount_mib(self.stored_mib), &self.currency);
+        let stored = amount_mib(self.stored_mib);
+        let currency = &self.currency;
         let price = money(self.price_nanos_per_month, 4);
         let instance = self.instance.clone().unwrap_or_default();
         Fields::of("name", &self.name)
@@ -86,7 +87,7 @@ impl View for BackupSchedule {
     }
 }
 
-/// The seconds between a schedule's backups.
+/// Parses the time between a schedule's backups, and returns seconds.
 pub fn parse_interval(text: &str) -> Result<u64, &'static str> {
     crate::expiry::parse_span(&text.to_ascii_lowercase().replace(' ', ""))
         .filter(|seconds| nube_types::limits::BACKUP_EVERY_S.contains(seconds))

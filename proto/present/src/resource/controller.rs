@@ -13,14 +13,14 @@ pub struct Controller<'a> {
 }
 
 impl<'a> Controller<'a> {
-    /// `standing` is what the caller has found out about a member.
+    /// Lists the cluster's members. `standing` returns what the caller has found out about one.
     pub fn all(cluster: &'a Cluster, standing: impl Fn(&Member) -> Standing) -> Vec<Self> {
-        let all = cluster.members.iter().map(|member| Self {
+        let controllers = cluster.members.iter().map(|member| Self {
             member,
             is_leader: member.id == cluster.leader_id && cluster.leader_id != 0,
             standing: standing(member),
         });
-        all.collect()
+        controllers.collect()
     }
 
     fn role(&self) -> Value {
@@ -67,9 +67,12 @@ pub fn cluster_details(cluster: &Cluster) -> Fields {
         0 => Value::from("none"),
         id => Value::from(format!("{id}, term {term}")).brief(format!("Controller {id}")),
     };
-    let (commit, applied) = (cluster.commit_index, cluster.applied_index);
-    let (ready, nodes) = (cluster.nodes_ready, cluster.nodes);
-    let (running, instances) = (cluster.instances_running, cluster.instances);
+    let commit = cluster.commit_index;
+    let applied = cluster.applied_index;
+    let ready = cluster.nodes_ready;
+    let nodes = cluster.nodes;
+    let running = cluster.instances_running;
+    let instances = cluster.instances;
     Fields::of("cluster|ID", Value::code(&cluster.id))
         .with("leader", leader.detail(format!("Term {term}")))
         .with("log", format!("committed {commit}, applied {applied}"))

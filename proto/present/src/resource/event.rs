@@ -5,7 +5,7 @@ use nube_proto::v1::Event;
 use crate::text::{capitalized, or_dash, time};
 use crate::view::{Fields, Value, View};
 
-/// The resource's name, or its id if it has none.
+/// Returns the resource's name, or its id if it has none.
 pub fn name(event: &Event) -> &str {
     match event.resource_name.as_str() {
         "" => &event.resource_id,
@@ -13,7 +13,7 @@ pub fn name(event: &Event) -> &str {
     }
 }
 
-/// `ssh_key.import` as `SSH key: import`.
+/// Turns an action's code into words, such as `ssh_key.import` into `SSH key: import`.
 fn action(code: &str) -> String {
     let words = code
         .replace(".state", ".state changed")

@@ -6,31 +6,33 @@ use nube_types::InstanceId;
 use crate::text::{money, time};
 use crate::view::{Fields, Tone, Value, View};
 
-pub fn port(it: &ExposedPort) -> String {
-    format!("{}/{}", it.port, it.protocol)
+/// Returns the target's port with its protocol, such as `80/tcp`.
+pub fn port(exposed: &ExposedPort) -> String {
+    format!("{}/{}", exposed.port, exposed.protocol)
 }
 
-pub fn public(it: &ExposedPort) -> String {
-    format!("{}:{}", it.public_address, it.public_port)
+/// Returns the public address and port, such as `192.0.2.1:20000`.
+pub fn public(exposed: &ExposedPort) -> String {
+    format!("{}:{}", exposed.public_address, exposed.public_port)
 }
 
 /// Adds a target's ports to its details, and the other hosts that they depend on.
-pub(super) fn describe(fields: Fields, all: &[ExposedPort]) -> Fields {
-    let ports = all
+pub(super) fn describe(fields: Fields, exposed_ports: &[ExposedPort]) -> Fields {
+    let ports = exposed_ports
         .iter()
-        .map(|it| format!("{} at {}", port(it), public(it)));
-    let hosts =
-        std::collections::BTreeSet::from_iter(all.iter().filter(|it| it.forwarded).map(|it| {
-            let state = if it.host_unreachable {
-                "is unreachable"
-            } else {
-                "forwards to it"
-            };
-            format!("the host of {}, which {state}", it.public_address)
-        }));
+        .map(|exposed| format!("{} at {}", port(exposed), public(exposed)));
+    let forwarded = exposed_ports.iter().filter(|exposed| exposed.forwarded);
+    let hosts = std::collections::BTreeSet::from_iter(forwarded.map(|exposed| {
+        let state = if exposed.host_unreachable {
+            "is unreachable"
+        } else {
+            "forwards to it"
+        };
+        format!("the host of {}, which {state}", exposed.public_address)
+    }));
     fields
         .with_if(
-            !all.is_empty(),
+            !exposed_ports.is_empty(),
             "exposed|Exposed ports",
             Value::items(ports, ", "),
         )

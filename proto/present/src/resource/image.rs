@@ -5,6 +5,7 @@ use nube_proto::v1::{Blob, Datasource, DiskFormat, DiskUse, Firmware, Image, Use
 use crate::text::{amount_mib, enum_word, mib, money, or_dash, time};
 use crate::view::{Fields, Value, View};
 
+/// Returns in one word how an instance of the image starts.
 pub fn boot(image: &Image) -> &'static str {
     match (&image.kernel, &image.initrd) {
         _ if image.disk_format() == DiskFormat::Rootfs => "container",
@@ -16,20 +17,20 @@ pub fn boot(image: &Image) -> &'static str {
     }
 }
 
-/// The owner, or who may launch it; empty for a private image.
+/// Names the image's owner, or who may launch it. The text is empty for a private image.
 pub fn sharing(image: &Image) -> String {
     let public = image.public.then(|| "with all projects".to_owned());
-    let some = image.shared_with.join(", ");
-    let some = (!some.is_empty()).then(|| format!("with {some}"));
+    let projects = image.shared_with.join(", ");
+    let projects = (!projects.is_empty()).then(|| format!("with {projects}"));
     let from = &image.offered_by;
     let from = (!from.is_empty()).then(|| format!("from {from}"));
-    let all: Vec<String> = [from, public, some].into_iter().flatten().collect();
-    all.join(", ")
+    let parts: Vec<String> = [from, public, projects].into_iter().flatten().collect();
+    parts.join(", ")
 }
 
 /// Describes the consistency of a disk copy.
-pub fn consistency(of: DiskUse) -> &'static str {
-    match of {
+pub fn consistency(disk_use: DiskUse) -> &'static str {
+    match disk_use {
         DiskUse::Unspecified => "",
         DiskUse::AtRest => "made while the disk was at rest",
         DiskUse::WrittenTo => "as a power cut would have left the disk",
@@ -48,13 +49,13 @@ fn datasource(image: &Image) -> &'static str {
     }
 }
 
-/// Short form for a table column: the image's owner, or who it is shared with.
+/// Returns the short form of [`sharing`], for a table's column.
 fn offer(image: &Image) -> String {
     match (image.offered_by.as_str(), image.shared_with.as_slice()) {
         ("", _) if image.public => "public".to_owned(),
         ("", []) => or_dash(""),
-        ("", [one]) => format!("with {one}"),
-        ("", more) => format!("with {}", more.len()),
+        ("", [project]) => format!("with {project}"),
+        ("", projects) => format!("with {}", projects.len()),
         (owner, _) => format!("from {owner}"),
     }
 }
@@ -62,8 +63,8 @@ fn offer(image: &Image) -> String {
 fn blob(blob: Option<&Blob>) -> String {
     match blob {
         None => String::new(),
-        Some(it) if it.sha256.is_empty() => format!("{} bytes", it.size_bytes),
-        Some(it) => format!("{} bytes, sha256 {}", it.size_bytes, it.sha256),
+        Some(blob) if blob.sha256.is_empty() => format!("{} bytes", blob.size_bytes),
+        Some(blob) => format!("{} bytes, sha256 {}", blob.size_bytes, blob.sha256),
     }
 }
 
@@ -97,7 +98,8 @@ impl View for Image {
     fn details(&self) -> Fields {
         let format = enum_word(self.disk_format().as_str_name(), "DISK_FORMAT");
         let size = format!("{} bytes in the guest", self.virtual_size_bytes);
-        let (memory, disk) = (mib(self.memory_mib_min), mib(self.disk_mib_min));
+        let memory = mib(self.memory_mib_min);
+        let disk = mib(self.disk_mib_min);
         let defaults = [
             (self.default_memory_mib > 0).then(|| mib(self.default_memory_mib) + " memory"),
             (self.default_vcpus > 0).then(|| format!("{} vCPU", self.default_vcpus)),

@@ -8,6 +8,7 @@ use crate::instance::{is_paused, key_state, size_line, state_line, user_data_lin
 use crate::text::{age, bytes, enum_word, kind_word, mib, money, or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
+/// Returns the state in lower case, such as `running`.
 pub fn word(state: InstanceState) -> String {
     enum_word(state.as_str_name(), "INSTANCE_STATE")
 }
@@ -21,31 +22,40 @@ fn tone(state: InstanceState) -> Tone {
     }
 }
 
-pub fn state(it: &Instance) -> Value {
-    match it.state() {
-        _ if is_paused(it) => Value::new("paused", Tone::Bad),
-        InstanceState::Running if !it.node_reachable => {
+/// Returns the state as users see it, which includes paused, asleep and unconfirmed instances.
+pub fn state(instance: &Instance) -> Value {
+    match instance.state() {
+        _ if is_paused(instance) => Value::new("paused", Tone::Bad),
+        InstanceState::Running if !instance.node_reachable => {
             Value::new("running?", Tone::Warning).detail("unconfirmed: its host is unreachable")
         }
-        _ if it.is_asleep() => Value::new("asleep", Tone::Neutral),
+        _ if instance.is_asleep() => Value::new("asleep", Tone::Neutral),
         state => Value::new(word(state), tone(state)),
     }
 }
 
-fn image(it: &Instance, text: &str) -> Value {
-    let kind = match it.kind() {
+fn image(instance: &Instance, text: &str) -> Value {
+    let kind = match instance.kind() {
         InstanceKind::Machine => "VM".to_owned(),
         other => kind_word(other),
     };
-    let link = Value::link(text, "image", &it.image_id);
-    link.brief(&it.image_name).detail(kind)
+    let link = Value::link(text, "image", &instance.image_id);
+    link.brief(&instance.image_name).detail(kind)
 }
 
-fn node(it: &Instance) -> Value {
-    let (name, id) = (or_dash(&it.node_name), or_dash(&it.node_id));
-    let silent = if it.node_reachable { "" } else { ", silent" };
-    let text = format!("{name} ({id}), placement {}{silent}", it.placement_epoch);
-    Value::from(text).brief(&it.node_name)
+fn node(instance: &Instance) -> Value {
+    let name = or_dash(&instance.node_name);
+    let id = or_dash(&instance.node_id);
+    let silent = if instance.node_reachable {
+        ""
+    } else {
+        ", silent"
+    };
+    let text = format!(
+        "{name} ({id}), placement {}{silent}",
+        instance.placement_epoch
+    );
+    Value::from(text).brief(&instance.node_name)
 }
 
 impl View for Instance {
@@ -92,125 +102,166 @@ impl View for Instance {
             .sleep
             .as_ref()
             .filter(|_| self.state() == InstanceState::Running)
-            .map(|it| &it.problem);
+            .map(|sleep| &sleep.problem);
         let text = [&self.reason]
             .into_iter()
             .chain(problem)
-            .find(|it| !it.is_empty())?;
+            .find(|text| !text.is_empty())?;
         Some(format!("{}: {text}", self.name))
     }
 
     fn summary(&self) -> Value {
-        let on = if self.node_name.is_empty() {
+        let separator = if self.node_name.is_empty() {
             ""
         } else {
             " on "
         };
-        let is = if self.is_asleep() {
+        let state_word = if self.is_asleep() {
             "asleep".to_owned()
         } else {
             word(self.state())
         };
-        let text = format!("{is}{on}{}", self.node_name);
+        let text = format!("{state_word}{separator}{}", self.node_name);
         Value::new(text, tone(self.state()))
     }
 }
 
-/// A volume that is not among `volumes` is shown by its id.
-pub fn details(it: &Instance, volumes: &[Volume]) -> Fields {
+/// Returns the instance's details. A volume that is not among `volumes` is shown by its id.
+pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
     let price = crate::quote::hourly(
-        it.price_nanos_per_hour,
-        it.always_nanos_per_hour,
-        &it.currency,
+        instance.price_nanos_per_hour,
+        instance.always_nanos_per_hour,
+        &instance.currency,
     );
-    let image = image(it, &format!("{} ({})", it.image_name, it.image_id));
-    let moving = format!("see `cloudctl operation show {}`", it.move_operation_id);
-    let mut fields = Fields::of("-name", &it.name)
-        .with("id", Value::code(&it.id))
-        .with("-project", &it.project_id)
-        .with("-kind", kind_word(it.kind()))
-        .with("state", state_line(it))
-        .with("-reason", &it.reason)
-        .with("type", size_line(it))
-        .with("hardware", crate::hardware::line(it.hardware))
+    let image = image(
+        instance,
+        &format!("{} ({})", instance.image_name, instance.image_id),
+    );
+    let moving = format!(
+        "see `cloudctl operation show {}`",
+        instance.move_operation_id
+    );
+    let mut fields = Fields::of("-name", &instance.name)
+        .with("id", Value::code(&instance.id))
+        .with("-project", &instance.project_id)
+        .with("-kind", kind_word(instance.kind()))
+        .with("state", state_line(instance))
+        .with("-reason", &instance.reason)
+        .with("type", size_line(instance))
+        .with("hardware", crate::hardware::line(instance.hardware))
         .with("price", price)
         .with("image", image)
-        .with("node|Host", node(it))
-        .with("/zone", &it.zone)
-        .with_if(!it.move_operation_id.is_empty(), "-moving", moving);
-    fields = crate::sleep::describe(fields, it).with("rescue|Rescue system", &it.rescue_image_name);
-    for cd in &it.cd_drives {
+        .with("node|Host", node(instance))
+        .with("/zone", &instance.zone)
+        .with_if(!instance.move_operation_id.is_empty(), "-moving", moving);
+    fields = crate::sleep::describe(fields, instance)
+        .with("rescue|Rescue system", &instance.rescue_image_name);
+    for cd in &instance.cd_drives {
         fields = fields.with("-cd", format!("{} in drive {}", cd.image_name, cd.drive));
     }
-    for id in &it.volume_ids {
-        let line = volumes.iter().find(|it| it.id == *id).map(|it| {
-            let state = enum_word(it.state().as_str_name(), "VOLUME_STATE");
-            let place = or_dash(if it.is_root { "boot volume" } else { &it.path });
-            format!("{}: {}, {state}, {place}", it.name, mib(it.size_mib))
-        });
+    for id in &instance.volume_ids {
+        let line = volumes
+            .iter()
+            .find(|volume| volume.id == *id)
+            .map(volume_line);
         fields = fields.with("-volume", line.as_ref().unwrap_or(id));
     }
-    let policy = it.on_host_failure();
+    let policy = instance.on_host_failure();
     let has_policy = policy != HostFailurePolicy::Unspecified;
     let policy = enum_word(policy.as_str_name(), "HOST_FAILURE_POLICY");
-    let group = Value::link(&it.scaling_group_id, "scaling_group", &it.scaling_group_id);
-    let expiry = format!("{}, and is then deleted", time(it.expires_at_ms));
+    let group = Value::link(
+        &instance.scaling_group_id,
+        "scaling_group",
+        &instance.scaling_group_id,
+    );
+    let expiry = format!("{}, and is then deleted", time(instance.expires_at_ms));
     let generations = format!(
         "{} desired, {} applied",
-        it.generation, it.applied_generation
+        instance.generation, instance.applied_generation
     );
-    access(
-        fields.with_if(has_policy, "if lost|If its host is lost", policy),
-        it,
-    )
-    .with("user-data", user_data_line(it))
-    .with("scaling group", group)
-    .with("labels", Value::labels(&it.labels))
-    .with_if(
-        it.delete_protection,
-        "protection",
-        "cannot be deleted or rebuilt",
-    )
-    .with_if(it.behavior.is_some(), "behavior", behavior(it))
-    .with_if(it.expires_at_ms > 0, "expires", expiry)
-    .with("created", time(it.created_at_ms))
-    .with("-changed", time(it.state_changed_at_ms))
-    .with("-generation", generations)
-    .with("-revision", it.revision)
+    fields = fields.with_if(has_policy, "if lost|If its host is lost", policy);
+    with_network_and_login(fields, instance)
+        .with("user-data", user_data_line(instance))
+        .with("scaling group", group)
+        .with("labels", Value::labels(&instance.labels))
+        .with_if(
+            instance.delete_protection,
+            "protection",
+            "cannot be deleted or rebuilt",
+        )
+        .with_if(instance.behavior.is_some(), "behavior", behavior(instance))
+        .with_if(instance.expires_at_ms > 0, "expires", expiry)
+        .with("created", time(instance.created_at_ms))
+        .with("-changed", time(instance.state_changed_at_ms))
+        .with("-generation", generations)
+        .with("-revision", instance.revision)
 }
 
-/// Adds its network and its login.
-fn access(fields: Fields, it: &Instance) -> Fields {
-    let address = format!("{} in {}", or_dash(&it.private_ip), it.network_id);
-    let network = format!("{} ({})", it.network_name, it.subnet_id);
-    let network = Value::link(network, "network", &it.network_id).brief(&it.network_name);
-    let (out, into) = (it.internet_bytes_out, it.internet_bytes_in);
-    let traffic = Value::from(format!("{out} bytes out, {into} in"));
-    let traffic = traffic.brief(format!("{} out, {} in", bytes(out), bytes(into)));
-    let is_behind = ![SshKeyState::Unspecified, SshKeyState::Current].contains(&it.ssh_key_state());
+fn volume_line(volume: &Volume) -> String {
+    let state = enum_word(volume.state().as_str_name(), "VOLUME_STATE");
+    let place = or_dash(if volume.is_root {
+        "boot volume"
+    } else {
+        &volume.path
+    });
+    format!(
+        "{}: {}, {state}, {place}",
+        volume.name,
+        mib(volume.size_mib)
+    )
+}
+
+fn with_network_and_login(fields: Fields, instance: &Instance) -> Fields {
+    let address = format!(
+        "{} in {}",
+        or_dash(&instance.private_ip),
+        instance.network_id
+    );
+    let network = format!("{} ({})", instance.network_name, instance.subnet_id);
+    let network =
+        Value::link(network, "network", &instance.network_id).brief(&instance.network_name);
+    let sent = instance.internet_bytes_out;
+    let received = instance.internet_bytes_in;
+    let traffic = Value::from(format!("{sent} bytes out, {received} in"));
+    let traffic = traffic.brief(format!("{} out, {} in", bytes(sent), bytes(received)));
+    let has_outdated_keys =
+        ![SshKeyState::Unspecified, SshKeyState::Current].contains(&instance.ssh_key_state());
     let fields = fields
-        .with("address", Value::code(address).brief(&it.private_ip))
-        .with_if(!it.network_name.is_empty(), "network", network)
-        .with("ipv6|IPv6 address", Value::code(&it.ipv6))
-        .with("elastic|Elastic address", Value::code(&it.elastic_address));
-    super::exposed_port::describe(fields, &it.exposed_ports)
-        .with("groups|Security groups", it.security_groups.join(", "))
-        .with_if(out > 0 || into > 0, "internet|Internet traffic", traffic)
-        .with("mac|MAC address", Value::code(&it.mac_address))
-        .with("login user|User", Value::code(&it.user))
-        .with("-ssh keys", it.ssh_key_ids.join(", "))
-        .with_if(is_behind, "key update", key_state(it))
-        .with("host key", Value::code(&it.ssh_host_key_fingerprint))
+        .with("address", Value::code(address).brief(&instance.private_ip))
+        .with_if(!instance.network_name.is_empty(), "network", network)
+        .with("ipv6|IPv6 address", Value::code(&instance.ipv6))
+        .with(
+            "elastic|Elastic address",
+            Value::code(&instance.elastic_address),
+        );
+    super::exposed_port::describe(fields, &instance.exposed_ports)
+        .with(
+            "groups|Security groups",
+            instance.security_groups.join(", "),
+        )
+        .with_if(
+            sent > 0 || received > 0,
+            "internet|Internet traffic",
+            traffic,
+        )
+        .with("mac|MAC address", Value::code(&instance.mac_address))
+        .with("login user|User", Value::code(&instance.user))
+        .with("-ssh keys", instance.ssh_key_ids.join(", "))
+        .with_if(has_outdated_keys, "key update", key_state(instance))
+        .with("host key", Value::code(&instance.ssh_host_key_fingerprint))
 }
 
 fn behavior(instance: &Instance) -> String {
-    let it = instance.behavior.unwrap_or_default();
+    let behavior = instance.behavior.unwrap_or_default();
     let parts = [
-        it.metadata_without_token()
+        behavior
+            .metadata_without_token()
             .then(|| "metadata without a token".to_owned()),
-        it.metadata_hop_limit
+        behavior
+            .metadata_hop_limit
             .map(|hops| format!("metadata over {hops} hops")),
-        it.delete_on_shutdown()
+        behavior
+            .delete_on_shutdown()
             .then(|| "deleted when it shuts itself down".to_owned()),
     ];
     Vec::from_iter(parts.into_iter().flatten()).join(", ")

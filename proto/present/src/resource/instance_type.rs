@@ -15,7 +15,7 @@ impl View for InstanceType {
         ];
         let limits = limits.iter().filter(|(limit, _)| *limit > 0);
         let limits = limits.map(|(limit, unit)| format!("{limit} {unit}"));
-        let bandwidth = Some(self.bandwidth_mbit_per_second).filter(|it| *it > 0);
+        let bandwidth = Some(self.bandwidth_mbit_per_second).filter(|mbit| *mbit > 0);
         let retired = if self.retired { "retired" } else { "" };
         let rounded = format!("{} {}", amount(self.price_nanos_per_month), self.currency);
         let monthly = Value::from(money(self.price_nanos_per_month, 2)).brief(rounded);
@@ -32,7 +32,7 @@ impl View for InstanceType {
             .with("+DISK LIMITS", Value::items(limits, ", "))
             .with(
                 "?MBIT/S|Mbit/s",
-                bandwidth.map(|it| it.to_string()).unwrap_or_default(),
+                bandwidth.map(|mbit| mbit.to_string()).unwrap_or_default(),
             )
             .with(
                 "+NESTING",

@@ -25,10 +25,10 @@ impl View for LaunchTemplateVersion {
     const NONE: &str = "no versions";
 
     fn columns(&self, _: u64) -> Fields {
-        let of = |name| or_dash(self.parameters.get(name).map_or("", String::as_str));
+        let parameter = |name| or_dash(self.parameters.get(name).map_or("", String::as_str));
         Fields::of(">VERSION", self.number)
-            .with("IMAGE", of("ImageId"))
-            .with("TYPE", of("InstanceType"))
+            .with("IMAGE", parameter("ImageId"))
+            .with("TYPE", parameter("InstanceType"))
             .with("CREATED", time(self.created_at_ms))
             .with("*DESCRIPTION", or_dash(&self.description))
     }

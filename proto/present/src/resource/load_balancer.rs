@@ -5,7 +5,7 @@ use nube_proto::v1::{Listener, LoadBalancer, Target};
 use crate::text::{or_dash, time};
 use crate::view::{Fields, List, Tone, Value, View};
 
-/// `tcp:80` or `tcp:80:8080`.
+/// Parses a listener such as `tcp:80` or `tcp:80:8080`.
 pub fn parse_listener(text: &str) -> Result<Listener, String> {
     let refuse = || "PROTOCOL:PORT[:TARGET-PORT], as tcp:80:8080; tcp or udp".to_owned();
     let port = |text: &str| {
@@ -16,8 +16,8 @@ pub fn parse_listener(text: &str) -> Result<Listener, String> {
     let text = text.to_ascii_lowercase();
     let parts: Vec<&str> = text.split(':').collect();
     let (protocol, port, target_port) = match parts.as_slice() {
-        [protocol @ ("tcp" | "udp"), own] => (*protocol, port(own)?, 0),
-        [protocol @ ("tcp" | "udp"), own, target] => (*protocol, port(own)?, port(target)?),
+        [protocol @ ("tcp" | "udp"), listen] => (*protocol, port(listen)?, 0),
+        [protocol @ ("tcp" | "udp"), listen, target] => (*protocol, port(listen)?, port(target)?),
         _ => return Err(refuse()),
     };
     Ok(Listener {
@@ -31,26 +31,33 @@ fn count(balancer: &LoadBalancer, state: &str) -> usize {
     balancer
         .targets
         .iter()
-        .filter(|it| it.state == state)
+        .filter(|target| target.state == state)
         .count()
 }
 
-pub fn health(it: &LoadBalancer) -> Value {
-    let (healthy, all) = (count(it, "healthy"), it.targets.len());
-    let tone = match (healthy, count(it, "unhealthy")) {
+/// Returns the number of healthy targets out of all targets.
+pub fn health(balancer: &LoadBalancer) -> Value {
+    let healthy = count(balancer, "healthy");
+    let total = balancer.targets.len();
+    let tone = match (healthy, count(balancer, "unhealthy")) {
         (0, 0) => Tone::Neutral,
         (_, 0) => Tone::Good,
         (0, _) => Tone::Bad,
         _ => Tone::Warning,
     };
-    Value::new(format!("{healthy}/{all}"), tone).brief(match all {
+    Value::new(format!("{healthy}/{total}"), tone).brief(match total {
         0 => "no targets".to_owned(),
-        _ => format!("{healthy}/{all} healthy"),
+        _ => format!("{healthy}/{total} healthy"),
     })
 }
 
 fn listeners(balancer: &LoadBalancer) -> Value {
-    let text = |it: &Listener| format!("{}:{}:{}", it.protocol, it.port, it.target_port);
+    let text = |listener: &Listener| {
+        format!(
+            "{}:{}:{}",
+            listener.protocol, listener.port, listener.target_port
+        )
+    };
     Value::items(balancer.listeners.iter().map(text), ",")
 }
 
@@ -70,7 +77,9 @@ impl View for LoadBalancer {
 
     fn details(&self) -> Fields {
         let check = self.health_check.unwrap_or_default();
-        let (port, seconds, threshold) = (check.port, check.interval_seconds, check.threshold);
+        let port = check.port;
+        let seconds = check.interval_seconds;
+        let threshold = check.threshold;
         let check = format!("tcp {port} every {seconds} s, {threshold} in a row");
         let network = Value::link(&self.network_id, "network", &self.network_id);
         let fields = Fields::of("-name", &self.name)
@@ -90,8 +99,9 @@ impl View for LoadBalancer {
     }
 
     fn summary(&self) -> Value {
-        let (healthy, all) = (count(self, "healthy"), self.targets.len());
-        format!("{healthy} of {all} targets healthy").into()
+        let healthy = count(self, "healthy");
+        let total = self.targets.len();
+        format!("{healthy} of {total} targets healthy").into()
     }
 }
 

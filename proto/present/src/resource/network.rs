@@ -5,28 +5,37 @@ use nube_proto::v1::{AclEntry, Network, Subnet};
 use crate::text::time;
 use crate::view::{Fields, List, Tone, Value, View};
 
-/// The network's own range if it has one, and otherwise those of its subnets.
+/// Returns the network's own range if it has one, and otherwise the ranges of its subnets.
 pub fn ranges(network: &Network) -> Vec<String> {
     match network.cidr.as_str() {
-        "" => network.subnets.iter().map(|it| it.cidr.clone()).collect(),
+        "" => network
+            .subnets
+            .iter()
+            .map(|subnet| subnet.cidr.clone())
+            .collect(),
         cidr => vec![cidr.to_owned()],
     }
 }
 
-/// The entries with which its ACL would allow everything.
+/// Returns the entries that the network's ACL needs in addition to allow all traffic.
 pub fn missing_acl(network: &Network) -> Vec<AclEntry> {
-    let mut all = network.acl.clone();
+    const NUMBERS: std::ops::Range<u32> = 100..1_000;
+    let mut entries = network.acl.clone();
     for (egress, ipv6) in [(false, false), (false, true), (true, false), (true, true)] {
-        let own = || all.iter().filter(|it| it.egress == egress);
-        let free = (100..1_000).find(|number| own().all(|it| it.number != *number));
-        let needed = free.filter(|_| own().all(|it| it.ipv6 != ipv6));
-        all.extend(needed.map(|number| AclEntry {
-            egress,
-            number,
-            ipv6,
-        }));
+        let same_direction = || entries.iter().filter(|entry| entry.egress == egress);
+        let is_missing = same_direction().all(|entry| entry.ipv6 != ipv6);
+        let mut numbers = NUMBERS;
+        let free_number =
+            numbers.find(|number| same_direction().all(|entry| entry.number != *number));
+        if is_missing && let Some(number) = free_number {
+            entries.push(AclEntry {
+                egress,
+                number,
+                ipv6,
+            });
+        }
     }
-    all.split_off(network.acl.len())
+    entries.split_off(network.acl.len())
 }
 
 /// A first subnet is created and deleted with its network.
@@ -34,12 +43,13 @@ pub fn has_first_subnet(network: &Network) -> bool {
     network.cidr.is_empty()
 }
 
-/// Whether it has no route to the internet. A controller without route tables does not report that.
+/// Returns whether the subnet has no route to the internet. A controller without route tables does
+/// not report that.
 pub fn is_private(subnet: &Subnet) -> bool {
     !subnet.route_table_id.is_empty() && !subnet.has_internet
 }
 
-/// A subnet in a map, which draws the gateway for the whole network.
+/// Returns a subnet's line in a map. The map draws one gateway, so private subnets are marked.
 pub(crate) fn subnet_line(network: &Network, subnet: &Subnet) -> String {
     let mark = match network.internet_gateway && is_private(subnet) {
         true => " (private)",

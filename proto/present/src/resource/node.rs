@@ -6,6 +6,7 @@ use crate::health::Verdict;
 use crate::text::{enum_word, gib_of, or_dash, plural, time};
 use crate::view::{Fields, Tone, Value, View};
 
+/// Returns the host's state in words, and how healthy that state is.
 pub fn state(node: &Node) -> (String, Verdict) {
     let word = enum_word(node.state().as_str_name(), "NODE_STATE");
     match node.state() {
@@ -19,12 +20,12 @@ pub fn state(node: &Node) -> (String, Verdict) {
     }
 }
 
-/// The capacity in virtual CPUs, with overcommit.
+/// Returns the capacity in virtual CPUs, with overcommit.
 pub fn vcpus_max(node: &Node) -> u64 {
     u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent.max(100)) / 100
 }
 
-/// Virtual CPUs in use, out of the capacity.
+/// Returns the virtual CPUs in use, out of the capacity.
 pub fn vcpus(node: &Node) -> String {
     format!("{}/{}", node.vcpus_used, vcpus_max(node))
 }
@@ -79,7 +80,8 @@ impl View for Node {
         let drained = if self.drained { ", drained" } else { "" };
         let fenced = if self.fenced { ", fenced" } else { "" };
         let evictions = plural(self.evictions as usize, "instance") + " replaced on other hosts";
-        let (cores, percent) = (self.vcpus_total, self.vcpu_overcommit_percent);
+        let cores = self.vcpus_total;
+        let percent = self.vcpu_overcommit_percent;
         let vcpus = format!("{} used ({cores} cores at {percent} %)", vcpus(self));
         let gib = |used, total| gib_of(used, total) + " GiB used";
         let mut disk = gib(self.disk_mib_used, self.disk_mib_total);
@@ -90,7 +92,7 @@ impl View for Node {
             "" => self.accelerator.clone(),
             reason => format!("{}: {reason}", self.accelerator),
         };
-        let fields = Fields::of("-name", &self.name)
+        let mut fields = Fields::of("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("zone", &self.zone)
             .with("state", format!("{state}{fenced}{drained}"))
@@ -119,8 +121,9 @@ impl View for Node {
             .with("kernel", &self.kernel_version)
             .with("boot id", &self.boot_id)
             .with("unknown", self.unknown_resources.join(", "));
-        let problems = self.problems.iter();
-        let fields = problems.fold(fields, |all, it| all.with("-problem", &it.cause));
+        for problem in &self.problems {
+            fields = fields.with("-problem", &problem.cause);
+        }
         fields.with("-revision", self.revision)
     }
 

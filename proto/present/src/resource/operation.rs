@@ -5,56 +5,61 @@ use nube_proto::v1::{Operation, OperationState, OperationStep};
 use crate::text::{age, amount_mib, enum_word, or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
-pub fn is_running(one: &Operation) -> bool {
-    one.state() == OperationState::Running
+pub fn is_running(operation: &Operation) -> bool {
+    operation.state() == OperationState::Running
 }
 
-/// The step of a running operation, or else how it ended.
-pub fn stage(one: &Operation) -> String {
-    match one.step() {
-        step if is_running(one) && step != OperationStep::Unspecified => {
+/// Returns the step of a running operation, or else how it ended.
+pub fn stage(operation: &Operation) -> String {
+    match operation.step() {
+        step if is_running(operation) && step != OperationStep::Unspecified => {
             enum_word(step.as_str_name(), "OPERATION_STEP")
         }
-        _ => enum_word(one.state().as_str_name(), "OPERATION_STATE"),
+        _ => enum_word(operation.state().as_str_name(), "OPERATION_STATE"),
     }
 }
 
-pub fn copied(one: &Operation) -> String {
-    if !is_running(one) || one.total_bytes == 0 {
+/// Returns how much a running operation has copied, such as `64 MiB of 256 MiB`.
+pub fn copied(operation: &Operation) -> String {
+    if !is_running(operation) || operation.total_bytes == 0 {
         return String::new();
     }
-    let (done, total) = (one.done_bytes >> 20, one.total_bytes >> 20);
-    format!("{} of {}", amount_mib(done), amount_mib(total))
+    let done_mib = operation.done_bytes >> 20;
+    let total_mib = operation.total_bytes >> 20;
+    format!("{} of {}", amount_mib(done_mib), amount_mib(total_mib))
 }
 
-pub fn hosts(one: &Operation) -> String {
-    match (one.source_node_name.as_str(), one.target_node_name.as_str()) {
+pub fn hosts(operation: &Operation) -> String {
+    match (
+        operation.source_node_name.as_str(),
+        operation.target_node_name.as_str(),
+    ) {
         ("", "") => String::new(),
         (from, "") => format!("from {from}"),
         (from, to) => format!("{} to {to}", or_dash(from)),
     }
 }
 
-/// For example `copying, 64 MiB of 256 MiB, node-1 to node-2`.
-pub fn summary(one: &Operation) -> String {
-    let mut parts = vec![stage(one), copied(one), hosts(one)];
+/// Returns the progress in one line, such as `copying, 64 MiB of 256 MiB, node-1 to node-2`.
+pub fn summary(operation: &Operation) -> String {
+    let mut parts = vec![stage(operation), copied(operation), hosts(operation)];
     parts.retain(|part| !part.is_empty());
     parts.join(", ")
 }
 
-pub fn name(one: &Operation) -> &str {
-    match one.resource_name.as_str() {
-        "" => &one.resource_id,
+pub fn name(operation: &Operation) -> &str {
+    match operation.resource_name.as_str() {
+        "" => &operation.resource_id,
         name => name,
     }
 }
 
-pub fn kind(one: &Operation) -> String {
-    enum_word(one.kind().as_str_name(), "OPERATION_KIND")
+pub fn kind(operation: &Operation) -> String {
+    enum_word(operation.kind().as_str_name(), "OPERATION_KIND")
 }
 
-fn tone(one: &Operation) -> Tone {
-    match one.state() {
+fn tone(operation: &Operation) -> Tone {
+    match operation.state() {
         OperationState::Running => Tone::Busy,
         OperationState::Succeeded => Tone::Good,
         OperationState::Failed => Tone::Bad,

@@ -6,11 +6,11 @@ use nube_proto::v1::PrefixList;
 
 use crate::view::{Fields, Value, View};
 
-/// Ranges with commas or white space between them, as entries without descriptions.
+/// Turns ranges with commas or white space between them into entries without descriptions.
 pub fn entries(text: &str) -> BTreeMap<String, String> {
     text.split(',')
         .flat_map(str::split_whitespace)
-        .map(|it| (it.to_owned(), String::new()))
+        .map(|range| (range.to_owned(), String::new()))
         .collect()
 }
 

@@ -12,14 +12,14 @@ fn kind(principal: &Principal) -> String {
 /// Formats roles as `web:member`, with the cluster role first.
 fn bindings(roles: &[RoleBinding]) -> Vec<String> {
     let mut sorted: Vec<_> = roles.iter().collect();
-    sorted.sort_by_key(|one| (!one.project_id.is_empty(), one.project_name.clone()));
-    let text = |one: &RoleBinding| {
-        let place = match (one.project_id.as_str(), one.project_name.as_str()) {
+    sorted.sort_by_key(|binding| (!binding.project_id.is_empty(), binding.project_name.clone()));
+    let text = |binding: &RoleBinding| {
+        let place = match (binding.project_id.as_str(), binding.project_name.as_str()) {
             ("", _) => "cluster",
             (id, "") => id,
             (_, name) => name,
         };
-        format!("{place}:{}", role(one.role()))
+        format!("{place}:{}", role(binding.role()))
     };
     sorted.into_iter().map(text).collect()
 }
@@ -48,7 +48,7 @@ impl View for Principal {
     }
 }
 
-/// The address of a person, or else the name.
+/// Returns the principal's e-mail address, or its name if it has none.
 pub fn title(principal: &Principal) -> &str {
     if principal.email.is_empty() {
         &principal.name
@@ -61,17 +61,16 @@ pub fn title(principal: &Principal) -> &str {
 pub struct Member<'a>(pub &'a Principal, pub &'a RoleBinding);
 
 impl<'a> Member<'a> {
-    /// Those of a project, or for an empty id those of the cluster.
+    /// Returns the members of a project, sorted by title. An empty id stands for the cluster.
     pub fn all(principals: &'a [Principal], project_id: &str) -> Vec<Self> {
-        let bound = principals.iter().filter_map(|it| {
-            Some(Self(
-                it,
-                it.roles.iter().find(|it| it.project_id == project_id)?,
-            ))
+        let members = principals.iter().filter_map(|principal| {
+            let mut bindings = principal.roles.iter();
+            let binding = bindings.find(|binding| binding.project_id == project_id)?;
+            Some(Self(principal, binding))
         });
-        let mut all = Vec::from_iter(bound);
-        all.sort_by_key(|it| title(it.0));
-        all
+        let mut members = Vec::from_iter(members);
+        members.sort_by_key(|&Self(principal, _)| title(principal));
+        members
     }
 }
 
@@ -79,17 +78,22 @@ impl View for Member<'_> {
     const NONE: &'static str = "no members; `cloudctl invite EMAIL` adds one";
 
     fn columns(&self, _: u64) -> Fields {
-        let login = match self.0 {
-            it if it.asleep => "not confirmed since the restore",
-            it if !it.issuer.is_empty() => "identity provider",
-            it if it.totp => "password and one-time code",
-            it if it.email.is_empty() => "access key",
-            _ => "password",
+        let Self(principal, binding) = *self;
+        let login = if principal.asleep {
+            "not confirmed since the restore"
+        } else if !principal.issuer.is_empty() {
+            "identity provider"
+        } else if principal.totp {
+            "password and one-time code"
+        } else if principal.email.is_empty() {
+            "access key"
+        } else {
+            "password"
         };
-        Fields::of("MEMBER", title(self.0))
-            .with("ROLE", role(self.1.role()))
+        Fields::of("MEMBER", title(principal))
+            .with("ROLE", role(binding.role()))
             .with("LOGIN", login)
-            .with("*NAME|Name in the audit log", &self.0.name)
+            .with("*NAME|Name in the audit log", &principal.name)
     }
 }
 
@@ -102,15 +106,13 @@ impl View for Invitation {
         } else {
             ""
         };
-        Fields::of(
-            "INVITED",
-            if self.email.is_empty() {
-                &self.id
-            } else {
-                &self.email
-            },
-        )
-        .with("ROLE", format!("{scope}{}", role(self.role())))
-        .with("EXPIRES", time(self.expires_at_ms))
+        let invited = if self.email.is_empty() {
+            &self.id
+        } else {
+            &self.email
+        };
+        Fields::of("INVITED", invited)
+            .with("ROLE", format!("{scope}{}", role(self.role())))
+            .with("EXPIRES", time(self.expires_at_ms))
     }
 }

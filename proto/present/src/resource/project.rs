@@ -16,18 +16,18 @@ fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
     }
 }
 
-/// The stricter of the project's and the cluster's minimum.
+/// Describes the stricter of the project's and the cluster's minimum isolation.
 pub fn isolation(project: &Project) -> String {
-    let word = |class| match class {
+    let strictness_and_word = |class| match class {
         IsolationClass::Hardware => Some((2, "hardware")),
         IsolationClass::SharedKernel => Some((1, "shared-kernel")),
         IsolationClass::None | IsolationClass::Unspecified => None,
     };
-    let own = word(project.isolation_min());
-    match word(project.isolation_min_binding()).max(own) {
+    let own = strictness_and_word(project.isolation_min());
+    match strictness_and_word(project.isolation_min_binding()).max(own) {
         None => "any".to_owned(),
-        Some(min) if Some(min) == own => format!("{} at least", min.1),
-        Some(min) => format!("{} at least, required by the cluster", min.1),
+        Some(strictest @ (_, word)) if Some(strictest) == own => format!("{word} at least"),
+        Some((_, word)) => format!("{word} at least, required by the cluster"),
     }
 }
 
@@ -35,10 +35,8 @@ impl View for Project {
     const NONE: &str = "no projects";
 
     fn columns(&self, _: u64) -> Fields {
-        let (used, limit) = (
-            self.used.unwrap_or_default(),
-            self.quota.unwrap_or_default(),
-        );
+        let used = self.used.unwrap_or_default();
+        let limit = self.quota.unwrap_or_default();
         let count = |used, limit| part(used, limit, |used, limit| format!("{used}/{limit}"));
         let memory = part(used.memory_mib, limit.memory_mib, gib_of);
         let disk = part(used.disk_mib, limit.disk_mib, gib_of);

@@ -6,7 +6,7 @@ use crate::expiry::parse_span;
 use crate::text::{age, enum_word, mib, or_dash, time};
 use crate::view::{Fields, Tone, Value, View};
 
-/// Members in any state.
+/// Counts the members in any state.
 pub fn member_count(group: &ScalingGroup) -> usize {
     let counts = [
         group.starting,
@@ -31,6 +31,7 @@ pub fn summary(group: &ScalingGroup) -> String {
     })
 }
 
+/// Parses a CPU target in percent. Returns 0 for `off`.
 pub fn parse_target(text: &str) -> Result<u32, &'static str> {
     match text.trim().trim_end_matches('%').trim_end() {
         word if word.eq_ignore_ascii_case("off") => Ok(0),
@@ -87,10 +88,12 @@ impl View for ScalingGroup {
     fn details(&self) -> Fields {
         let policy = self.policy.unwrap_or_default();
         let template = self.template.clone().unwrap_or_default();
-        let (min, max) = (policy.min.unwrap_or(0), policy.max.unwrap_or(0));
+        let min = policy.min.unwrap_or(0);
+        let max = policy.max.unwrap_or(0);
         let percent = policy.cpu_target_percent();
         let target = format!("{percent}%, cooldown {} s", policy.cooldown_seconds());
-        let (warmup, grace) = (policy.warmup_seconds(), policy.grace_seconds());
+        let warmup = policy.warmup_seconds();
+        let grace = policy.grace_seconds();
         let drain = policy.drain_seconds();
         let timing = format!("warm-up {warmup} s, grace {grace} s, drain {drain} s");
         let image = format!("{} ({})", or_dash(&template.image_name), template.image_id);

@@ -13,10 +13,8 @@ impl View for Site {
     }
 
     fn details(&self) -> Fields {
-        let (profile, mail) = (
-            self.profile.clone().unwrap_or_default(),
-            self.mail.clone().unwrap_or_default(),
-        );
+        let profile = self.profile.clone().unwrap_or_default();
+        let mail = self.mail.clone().unwrap_or_default();
         let provider = self.provider.clone().unwrap_or_default();
         let or_none = |text: &str| if text.is_empty() { "none" } else { text }.to_owned();
         let certificate = match self.certificate_expires_at_ms {

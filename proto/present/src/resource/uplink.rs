@@ -5,15 +5,15 @@ use nube_proto::v1::{ExternalNetwork, Ipv6Prefix, PortRange, Uplink};
 use crate::text::or_dash;
 use crate::view::{Fields, Value, View};
 
-pub fn settings(it: &Uplink) -> Fields {
-    let table = match it.export_table {
+pub fn settings(uplink: &Uplink) -> Fields {
+    let table = match uplink.export_table {
         0 => "none".to_owned(),
         table => table.to_string(),
     };
-    Fields::of("link mtu|Link MTU", it.link_mtu)
+    Fields::of("link mtu|Link MTU", uplink.link_mtu)
         .with(
             "guest mtu|Guest MTU",
-            format!("{}, for new instances", it.guest_mtu),
+            format!("{}, for new instances", uplink.guest_mtu),
         )
         .with("export table", table)
 }
