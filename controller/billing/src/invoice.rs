@@ -187,7 +187,9 @@ impl Document {
     }
 
     pub fn is_credit_note(&self) -> bool {
-        self.corrects.as_ref().is_some_and(|it| it.is_credit_note)
+        self.corrects
+            .as_ref()
+            .is_some_and(|correction| correction.is_credit_note)
     }
 
     pub fn net(&self) -> Nanos {
@@ -235,7 +237,7 @@ impl Document {
         let prepaid = prepaid.saturating_sub(earlier.prepaid);
         let given = self.converted(earlier.tax).unwrap_or_default();
         let owed = self.converted(earlier.tax.saturating_add(tax));
-        let national = owed.map(|it| it.saturating_sub(given));
+        let national = owed.map(|owed| owed.saturating_sub(given));
         Self {
             lines,
             national_tax: national.filter(|_| national != self.converted(tax)),

@@ -125,7 +125,7 @@ impl Party {
             return Err(("vat_id", rule));
         }
         let is_endpoint = self.endpoint.split_once(':').is_some_and(|(scheme, id)| {
-            let is_scheme = scheme.len() == 4 && scheme.bytes().all(|it| it.is_ascii_digit());
+            let is_scheme = scheme.len() == 4 && scheme.bytes().all(|byte| byte.is_ascii_digit());
             is_scheme && !id.is_empty() && !id.contains(' ')
         });
         if !self.endpoint.is_empty() && !is_endpoint {
@@ -151,7 +151,7 @@ impl Party {
     pub fn territory(&self) -> &str {
         let digits: String = self.postal_code.matches(char::is_numeric).collect();
         let excluded = EXCLUDED.iter().find(|(country, starts, _)| {
-            *country == self.country && starts.iter().any(|it| digits.starts_with(it))
+            *country == self.country && starts.iter().any(|start| digits.starts_with(start))
         });
         match (self.country.as_str(), excluded) {
             (_, Some((.., name))) => name,
@@ -190,7 +190,7 @@ impl Seller {
     /// The currency in which its invoices must also state their VAT (Article 230 of the directive).
     pub fn tax_currency(&self, invoiced_in: &str) -> Option<&'static str> {
         let national = code::currency_in_eu(self.party.territory());
-        national.filter(|it| *it != invoiced_in && !self.party.vat_id.is_empty())
+        national.filter(|currency| *currency != invoiced_in && !self.party.vat_id.is_empty())
     }
 }
 

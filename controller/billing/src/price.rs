@@ -57,7 +57,10 @@ impl PriceVersion {
             free: 0,
             tiers: Vec::new(),
         };
-        let terms = self.rules.as_ref().and_then(|it| it.terms.get(resource));
+        let terms = self
+            .rules
+            .as_ref()
+            .and_then(|rules| rules.terms.get(resource));
         terms.unwrap_or(&NONE)
     }
 
@@ -66,7 +69,7 @@ impl PriceVersion {
         let points = self
             .rules
             .as_ref()
-            .and_then(|it| it.discounts.get(&project));
+            .and_then(|rules| rules.discounts.get(&project));
         points.copied().unwrap_or_default()
     }
 }

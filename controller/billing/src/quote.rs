@@ -7,6 +7,8 @@ use crate::price::{HOURS_PER_MONTH, PriceVersion};
 use crate::round::{Unit, price_of};
 use crate::terms::BASIS_POINTS;
 
+const SECONDS_PER_HOUR: u64 = 3_600;
+
 /// The prices of one project under one version.
 #[derive(Debug, Clone, Copy)]
 pub struct Quote<'a> {
@@ -16,29 +18,34 @@ pub struct Quote<'a> {
 
 impl Quote<'_> {
     fn price(self, resource: &str) -> u64 {
-        let price = self.version.and_then(|it| it.entries.get(resource));
+        let price = self
+            .version
+            .and_then(|version| version.entries.get(resource));
         price.copied().unwrap_or_default()
     }
 
     fn discounted(self, amount: Nanos) -> Nanos {
-        let discount = self.version.map_or(0, |it| it.discount(self.project));
+        let discount = self
+            .version
+            .map_or(0, |version| version.discount(self.project));
         scale(amount, BASIS_POINTS - discount, BASIS_POINTS)
     }
 
-    /// `size` is MiB of storage, or else a number of instances or addresses.
+    /// Returns the cost of an hour. `size` is MiB of storage, or a number of instances or addresses.
     pub fn hourly(self, resource: &str, size: u64) -> Nanos {
-        let quantity = size.saturating_mul(3_600);
+        let quantity = size.saturating_mul(SECONDS_PER_HOUR);
         self.discounted(price_of(quantity, self.price(resource), Unit::of(resource)).amount)
     }
 
-    /// For [`HOURS_PER_MONTH`] hours. Allowances and tiers belong to the whole project, so they
-    /// count only for something new, on top of the size that is `held` already.
+    /// Returns the cost of [`HOURS_PER_MONTH`] hours. Allowances and tiers belong to the whole
+    /// project, so they count only for something new, on top of the size that is `held` already.
     pub fn monthly(self, resource: &str, size: u64, held: Option<u64>) -> Nanos {
-        let Some(terms) = self.version.map(|it| it.terms(resource)) else {
+        let Some(terms) = self.version.map(|version| version.terms(resource)) else {
             return Nanos(0);
         };
-        let (price, unit) = (self.price(resource), Unit::of(resource));
-        let quantity = |size: u64| size.saturating_mul(HOURS_PER_MONTH * 3_600);
+        let price = self.price(resource);
+        let unit = Unit::of(resource);
+        let quantity = |size: u64| size.saturating_mul(HOURS_PER_MONTH * SECONDS_PER_HOUR);
         let cost = |(price, quantity)| price_of(quantity, price, unit).amount;
         let listed = match held {
             Some(held) => terms
@@ -47,11 +54,10 @@ impl Quote<'_> {
                 .sum(),
             None => cost((price, quantity(size))),
         };
-        self.discounted(
-            match i64::try_from(terms.monthly_cap.saturating_mul(size)) {
-                Ok(cap @ 1..) => listed.min(Nanos(cap)),
-                _ => listed,
-            },
-        )
+        let capped = match i64::try_from(terms.monthly_cap.saturating_mul(size)) {
+            Ok(cap @ 1..) => listed.min(Nanos(cap)),
+            _ => listed,
+        };
+        self.discounted(capped)
     }
 }

@@ -99,7 +99,7 @@ pub fn saved_by_sleep(lines: &[RatedLine], book: &PriceBook) -> Nanos {
     };
     lines
         .iter()
-        .filter(|it| matches!(it.subject, Subject::Asleep(_) | Subject::Memory(_)))
+        .filter(|line| matches!(line.subject, Subject::Asleep(_) | Subject::Memory(_)))
         .map(saved)
         .sum()
 }

@@ -239,11 +239,15 @@ impl<'a> Meter<'a> {
 
     /// Ends the current subject.
     fn apply_caps(&mut self) {
-        for resource in self.resources.iter_mut().filter(|it| it.has_cap) {
+        for resource in self
+            .resources
+            .iter_mut()
+            .filter(|resource| resource.has_cap)
+        {
             let own = resource
                 .sums
                 .iter_mut()
-                .map(|it| std::mem::take(&mut it.own));
+                .map(|sum| std::mem::take(&mut sum.own));
             let excess: Vec<_> = self.windows.excess(resource.name, own).collect();
             for (sum, excess) in resource.sums.iter_mut().zip(excess) {
                 sum.excess = sum.excess.saturating_add(excess);

@@ -8,23 +8,26 @@ const IRISH: &str = "WABCDEFGHIJKLMNOPQRSTUV";
 /// The characters of a French key, in the order of their values.
 const FRENCH: &str = "0123456789ABCDEFGHJKLMNPQRSTUVWXYZ";
 
-/// `territory` is [`crate::party::Party::territory`]. The error completes a sentence about the ID.
+/// Checks a VAT ID. `territory` is [`crate::party::Party::territory`]. The error completes a
+/// sentence about the ID.
 pub fn check(id: &str, country: &str, territory: &str) -> Result<(), String> {
-    let is_plain = id.bytes().all(|it| it.is_ascii_alphanumeric());
+    let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let Some((prefix, number)) = id.split_at_checked(2).filter(|_| is_plain) else {
         return Err("is not a country prefix and a number".to_owned());
     };
-    let own = match (country, territory) {
+    let expected = match (country, territory) {
         ("GR", _) => "EL",
         (_, "FR") => "FR",
         _ => country,
     };
     let verdict = is_valid(prefix, number);
     // A business from elsewhere may be registered in a country whose IDs can be checked.
-    if prefix != own && (code::is_in_eu(territory) || verdict.is_none()) {
-        return Err(format!("must start with {own} for the country {country}"));
+    if prefix != expected && (code::is_in_eu(territory) || verdict.is_none()) {
+        return Err(format!(
+            "must start with {expected} for the country {country}"
+        ));
     }
-    match verdict.unwrap_or_else(|| number.contains(|it: char| it.is_ascii_digit())) {
+    match verdict.unwrap_or_else(|| number.contains(|character: char| character.is_ascii_digit())) {
         true => Ok(()),
         false => Err(format!(
             "does not have the form and check digit of {prefix}"
@@ -32,20 +35,21 @@ pub fn check(id: &str, country: &str, territory: &str) -> Result<(), String> {
     }
 }
 
-/// Whether it has the form and check digits of ISO 13616, in capitals and without spaces.
+/// Returns whether the text has the form and check digits of ISO 13616, in capitals and without
+/// spaces.
 pub fn is_iban(text: &str) -> bool {
-    let is_plain = |it: u8| it.is_ascii_digit() || it.is_ascii_uppercase();
+    let is_plain = |byte: u8| byte.is_ascii_digit() || byte.is_ascii_uppercase();
     (15..=34).contains(&text.len())
         && text.bytes().all(is_plain)
-        && text.bytes().take(2).all(|it| it.is_ascii_uppercase())
+        && text.bytes().take(2).all(|byte| byte.is_ascii_uppercase())
         && modulo_97(&format!("{}{}", &text[4..], &text[..4])) == 1
 }
 
-/// `None` for a prefix whose rules are not known.
+/// Checks the number after the prefix. Returns `None` for a prefix whose rules are not known.
 fn is_valid(prefix: &str, number: &str) -> Option<bool> {
     let between = |before: &str, after: &[&str]| {
         let rest = number.strip_prefix(before).unwrap_or_default();
-        let stripped = after.iter().find_map(|it| rest.strip_suffix(it));
+        let stripped = after.iter().find_map(|suffix| rest.strip_suffix(suffix));
         digits(stripped.unwrap_or(rest))
     };
     Some(match prefix {
@@ -68,58 +72,63 @@ fn is_valid(prefix: &str, number: &str) -> Option<bool> {
     })
 }
 
-/// The IDs that consist of digits. Those of persons contain a date, which is not checked.
-fn numeric(prefix: &str, all: &[u64]) -> bool {
-    let Some((&last, rest)) = all.split_last().filter(|_| value(all) > 0) else {
+/// Checks an ID that consists of digits. Those of persons contain a date, which is not checked.
+fn numeric(prefix: &str, digits: &[u64]) -> bool {
+    let Some((&last, rest)) = digits.split_last().filter(|_| value(digits) > 0) else {
         return false;
     };
-    let by = |weights: &[u64]| weighted(rest, weights);
-    let to_eleven = |weights: &[u64]| (11 - by(weights) % 11) % 11;
-    match (prefix, all.len(), all[0]) {
-        ("BE", 10, 0..=1) => (value(&all[..8]) + value(&all[8..])).is_multiple_of(97),
+    let weigh = |weights: &[u64]| weighted(rest, weights);
+    let to_eleven = |weights: &[u64]| (11 - weigh(weights) % 11) % 11;
+    match (prefix, digits.len(), digits[0]) {
+        ("BE", 10, 0..=1) => (value(&digits[..8]) + value(&digits[8..])).is_multiple_of(97),
         ("BG", 9, _) | ("LT", 9 | 12, _) => {
-            let cycle = |from: u64, length: u64| (from..from + 11).map(move |it| it % length + 1);
+            let cycle = |from: u64, length: u64| {
+                (from..from + 11).map(move |position| position % length + 1)
+            };
             let length = if prefix == "LT" { 9 } else { 10 };
-            let [first, second] = [0, 2].map(|from| by(&Vec::from_iter(cycle(from, length))) % 11);
+            let [first, second] =
+                [0, 2].map(|from| weigh(&Vec::from_iter(cycle(from, length))) % 11);
             let is_payer = prefix == "BG" || rest.last() == Some(&1);
             is_payer && last == if first < 10 { first } else { second % 10 }
         }
         ("BG", 10, _) => {
-            let citizen = by(&[2, 4, 8, 5, 10, 9, 7, 3, 6]) % 11 % 10;
-            let foreigner = by(&[21, 19, 17, 13, 11, 9, 7, 3, 1]) % 10;
+            let citizen = weigh(&[2, 4, 8, 5, 10, 9, 7, 3, 6]) % 11 % 10;
+            let foreigner = weigh(&[21, 19, 17, 13, 11, 9, 7, 3, 1]) % 10;
             [citizen, foreigner, to_eleven(&[4, 3, 2, 7, 6, 5, 4, 3, 2])].contains(&last)
         }
-        ("CZ", 8, 0..=8) => last == (11 - by(&[8, 7, 6, 5, 4, 3, 2]) % 11) % 10,
-        ("CZ", 9, 6) => last == (8 + by(&[0, 8, 7, 6, 5, 4, 3, 2]) % 11) % 10,
+        ("CZ", 8, 0..=8) => last == (11 - weigh(&[8, 7, 6, 5, 4, 3, 2]) % 11) % 10,
+        ("CZ", 9, 6) => last == (8 + weigh(&[0, 8, 7, 6, 5, 4, 3, 2]) % 11) % 10,
         ("CZ", 9, _) => {
-            (1..=12).contains(&(value(&all[2..4]) % 50 % 20)) && value(&all[4..6]) <= 31
+            (1..=12).contains(&(value(&digits[2..4]) % 50 % 20)) && value(&digits[4..6]) <= 31
         }
         ("CZ" | "SK", 10, _) => last == value(rest) % 11 % 10,
-        ("DE", 9, 1..) | ("HR", 11, _) => iso_7064(all),
-        ("DK", 8, 1..) => divides(all, &[2, 7, 6, 5, 4, 3, 2, 1], 11),
-        ("EE", 9, _) => divides(all, &[3, 7, 1, 3, 7, 1, 3, 7, 1], 10),
-        ("EL", 9, _) => last == by(&[256, 128, 64, 32, 16, 8, 4, 2]) % 11 % 10,
-        ("FI", 8, _) => divides(all, &[7, 9, 10, 5, 8, 4, 2, 1], 11),
-        ("HU", 8, _) => divides(all, &[9, 7, 3, 1, 9, 7, 3, 1], 10),
+        ("DE", 9, 1..) | ("HR", 11, _) => iso_7064(digits),
+        ("DK", 8, 1..) => divides(digits, &[2, 7, 6, 5, 4, 3, 2, 1], 11),
+        ("EE", 9, _) => divides(digits, &[3, 7, 1, 3, 7, 1, 3, 7, 1], 10),
+        ("EL", 9, _) => last == weigh(&[256, 128, 64, 32, 16, 8, 4, 2]) % 11 % 10,
+        ("FI", 8, _) => divides(digits, &[7, 9, 10, 5, 8, 4, 2, 1], 11),
+        ("HU", 8, _) => divides(digits, &[9, 7, 3, 1, 9, 7, 3, 1], 10),
         ("IT", 11, _) => {
-            let is_office = matches!(value(&all[7..10]), 1..=100 | 120 | 121 | 888 | 999);
-            is_office && luhn(all) == 0
+            let is_office = matches!(value(&digits[7..10]), 1..=100 | 120 | 121 | 888 | 999);
+            is_office && luhn(digits) == 0
         }
-        ("LU", 8, _) => value(&all[..6]) % 89 == value(&all[6..]),
-        ("LV", 11, 4..) => weighted(all, &[9, 1, 4, 8, 3, 10, 2, 5, 7, 6, 1]) % 11 == 3,
-        ("LV", 11, _) => last == (1 + by(&[10, 5, 8, 4, 2, 1, 6, 3, 7, 9])) % 11 % 10,
-        ("MT", 8, 1..) => divides(all, &[3, 4, 6, 7, 8, 9, 10, 1], 37),
-        ("PL", 10, _) => last == by(&[6, 5, 7, 2, 3, 4, 5, 6, 7]) % 11,
+        ("LU", 8, _) => value(&digits[..6]) % 89 == value(&digits[6..]),
+        ("LV", 11, 4..) => weighted(digits, &[9, 1, 4, 8, 3, 10, 2, 5, 7, 6, 1]) % 11 == 3,
+        ("LV", 11, _) => last == (1 + weigh(&[10, 5, 8, 4, 2, 1, 6, 3, 7, 9])) % 11 % 10,
+        ("MT", 8, 1..) => divides(digits, &[3, 4, 6, 7, 8, 9, 10, 1], 37),
+        ("PL", 10, _) => last == weigh(&[6, 5, 7, 2, 3, 4, 5, 6, 7]) % 11,
         ("PT", 9, 1..) => last == to_eleven(&[9, 8, 7, 6, 5, 4, 3, 2]) % 10,
         ("RO", length @ 2..=10, 1..) => {
-            last == by(&[7, 5, 3, 2, 1, 7, 5, 3, 2][10 - length..]) * 10 % 11 % 10
+            last == weigh(&[7, 5, 3, 2, 1, 7, 5, 3, 2][10 - length..]) * 10 % 11 % 10
         }
-        ("RO", 13, 1..) => match by(&[2, 7, 9, 1, 4, 6, 3, 5, 8, 2, 7, 9]) % 11 {
+        ("RO", 13, 1..) => match weigh(&[2, 7, 9, 1, 4, 6, 3, 5, 8, 2, 7, 9]) % 11 {
             10 => last == 1,
             check => last == check,
         },
-        ("SE", 12, _) => value(&all[10..]) == 1 && luhn(&all[..10]) == 0,
-        ("SI", 8, 1..) => matches!(to_eleven(&[8, 7, 6, 5, 4, 3, 2]), it @ 1.. if it % 10 == last),
+        ("SE", 12, _) => value(&digits[10..]) == 1 && luhn(&digits[..10]) == 0,
+        ("SI", 8, 1..) => {
+            matches!(to_eleven(&[8, 7, 6, 5, 4, 3, 2]), check @ 1.. if check % 10 == last)
+        }
         _ => false,
     }
 }
@@ -129,16 +138,21 @@ fn cyprus(number: &str) -> bool {
     let Some((body, letter)) = number.split_at_checked(8) else {
         return false;
     };
-    let all = digits(body);
-    let sum: u64 = all.chunks(2).map(|it| EVEN[it[0] as usize] + it[1]).sum();
-    !all.is_empty() && letter == nth("ABCDEFGHIJKLMNOPQRSTUVWXYZ", sum % 26)
+    let body_digits = digits(body);
+    let sum: u64 = body_digits
+        .chunks(2)
+        .map(|pair| EVEN[pair[0] as usize] + pair[1])
+        .sum();
+    !body_digits.is_empty() && letter == nth("ABCDEFGHIJKLMNOPQRSTUVWXYZ", sum % 26)
 }
 
 fn spain(number: &str) -> bool {
     if number.len() != 9 || digits(&number[1..8]).is_empty() {
         return false;
     }
-    let (kind, body, last) = (&number[..1], digits(&number[1..8]), &number[8..]);
+    let kind = &number[..1];
+    let body = digits(&number[1..8]);
+    let last = &number[8..];
     let person = match kind {
         "K" | "L" | "M" | "X" => Some(0),
         "Y" => Some(1),
@@ -156,15 +170,20 @@ fn spain(number: &str) -> bool {
 
 fn france(number: &str) -> bool {
     let (key, company) = number.split_at_checked(2).unwrap_or_default();
-    let key: Vec<_> = key.chars().filter_map(|it| FRENCH.find(it)).collect();
-    let (&[first, second], all) = (&key[..], digits(company)) else {
+    let key: Vec<_> = key
+        .chars()
+        .filter_map(|character| FRENCH.find(character))
+        .collect();
+    let company_digits = digits(company);
+    let &[first, second] = &key[..] else {
         return false;
     };
     // Monaco's numbers start with three zeros.
-    if all.len() != 9 || !company.starts_with("000") && luhn(&all) != 0 {
+    if company_digits.len() != 9 || !company.starts_with("000") && luhn(&company_digits) != 0 {
         return false;
     }
-    let (first, second, company) = (first as u64, second as u64, value(&all));
+    let [first, second] = [first, second].map(|position| position as u64);
+    let company = value(&company_digits);
     let key = match (first, second) {
         (0..=9, 0..=9) => return first * 10 + second == (company * 100 + 12) % 97,
         (0..=9, _) => first * 24 + second - 10,
@@ -177,45 +196,54 @@ fn ireland(number: &str) -> bool {
     if !(8..=9).contains(&number.len()) {
         return false;
     }
-    let (mut all, letter, extra) = (digits(&number[..7]), &number[7..8], &number[8..]);
+    let mut body_digits = digits(&number[..7]);
+    let letter = &number[7..8];
+    let extra = &number[8..];
     // The old form has a letter in second place.
-    if all.is_empty() && extra.is_empty() {
-        all = digits(&format!("0{}{}", &number[2..7], &number[..1]));
+    if body_digits.is_empty() && extra.is_empty() {
+        body_digits = digits(&format!("0{}{}", &number[2..7], &number[..1]));
     }
-    let sum = |extra: usize| weighted(&all, &[8, 7, 6, 5, 4, 3, 2]) + 9 * extra as u64;
-    !all.is_empty()
+    let sum = |extra: usize| weighted(&body_digits, &[8, 7, 6, 5, 4, 3, 2]) + 9 * extra as u64;
+    !body_digits.is_empty()
         && IRISH
             .find(extra)
-            .is_some_and(|it| letter == nth(IRISH, sum(it) % 23))
+            .is_some_and(|extra_value| letter == nth(IRISH, sum(extra_value) % 23))
 }
 
 fn netherlands(number: &str) -> bool {
     let (holder, branch) = number.split_once('B').unwrap_or_default();
-    let (all, branch) = (digits(holder), digits(branch));
-    (all.len(), branch.len()) == (9, 2)
-        && value(&all).min(value(&branch)) > 0
-        && (divides(&all, &[9, 8, 7, 6, 5, 4, 3, 2, 10], 11)
+    let body_digits = digits(holder);
+    let branch = digits(branch);
+    (body_digits.len(), branch.len()) == (9, 2)
+        && value(&body_digits).min(value(&branch)) > 0
+        && (divides(&body_digits, &[9, 8, 7, 6, 5, 4, 3, 2, 10], 11)
             || modulo_97(&format!("NL{number}")) == 1)
 }
 
 fn britain(number: &str) -> bool {
-    let all = digits(number);
-    if [9, 12].contains(&all.len()) {
-        let sum = weighted(&all, &[8, 7, 6, 5, 4, 3, 2, 10, 1]) % 97;
-        return value(&all) > 0 && (sum == 0 || all[0] > 0 && [42, 55].contains(&sum));
+    let body_digits = digits(number);
+    if [9, 12].contains(&body_digits.len()) {
+        let sum = weighted(&body_digits, &[8, 7, 6, 5, 4, 3, 2, 10, 1]) % 97;
+        return value(&body_digits) > 0
+            && (sum == 0 || body_digits[0] > 0 && [42, 55].contains(&sum));
     }
     // Government departments and health authorities have no check digit.
     let body = number.strip_prefix("GD").or(number.strip_prefix("HA"));
-    body.is_some_and(|it| digits(it).len() == 3)
+    body.is_some_and(|body| digits(body).len() == 3)
 }
 
-/// Empty unless the text consists of at most 18 digits, which fit a number.
+/// Returns the digits, or none unless the text consists of at most 18 digits, which fit a `u64`.
 fn digits(text: &str) -> Vec<u64> {
-    let all = text.chars().map(|it| it.to_digit(10).map(u64::from));
-    let all: Option<Vec<_>> = all.collect();
-    all.filter(|it| it.len() <= 18).unwrap_or_default()
+    let parsed = text
+        .chars()
+        .map(|character| character.to_digit(10).map(u64::from));
+    let parsed: Option<Vec<_>> = parsed.collect();
+    parsed
+        .filter(|digits| digits.len() <= 18)
+        .unwrap_or_default()
 }
 
+/// Reads the digits as a decimal number.
 fn value(digits: &[u64]) -> u64 {
     digits.iter().fold(0, |value, digit| value * 10 + digit)
 }
@@ -225,30 +253,42 @@ fn nth(letters: &str, at: u64) -> &str {
 }
 
 fn weighted(digits: &[u64], weights: &[u64]) -> u64 {
-    digits.iter().zip(weights).map(|(a, b)| a * b).sum()
+    digits
+        .iter()
+        .zip(weights)
+        .map(|(digit, weight)| digit * weight)
+        .sum()
 }
 
+/// Returns whether each digit has a weight, and `modulus` divides the weighted sum.
 fn divides(digits: &[u64], weights: &[u64], modulus: u64) -> bool {
     digits.len() == weights.len() && weighted(digits, weights).is_multiple_of(modulus)
 }
 
-/// Zero if the last digit is the Luhn check digit of the others.
+/// Returns zero if the last digit is the Luhn check digit of the others.
 fn luhn(digits: &[u64]) -> u64 {
     let factors = [1, 2].into_iter().cycle();
-    let products = digits.iter().rev().zip(factors).map(|(a, b)| a * b);
-    products.map(|it| it / 10 + it % 10).sum::<u64>() % 10
+    let products = digits
+        .iter()
+        .rev()
+        .zip(factors)
+        .map(|(digit, factor)| digit * factor);
+    products
+        .map(|product| product / 10 + product % 10)
+        .sum::<u64>()
+        % 10
 }
 
-/// The hybrid system MOD 11,10.
+/// Checks the digits by the hybrid system MOD 11,10.
 fn iso_7064(digits: &[u64]) -> bool {
     let step = |sum: u64, digit: &u64| (if sum == 0 { 10 } else { sum } * 2 % 11 + digit) % 10;
     digits.iter().fold(5, step) == 1
 }
 
-/// Letters count as 10 to 35.
+/// Returns the remainder of the text as a number, in which letters count as 10 to 35.
 fn modulo_97(text: &str) -> u32 {
-    let values = text.chars().filter_map(|it| it.to_digit(36));
-    values.fold(0, |rest, it| {
-        (rest * if it < 10 { 10 } else { 100 } + it) % 97
+    let values = text.chars().filter_map(|character| character.to_digit(36));
+    values.fold(0, |remainder, value| {
+        (remainder * if value < 10 { 10 } else { 100 } + value) % 97
     })
 }

@@ -52,8 +52,10 @@ pub(crate) trait Outside: Send + 'static {
 
 pub(crate) struct Log {
     queue: SyncSender<Vec<Task>>,
-    /// Batches that nothing waits for, and when they must be queued.
-    held: (Vec<Task>, Option<Instant>),
+    /// Batches that nothing waits for.
+    held: Vec<Task>,
+    /// The time at which the held batches must be queued.
+    held_until: Option<Instant>,
     stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -80,7 +82,8 @@ impl Log {
             })?;
         Ok(Self {
             queue,
-            held: (Vec::new(), None),
+            held: Vec::new(),
+            held_until: None,
             stopping,
             thread: Some(thread),
         })
@@ -89,11 +92,10 @@ impl Log {
     /// Queues a task, or holds it until the next one or [`Self::due`]. Waits while the queue is
     /// full.
     pub(crate) fn push(&mut self, task: Task) {
-        let can_wait =
-            matches!(&task, Task::Persist(it) if !it.batch.must_sync && it.messages.is_empty());
-        self.held.0.push(task);
+        let can_wait = matches!(&task, Task::Persist(persist) if !persist.batch.must_sync && persist.messages.is_empty());
+        self.held.push(task);
         if can_wait {
-            self.held.1.get_or_insert_with(|| Instant::now() + HOLD);
+            self.held_until.get_or_insert_with(|| Instant::now() + HOLD);
         } else {
             self.release();
         }
@@ -101,11 +103,12 @@ impl Log {
 
     /// When to call [`Self::release`].
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.held.1
+        self.held_until
     }
 
     pub(crate) fn release(&mut self) {
-        let (tasks, _) = std::mem::take(&mut self.held);
+        let tasks = std::mem::take(&mut self.held);
+        self.held_until = None;
         // While stopping, the log thread may have given up on a full disk. Nothing is acknowledged
         // any more, so the task may be dropped.
         if self.queue.send(tasks).is_err() && !self.stopping.load(Ordering::Relaxed) {

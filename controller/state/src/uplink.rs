@@ -22,21 +22,22 @@ use crate::hardware::has_current_agent;
 use crate::table::Record;
 use crate::{Kind, Node, Outcome, Refusal, State, nat_gateway, network, resource, subnet};
 
-/// The kernel reserves the next three.
+/// The kernel reserves the routing tables 253 to 255.
 const EXPORT_TABLE_MAX: u32 = 252;
 
+/// The cluster's uplink settings. Their table has at most one record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Uplink {
-    /// Of new instances. `None` for [`GUEST_MTU`].
+    /// The MTU of new instances, or `None` for [`GUEST_MTU`].
     #[n(0)]
     pub guest_mtu: Option<u32>,
-    /// 0 for none.
+    /// The routing table in which hosts list the addresses that they announce, or 0 for none.
     #[n(1)]
     pub export_table: u32,
     /// Ranges of one address have the same edge.
     #[n(2)]
     pub port_ranges: Vec<PortRange>,
-    /// With its edge, unless it is on the hosts' link.
+    /// Each IPv6 prefix with its edge, or with `None` if it is on the hosts' link.
     #[n(3)]
     pub prefixes: BTreeMap<PublicPrefix, Option<NodeId>>,
     #[n(4)]
@@ -59,16 +60,17 @@ pub struct Survey {
     pub hosts: BTreeMap<NodeId, Links>,
     #[n(1)]
     pub controllers: BTreeSet<IpAddr>,
-    /// Addresses of external networks for which other machines answer.
+    /// The addresses of external networks for which other machines answer.
     #[n(2)]
     pub occupied: BTreeSet<u32>,
 }
 
+/// What the survey found on one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Links {
     #[n(0)]
     pub addresses: BTreeSet<IpAddr>,
-    /// Interfaces of external networks that the host should have.
+    /// The interfaces of external networks that the host should have, but lacks.
     #[n(1)]
     pub missing: BTreeSet<String>,
 }
@@ -98,13 +100,14 @@ pub enum Change {
     AddExternal(#[n(0)] Name, #[n(1)] Lan),
     #[n(7)]
     RemoveExternal(#[n(0)] Name),
-    /// With the id for a new network.
+    /// Gives a project an external network. The id is used if the project has no network for it.
     #[n(8)]
     Grant(#[n(0)] Name, #[n(1)] ProjectId, #[n(2)] NetworkId),
     #[n(9)]
     Revoke(#[n(0)] Name, #[n(1)] ProjectId),
 }
 
+/// Returns the cluster's uplink settings, or the defaults if none are stored.
 pub fn of(state: &State) -> &Uplink {
     static NONE: LazyLock<Uplink> = LazyLock::new(Uplink::default);
     state.uplink.get(&0).unwrap_or(&NONE)
@@ -119,28 +122,29 @@ impl Uplink {
         self.guest_mtu() + OVERLAY_BYTES
     }
 
+    /// Returns each public address and prefix that enters through a host, with that host.
     fn edges(&self) -> impl Iterator<Item = (Entry, NodeId)> {
-        let ports = self
+        let addresses = self
             .port_ranges
             .iter()
-            .map(|it| (Entry::Address(it.ports.address), it.node));
-        ports.chain(
-            self.prefixes
-                .iter()
-                .filter_map(|(it, node)| Some((Entry::Prefix(*it), (*node)?))),
-        )
+            .map(|range| (Entry::Address(range.ports.address), range.node));
+        let prefixes = self
+            .prefixes
+            .iter()
+            .filter_map(|(prefix, edge)| Some((Entry::Prefix(*prefix), (*edge)?)));
+        addresses.chain(prefixes)
     }
 }
 
-/// The networks that use an entry, each with its number of users.
+/// Returns the networks that use an entry, each with its number of users.
 pub fn users(state: &State, entry: Entry) -> impl Iterator<Item = (NetworkId, u32)> {
-    let all = (entry, NetworkId(0))..=(entry, NetworkId(u64::MAX));
+    let keys = (entry, NetworkId(0))..=(entry, NetworkId(u64::MAX));
     state
         .derived
         .network
         .entries
-        .range(all)
-        .map(|(it, count)| (it.1, *count))
+        .range(keys)
+        .map(|(&(_, network), &count)| (network, count))
 }
 
 pub fn uses(state: &State, network: NetworkId, entry: Entry) -> bool {
@@ -151,78 +155,89 @@ pub fn uses(state: &State, network: NetworkId, entry: Entry) -> bool {
         .contains_key(&(entry, network))
 }
 
-/// One may come twice.
+/// Returns the edges of a network, including those of its NAT gateways. A host may appear twice.
 pub fn edges(state: &State, network: NetworkId) -> impl Iterator<Item = NodeId> {
-    of(state)
+    let uplink_edges = of(state)
         .edges()
-        .filter(move |it| uses(state, network, it.0))
-        .map(|it| it.1)
-        .chain(nat_gateway::of(state, (Kind::Network, network.0)).map(|it| it.edge))
+        .filter(move |&(entry, _)| uses(state, network, entry))
+        .map(|(_, edge)| edge);
+    let gateways = nat_gateway::of(state, (Kind::Network, network.0));
+    uplink_edges.chain(gateways.map(|gateway| gateway.edge))
 }
 
-/// The networks of which a host is an edge. One may come twice.
+/// Returns the networks of which a host is an edge. A network may appear twice.
 pub(crate) fn entering_at(state: &State, node: NodeId) -> impl Iterator<Item = NetworkId> {
-    let own = of(state).edges().filter(move |it| it.1 == node);
-    own.flat_map(|it| users(state, it.0))
-        .map(|it| it.0)
-        .chain(nat_gateway::of(state, (Kind::Node, node.0)).map(|it| it.network))
+    let uplink_networks = of(state)
+        .edges()
+        .filter(move |&(_, edge)| edge == node)
+        .flat_map(|(entry, _)| users(state, entry))
+        .map(|(network, _)| network);
+    let gateways = nat_gateway::of(state, (Kind::Node, node.0));
+    uplink_networks.chain(gateways.map(|gateway| gateway.network))
 }
 
-/// Why a host cannot take an instance of this network and type; `None` if it can.
-pub fn lack(state: &State, node: &Node, network: NetworkId, size: &str) -> Option<&'static str> {
-    let (uplink, external) = (of(state), external::of_network(state, network));
-    let is_needed = || {
-        uplink.guest_mtu.is_some()
-            || external.is_some()
-            || state
-                .networks
-                .get(&network)
-                .is_some_and(|it| it.closed().next().is_some())
-            || edges(state, network).next().is_some()
-            || ipv6::is_used(state, network)
-            || subnet::subnets(state, network)
-                .iter()
-                .any(|it| it.public_ipv6)
-            || state
-                .instance_types
-                .get(&size.to_owned())
-                .is_some_and(|it| it.bandwidth_mbit.is_some())
-    };
-    if !has_current_agent(node) && is_needed() {
+/// Returns why a host cannot take an instance of this network and type, or `None` if it can.
+pub fn lack(
+    state: &State,
+    node: &Node,
+    network: NetworkId,
+    instance_type: &str,
+) -> Option<&'static str> {
+    if !has_current_agent(node) && needs_current_agent(state, network, instance_type) {
         return Some("its agent is too old for this network or type");
     }
-    let missing = &uplink.survey.hosts.get(&node.facts.id)?.missing;
-    missing
-        .contains(&external?.lan.interface)
+    let external = external::of_network(state, network)?;
+    let links = of(state).survey.hosts.get(&node.facts.id)?;
+    links
+        .missing
+        .contains(&external.lan.interface)
         .then_some("it lacks the external network's interface")
 }
 
-/// Call after a host has come or gone.
+/// Returns whether an instance of this network and type has a setting that an older agent ignores.
+fn needs_current_agent(state: &State, id: NetworkId, instance_type: &str) -> bool {
+    let network = state.networks.get(&id);
+    let instance_type = state.instance_types.get(&instance_type.to_owned());
+    of(state).guest_mtu.is_some()
+        || external::of_network(state, id).is_some()
+        || network.is_some_and(|network| network.closed().next().is_some())
+        || edges(state, id).next().is_some()
+        || ipv6::is_used(state, id)
+        || subnet::subnets(state, id)
+            .iter()
+            .any(|subnet| subnet.public_ipv6)
+        || instance_type.is_some_and(|instance_type| instance_type.bandwidth_mbit.is_some())
+}
+
+/// Updates the edges of port ranges and NAT gateways. Call it after a host has come or gone.
 pub(crate) fn follow_hosts(state: &mut State) {
     port_range::follow_hosts(state);
     nat_gateway::follow_hosts(state);
 }
 
-/// Hosts that some instances cannot use.
+/// Returns the hosts that lack the interface of an external network.
 pub fn unfit(state: &State) -> impl Iterator<Item = NodeId> {
     let hosts = of(state).survey.hosts.iter();
-    hosts.filter(|it| !it.1.missing.is_empty()).map(|it| *it.0)
+    hosts
+        .filter(|(_, links)| !links.missing.is_empty())
+        .map(|(node, _)| *node)
 }
 
-/// An older agent would ignore the setting.
+/// Refuses a new setting while any host has an older agent, which would ignore it.
 pub(crate) fn check_agents(state: &State) -> Result<(), Refusal> {
-    match state.hosts().find(|it| !has_current_agent(it)) {
-        Some(old) => Err(Refusal::conflict(
+    match state.hosts().find(|host| !has_current_agent(host)) {
+        Some(outdated) => Err(Refusal::conflict(
             Kind::Node,
-            &old.facts.name,
+            &outdated.facts.name,
             "has an agent older than 0.3.0; upgrade it first",
         )),
         None => Ok(()),
     }
 }
 
+/// Refuses a host that cannot be an edge.
 fn check_edge(state: &State, id: NodeId) -> Result<(), Refusal> {
-    let node = state.nodes.get(&id).filter(|it| !it.trust.gone);
+    let node = state.nodes.get(&id).filter(|node| !node.trust.gone);
     let facts = &node.ok_or_else(|| resource::absent::<Node>(&id))?.facts;
     let why = "has no overlay address; set `overlay_address` in its agent's configuration";
     facts
@@ -249,7 +264,8 @@ pub(crate) fn change(state: &mut State, change: &Change) -> Result<Outcome, Refu
     let mut uplink = of(state).clone();
     match change {
         LinkMtu(mtu @ LINK_MTU_MIN..=LINK_MTU_MAX) => {
-            uplink.guest_mtu = Some(mtu - OVERLAY_BYTES).filter(|it| *it != GUEST_MTU);
+            uplink.guest_mtu =
+                Some(mtu - OVERLAY_BYTES).filter(|guest_mtu| *guest_mtu != GUEST_MTU);
         }
         LinkMtu(mtu) => {
             let rule = format!(
@@ -276,19 +292,20 @@ pub(crate) fn change(state: &mut State, change: &Change) -> Result<Outcome, Refu
     Ok(Outcome::Done)
 }
 
-/// For settings of the whole cluster, which every network carries to its hosts.
+/// Stores settings of the whole cluster, which every network carries to its hosts.
 fn store(state: &mut State, uplink: Uplink) {
     if uplink != *of(state) {
-        let all = Vec::from_iter(state.networks.iter().map(|it| it.id));
-        store_for(state, uplink, all);
+        let networks = Vec::from_iter(state.networks.iter().map(|network| network.id));
+        store_for(state, uplink, networks);
     }
 }
 
+/// Stores the settings, and sends these networks to their hosts again.
 fn store_for(state: &mut State, uplink: Uplink, networks: Vec<NetworkId>) {
     state.uplink.put(uplink);
-    networks
-        .into_iter()
-        .for_each(|id| network::touch(state, id));
+    for network in networks {
+        network::touch(state, network);
+    }
 }
 
 pub(crate) fn record_survey(state: &mut State, survey: Survey) -> Result<Outcome, Refusal> {
@@ -296,21 +313,22 @@ pub(crate) fn record_survey(state: &mut State, survey: Survey) -> Result<Outcome
         survey,
         ..of(state).clone()
     };
-    let public = uplink
+    let ipv6_networks = uplink
         .prefixes
         .keys()
-        .flat_map(|it| users(state, Entry::Prefix(*it)));
-    let external = uplink
+        .flat_map(|prefix| users(state, Entry::Prefix(*prefix)))
+        .map(|(network, _)| network);
+    let external_networks = uplink
         .external
         .values()
-        .flat_map(|it| it.networks.keys().copied());
-    let networks = public.map(|it| it.0).chain(external).collect();
+        .flat_map(|external| external.networks.keys().copied());
+    let networks = ipv6_networks.chain(external_networks).collect();
     store_for(state, uplink, networks);
     Ok(Outcome::Done)
 }
 
 pub(crate) fn note(state: &State, change: &Change) -> Note {
-    let to = |name, id: &_| {
+    let grantee = |name, id: &_| {
         format!(
             "{name}, project {}",
             crate::account::project_name(state, *id)
@@ -321,12 +339,12 @@ pub(crate) fn note(state: &State, change: &Change) -> Note {
         Change::ExportTable(table) => ("uplink.export", table.to_string()),
         Change::AddPorts(ports, _) => ("uplink.add_ports", ports.to_string()),
         Change::RemovePorts(ports) => ("uplink.remove_ports", ports.to_string()),
-        Change::AddPrefix(it, _) => ("uplink.add_ipv6", it.whole().to_string()),
-        Change::RemovePrefix(it) => ("uplink.remove_ipv6", it.whole().to_string()),
+        Change::AddPrefix(prefix, _) => ("uplink.add_ipv6", prefix.whole().to_string()),
+        Change::RemovePrefix(prefix) => ("uplink.remove_ipv6", prefix.whole().to_string()),
         Change::AddExternal(name, lan) => ("uplink.add_network", format!("{name}, {}", lan.range)),
         Change::RemoveExternal(name) => ("uplink.remove_network", name.to_string()),
-        Change::Grant(name, project, _) => ("uplink.grant", to(name, project)),
-        Change::Revoke(name, project) => ("uplink.revoke", to(name, project)),
+        Change::Grant(name, project, _) => ("uplink.grant", grantee(name, project)),
+        Change::Revoke(name, project) => ("uplink.revoke", grantee(name, project)),
     };
     Note::new(action, Kind::Uplink, "", "").detail(detail)
 }

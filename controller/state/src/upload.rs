@@ -81,7 +81,8 @@ pub fn referred(state: &State) -> std::collections::BTreeSet<[u8; 32]> {
     let uploads = projects.flat_map(|project| waiting(project, state.time));
     let files = images.chain(uploads.map(|upload| &upload.file));
     let files = files.chain(state.archives.iter().map(|archive| &archive.file));
-    let jobs = operation::running(state).filter_map(|it| it.as_backup()?.files.as_ref());
+    let jobs =
+        operation::running(state).filter_map(|operation| operation.as_backup()?.files.as_ref());
     let files = files
         .chain(of_disks(state))
         .chain(jobs.flat_map(Files::blobs));

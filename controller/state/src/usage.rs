@@ -25,15 +25,19 @@ impl Record for Transition {
 
 /// Opens the next run, unless the open one goes on.
 pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
-    let (id, time, index) = (instance.id, state.time, state.index);
+    let id = instance.id;
+    let time = state.time;
+    let index = state.index;
     if instance.is_asleep() {
         return;
     }
     let mut kind = TransitionKind::Started;
     if instance.is_metered(state) {
         let open = newest(state, id.into()).zip(state.overruns.get(&id));
-        let over = open.filter(|(run, it)| it.until < time || run.resource != resource);
-        let Some((mut run, ended)) = over.map(|(run, it)| (run.clone(), it.until.min(time))) else {
+        let over = open.filter(|(run, overrun)| overrun.until < time || run.resource != resource);
+        let Some((mut run, ended)) =
+            over.map(|(run, overrun)| (run.clone(), overrun.until.min(time)))
+        else {
             return;
         };
         run.close(ended, index, EndReason::Stopped);
@@ -53,7 +57,8 @@ pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
     put(state, run);
 }
 
-/// The run that would follow the subject's last from `at` on. `None` while that one is open.
+/// Returns the run that would follow the subject's last from `at` on, or `None` while that one is
+/// open.
 pub(crate) fn next_at(
     state: &State,
     instance: &Instance,
@@ -61,15 +66,15 @@ pub(crate) fn next_at(
     at: TimestampMs,
 ) -> Option<UsageInterval> {
     let last = newest(state, subject);
-    let free_from = last.map_or(Some(instance.created_at), |it| it.end)?;
+    let free_from = last.map_or(Some(instance.created_at), |run| run.end)?;
     let start = at
         .max(free_from)
         .max(crate::books::sealed_until(state))
         .min(state.time);
-    let slept = last.filter(|it| it.end_reason == Some(EndReason::Slept));
-    let ordinal = last.map_or(1, |it| it.run + 1);
+    let slept = last.filter(|run| run.end_reason == Some(EndReason::Slept));
+    let ordinal = last.map_or(1, |run| run.run + 1);
     Some(UsageInterval {
-        earlier_seconds: slept.map(|it| it.seconds_since_start(state.time)),
+        earlier_seconds: slept.map(|run| run.seconds_since_start(state.time)),
         ..UsageInterval::open(
             subject,
             instance.project,
@@ -102,7 +107,7 @@ pub fn put(state: &mut State, run: UsageInterval) {
     state.usage.put(run);
 }
 
-/// The last run of a subject, open or not.
+/// Returns the last run of a subject, open or not.
 pub fn newest(state: &State, subject: Subject) -> Option<&UsageInterval> {
     let last = state.usage.last_up_to((subject, u32::MAX));
     last.filter(|run| run.subject == subject)
@@ -117,7 +122,8 @@ pub(crate) fn hold(
     size: u64,
 ) {
     let subject = subject.into();
-    let (time, index) = (state.time, state.index);
+    let time = state.time;
+    let index = state.index;
     let last = newest(state, subject).cloned();
     let ordinal = last.as_ref().map_or(1, |last| last.run + 1);
     let mut kind = TransitionKind::Started;
@@ -170,7 +176,7 @@ pub(crate) fn close(
         }
         _ => None,
     };
-    let at = overrun.map_or(at, |it| at.min(it.until));
+    let at = overrun.map_or(at, |overrun| at.min(overrun.until));
     let at = at.max(closing::earliest_end(state, &run)).min(state.time);
     if !run.close(at, state.index, why) {
         return;

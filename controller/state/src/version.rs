@@ -56,6 +56,7 @@ pub struct RaiseClusterVersion {
     pub version: u32,
 }
 
+/// Returns the cluster's current version.
 pub fn of(state: &State) -> u32 {
     state
         .cluster
@@ -63,20 +64,25 @@ pub fn of(state: &State) -> u32 {
         .unwrap_or(0)
 }
 
-/// The lowest version in which a command may enter the log.
+/// Returns the lowest version in which a command may enter the log.
 pub fn needed(command: &Command) -> u32 {
     command.since().max(needed_by_fields(command))
 }
 
-/// The highest version that a value in the command needs. An older controller would fail to decode
-/// such a value, or ignore it. The arms of higher versions come first.
+/// Returns the highest version that a value in the command needs. An older controller would fail to
+/// decode such a value, or ignore it. The arms of higher versions come first.
 fn needed_by_fields(command: &Command) -> u32 {
     match command {
         _ if has_fields_of_version_3(command) => V3,
-        Command::Labeled(it) if it.labels.iter().any(|it| it.0 == Kind::Project) => {
-            needed(&it.command).max(2)
+        Command::Labeled(labeled)
+            if labeled
+                .labels
+                .iter()
+                .any(|(kind, _)| *kind == Kind::Project) =>
+        {
+            needed(&labeled.command).max(2)
         }
-        Command::Labeled(it) => needed(&it.command),
+        Command::Labeled(labeled) => needed(&labeled.command),
         _ if has_hardware(command) => HARDWARE,
         _ if has_uplink(command) => UPLINK,
         _ if is_for_tools(command) => TOOLS,
@@ -85,24 +91,33 @@ fn needed_by_fields(command: &Command) -> u32 {
         _ if has_accounting(command) => ACCOUNTING,
         Command::LaunchInstances(launch) if launch.options.is_some() => 1,
         Command::LaunchInstances(launch) if launch.labels.len() > LABELS_MAX => 1,
-        Command::CreateNetwork(it) if it.without_subnet => 1,
-        Command::CreateSubnet(it) if it.zone.is_some() || it.public_addresses => 1,
-        Command::CreateSecurityGroup(it) if it.network.is_some() || it.description.is_some() => 1,
-        Command::AddSecurityRule(it) if it.rule.only.is_some() || it.rule.description.is_some() => {
+        Command::CreateNetwork(network) if network.without_subnet => 1,
+        Command::CreateSubnet(subnet) if subnet.zone.is_some() || subnet.public_addresses => 1,
+        Command::CreateSecurityGroup(group)
+            if group.network.is_some() || group.description.is_some() =>
+        {
             1
         }
-        Command::ImportSshKey(it) if it.allow_duplicate => 1,
+        Command::AddSecurityRule(addition)
+            if addition.rule.only.is_some() || addition.rule.description.is_some() =>
+        {
+            1
+        }
+        Command::ImportSshKey(key) if key.allow_duplicate => 1,
         // Version 0 applies the rules for hosts' labels to these too.
-        Command::CreateLoadBalancer(it)
-            if nube_types::label::check_node(&it.target_labels).is_err() =>
+        Command::CreateLoadBalancer(balancer)
+            if nube_types::label::check_node(&balancer.target_labels).is_err() =>
         {
             1
         }
         Command::RegisterImage(image) if image.layer.is_some() => 1,
-        Command::CreateSnapshot(it) if it.image.layer.is_some() => 1,
+        Command::CreateSnapshot(snapshot) if snapshot.image.layer.is_some() => 1,
         Command::RegisterImage(image) if image.hints.is_some() => IMAGE_HINTS,
-        Command::ReportInstances(it)
-            if it.observed.iter().any(|it| it.failed_generation.is_some()) =>
+        Command::ReportInstances(report)
+            if report
+                .observed
+                .iter()
+                .any(|observed| observed.failed_generation.is_some()) =>
         {
             CONTINUITY
         }
@@ -137,86 +152,97 @@ fn has_fields_of_version_3(command: &Command) -> bool {
 }
 
 fn has_accounting(command: &Command) -> bool {
-    let is_new = |it: &Party| !it.endpoint.is_empty() || !it.phone.is_empty();
+    let has_new_fields = |party: &Party| !party.endpoint.is_empty() || !party.phone.is_empty();
     match command {
-        Command::SetSeller(it) => is_new(&it.party) || !it.iban.is_empty(),
-        Command::SetBuyer(_, it) => is_new(it),
-        Command::CreateInstanceType(it, _) => it.disk_limits.is_some(),
-        Command::ArchiveRows(it) => matches!(it.dropped, Dropped::Invoices { .. }),
+        Command::SetSeller(seller) => has_new_fields(&seller.party) || !seller.iban.is_empty(),
+        Command::SetBuyer(_, buyer) => has_new_fields(buyer),
+        Command::CreateInstanceType(instance_type, _) => instance_type.disk_limits.is_some(),
+        Command::ArchiveRows(archive) => matches!(archive.dropped, Dropped::Invoices { .. }),
         _ => false,
     }
 }
 
 fn has_uplink(command: &Command) -> bool {
     match command {
-        Command::LaunchInstances(it) => it.expose.is_some(),
-        Command::LaunchWithVolumes(it) => it.launch.expose.is_some(),
-        Command::CreateInstanceType(it, _) => it.bandwidth_mbit.is_some(),
-        Command::CreateProject(it) => it.quota.is_some_and(|it| it.exposed_ports.is_some()),
-        Command::OnboardProject(it) => it
+        Command::LaunchInstances(launch) => launch.expose.is_some(),
+        Command::LaunchWithVolumes(with_volumes) => with_volumes.launch.expose.is_some(),
+        Command::CreateInstanceType(instance_type, _) => instance_type.bandwidth_mbit.is_some(),
+        Command::CreateProject(project) => project
+            .quota
+            .is_some_and(|quota| quota.exposed_ports.is_some()),
+        Command::OnboardProject(onboarding) => onboarding
             .project
             .quota
-            .is_some_and(|it| it.exposed_ports.is_some()),
+            .is_some_and(|quota| quota.exposed_ports.is_some()),
         Command::SetProjectQuota(_, quota) => quota.exposed_ports.is_some(),
-        Command::SetLabels(it) => it.kind == Kind::ExposedPort,
+        Command::SetLabels(labels) => labels.kind == Kind::ExposedPort,
         _ => false,
     }
 }
 
 fn is_for_tools(command: &Command) -> bool {
-    let launch = |it: &LaunchInstances| {
-        it.new_volumes.is_some() || it.options.is_some_and(|it| it.behavior.is_some())
+    let uses_launch_fields = |launch: &LaunchInstances| {
+        launch.new_volumes.is_some()
+            || launch
+                .options
+                .is_some_and(|options| options.behavior.is_some())
     };
-    let rule = |it: &SecurityRule| {
-        matches!(it.peer, Peer::List(_)) || matches!(it.only, Some(Only::Icmpv4(..)))
+    let uses_rule_fields = |rule: &SecurityRule| {
+        matches!(rule.peer, Peer::List(_)) || matches!(rule.only, Some(Only::Icmpv4(..)))
     };
     match command {
-        Command::LaunchInstances(it) => launch(it),
-        Command::LaunchWithVolumes(it) => launch(&it.launch),
-        Command::UpdateInstance(it) => it.behavior.is_some(),
-        Command::ResizeInstance(it) => it.keeps_disk,
-        Command::UpdateVolume(it) => it.is_bound.is_some(),
-        Command::AddSecurityRule(it) => rule(&it.rule),
-        Command::ChangeSecurityRules(it) => it.rules().any(rule),
-        Command::CreateScalingGroup(it) => it.template.extras.is_some(),
-        Command::UpdateScalingGroup(it) => it.template.is_some(),
-        Command::SetLabels(it) => it.kind >= Kind::NatGateway,
+        Command::LaunchInstances(launch) => uses_launch_fields(launch),
+        Command::LaunchWithVolumes(with_volumes) => uses_launch_fields(&with_volumes.launch),
+        Command::UpdateInstance(update) => update.behavior.is_some(),
+        Command::ResizeInstance(resize) => resize.keeps_disk,
+        Command::UpdateVolume(update) => update.is_bound.is_some(),
+        Command::AddSecurityRule(addition) => uses_rule_fields(&addition.rule),
+        Command::ChangeSecurityRules(change) => change.rules().any(uses_rule_fields),
+        Command::CreateScalingGroup(group) => group.template.extras.is_some(),
+        Command::UpdateScalingGroup(update) => update.template.is_some(),
+        Command::SetLabels(labels) => labels.kind >= Kind::NatGateway,
         _ => false,
     }
 }
 
 fn has_sleep(command: &Command) -> bool {
     match command {
-        Command::LaunchInstances(it) => it.sleep_policy.is_some(),
-        Command::LaunchWithVolumes(it) => it.launch.sleep_policy.is_some(),
-        Command::UpdateInstance(it) => it.sleep_policy.is_some(),
-        Command::SetNodeOvercommit(_, it) => it.sleeping.is_some(),
+        Command::LaunchInstances(launch) => launch.sleep_policy.is_some(),
+        Command::LaunchWithVolumes(with_volumes) => with_volumes.launch.sleep_policy.is_some(),
+        Command::UpdateInstance(update) => update.sleep_policy.is_some(),
+        Command::SetNodeOvercommit(_, overcommit) => overcommit.sleeping.is_some(),
         _ => false,
     }
 }
 
 fn takes_all_disks(command: &Command) -> bool {
     match command {
-        Command::StartBackup(it) => it.all_disks,
-        Command::SetBackupSchedule(it) => it.all_disks,
+        Command::StartBackup(backup) => backup.all_disks,
+        Command::SetBackupSchedule(schedule) => schedule.all_disks,
         _ => false,
     }
 }
 
 fn has_hardware(command: &Command) -> bool {
-    let chooses = |it: &LaunchInstances| it.options.is_some_and(|it| it.devices.is_some());
-    let needs = |it: &RegisterImage| it.boot.is_some() || it.datasource == Datasource::ConfigDrive;
+    let chooses_devices = |launch: &LaunchInstances| {
+        launch
+            .options
+            .is_some_and(|options| options.devices.is_some())
+    };
+    let has_boot_settings =
+        |image: &RegisterImage| image.boot.is_some() || image.datasource == Datasource::ConfigDrive;
     match command {
-        Command::LaunchInstances(it) => chooses(it),
-        Command::LaunchWithVolumes(it) => chooses(&it.launch),
-        Command::UpdateInstance(it) => it.hardware.is_some(),
-        Command::RegisterImage(it) => needs(it),
-        Command::CreateSnapshot(it) => needs(&it.image),
+        Command::LaunchInstances(launch) => chooses_devices(launch),
+        Command::LaunchWithVolumes(with_volumes) => chooses_devices(&with_volumes.launch),
+        Command::UpdateInstance(update) => update.hardware.is_some(),
+        Command::RegisterImage(image) => has_boot_settings(image),
+        Command::CreateSnapshot(snapshot) => has_boot_settings(&snapshot.image),
         Command::AnnounceBackup(_, files) => files.boot.is_some(),
-        Command::ReportStorage(it) => {
-            let mut volumes = it.volumes.iter();
-            volumes
-                .any(|it| it.awaits_start || it.uefi_variables.is_some() || it.tpm_state.is_some())
+        Command::ReportStorage(report) => {
+            let mut volumes = report.volumes.iter();
+            volumes.any(|volume| {
+                volume.awaits_start || volume.uefi_variables.is_some() || volume.tpm_state.is_some()
+            })
         }
         _ => false,
     }

@@ -16,21 +16,22 @@ pub mod attach;
 pub mod bound;
 pub mod change;
 pub mod host;
+mod index;
 
 use imbl::OrdSet;
 use minicbor::{Decode, Encode};
-use nube_types::{
-    BackupId, ImageId, InstanceId, Mib, Name, NodeId, OperationId, ProjectId, TimestampMs, VolumeId,
-};
+use nube_types::{ImageId, InstanceId, Mib, Name, NodeId, ProjectId, TimestampMs, VolumeId};
 
+pub use self::index::Index;
+pub(crate) use self::index::mark;
 use crate::change_log::notify_node;
 use crate::image::{Blob, DiskFormat};
-use crate::node::{self, Node, NodeUse};
+use crate::node::{self, Node};
 use crate::outcome::{Kind, Refusal};
 use crate::project::ProjectUse;
 use crate::reference::{OnDelete, Reference};
 use crate::resource::owned_resource;
-use crate::state::{Derived, State};
+use crate::state::State;
 use crate::table::Record;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -43,7 +44,7 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// The driver that a host must report.
+    /// Returns the driver that a host must report.
     pub fn driver(self) -> &'static str {
         match self {
             Self::Local => "volume-local",
@@ -52,11 +53,14 @@ impl Backend {
     }
 
     pub fn is_on(self, node: &Node) -> bool {
-        node.facts.drivers.iter().any(|it| it == self.driver())
+        node.facts
+            .drivers
+            .iter()
+            .any(|driver| driver == self.driver())
     }
 }
 
-/// It never changes once it is set: a host must not mount a file system that a VM has written.
+/// The content never changes once it is set: a host must not mount what a VM has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Content {
@@ -106,18 +110,18 @@ pub enum Phase {
 pub struct Attachment {
     #[n(0)]
     pub instance: InstanceId,
-    /// `None` for a root volume.
+    /// The slot is `None` for a root volume.
     #[n(1)]
     pub slot: Option<u8>,
-    /// The mount point in a container; otherwise empty.
+    /// The mount point in a container, which is empty for a VM.
     #[n(2)]
     pub path: String,
     #[n(3)]
     pub phase: Phase,
-    /// When the phase ends without the host. In `Attached`, when it began.
+    /// The time at which the phase ends without the host. In `Attached`, the time it began.
     #[n(4)]
     pub deadline: TimestampMs,
-    /// The guest has had it, and may be using it.
+    /// The guest has had the volume, and may be using it.
     #[n(5)]
     pub was_attached: bool,
 }
@@ -149,12 +153,12 @@ pub struct Volume {
     pub node: Option<NodeId>,
     #[n(10)]
     pub attachment: Option<Attachment>,
-    /// Increases with each change that the host must carry out.
+    /// The generation increases with each change that the host must carry out.
     #[n(11)]
     pub generation: u64,
     #[n(12)]
     pub applied_generation: u64,
-    /// Increases with each attachment, and with each placement of the attached instance.
+    /// This number increases with each attachment, and with each placement of the instance.
     #[n(13)]
     pub writer: u64,
     /// Why the host cannot carry out this generation.
@@ -172,10 +176,10 @@ pub struct Volume {
     pub is_lost: bool,
     #[n(19)]
     pub created_at: TimestampMs,
-    /// Log index of the last change.
+    /// The log index of the last change.
     #[n(20)]
     pub revision: u64,
-    /// `None` if it boots as its image does.
+    /// The boot settings, or `None` if it boots as its image does.
     #[n(21)]
     pub boot: Option<crate::hardware::Boot>,
     /// Its host has reported that the running guest lacks it, because the bus has no hot plug.
@@ -190,13 +194,16 @@ pub struct Volume {
 
 owned_resource!(Volume, VolumeId, by_name: by_name, takes: takes, refers: references);
 
-fn references(it: &Volume) -> Vec<Reference> {
-    let image = it.image.map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
-    let attachment = it
+fn references(volume: &Volume) -> Vec<Reference> {
+    let image = volume
+        .image
+        .map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
+    let attachment = volume
         .attachment
         .as_ref()
-        .filter(|it| it.phase != Phase::Detaching);
-    let instance = attachment.map(|it| OnDelete::Ends.of(Kind::Instance, it.instance.0));
+        .filter(|attachment| attachment.phase != Phase::Detaching);
+    let instance =
+        attachment.map(|attachment| OnDelete::Ends.of(Kind::Instance, attachment.instance.0));
     image.into_iter().chain(instance).collect()
 }
 
@@ -206,7 +213,7 @@ fn takes(volume: &Volume) -> Option<ProjectUse> {
 }
 
 impl Volume {
-    /// The space that it takes on its host.
+    /// Returns the space that the volume takes on its host.
     pub fn local_size(&self) -> Mib {
         match self.backend {
             Backend::Local => self.size,
@@ -215,16 +222,18 @@ impl Volume {
     }
 
     pub fn is_settled(&self) -> bool {
-        let is_moving = self.phase().is_some_and(|it| it != Phase::Attached);
+        let is_moving = self.phase().is_some_and(|phase| phase != Phase::Attached);
         !is_moving && (self.node.is_none() || self.applied_generation == self.generation)
     }
 
-    /// Since when its instance could start. `None` during the fill, which has its own deadline.
+    /// Returns since when its instance could start, or `None` during the fill, which has a deadline.
     pub(crate) fn ready_since(&self) -> Option<TimestampMs> {
         match &self.attachment {
-            Some(it) if it.phase == Phase::Attached => Some(it.deadline),
-            Some(it)
-                if it.phase == Phase::Attaching && !self.is_filled && self.problem.is_empty() =>
+            Some(attachment) if attachment.phase == Phase::Attached => Some(attachment.deadline),
+            Some(attachment)
+                if attachment.phase == Phase::Attaching
+                    && !self.is_filled
+                    && self.problem.is_empty() =>
             {
                 None
             }
@@ -233,14 +242,16 @@ impl Volume {
     }
 
     pub fn phase(&self) -> Option<Phase> {
-        self.attachment.as_ref().map(|it| it.phase)
+        self.attachment.as_ref().map(|attachment| attachment.phase)
     }
 
     pub fn is_root(&self) -> bool {
-        self.attachment.as_ref().is_some_and(|it| it.slot.is_none())
+        self.attachment
+            .as_ref()
+            .is_some_and(|attachment| attachment.slot.is_none())
     }
 
-    /// The attachment that its host must make. A volume on its way to the instance has none yet.
+    /// Returns the attachment that its host must make, once the volume is on the instance's host.
     pub fn user(&self, state: &State) -> Option<&Attachment> {
         let attachment = self.attachment.as_ref()?;
         let instance = state.instances.get(&attachment.instance)?;
@@ -248,7 +259,7 @@ impl Volume {
         (is_wanted && self.node == Some(instance.node)).then_some(attachment)
     }
 
-    /// The files of its initial contents.
+    /// Returns the files of its initial contents.
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         let (first, second, rest): (_, _, &[Blob]) = match &self.source {
             None => (None, None, &[]),
@@ -277,10 +288,10 @@ pub struct Remnant {
     pub volume: VolumeId,
     #[n(2)]
     pub backend: Backend,
-    /// Stays reserved on the host.
+    /// This space stays reserved on the host.
     #[n(3)]
     pub local_size: Mib,
-    /// Delete the data. Otherwise the host only closes a Ceph image.
+    /// Whether the host deletes the data. Otherwise it only closes a Ceph image.
     #[n(4)]
     pub destroy: bool,
     #[n(5)]
@@ -295,63 +306,6 @@ impl Record for Remnant {
     }
 }
 
-/// Indexes over volumes, backups and operations.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Index {
-    pub owned: OrdSet<(ProjectId, VolumeId)>,
-    pub on_node: OrdSet<(NodeId, VolumeId)>,
-    pub attached: OrdSet<(InstanceId, VolumeId)>,
-    /// Attaching or detaching.
-    pub transitional: OrdSet<VolumeId>,
-    pub bound: OrdSet<(InstanceId, VolumeId)>,
-    pub doomed: OrdSet<(ProjectId, VolumeId)>,
-    pub backups: OrdSet<(ProjectId, BackupId)>,
-    /// Running, or waiting for a host's cleanup.
-    pub open_operations: OrdSet<OperationId>,
-    /// All others, by their end.
-    pub closed_operations: OrdSet<(TimestampMs, OperationId)>,
-}
-
-/// Inserts or removes an index entry, if there is one.
-pub(crate) fn mark<T: Ord + Clone>(set: &mut OrdSet<T>, entry: Option<T>, is_present: bool) {
-    match entry {
-        Some(entry) if is_present => drop(set.insert(entry)),
-        Some(entry) => drop(set.remove(&entry)),
-        None => {}
-    }
-}
-
-impl Derived {
-    pub(crate) fn index_volume(&mut self, volume: &Volume, is_present: bool) {
-        let (index, id) = (&mut self.storage, volume.id);
-        let instance = volume.attachment.as_ref().map(|it| (it.instance, id));
-        let moving = volume.phase().filter(|it| *it != Phase::Attached);
-        mark(&mut index.owned, Some((volume.project, id)), is_present);
-        mark(&mut index.on_node, volume.node.zip(Some(id)), is_present);
-        mark(&mut index.attached, instance, is_present);
-        mark(&mut index.transitional, moving.map(|_| id), is_present);
-        let doomed = (volume.fate == Some(bound::Fate::Doomed)).then_some((volume.project, id));
-        mark(&mut index.doomed, doomed, is_present);
-        mark(
-            &mut index.bound,
-            volume.bound_to().zip(Some(id)),
-            is_present,
-        );
-        self.files.index_volume(volume, is_present);
-        if let Some(node) = volume.node {
-            self.count_disk(node, volume.local_size(), is_present);
-        }
-    }
-
-    pub(crate) fn count_disk(&mut self, node: NodeId, size: Mib, is_present: bool) {
-        let reserved = NodeUse {
-            disk: size,
-            ..NodeUse::default()
-        };
-        self.count(node, reserved, is_present);
-    }
-}
-
 fn listed<'a, K: Ord + Copy>(
     state: &'a State,
     index: &'a OrdSet<(K, VolumeId)>,
@@ -361,7 +315,7 @@ fn listed<'a, K: Ord + Copy>(
     ids.filter_map(|(_, id)| state.volumes.get(id))
 }
 
-/// In id order, as are the following.
+/// Returns a project's volumes in id order. The following functions use that order too.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Volume> {
     listed(state, &state.derived.storage.owned, project)
 }
@@ -370,25 +324,25 @@ pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
     listed(state, &state.derived.storage.on_node, node)
 }
 
-/// An instance's volumes, including those that are being attached or detached.
+/// Returns an instance's volumes, including those that are being attached or detached.
 pub fn of_instance(state: &State, instance: InstanceId) -> impl Iterator<Item = &Volume> {
     listed(state, &state.derived.storage.attached, instance)
 }
 
 pub fn remnants_on(state: &State, node: NodeId) -> impl Iterator<Item = &Remnant> {
-    let all = state.remnants.range_from((node, VolumeId(0)));
-    all.take_while(move |it| it.node == node)
+    let remnants = state.remnants.range_from((node, VolumeId(0)));
+    remnants.take_while(move |remnant| remnant.node == node)
 }
 
 pub fn root_of(state: &State, instance: InstanceId) -> Option<&Volume> {
-    of_instance(state, instance).find(|it| it.is_root())
+    of_instance(state, instance).find(|volume| volume.is_root())
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Volume> {
-    of_project(state, project).find(|it| it.name.as_str() == name)
+    of_project(state, project).find(|volume| volume.name.as_str() == name)
 }
 
-/// Called after a change to what a host must do, or to what is reserved on it.
+/// Call this after a change to what a host must do, or to what is reserved on it.
 pub(crate) fn notify_host(state: &mut State, node: NodeId) {
     notify_node(state, node, None);
     state.placement_revision = state.index;
@@ -405,23 +359,18 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
         state.derived.index_volume(before, false);
     }
     state.derived.index_volume(&volume, true);
-    if before.as_ref().and_then(|it| it.source.as_ref()) != volume.source.as_ref() {
+    if before.as_ref().and_then(|before| before.source.as_ref()) != volume.source.as_ref() {
         state.derived.files.touched.insert(volume.project);
     }
-    let desired = |it: &Volume| (it.node, it.generation, it.is_filled);
+    let desired = |volume: &Volume| (volume.node, volume.generation, volume.is_filled);
     if before.as_ref().map(desired) != Some(desired(&volume)) {
         // An instance's specification names its root volume, and has its UEFI variables.
-        for root in before.iter().chain([&volume]).filter(|it| it.is_root()) {
-            let user = root.attachment.as_ref();
-            let user = user.and_then(|it| state.instances.get(&it.instance));
-            if let Some((node, id)) = user.map(|it| (it.node, it.id)) {
-                notify_node(state, node, Some(id));
-            }
+        let versions = before.iter().chain([&volume]);
+        for root in versions.filter(|version| version.is_root()) {
+            notify_instance(state, root);
         }
-        for node in [before.and_then(|it| it.node), volume.node]
-            .into_iter()
-            .flatten()
-        {
+        let old_node = before.and_then(|before| before.node);
+        for node in [old_node, volume.node].into_iter().flatten() {
             notify_host(state, node);
         }
     }
@@ -429,13 +378,21 @@ pub(crate) fn store(state: &mut State, mut volume: Volume) {
     state.volumes.put(volume);
 }
 
+fn notify_instance(state: &mut State, volume: &Volume) {
+    if let Some(attachment) = &volume.attachment
+        && let Some(instance) = state.instances.get(&attachment.instance)
+    {
+        notify_node(state, instance.node, Some(instance.id));
+    }
+}
+
 /// Records the cleanup that the volume's host owes when the volume leaves it. Call it before the
 /// volume's own reservation ends, so that the host never seems to have more space than it has.
 pub(crate) fn leave(state: &mut State, volume: &Volume, destroy: bool) {
     let host = volume.node.and_then(|node| state.nodes.get(&node));
-    if let Some(node) = host.filter(|it| !it.trust.gone).map(|it| it.facts.id) {
+    if let Some(host) = host.filter(|host| !host.trust.gone) {
         let remnant = Remnant {
-            node,
+            node: host.facts.id,
             volume: volume.id,
             backend: volume.backend,
             local_size: volume.local_size(),
@@ -448,7 +405,7 @@ pub(crate) fn leave(state: &mut State, volume: &Volume, destroy: bool) {
 
 pub(crate) fn owe(state: &mut State, remnant: Remnant) {
     let node = remnant.node;
-    // Counted first, so that the host never seems to have more space than it has.
+    // The new space is counted first, so that the host never seems to have more than it has.
     state.derived.count_disk(node, remnant.local_size, true);
     forget_remnant(state, remnant.key());
     notify_node(state, node, None);
@@ -456,10 +413,11 @@ pub(crate) fn owe(state: &mut State, remnant: Remnant) {
 }
 
 pub(crate) fn forget_remnant(state: &mut State, key: (NodeId, VolumeId)) {
-    if let Some(size) = state.remnants.get(&key).map(|it| it.local_size) {
-        state.derived.count_disk(key.0, size, false);
+    let (node, _) = key;
+    if let Some(size) = state.remnants.get(&key).map(|remnant| remnant.local_size) {
+        state.derived.count_disk(node, size, false);
         state.remnants.remove(&key);
-        notify_host(state, key.0);
+        notify_host(state, node);
     }
 }
 
@@ -475,7 +433,7 @@ pub(crate) fn assign(state: &mut State, volume: &mut Volume, node: NodeId) {
     volume.next_generation();
 }
 
-/// Why a host lacks the space for more local volumes; `None` if it has it.
+/// Returns why a host lacks the space for more local volumes, or `None` if it has it.
 pub(crate) fn lack(state: &State, node: NodeId, more: Mib) -> Option<String> {
     let total = state
         .nodes

@@ -25,8 +25,10 @@ impl<R: crate::Resource> Watchable for R {
     }
 
     fn stamp(&self) -> Stamp {
-        let (project, revision) = (self.project(), self.revision());
-        Stamp { project, revision }
+        Stamp {
+            project: self.project(),
+            revision: self.revision(),
+        }
     }
 }
 
@@ -68,7 +70,7 @@ macro_rules! watched {
             /// Every record of a state that may be watched.
             pub fn all(state: &State) -> impl Iterator<Item = Self> {
                 std::iter::empty()
-                    $(.chain(state.$field.iter().cloned().map(|one| Self::$record(Box::new(one)))))*
+                    $(.chain(state.$field.iter().cloned().map(|row| Self::$record(Box::new(row)))))*
             }
 
             pub fn kind(&self) -> $crate::Kind {
@@ -87,13 +89,13 @@ macro_rules! watched {
 
             fn stamp(&self) -> $crate::watched::Stamp {
                 match self {
-                    $(Self::$record(one) => $crate::watched::Watchable::stamp(one.as_ref()),)*
+                    $(Self::$record(row) => $crate::watched::Watchable::stamp(row.as_ref()),)*
                 }
             }
 
             pub fn id(&self) -> String {
                 match self {
-                    $(Self::$record(one) => $crate::watched::Watchable::id(one.as_ref()),)*
+                    $(Self::$record(row) => $crate::watched::Watchable::id(row.as_ref()),)*
                 }
             }
         }
@@ -115,11 +117,11 @@ pub fn read(change: &Change) -> Option<(Watched, bool)> {
     let removed = change.value.is_none();
     let bytes = change.value.as_ref().or(change.removed.as_ref())?;
     let record = Watched::decode(*change.key.first()?, bytes)?;
-    let is_news = match &record {
+    let is_reported = match &record {
         // Dropping an old event is not reported.
         Watched::Event(_) => !removed,
         Watched::Image(image) => !image.deleted,
         _ => true,
     };
-    is_news.then_some((record, removed))
+    is_reported.then_some((record, removed))
 }

@@ -90,6 +90,18 @@ pub struct Delivery {
     pub due_at: TimestampMs,
 }
 
+impl Delivery {
+    fn webhook(&self) -> WebhookKey {
+        let (webhook, _) = self.key;
+        webhook
+    }
+
+    fn project(&self) -> ProjectId {
+        let (_, (project, _)) = self.key;
+        project
+    }
+}
+
 impl Record for Delivery {
     type Key = DeliveryKey;
     fn key(&self) -> DeliveryKey {
@@ -107,24 +119,29 @@ pub struct RecordDelivery {
 }
 
 pub fn of_owner(state: &State, owner: Option<ProjectId>) -> impl Iterator<Item = &Webhook> {
-    let all = state.webhooks.range_from((owner, WebhookId(0)));
-    all.take_while(move |webhook| webhook.spec.key.0 == owner)
+    let webhooks = state.webhooks.range_from((owner, WebhookId(0)));
+    webhooks.take_while(move |webhook| webhook.spec.key.0 == owner)
 }
 
 pub fn pending(state: &State, webhook: WebhookKey) -> impl Iterator<Item = &Delivery> {
-    let all = state.deliveries.range_from((webhook, FIRST));
-    all.take_while(move |delivery| delivery.key.0 == webhook)
+    let deliveries = state.deliveries.range_from((webhook, FIRST));
+    deliveries.take_while(move |delivery| delivery.webhook() == webhook)
 }
 
-/// One message that is due for each webhook that has any, the longest overdue first.
+/// Returns one due message for each webhook that has any, the longest overdue first.
 pub fn due(state: &State) -> Vec<&Delivery> {
     let next_webhook = |delivery: &&Delivery| {
         let last = (ProjectId(u64::MAX), (u64::MAX, u32::MAX));
-        state.deliveries.range_from((delivery.key.0, last)).next()
+        state
+            .deliveries
+            .range_from((delivery.webhook(), last))
+            .next()
     };
     let firsts = std::iter::successors(state.deliveries.iter().next(), next_webhook);
-    let due = |first: &Delivery| pending(state, first.key.0).find(|it| it.due_at <= state.time);
-    let mut due: Vec<_> = firsts.filter_map(due).collect();
+    let first_due = |first: &Delivery| {
+        pending(state, first.webhook()).find(|delivery| delivery.due_at <= state.time)
+    };
+    let mut due: Vec<_> = firsts.filter_map(first_due).collect();
     due.sort_by_key(|delivery| delivery.due_at);
     due
 }
@@ -132,15 +149,16 @@ pub fn due(state: &State) -> Vec<&Delivery> {
 /// Records an event, and queues its message for each webhook of the project and of the cluster.
 pub(crate) fn announce(state: &mut State, project: ProjectId, note: Note, notice: &Notice) {
     state.notes.push(note);
-    let all = of_owner(state, Some(project)).chain(of_owner(state, None));
-    for webhook in all.map(Webhook::key).collect::<Vec<_>>() {
+    let webhooks = of_owner(state, Some(project)).chain(of_owner(state, None));
+    for webhook in webhooks.map(Webhook::key).collect::<Vec<_>>() {
         queue(state, webhook, project, notice.clone());
     }
 }
 
 fn queue(state: &mut State, webhook: WebhookKey, project: ProjectId, notice: Notice) {
     let queued = state.deliveries.range_from((webhook, (project, (0, 0))));
-    let queued = queued.take_while(|it| (it.key.0, it.key.1.0) == (webhook, project));
+    let queued = queued
+        .take_while(|delivery| delivery.webhook() == webhook && delivery.project() == project);
     let queued: Vec<_> = queued.map(Delivery::key).collect();
     if queued.len() >= DELIVERIES_PENDING_MAX {
         state.deliveries.remove(&queued[0]);
@@ -155,7 +173,7 @@ fn queue(state: &mut State, webhook: WebhookKey, project: ProjectId, notice: Not
     });
 }
 
-/// When to repeat an attempt that has failed after this many others. `None` gives up.
+/// Returns when to repeat an attempt that has failed after this many others, or `None` to give up.
 pub(crate) fn next_attempt(now: TimestampMs, failures: u32) -> Option<TimestampMs> {
     let seconds = RETRY_SECONDS.get(failures as usize)?;
     Some(TimestampMs(now.0.saturating_add(seconds * 1000)))
@@ -165,7 +183,8 @@ pub(crate) fn record(state: &mut State, command: &RecordDelivery) -> Result<Outc
     let Some(mut delivery) = state.deliveries.get(&command.key).cloned() else {
         return Ok(Outcome::Done);
     };
-    let (now, webhook) = (state.time, command.key.0);
+    let now = state.time;
+    let (webhook, _) = command.key;
     state.webhooks.update(&webhook, |webhook| {
         webhook.last_attempt = Some(now);
         webhook.last_error = command.error.as_deref().map(bounded);
@@ -256,8 +275,12 @@ pub(crate) fn allow(state: &mut State, networks: Vec<IpPrefix>) -> Result<Outcom
 
 /// Events omit the URL, which may contain a token.
 fn note(action: &'static str, state: &State, key: WebhookKey) -> Note {
-    let name = state.webhooks.get(&key).map(|it| it.spec.name.as_str());
-    Note::new(action, Kind::Webhook, key.1, name.unwrap_or_default()).of(key.0)
+    let (owner, id) = key;
+    let name = state
+        .webhooks
+        .get(&key)
+        .map(|webhook| webhook.spec.name.as_str());
+    Note::new(action, Kind::Webhook, id, name.unwrap_or_default()).of(owner)
 }
 
 pub(crate) fn note_create(state: &State, command: &CreateWebhook) -> Note {

@@ -358,10 +358,10 @@ fn sleep_saves_the_awake_price_of_its_time_less_its_own_costs() {
     for version in &mut book.versions {
         version
             .entries
-            .extend(["asleep.n1.micro", DISK].map(|it| (it.to_owned(), 100_000)));
+            .extend(["asleep.n1.micro", DISK].map(|resource| (resource.to_owned(), 100_000)));
     }
     let memory = rate_all(&runs[2..], &book, MIDNIGHT + DAY);
-    let memory: i64 = memory.iter().map(|it| it.amount.0).sum();
+    let memory: i64 = memory.iter().map(|line| line.amount.0).sum();
     assert!(memory > 0);
     assert_eq!(saved(&runs, &book), 4_800_000 - memory);
 }

@@ -176,7 +176,7 @@ fn a_monthly_quote_is_the_invoice_of_730_hours() {
         assert_eq!(quote.monthly(TYPE, 1, Some(0)), Nanos(amount));
         let items = items(&book, &[run(1, 0, 730)]);
         assert_eq!(
-            items.iter().map(|it| it.exact).sum::<Nanos>(),
+            items.iter().map(|item| item.exact).sum::<Nanos>(),
             Nanos(amount)
         );
     }

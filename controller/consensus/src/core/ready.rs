@@ -20,7 +20,8 @@ const READIES_MAX: usize = 8;
 fn replies(ready: &mut Ready, batch: &PersistBatch) -> Vec<Message> {
     let mut replies = ready.take_persisted_messages();
     if batch.hard_state.is_some() && !batch.must_sync {
-        replies.retain(|it| it.reject || it.get_msg_type() != MessageType::MsgAppendResponse);
+        replies
+            .retain(|reply| reply.reject || reply.get_msg_type() != MessageType::MsgAppendResponse);
     }
     replies
 }

@@ -13,9 +13,11 @@ use super::{Uplink, in_use};
 use crate::command::CreateNetwork;
 use crate::{Kind, Network, Node, Outcome, Refusal, State, address, network, reference, resource};
 
-/// Each address is probed when the range is added.
+/// The shortest prefix of a range, because each address is probed when the range is added.
 const LENGTH_MIN: u8 = 20;
+const LAN_LENGTH_MIN: u8 = 8;
 
+/// The operator's LAN, and how hosts reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Lan {
     /// The guests' part of `whole`.
@@ -31,20 +33,22 @@ pub struct Lan {
     pub zone: Option<Name>,
 }
 
+/// An external network, with the networks that projects were granted in it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct External {
     #[n(0)]
     pub lan: Lan,
-    /// False for one that was revoked while it was in use.
+    /// Whether each network is granted. The value is false if it was revoked while in use.
     #[n(1)]
     pub networks: BTreeMap<NetworkId, bool>,
 }
 
 impl Lan {
+    /// Returns whether the host is in the LAN's zone. A LAN without a zone includes every host.
     pub fn includes(&self, node: &Node) -> bool {
         self.zone
             .as_ref()
-            .is_none_or(|it| it.as_str() == node.facts.zone.as_str())
+            .is_none_or(|zone| zone.as_str() == node.facts.zone.as_str())
     }
 }
 
@@ -52,28 +56,28 @@ pub fn of_network(state: &State, id: NetworkId) -> Option<&External> {
     super::of(state)
         .external
         .values()
-        .find(|it| it.networks.contains_key(&id))
+        .find(|external| external.networks.contains_key(&id))
 }
 
 pub fn is_revoked(state: &State, id: NetworkId) -> bool {
-    of_network(state, id).is_some_and(|it| !it.networks[&id])
+    of_network(state, id).is_some_and(|external| !external.networks[&id])
 }
 
-/// The other networks with the same addresses.
+/// Returns the other networks that share the addresses of this external network.
 pub(crate) fn siblings(state: &State, id: NetworkId) -> impl Iterator<Item = NetworkId> {
-    let all = of_network(state, id)
+    let networks = of_network(state, id)
         .into_iter()
-        .flat_map(|it| it.networks.keys());
-    all.copied().filter(move |it| *it != id)
+        .flat_map(|external| external.networks.keys());
+    networks.copied().filter(move |sibling| *sibling != id)
 }
 
-/// Refuses `what`, in the plural, for an external network.
-pub(crate) fn refuse(state: &State, id: NetworkId, what: &str) -> Result<(), Refusal> {
+/// Refuses a feature if the network is external. The feature is named in the plural.
+pub(crate) fn refuse(state: &State, id: NetworkId, feature: &str) -> Result<(), Refusal> {
     let Some(external) = of_network(state, id) else {
         return Ok(());
     };
     let why = format!(
-        "is part of the LAN {}, and has no {what}; use another network",
+        "is part of the LAN {}, and has no {feature}; use another network",
         external.lan.whole
     );
     Err(Refusal::blocked(
@@ -89,7 +93,7 @@ pub(crate) fn check_apart(state: &State, range: Ipv4Prefix) -> Result<(), Refusa
     if let Some((name, _)) = uplink
         .external
         .iter()
-        .find(|it| it.1.lan.range.overlaps(range))
+        .find(|(_, external)| external.lan.range.overlaps(range))
     {
         return Err(in_use(
             range,
@@ -99,11 +103,11 @@ pub(crate) fn check_apart(state: &State, range: Ipv4Prefix) -> Result<(), Refusa
     match uplink
         .port_ranges
         .iter()
-        .find(|it| range.has(it.ports.address.into()))
+        .find(|port_range| range.has(port_range.ports.address.into()))
     {
-        Some(it) => Err(in_use(
+        Some(port_range) => Err(in_use(
             range,
-            format!("contains the port range {}", it.ports),
+            format!("contains the port range {}", port_range.ports),
         )),
         None => Ok(()),
     }
@@ -116,7 +120,7 @@ pub(super) fn add(
     lan: &Lan,
 ) -> Result<(), Refusal> {
     match uplink.external.get(name) {
-        Some(it) if it.lan == *lan => return Ok(()),
+        Some(external) if external.lan == *lan => return Ok(()),
         None if name.as_str() != network::DEFAULT => {}
         _ => {
             return Err(Refusal::NameTaken {
@@ -125,56 +129,55 @@ pub(super) fn add(
             });
         }
     }
+    check_lan(state, lan)?;
+    address::check_range(lan.range)?;
+    check_apart(state, lan.range)?;
+    resource::check_room(
+        "external networks",
+        uplink.external.len(),
+        UPLINK_ENTRIES_MAX,
+    )?;
+    let external = External {
+        lan: lan.clone(),
+        networks: BTreeMap::new(),
+    };
+    uplink.external.insert(name.clone(), external);
+    Ok(())
+}
+
+fn check_lan(state: &State, lan: &Lan) -> Result<(), Refusal> {
     let Lan {
         range,
         whole,
         router,
         ..
     } = *lan;
-    let (field, rule) = if !(LENGTH_MIN..=SUBNET_PREFIX_LENGTH_MAX).contains(&range.length()) {
-        (
-            "cidr",
-            format!("{range} is not /{LENGTH_MIN} to /{SUBNET_PREFIX_LENGTH_MAX}"),
-        )
-    } else if !whole.contains(range) || !whole.has(router) || whole.length() < 8 {
-        (
-            "cidr",
-            format!("{range} is not a part of the router's LAN {whole}"),
-        )
-    } else if range.has(router) {
-        (
-            "cidr",
-            format!("{range} contains the router; choose a part of the LAN that nothing uses"),
-        )
-    } else if let Some(pool) = state
+    if !(LENGTH_MIN..=SUBNET_PREFIX_LENGTH_MAX).contains(&range.length()) {
+        let rule = format!("{range} is not /{LENGTH_MIN} to /{SUBNET_PREFIX_LENGTH_MAX}");
+        return Err(Refusal::invalid("cidr", rule));
+    }
+    if !whole.contains(range) || !whole.has(router) || whole.length() < LAN_LENGTH_MIN {
+        let rule = format!("{range} is not a part of the router's LAN {whole}");
+        return Err(Refusal::invalid("cidr", rule));
+    }
+    if range.has(router) {
+        let rule =
+            format!("{range} contains the router; choose a part of the LAN that nothing uses");
+        return Err(Refusal::invalid("cidr", rule));
+    }
+    if let Some(pool) = state
         .address_pools
         .iter()
-        .find(|it| it.range.overlaps(range))
+        .find(|pool| pool.range.overlaps(range))
     {
-        ("cidr", format!("{range} overlaps the pool {}", pool.range))
-    } else if !is_interface_name(&lan.interface) {
-        (
-            "interface",
-            "1 to 15 letters, digits, `.`, `_` and `-`, such as eth0.30".to_owned(),
-        )
-    } else {
-        address::check_range(range)?;
-        check_apart(state, range)?;
-        resource::check_room(
-            "external networks",
-            uplink.external.len(),
-            UPLINK_ENTRIES_MAX,
-        )?;
-        uplink.external.insert(
-            name.clone(),
-            External {
-                lan: lan.clone(),
-                networks: BTreeMap::new(),
-            },
-        );
-        return Ok(());
-    };
-    Err(Refusal::invalid(field, rule))
+        let rule = format!("{range} overlaps the pool {}", pool.range);
+        return Err(Refusal::invalid("cidr", rule));
+    }
+    if !is_interface_name(&lan.interface) {
+        let rule = "1 to 15 letters, digits, `.`, `_` and `-`, such as eth0.30";
+        return Err(Refusal::invalid("interface", rule));
+    }
+    Ok(())
 }
 
 fn find<'a>(state: &'a State, name: &Name) -> Result<&'a External, Refusal> {
@@ -185,12 +188,12 @@ fn find<'a>(state: &'a State, name: &Name) -> Result<&'a External, Refusal> {
 }
 
 pub(super) fn remove(state: &State, uplink: &mut Uplink, name: &Name) -> Result<(), Refusal> {
-    if let Some(it) = find(state, name)?
+    if let Some(network) = find(state, name)?
         .networks
         .keys()
         .find_map(|id| state.networks.get(id))
     {
-        let project = crate::account::project_name(state, it.project);
+        let project = crate::account::project_name(state, network.project);
         let why = format!("is in project `{project}`; revoke it there, once it is empty");
         return Err(Refusal::conflict(Kind::Network, name, why));
     }
@@ -198,17 +201,21 @@ pub(super) fn remove(state: &State, uplink: &mut Uplink, name: &Name) -> Result<
     Ok(())
 }
 
-fn granted(state: &State, name: &Name, project: ProjectId) -> Option<NetworkId> {
+/// Returns the project's network with this name if it is external, even if it is revoked.
+fn project_network(state: &State, name: &Name, project: ProjectId) -> Option<NetworkId> {
     let id = network::by_name(state, project, name.as_str())?.id;
     of_network(state, id).map(|_| id)
 }
 
-fn set(state: &mut State, name: &Name, id: NetworkId, is_granted: bool) {
-    let (mut uplink, index) = (super::of(state).clone(), state.index);
-    uplink.external.entry(name.clone()).and_modify(|it| {
-        it.networks.insert(id, is_granted);
+fn set_granted(state: &mut State, name: &Name, id: NetworkId, is_granted: bool) {
+    let mut uplink = super::of(state).clone();
+    let index = state.index;
+    uplink.external.entry(name.clone()).and_modify(|external| {
+        external.networks.insert(id, is_granted);
     });
-    state.networks.update(&id, |it| it.revision = index);
+    state
+        .networks
+        .update(&id, |network| network.revision = index);
     super::store_for(state, uplink, vec![id]);
 }
 
@@ -218,13 +225,11 @@ pub(super) fn grant(
     project: ProjectId,
     id: NetworkId,
 ) -> Result<Outcome, Refusal> {
-    let (lan, known) = (
-        find(state, name)?.lan.clone(),
-        granted(state, name, project),
-    );
-    if known.is_none() {
+    let lan = find(state, name)?.lan.clone();
+    let existing = project_network(state, name, project);
+    if existing.is_none() {
         crate::project::find(state, project)?;
-        let new = CreateNetwork {
+        let create = CreateNetwork {
             project,
             id,
             name: name.clone(),
@@ -233,21 +238,26 @@ pub(super) fn grant(
             without_subnet: false,
             restrict_dns: false,
         };
-        network::create_with_any_range(state, &new)?;
-        state.networks.update(&id, |it| it.zone = lan.zone);
+        network::create_with_any_range(state, &create)?;
+        state
+            .networks
+            .update(&id, |network| network.zone = lan.zone);
     }
-    set(state, name, known.unwrap_or(id), true);
+    set_granted(state, name, existing.unwrap_or(id), true);
     Ok(Outcome::Done)
 }
 
+/// Deletes the project's network if it is unused, and otherwise cuts it off from the LAN.
 pub(super) fn revoke(
     state: &mut State,
     name: &Name,
     project: ProjectId,
 ) -> Result<Outcome, Refusal> {
     find(state, name)?;
-    match granted(state, name, project) {
-        Some(id) if reference::is_used(state, (Kind::Network, id.0)) => set(state, name, id, false),
+    match project_network(state, name, project) {
+        Some(id) if reference::is_used(state, (Kind::Network, id.0)) => {
+            set_granted(state, name, id, false)
+        }
         Some(id) => network::forget(state, project, id),
         None => {}
     }
@@ -256,10 +266,10 @@ pub(super) fn revoke(
 
 pub(crate) fn forget_network(state: &mut State, id: NetworkId) {
     if of_network(state, id).is_some() {
-        state.uplink.update(&0, |it| {
-            it.external.values_mut().for_each(|it| {
-                it.networks.remove(&id);
-            })
+        state.uplink.update(&0, |uplink| {
+            for external in uplink.external.values_mut() {
+                external.networks.remove(&id);
+            }
         });
     }
 }

@@ -11,17 +11,18 @@ use crate::{Instance, Refusal, State, resource, subnet};
 
 pub fn instance_count(state: &State, prefix: PublicPrefix) -> u32 {
     super::users(state, Entry::Prefix(prefix))
-        .map(|it| it.1)
+        .map(|(_, count)| count)
         .sum()
 }
 
-/// Whether an instance of the network has a public address.
+/// Returns whether an instance of the network has a public IPv6 address.
 pub fn is_used(state: &State, network: NetworkId) -> bool {
     let mut prefixes = super::of(state).prefixes.keys();
-    prefixes.any(|it| super::uses(state, network, Entry::Prefix(*it)))
+    prefixes.any(|prefix| super::uses(state, network, Entry::Prefix(*prefix)))
 }
 
-/// Prefers a prefix whose traffic needs no second host.
+/// Returns the public address of a new instance, if its subnet has public IPv6. It prefers a prefix
+/// whose traffic needs no second host.
 pub(crate) fn at_launch(state: &State, instance: &Instance) -> Option<Ipv6Addr> {
     let usable = super::of(state)
         .prefixes
@@ -29,9 +30,9 @@ pub(crate) fn at_launch(state: &State, instance: &Instance) -> Option<Ipv6Addr> 
         .filter_map(|(prefix, edge)| {
             let distance = match edge.and_then(|id| state.nodes.get(&id)) {
                 None => 0,
-                Some(it) if it.trust.gone => return None,
-                Some(it) if it.facts.id == instance.node => 1,
-                Some(it) if it.reachable => 2,
+                Some(edge) if edge.trust.gone => return None,
+                Some(edge) if edge.facts.id == instance.node => 1,
+                Some(edge) if edge.reachable => 2,
                 Some(_) => 3,
             };
             Some((distance, prefix))
@@ -48,14 +49,18 @@ pub(super) fn add(
     prefix: PublicPrefix,
     node: Option<NodeId>,
 ) -> Result<(), Refusal> {
-    if prefix.0 >> 61 != 1 {
+    // Global unicast addresses start with the bits 001.
+    let is_global = prefix.0 >> 61 == 1;
+    if !is_global {
         let rule = format!(
             "{} is not global; choose a prefix in 2000::/3",
             prefix.whole()
         );
         return Err(Refusal::invalid("cidr", rule));
     }
-    node.map_or(Ok(()), |id| super::check_edge(state, id))?;
+    if let Some(edge) = node {
+        super::check_edge(state, edge)?;
+    }
     uplink.prefixes.insert(prefix, node);
     resource::check_room(
         "IPv6 prefixes",

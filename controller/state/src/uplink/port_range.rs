@@ -13,9 +13,10 @@ use crate::hardware::has_current_agent;
 use crate::security_group::Protocol;
 use crate::{Kind, Node, Refusal, State, address, exposed_port, price, resource};
 
-/// So many ports cost as much as an address, until the operator sets a price.
+/// This many ports cost as much as an address, until the operator sets a price.
 const PORTS_PER_ADDRESS: u64 = 10;
 
+/// The ports from `first` to `last`, both included, of one public IPv4 address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Ports {
     #[n(0)]
@@ -43,6 +44,7 @@ impl Ports {
         (self.first..=self.last).contains(&port)
     }
 
+    /// Returns the ports without the address, such as `80` or `20000-20999`.
     pub fn numbers(self) -> String {
         match self.first == self.last {
             true => self.first.to_string(),
@@ -50,15 +52,16 @@ impl Ports {
         }
     }
 
+    /// Returns the exposed ports that use these public ports.
     pub fn exposed(self, state: &State) -> impl Iterator<Item = ExposedPortId> {
-        let all =
+        let keys =
             (self.address, self.first, Protocol::Tcp)..=(self.address, self.last, Protocol::Udp);
         state
             .derived
             .network
             .public_ports
-            .range(all)
-            .map(|it| *it.1)
+            .range(keys)
+            .map(|(_, id)| *id)
     }
 }
 
@@ -68,12 +71,12 @@ impl fmt::Display for Ports {
     }
 }
 
-/// The first range on an address.
+/// Returns the first range on an address.
 pub fn on(state: &State, address: u32) -> Option<&PortRange> {
     super::of(state)
         .port_ranges
         .iter()
-        .find(|it| it.ports.address == address)
+        .find(|range| range.ports.address == address)
 }
 
 pub(super) fn add(
@@ -94,10 +97,10 @@ pub(super) fn add(
         ));
     }
     let ranges = &mut uplink.port_ranges;
-    ranges.retain(|it| it.ports != ports);
+    ranges.retain(|range| range.ports != ports);
     for other in ranges
         .iter_mut()
-        .filter(|it| it.ports.address == ports.address)
+        .filter(|range| range.ports.address == ports.address)
     {
         if other.ports.has(ports.first) || ports.has(other.ports.first) {
             return Err(in_use(
@@ -105,6 +108,7 @@ pub(super) fn add(
                 format!("overlaps {}; choose other ports", other.ports),
             ));
         }
+        // All ranges of one address have the same edge.
         other.node = node;
     }
     resource::check_room("port ranges", ranges.len(), UPLINK_ENTRIES_MAX)?;
@@ -114,19 +118,21 @@ pub(super) fn add(
         node,
         is_pooled,
     });
-    ranges.sort_by_key(|it| (it.ports.address, it.ports.first));
-    let (_, of_address) = state
+    ranges.sort_by_key(|range| (range.ports.address, range.ports.first));
+    let (_, address_price) = state
         .prices
         .price_at(ADDRESS, state.time)
         .unwrap_or_default();
-    price::add_resource(state, EXPOSED_PORT, of_address / PORTS_PER_ADDRESS)
+    price::add_resource(state, EXPOSED_PORT, address_price / PORTS_PER_ADDRESS)
 }
 
 pub(super) fn remove(state: &State, uplink: &mut Uplink, ports: Ports) -> Result<(), Refusal> {
-    let at = uplink.port_ranges.iter().position(|it| it.ports == ports);
-    uplink
+    let position = uplink
         .port_ranges
-        .remove(at.ok_or_else(|| Refusal::not_found(Kind::Uplink, ports))?);
+        .iter()
+        .position(|range| range.ports == ports);
+    let position = position.ok_or_else(|| Refusal::not_found(Kind::Uplink, ports))?;
+    uplink.port_ranges.remove(position);
     match ports.exposed(state).count() {
         0 => Ok(()),
         count => Err(in_use(
@@ -136,33 +142,48 @@ pub(super) fn remove(state: &State, uplink: &mut Uplink, ports: Ports) -> Result
     }
 }
 
-/// Call after a host has come or gone. A pool address moves from a silent edge to another host.
-/// A removed host's own address is gone, and its ports are no longer billed.
+/// Call this after a host has come or gone. A pool address moves from a silent edge to another
+/// host. A removed host's own address is gone, and its ports are no longer billed.
 pub(crate) fn follow_hosts(state: &mut State) {
-    let is_up = |it: &Node| it.reachable && !it.trust.gone;
     for range in super::of(state).port_ranges.clone() {
-        let Some(old) = state.nodes.get(&range.node).filter(|it| !is_up(it)) else {
+        let Some(old_edge) = state.nodes.get(&range.node).filter(|node| !is_up(node)) else {
             continue;
         };
-        let fits =
-            |it: &&Node| is_up(it) && has_current_agent(it) && it.facts.overlay_address.is_some();
-        let new = range.is_pooled.then(|| state.hosts().find(fits)).flatten();
-        if let Some(new) = new {
-            let mut uplink = super::of(state).clone();
-            uplink
-                .port_ranges
-                .iter_mut()
-                .filter(|it| **it == range)
-                .for_each(|it| it.node = new.facts.id);
-            let networks = super::entering_at(state, range.node).collect();
-            super::store_for(state, uplink, networks);
-        } else if !range.is_pooled && old.trust.gone {
-            for id in Vec::from_iter(range.ports.exposed(state)) {
-                exposed_port::remove(state, id);
-            }
-            let mut uplink = super::of(state).clone();
-            uplink.port_ranges.retain(|it| *it != range);
-            super::store(state, uplink);
+        if range.is_pooled {
+            move_to_another_edge(state, range);
+        } else if old_edge.trust.gone {
+            remove_with_exposed_ports(state, range);
         }
     }
+}
+
+fn is_up(node: &Node) -> bool {
+    node.reachable && !node.trust.gone
+}
+
+/// The range keeps its edge if no host can take it.
+fn move_to_another_edge(state: &mut State, range: PortRange) {
+    let can_be_edge = |node: &&Node| {
+        is_up(node) && has_current_agent(node) && node.facts.overlay_address.is_some()
+    };
+    let Some(new_edge) = state.hosts().find(can_be_edge).map(|node| node.facts.id) else {
+        return;
+    };
+    let mut uplink = super::of(state).clone();
+    for stored in &mut uplink.port_ranges {
+        if *stored == range {
+            stored.node = new_edge;
+        }
+    }
+    let networks = super::entering_at(state, range.node).collect();
+    super::store_for(state, uplink, networks);
+}
+
+fn remove_with_exposed_ports(state: &mut State, range: PortRange) {
+    for id in Vec::from_iter(range.ports.exposed(state)) {
+        exposed_port::remove(state, id);
+    }
+    let mut uplink = super::of(state).clone();
+    uplink.port_ranges.retain(|stored| *stored != range);
+    super::store(state, uplink);
 }

@@ -9,17 +9,19 @@ use super::{Backend, Phase, Volume};
 use crate::command::{LaunchInstances, NewInstance, SetLabels};
 use crate::{Kind, Refusal, State, label};
 
+/// What becomes of a volume that depends on an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Fate {
     /// It is deleted with the instance to which it is attached.
     #[n(0)]
     Bound,
-    /// That instance is deleted. The volume follows once it is detached, and no backup reads it.
+    /// Its instance is deleted. The volume follows once it is detached, and no backup reads it.
     #[n(1)]
     Doomed,
 }
 
+/// A volume that a launch creates for each of its instances.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewVolume {
     #[n(0)]
@@ -41,13 +43,16 @@ impl Volume {
         self.bound_to().is_some()
     }
 
-    /// A failed attachment releases an existing volume, but not one that the launch created.
+    /// Returns the instance with which the volume is deleted. A failed attachment releases an
+    /// existing volume, but not one that the launch created.
     pub(super) fn bound_to(&self) -> Option<InstanceId> {
         let attachment = self
             .attachment
             .as_ref()
-            .filter(|it| it.phase != Phase::Detaching);
-        let instance = attachment.map(|it| it.instance).or(self.created_for);
+            .filter(|attachment| attachment.phase != Phase::Detaching);
+        let instance = attachment
+            .map(|attachment| attachment.instance)
+            .or(self.created_for);
         instance.filter(|_| self.fate == Some(Fate::Bound))
     }
 }
@@ -55,41 +60,46 @@ impl Volume {
 pub fn total(volumes: &[NewVolume]) -> Mib {
     Mib(volumes
         .iter()
-        .map(|it| it.size.0)
+        .map(|volume| volume.size.0)
         .fold(0, u64::saturating_add))
 }
 
-/// The volumes take the ids after their instance's. The caller undoes a refusal.
+/// Creates and attaches a new instance's volumes, which take the ids after the instance's. After a
+/// refusal, the caller undoes the changes.
 pub(crate) fn at_launch(
     state: &mut State,
     launch: &LaunchInstances,
-    new: &NewInstance,
+    instance: &NewInstance,
 ) -> Result<(), Refusal> {
     let project = launch.project;
-    for (it, number) in launch.new_volumes.iter().flatten().zip(1..) {
-        let id = VolumeId(new.id.0.wrapping_add(number));
-        let name = format!("{:.48}.{:06x}.{number}", new.name.as_str(), new.id.0 >> 40);
+    for (new_volume, number) in launch.new_volumes.iter().flatten().zip(1..) {
+        let id = VolumeId(instance.id.0.wrapping_add(number));
+        let name = format!(
+            "{:.48}.{:06x}.{number}",
+            instance.name.as_str(),
+            instance.id.0 >> 40
+        );
         let create = CreateVolume {
             id,
             project,
             name: Name::general(&name)
                 .map_err(|error| Refusal::invalid("name", error.to_string()))?,
-            size: Some(it.size),
+            size: Some(new_volume.size),
             backend: Backend::Local,
             image: None,
-            backup: it.backup,
+            backup: new_volume.backup,
             data_only: true,
-            iops: it.iops,
-            mib_per_s: it.mib_per_s,
+            iops: new_volume.iops,
+            mib_per_s: new_volume.mib_per_s,
         };
         change::create(state, &create)?;
         label::set(
             state,
-            &SetLabels::adding(project, Kind::Volume, id.0, &it.labels),
+            &SetLabels::adding(project, Kind::Volume, id.0, &new_volume.labels),
         )?;
         let attach = AttachVolume {
             project,
-            instance: new.id,
+            instance: instance.id,
             wanted: Wanted {
                 volume: id,
                 path: String::new(),
@@ -98,19 +108,26 @@ pub(crate) fn at_launch(
         };
         attach::attach(state, &attach).map_err(|refusal| match refusal {
             Refusal::NoRoom { why, .. } => Refusal::StalePlacement {
-                node: new.node,
+                node: instance.node,
                 why,
             },
             other => other,
         })?;
-        if let Some(mut volume) = state.volumes.get(&id).filter(|_| it.is_bound).cloned() {
-            (volume.fate, volume.created_for) = (Some(Fate::Bound), Some(new.id));
+        if let Some(mut volume) = state
+            .volumes
+            .get(&id)
+            .filter(|_| new_volume.is_bound)
+            .cloned()
+        {
+            volume.fate = Some(Fate::Bound);
+            volume.created_for = Some(instance.id);
             super::store(state, volume);
         }
     }
     Ok(())
 }
 
+/// Marks the volumes that are bound to a deleted instance, for [`delete_doomed`].
 pub(super) fn doom(state: &mut State, instance: InstanceId) {
     let bound = super::listed(state, &state.derived.storage.bound, instance);
     for mut volume in Vec::from_iter(bound.cloned()) {
@@ -122,7 +139,7 @@ pub(super) fn doom(state: &mut State, instance: InstanceId) {
 pub(crate) fn delete_doomed(state: &mut State) {
     for (project, id) in state.derived.storage.doomed.clone() {
         let note = change::note_delete(state, project, id);
-        // It is refused while the volume is in use, and the next tick tries again.
+        // The delete is refused while the volume is in use, and the next tick tries again.
         if change::delete(state, project, id).is_ok() {
             state.notes.push(note.detail("with its instance"));
         }

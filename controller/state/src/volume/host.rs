@@ -32,12 +32,12 @@ pub struct VolumeResult {
     pub volume: VolumeId,
     #[n(1)]
     pub generation: u64,
-    /// Empty if this generation was carried out.
+    /// The problem is empty if this generation was carried out.
     #[n(2)]
     pub problem: String,
     #[cbor(n(3), skip_if = "std::ops::Not::not")]
     pub awaits_start: bool,
-    /// Those of the VM that boots from it, if the host knows them.
+    /// The UEFI variables of the VM that boots from the volume, if the host knows them.
     #[cbor(n(4), with = "minicbor::bytes")]
     pub uefi_variables: Option<Vec<u8>>,
     #[cbor(n(5), with = "minicbor::bytes")]
@@ -45,30 +45,34 @@ pub struct VolumeResult {
 }
 
 impl VolumeResult {
-    /// Whether it would change the state.
+    /// Returns whether the result would change the state.
     pub fn is_news(&self, state: &State, node: NodeId) -> bool {
         if let Some(remnant) = state.remnants.get(&(node, self.volume)) {
             return self.problem.is_empty() && self.generation == remnant.generation;
         }
-        state.volumes.get(&self.volume).is_some_and(|it| {
-            let is_current = it.node == Some(node) && it.generation == self.generation;
-            let is_applied = self.problem.is_empty() && it.applied_generation < it.generation;
-            let differs = it.problem != bounded(&self.problem)
-                || it.awaits_start != self.awaits_start
-                || self.new_boot(state, it).is_some();
+        state.volumes.get(&self.volume).is_some_and(|volume| {
+            let is_current = volume.node == Some(node) && volume.generation == self.generation;
+            let is_applied =
+                self.problem.is_empty() && volume.applied_generation < volume.generation;
+            let differs = volume.problem != bounded(&self.problem)
+                || volume.awaits_start != self.awaits_start
+                || self.new_boot(state, volume).is_some();
             is_current && (is_applied || differs)
         })
     }
 
-    /// What the volume boots with from now on, if its variables or its TPM have changed.
+    /// Returns what the volume boots with from now on, if its variables or its TPM have changed.
     fn new_boot(&self, state: &State, volume: &Volume) -> Option<Boot> {
-        let (variables, tpm) = (self.uefi_variables.as_deref(), self.tpm_state.as_deref());
-        variables.or(tpm)?;
-        let known = hardware::boot_of_volume(volume, state.images.get(&volume.image?)?);
-        let boot = known
+        let variables = self.uefi_variables.as_deref();
+        let tpm = self.tpm_state.as_deref();
+        if variables.is_none() && tpm.is_none() {
+            return None;
+        }
+        let current = hardware::boot_of_volume(volume, state.images.get(&volume.image?)?);
+        let boot = current
             .clone()
             .updated(variables.unwrap_or_default(), tpm.unwrap_or_default());
-        (boot != known).then_some(boot)
+        (boot != current).then_some(boot)
     }
 }
 
@@ -79,7 +83,10 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
             continue;
         }
         let here = state.volumes.get(&result.volume);
-        match here.filter(|it| it.node == Some(command.node)).cloned() {
+        match here
+            .filter(|volume| volume.node == Some(command.node))
+            .cloned()
+        {
             Some(volume) => observe(state, volume, result),
             None => volume::forget_remnant(state, (command.node, result.volume)),
         }
@@ -91,7 +98,8 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
 }
 
 fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
-    let (is_used, problem) = (volume.user(state).is_some(), &result.problem);
+    let is_used = volume.user(state).is_some();
+    let problem = &result.problem;
     volume.boot = result.new_boot(state, &volume).or(volume.boot);
     volume.awaits_start = result.awaits_start;
     volume.problem = bounded(problem);
@@ -99,19 +107,20 @@ fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
         volume.applied_generation = volume.generation;
     }
     match &mut volume.attachment {
-        Some(it) if !problem.is_empty() && it.phase == Phase::Attaching => {
-            it.deadline = it
-                .deadline
-                .min(TimestampMs(state.time.0.saturating_add(PROBLEM_MS)));
+        Some(attachment) if !problem.is_empty() && attachment.phase == Phase::Attaching => {
+            let problem_deadline = TimestampMs(state.time.0.saturating_add(PROBLEM_MS));
+            attachment.deadline = attachment.deadline.min(problem_deadline);
         }
         _ if !problem.is_empty() => {}
-        Some(it) if it.phase == Phase::Detaching => volume.attachment = None,
-        Some(it) if is_used => {
-            if it.phase != Phase::Attached {
-                it.deadline = state.time;
+        Some(attachment) if attachment.phase == Phase::Detaching => volume.attachment = None,
+        Some(attachment) if is_used => {
+            if attachment.phase != Phase::Attached {
+                attachment.deadline = state.time;
             }
-            (it.phase, it.was_attached) = (Phase::Attached, true);
-            (volume.is_filled, volume.source) = (true, None);
+            attachment.phase = Phase::Attached;
+            attachment.was_attached = true;
+            volume.is_filled = true;
+            volume.source = None;
         }
         _ => {}
     }
@@ -120,28 +129,30 @@ fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
 
 fn is_reachable(state: &State, node: Option<NodeId>) -> bool {
     let node = node.and_then(|node| state.nodes.get(&node));
-    node.is_some_and(|it| it.reachable && !it.trust.gone)
+    node.is_some_and(|node| node.reachable && !node.trust.gone)
 }
 
 /// A Ceph volume may have been attached since the cluster's backup, so none counts as unused.
 pub(crate) fn review_restore(state: &mut State) {
-    let is_restored = state.cluster.is_some_and(|it| it.restored_at.is_some());
+    let is_restored = state
+        .cluster
+        .is_some_and(|cluster| cluster.restored_at.is_some());
     if !is_restored || version::of(state) < version::TOOLS {
         return;
     }
-    let all = state.volumes.iter();
-    let unused = all.filter(|it| it.backend == Backend::Ceph && it.writer == 0);
+    let volumes = state.volumes.iter();
+    let unused = volumes.filter(|volume| volume.backend == Backend::Ceph && volume.writer == 0);
     for mut volume in unused.cloned().collect::<Vec<_>>() {
         volume.writer = 1;
         volume::store(state, volume);
     }
 }
 
-/// A host that can open Ceph images now.
+/// Returns a host that can open Ceph images now.
 fn ceph_host(state: &State) -> Option<NodeId> {
     let mut hosts = state.hosts();
-    let found = hosts.find(|it| it.reachable && Backend::Ceph.is_on(it));
-    found.map(|it| it.facts.id)
+    let host = hosts.find(|host| host.reachable && Backend::Ceph.is_on(host));
+    host.map(|host| host.facts.id)
 }
 
 /// Gives an unattached Ceph volume to another host, if its last one does not answer.
@@ -159,12 +170,19 @@ pub(crate) fn find_host(state: &mut State, id: VolumeId) {
     }
 }
 
+/// Handles what hosts have not done in time.
 pub(crate) fn advance(state: &mut State) {
+    end_late_phases(state);
+    hand_over_stuck_deletes(state);
+}
+
+fn end_late_phases(state: &mut State) {
     let waiting = state.derived.storage.transitional.iter();
-    let is_late = |it: &&Volume| {
-        it.attachment
+    let is_late = |volume: &&Volume| {
+        volume
+            .attachment
             .as_ref()
-            .is_some_and(|it| it.deadline <= state.time)
+            .is_some_and(|attachment| attachment.deadline <= state.time)
     };
     let late = waiting
         .filter_map(|id| state.volumes.get(id))
@@ -172,16 +190,16 @@ pub(crate) fn advance(state: &mut State) {
     for volume in late.cloned().collect::<Vec<_>>() {
         give_up(state, volume);
     }
-    let is_stuck = |it: &&Remnant| {
-        it.destroy && it.backend == Backend::Ceph && !is_reachable(state, Some(it.node))
+}
+
+fn hand_over_stuck_deletes(state: &mut State) {
+    let is_stuck = |remnant: &&Remnant| {
+        remnant.destroy
+            && remnant.backend == Backend::Ceph
+            && !is_reachable(state, Some(remnant.node))
     };
-    for remnant in state
-        .remnants
-        .iter()
-        .filter(is_stuck)
-        .cloned()
-        .collect::<Vec<_>>()
-    {
+    let stuck = state.remnants.iter().filter(is_stuck);
+    for remnant in stuck.cloned().collect::<Vec<_>>() {
         hand_over(state, remnant);
     }
 }
@@ -194,20 +212,16 @@ fn hand_over(state: &mut State, remnant: Remnant) {
             generation,
             ..remnant
         };
-        volume::owe(
-            state,
-            Remnant {
-                node,
-                ..remnant.clone()
-            },
-        );
-        volume::owe(
-            state,
-            Remnant {
-                destroy: false,
-                ..remnant
-            },
-        );
+        let delete = Remnant {
+            node,
+            ..remnant.clone()
+        };
+        let close = Remnant {
+            destroy: false,
+            ..remnant
+        };
+        volume::owe(state, delete);
+        volume::owe(state, close);
     }
 }
 
@@ -223,12 +237,12 @@ fn give_up(state: &mut State, mut volume: Volume) {
         return;
     };
     let instance = state.instances.get(&attachment.instance);
-    let is_living = instance.is_some_and(|it| it.desired != DesiredState::Deleted);
+    let is_living = instance.is_some_and(|instance| instance.desired != DesiredState::Deleted);
     match attachment.phase {
         Phase::Attaching if attachment.slot.is_some() => {
             return attach::begin_detach(state, volume);
         }
-        // The instance cannot do without it. Its start fails with the same problem.
+        // The instance cannot do without its root volume. Its start fails with the same problem.
         Phase::Attaching | Phase::Attached => attachment.phase = Phase::Attached,
         Phase::Detaching if is_living && is_answering && attachment.was_attached => {
             attachment.phase = Phase::Attached;
@@ -252,7 +266,7 @@ pub(crate) fn follow(state: &mut State, instance: &Instance) {
     }
 }
 
-/// Called when a host is removed. Its local volumes are lost, and billed until its last heartbeat.
+/// Handles the removal of a host. Its local volumes are lost, and billed until its last heartbeat.
 pub(crate) fn forget_node(state: &mut State, node: NodeId, last_seen: TimestampMs) {
     for remnant in volume::remnants_on(state, node)
         .cloned()
@@ -267,14 +281,16 @@ pub(crate) fn forget_node(state: &mut State, node: NodeId, last_seen: TimestampM
     for mut volume in volume::on_node(state, node).cloned().collect::<Vec<_>>() {
         let user = volume
             .user(state)
-            .and_then(|it| state.instances.get(&it.instance));
-        if user.is_some_and(|it| it.on_host_failure == HostFailurePolicy::Replace) {
+            .and_then(|attachment| state.instances.get(&attachment.instance));
+        if user.is_some_and(|instance| instance.on_host_failure == HostFailurePolicy::Replace) {
             continue;
         }
-        (volume.node, volume.attachment) = (None, None);
+        volume.node = None;
+        volume.attachment = None;
         volume.next_generation();
         if volume.backend == Backend::Local {
-            (volume.is_lost, volume.source) = (true, None);
+            volume.is_lost = true;
+            volume.source = None;
             usage::close(state, volume.id, last_seen, EndReason::HostLost);
             backup::schedule::forget(state, Origin::Volume(volume.id));
         }
