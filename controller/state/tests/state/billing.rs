@@ -141,7 +141,11 @@ impl TestCluster {
     fn prices(&self, changes: &[(&str, u64)], hour: Option<u64>) -> ApplyPrices {
         let newest = self.state.prices.versions.last().expect("a version");
         let mut entries = newest.entries.clone();
-        entries.extend(changes.iter().map(|it| (it.0.to_owned(), it.1)));
+        entries.extend(
+            changes
+                .iter()
+                .map(|&(resource, price)| (resource.to_owned(), price)),
+        );
         ApplyPrices {
             currency: None,
             effective_from: hour.map(|hour| at_ms(hour * HOUR_MS)),
@@ -185,12 +189,17 @@ impl TestCluster {
     /// `totals` are net, VAT, prepaid and due. All are in cents.
     #[track_caller]
     fn assert_invoice(&self, number: u64, lines: &[i64], totals: [i64; 4]) {
-        let it = self.document(number);
-        let amounts: Vec<_> = it.lines.iter().map(|line| line.amount).collect();
+        let document = self.document(number);
+        let amounts: Vec<_> = document.lines.iter().map(|line| line.amount).collect();
         let lines: Vec<_> = lines.iter().copied().map(cents).collect();
         assert_eq!(amounts, lines);
         assert_eq!(
-            [it.net(), it.tax(), it.prepaid, it.due()],
+            [
+                document.net(),
+                document.tax(),
+                document.prepaid,
+                document.due()
+            ],
             totals.map(cents)
         );
     }

@@ -211,7 +211,9 @@ fn listed() -> Vec<(&'static str, Command)> {
         };
         (name, command)
     };
-    let routes = routes::scenario().into_iter().map(|it| ("routes", it));
+    let routes = routes::scenario()
+        .into_iter()
+        .map(|command| ("routes", command));
     all.map(named).chain(routes).collect()
 }
 
@@ -484,8 +486,8 @@ fn edited_state() -> State {
     let (first, second) = (InstanceId(1), InstanceId(2));
     let result = settings::key_result(first, 1, at_ms(0).0 + 1, "why");
     for command in [
-        settings::launch(first, |it| it.protected = true),
-        settings::launch(second, |it| it.expires_at = Some(at_ms(9))),
+        settings::launch(first, |options| options.protected = true),
+        settings::launch(second, |options| options.expires_at = Some(at_ms(9))),
         settings::relabel(Kind::Image, IMAGE.0, "db"),
         settings::relabel(Kind::Image, IMAGE.0, "ops"),
         settings::revoke(KEY, "AAAA"),
@@ -494,7 +496,7 @@ fn edited_state() -> State {
         cluster.done(command);
     }
     let changes = cluster.instance(first).key_changes.as_ref();
-    assert_eq!(changes.map(|it| it.revocations), Some(1));
+    assert_eq!(changes.map(|changes| changes.revocations), Some(1));
     let state = cluster.state;
     let lengths = [
         state.labels.len(),
@@ -518,7 +520,12 @@ fn grouped_state() -> State {
         cluster.done(groups::step(&groups::template(), &[(id, NODE.0)], false));
     }
     let state = cluster.state;
-    assert!(state.scaling_groups.iter().any(|it| it.obstacle.is_some()));
+    assert!(
+        state
+            .scaling_groups
+            .iter()
+            .any(|group| group.obstacle.is_some())
+    );
     assert_eq!(state.group_members.len(), 1);
     state
 }
@@ -1061,7 +1068,9 @@ fn no_damage_panics(state: &State) {
             let cluster = |state: &State| {
                 (
                     id(state),
-                    state.cluster.map(|it| (it.version, it.restored_at)),
+                    state
+                        .cluster
+                        .map(|cluster| (cluster.version, cluster.restored_at)),
                     state.members.digest(),
                     state.join_tokens.digest(),
                 )

@@ -72,7 +72,7 @@ fn transitional_states_and_no_others_have_a_deadline() {
                 .derived
                 .transitional
                 .iter()
-                .any(|it| it.1 == ID),
+                .any(|(_, id)| *id == ID),
             state.is_transitional()
         );
     }
@@ -171,7 +171,7 @@ fn a_silent_host_stops_deadlines_and_its_return_starts_them_again() {
                 .derived
                 .transitional
                 .iter()
-                .any(|it| it.1 == ID)
+                .any(|(_, id)| *id == ID)
         );
         let now = cluster.now_ms;
         cluster.done(fixture::reachable(NODE, true, fixture::at_ms(now)));

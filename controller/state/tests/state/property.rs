@@ -530,9 +530,13 @@ fn history() -> impl Strategy<Value = Vec<Envelope>> {
             match &mut command {
                 Command::RevokeSshKey(_) => revoked_at = latest,
                 Command::CreateScalingGroup(_) => created_at = latest,
-                Command::AutoscaleGroup(it) => it.scaled_at = TimestampMs(created_at),
+                Command::AutoscaleGroup(autoscale) => autoscale.scaled_at = TimestampMs(created_at),
                 Command::ReportKeys(report) => {
-                    for result in report.results.iter_mut().filter(|it| it.version == 0) {
+                    for result in report
+                        .results
+                        .iter_mut()
+                        .filter(|result| result.version == 0)
+                    {
                         result.version = revoked_at;
                     }
                 }
@@ -718,12 +722,13 @@ fn deletes_end(mut state: State) -> Result<(), TestCaseError> {
         };
         command.project = project;
         let now = state.time;
-        let unprotect = fixture::settings::update(id, |it| {
-            (it.project, it.protected) = (project, Some(false));
+        let unprotect = fixture::settings::update(id, |update| {
+            (update.project, update.protected) = (project, Some(false));
         });
         step_on(&mut state, now, unprotect);
-        let awaited = operation::running(&state).filter(|it| it.instance() == Some(id));
-        for id in awaited.map(|it| it.id).collect::<Vec<_>>() {
+        let awaited =
+            operation::running(&state).filter(|operation| operation.instance() == Some(id));
+        for id in awaited.map(|operation| operation.id).collect::<Vec<_>>() {
             step_on(&mut state, now, Command::CancelOperation(project, id));
         }
         step_on(&mut state, now, Command::ChangeInstance(command));

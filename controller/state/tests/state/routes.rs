@@ -50,7 +50,7 @@ impl TestCluster {
     }
 
     fn public_address(&self, instance: u64) -> Option<AddressId> {
-        address::of_instance(&self.state, InstanceId(instance)).map(|it| it.id)
+        address::of_instance(&self.state, InstanceId(instance)).map(|address| address.id)
     }
 }
 
@@ -104,7 +104,10 @@ fn a_default_network_uses_whichever_gateway_is_attached() {
     assert!(cluster.has_internet(NETWORK, first));
     cluster.done(net::gateway(NETWORK.0, false));
     let all = gateway::of_project(&cluster.state, PROJECT);
-    let all: Vec<_> = all.iter().map(|it| (it.id, it.network)).collect();
+    let all: Vec<_> = all
+        .iter()
+        .map(|gateway| (gateway.id, gateway.network))
+        .collect();
     assert_eq!(all, [(own, None), (GATEWAY, None)]);
 }
 
@@ -196,7 +199,7 @@ fn an_ephemeral_address_is_billed_until_it_leaves_its_instance() {
         let state = &cluster.state;
         assert!(state.addresses.get(&AddressId(VM.0)).is_none());
         let run = state.usage.get(&(Subject::Address(AddressId(VM.0)), 1));
-        let span = run.map(|it| (it.start, it.end));
+        let span = run.map(|run| (run.start, run.end));
         assert_eq!(span, Some((at_ms(0), Some(at_ms(5_000)))));
         let transitions: Vec<_> = state.transitions.iter().cloned().collect();
         let ledger: Vec<_> = state.usage.iter().cloned().collect();
@@ -219,7 +222,9 @@ fn a_labeled_command_takes_effect_with_all_its_labels_or_not_at_all() {
     }
     let events = cluster.state.events.iter();
     assert_eq!(
-        events.filter(|it| it.action == "instance.launch").count(),
+        events
+            .filter(|event| event.action == "instance.launch")
+            .count(),
         1
     );
 }
@@ -268,7 +273,8 @@ fn rules_change_together_or_not_at_all() {
 #[test]
 fn an_alias_stands_for_a_type_and_is_never_the_name_of_one() {
     let mut cluster = built();
-    let meant = |it: &TestCluster| instance_type::unalias(&it.state, "t3.micro".to_owned());
+    let meant =
+        |cluster: &TestCluster| instance_type::unalias(&cluster.state, "t3.micro".to_owned());
     assert_eq!(meant(&cluster), "n1.micro");
     cluster.refuses(
         routes::alias("n1.small", Some("n1.micro")),
@@ -309,11 +315,11 @@ fn a_revocation_removes_a_key_under_all_its_names() {
 
 #[test]
 fn user_data_changes_only_while_the_instance_is_stopped() {
-    let update = settings::update(VM, |it| it.user_data_sealed = Some(vec![8; 5]));
+    let update = settings::update(VM, |update| update.user_data_sealed = Some(vec![8; 5]));
     built().refuses(update.clone(), "stop it");
     let mut until: Vec<_> = routes::scenario()
         .into_iter()
-        .take_while(|it| *it != update)
+        .take_while(|command| *command != update)
         .collect();
     until.push(update);
     assert_eq!(after(until).instance(VM).user_data_sealed, [8; 5]);

@@ -757,7 +757,7 @@ fn network_rows(state: &State, rows: &mut BTreeMap<String, String>) {
         let row = format!("{} out, {} in", row.bytes_out, row.bytes_in);
         rows.insert(key, row);
     }
-    for node in state.nodes.iter().map(|it| it.facts.id) {
+    for node in state.nodes.iter().map(|node| node.facts.id) {
         if crate::fixture::has_network_news(state, node) {
             rows.insert(format!("told n{}", node.0), format!("at {}", state.index));
         }

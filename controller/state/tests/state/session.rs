@@ -71,7 +71,11 @@ fn too_many_logouts_end_the_oldest_sessions_and_reopen_none() {
     assert_eq!(kept.sessions.len(), ENDED_PER_KEY_MAX);
     while cluster.state.time < newest.expires_at {
         assert!(!oldest.is_open(&cluster.state, KEY) && newest.is_open(&cluster.state, KEY));
-        assert!(!ended.iter().any(|it| it.is_open(&cluster.state, KEY)));
+        assert!(
+            !ended
+                .iter()
+                .any(|session| session.is_open(&cluster.state, KEY))
+        );
         let left_ms = newest.expires_at.0 - cluster.state.time.0;
         cluster.pass(left_ms.div_ceil(2));
     }

@@ -93,7 +93,7 @@ fn the_commands_are_recorded() {
         Command::ReportTask(TASK, Report::Succeeded),
     ];
     fixture::recorded::record("version_2_site", &commands);
-    for command in commands.iter().filter(|it| it.number() >= 137) {
+    for command in commands.iter().filter(|command| command.number() >= 137) {
         assert_eq!(version::needed(command), 2, "{command:?}");
     }
 }
@@ -111,7 +111,7 @@ fn an_invitation_works_once_and_for_a_week() {
 
 #[test]
 fn an_invitation_ends_when_its_sender_loses_the_role() {
-    let role = |it| fixture::role(ALICE, Some(PROJECT), Some(it));
+    let role = |role| fixture::role(ALICE, Some(PROJECT), Some(role));
     let mut cluster = after([
         fixture::principal(ALICE, "alice"),
         role(AccessRole::Admin),
@@ -171,8 +171,8 @@ fn a_reset_works_once_keeps_the_codes_and_ends_other_logins() {
     };
     cluster.refused(reset(None));
     cluster.done(reset(Some(Code::Step(11))));
-    assert_eq!(ann(&cluster).totp.map(|it| it.seed), Some(7));
-    assert!(ann(&cluster).logins.iter().map(|it| it.id).eq([2]));
+    assert_eq!(ann(&cluster).totp.map(|totp| totp.seed), Some(7));
+    assert!(ann(&cluster).logins.iter().map(|login| login.id).eq([2]));
     let code = Some(Code::Step(12));
     assert_eq!(cluster.refused(reset(code)), Refusal::LinkInvalid);
     refuses(
@@ -215,7 +215,7 @@ fn a_provider_sets_the_roles_and_must_confirm_them_every_14_minutes() {
         let key = state.access_keys.get(&AccessKeyId(1));
         (
             ann(cluster).login(state, 1).is_some(),
-            key.and_then(|it| access_key::permissions(state, it)),
+            key.and_then(|key| access_key::permissions(state, key)),
         )
     };
     let checked = |ms, answer| {
@@ -241,7 +241,7 @@ fn a_provider_sets_the_roles_and_must_confirm_them_every_14_minutes() {
         let kept = ann(&cluster)
             .identity
             .clone()
-            .and_then(|it| it.refresh_sealed);
+            .and_then(|identity| identity.refresh_sealed);
         assert_eq!(kept, Some(vec![7].into()));
     }
     cluster.pass(14 * 60_000 - 1);
@@ -270,7 +270,7 @@ fn a_rotation_is_atomic_and_keeps_the_expiry() {
         .state
         .access_keys
         .iter()
-        .map(|it| (it.id.0, it.expires_at));
+        .map(|key| (key.id.0, key.expires_at));
     assert_eq!(Vec::from_iter(keys), [(2, None), (3, Some(at_ms(120_000)))]);
     cluster.pass(60_000);
     refuses(&mut cluster, rotate(3, 4), "has expired");
@@ -290,7 +290,11 @@ fn a_task_fails_after_a_minute_without_a_report() {
             Report::Progress(TaskStep::Converting, 1, 2),
         ));
         assert_eq!(
-            cluster.state.operations.get(&TASK).map(|it| it.status),
+            cluster
+                .state
+                .operations
+                .get(&TASK)
+                .map(|operation| operation.status),
             Some(status)
         );
     }
@@ -311,8 +315,12 @@ fn a_certificate_is_kept_while_its_name_stays() {
         ])
     };
     let kept = |cluster: &TestCluster| {
-        let it = certificate(&cluster.state).filter(|it| it.issued.is_some())?;
-        Some((it.account_sealed.is_some(), it.is_outdated))
+        let certificate =
+            certificate(&cluster.state).filter(|certificate| certificate.issued.is_some())?;
+        Some((
+            certificate.account_sealed.is_some(),
+            certificate.is_outdated,
+        ))
     };
     let other = "https://other.example";
     assert_eq!(kept(&changed(Setting::Url(other.to_owned()))), None);

@@ -60,13 +60,15 @@ impl TestCluster {
     fn runs(&self, subject: impl Into<Subject>) -> Vec<UsageInterval> {
         let subject = subject.into();
         let all = self.state.usage.iter();
-        all.filter(|it| it.subject == subject).cloned().collect()
+        all.filter(|run| run.subject == subject).cloned().collect()
     }
 
     /// The id and stored MiB of each backup, oldest first.
     fn backups(&self) -> Vec<(u64, u64)> {
         let all = backup::of_origin(&self.state, PROJECT, ORIGIN);
-        all.iter().map(|it| (it.id.0, it.stored.0)).collect()
+        all.iter()
+            .map(|backup| (backup.id.0, backup.stored.0))
+            .collect()
     }
 }
 
@@ -158,7 +160,10 @@ fn a_volume_outlives_its_instance_and_is_billed_by_the_second_until_its_delete()
     cluster.pass(7_000);
     cluster.done(storage::delete());
     let runs = cluster.runs(VOLUME);
-    let runs: Vec<_> = runs.iter().map(|it| (it.size, it.start, it.end)).collect();
+    let runs: Vec<_> = runs
+        .iter()
+        .map(|run| (run.size, run.start, run.end))
+        .collect();
     let (grown, deleted) = (at_ms(61_000), at_ms(68_000));
     assert_eq!(
         runs,
@@ -318,7 +323,7 @@ fn a_shared_pack_is_billed_once_to_the_oldest_backup() {
     ]);
     assert_eq!(cluster.backups(), [(2, 5)]);
     let runs = cluster.runs(BackupId(2));
-    assert!(runs.iter().map(|it| it.size).eq([3, 5]));
+    assert!(runs.iter().map(|run| run.size).eq([3, 5]));
 }
 
 #[test]
@@ -361,6 +366,6 @@ fn a_failed_backup_is_mailed_but_not_the_retries_of_a_schedule() {
     let schedule = cluster.state.backup_schedules.get(&ORIGIN).expect("set");
     assert_eq!(schedule.failures, 2);
     let topic = |why: &str| Topic::BackupFailed(cluster.volume().name.clone(), why.to_owned());
-    let topics = Vec::from_iter(cluster.state.mail.iter().map(|it| it.topic.clone()));
+    let topics = Vec::from_iter(cluster.state.mail.iter().map(|mail| mail.topic.clone()));
     assert_eq!(topics, [topic("manual"), topic("scheduled")]);
 }

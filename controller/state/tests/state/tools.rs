@@ -74,7 +74,7 @@ fn launch(change: impl FnOnce(&mut LaunchInstances)) -> Command {
 }
 
 fn launch_with_behavior() -> Command {
-    launch(|it| it.options.get_or_insert_default().behavior = Some(BEHAVIOR))
+    launch(|launch| launch.options.get_or_insert_default().behavior = Some(BEHAVIOR))
 }
 
 fn template(change: Change) -> Command {
@@ -87,7 +87,7 @@ fn create_template() -> Command {
 
 fn update_template(add: Option<u8>, remove: &[u32], default: Option<u32>) -> Command {
     template(Change::Update {
-        add: add.map(|it| vec![it].into()),
+        add: add.map(|version| vec![version].into()),
         remove: remove.to_vec(),
         default,
     })
@@ -112,13 +112,13 @@ fn extended() -> Vec<Command> {
         without_public_ipv6: false,
     };
     vec![
-        launch(|it| it.new_volumes = Some(vec![storage::new_volume(false)])),
+        launch(|launch| launch.new_volumes = Some(vec![storage::new_volume(false)])),
         storage::bind(VolumeId(VM.0 + 1), true),
-        settings::update(VM, |it| it.behavior = Some(BEHAVIOR)),
+        settings::update(VM, |update| update.behavior = Some(BEHAVIOR)),
         instances::resize(true),
-        groups::create(0, |it| {
-            (it.id, it.name) = (ScalingGroupId(584), name("tools"));
-            it.template.extras = Some(Box::new(extras));
+        groups::create(0, |group| {
+            (group.id, group.name) = (ScalingGroupId(584), name("tools"));
+            group.template.extras = Some(Box::new(extras));
         }),
     ]
 }
@@ -129,17 +129,21 @@ fn the_commands_are_recorded() {
         create_template(),
         update_template(Some(2), &[1], Some(2)),
         template(Change::Delete),
-        configure(|it| {
-            it.zones.insert("b".to_owned(), "a".to_owned());
-            it.owners.insert("amazon".to_owned(), PROJECT.to_string());
-            it.images
+        configure(|settings| {
+            settings.zones.insert("b".to_owned(), "a".to_owned());
+            settings
+                .owners
+                .insert("amazon".to_owned(), PROJECT.to_string());
+            settings
+                .images
                 .insert("/debian".to_owned(), "default/debian".to_owned());
-            (it.lists_zone_aliases, it.public_default_subnets) = (Some(true), Some(false));
-            it.public_domain = Some("example.com".to_owned());
+            (settings.lists_zone_aliases, settings.public_default_subnets) =
+                (Some(true), Some(false));
+            settings.public_domain = Some("example.com".to_owned());
         }),
     ];
     let all = [ground(), networks::scenario(), own, extended()].concat();
-    for command in all.iter().filter(|it| it.number() >= 155) {
+    for command in all.iter().filter(|command| command.number() >= 155) {
         assert_eq!(version::needed(command), 2, "{command:?}");
     }
     fixture::recorded::record("version_2_vpc", &all);
@@ -150,7 +154,9 @@ fn each_new_field_needs_version_2() {
     let mut all = extended();
     all.push(launch_with_behavior());
     all.push(routes::labeled(launch_with_behavior(), &[Kind::Port]));
-    all.push(groups::update(|it| it.template = Some(groups::template())));
+    all.push(groups::update(|update| {
+        update.template = Some(groups::template())
+    }));
     for rule in [
         networks::list_rule(22),
         routes::rule(1, Only::Icmpv4(None, None)),
@@ -196,7 +202,7 @@ fn a_template_keeps_its_default_version_and_reuses_no_number() {
     cluster.done(update_template(Some(30), &[1], Some(3)));
     let versions = launch_template::versions(&cluster.state, PROJECT, TEMPLATE);
     assert_eq!(
-        Vec::from_iter(versions.map(|it| (it.number, it.sealed[0]))),
+        Vec::from_iter(versions.map(|version| (version.number, version.sealed[0]))),
         [(3, 30)]
     );
     assert_eq!(
@@ -215,14 +221,14 @@ fn a_template_keeps_its_default_version_and_reuses_no_number() {
 
 #[test]
 fn public_default_subnets_apply_to_old_and_new_projects() {
-    let switch = |on| configure(|it| it.public_default_subnets = Some(on));
+    let switch = |on| configure(|settings| settings.public_default_subnets = Some(on));
     let public = |cluster: &TestCluster| {
         let all = cluster
             .state
             .networks
             .iter()
-            .filter(|it| it.public_addresses);
-        Vec::from_iter(all.map(|it| it.id.0))
+            .filter(|subnet| subnet.public_addresses);
+        Vec::from_iter(all.map(|subnet| subnet.id.0))
     };
     refuses(
         &mut TestCluster::with_nodes(&[]),
@@ -246,7 +252,7 @@ fn public_default_subnets_apply_to_old_and_new_projects() {
 #[test]
 fn an_empty_target_removes_only_its_alias() {
     let alias = |(alias, zone): (&str, &str)| {
-        configure(|it| it.zones = [(alias.to_owned(), zone.to_owned())].into())
+        configure(|settings| settings.zones = [(alias.to_owned(), zone.to_owned())].into())
     };
     let cluster = after([("b", "a"), ("c", "a"), ("b", "")].map(alias));
     assert_eq!(

@@ -264,7 +264,8 @@ fn a_removed_host_is_no_longer_oversold_once_its_instances_are_replaced() {
         memory: Mib(64),
         ..fixture::facts(ONE, 2)
     }));
-    let is_oversold = |it: &TestCluster| it.state.nodes.get(&ONE).expect("a host").oversold;
+    let is_oversold =
+        |cluster: &TestCluster| cluster.state.nodes.get(&ONE).expect("a host").oversold;
     cluster.done(fixture::remove_node(ONE, true));
     cluster.done(fixture::reachable(ONE, false, at_ms(0)));
     cluster.pass(65_000);

@@ -172,7 +172,7 @@ fn the_scenario_of_the_next_release_uses_every_command() {
             && state
                 .traffic_counters
                 .iter()
-                .any(|it| it.archived.is_some())
+                .any(|counter| counter.archived.is_some())
             && state.invoices.len() == 4
             && state.archives.len() == 1
             && state.snapshots.len() == 1

@@ -111,11 +111,11 @@ fn the_commands_are_recorded() {
         Command::ChangeUplink(Change::LinkMtu(1420)),
         missing_interface(),
         Command::SetSubnetPublicIpv6(PROJECT, subnet::first_id(NETWORK), true),
-        launch(572, |it| it.expose = Some(vec![WEB])),
+        launch(572, |launch| launch.expose = Some(vec![WEB])),
         expose(PROJECT, VM, 80, None),
         Command::UnexposePort(PROJECT, ExposedPortId(80)),
     ];
-    assert!(new.iter().all(|it| version::needed(it) == 2));
+    assert!(new.iter().all(|command| version::needed(command) == 2));
     fixture::recorded::record("version_2_uplink", &[ground(), new].concat());
 }
 
@@ -124,8 +124,8 @@ fn a_public_port_has_one_tenant_and_ends_with_its_target() {
     let (mut cluster, theirs) = (cluster(), InstanceId(2));
     cluster.done(fixture::project(OTHER, "other", None));
     cluster.done(fixture::offer(fixture::IMAGE, None, true));
-    cluster.done(launch(theirs.0, |it| {
-        (it.project, it.ssh_keys) = (OTHER, Vec::new())
+    cluster.done(launch(theirs.0, |launch| {
+        (launch.project, launch.ssh_keys) = (OTHER, Vec::new())
     }));
     cluster.done(expose(PROJECT, VM, 80, Some(20_000)));
     assert!(network::of_node(&cluster.state, EDGE).contains(&NETWORK));
@@ -145,8 +145,8 @@ fn a_public_port_has_one_tenant_and_ends_with_its_target() {
         Command::ChangeUplink(Change::RemovePorts(PORTS)),
         "has exposed ports",
     );
-    let two = launch(3, |it| {
-        it.expose = Some(vec![WEB, Service { port: 443, ..WEB }])
+    let two = launch(3, |launch| {
+        launch.expose = Some(vec![WEB, Service { port: 443, ..WEB }])
     });
     refuses(&mut cluster, two, "all are taken");
     assert_eq!(
@@ -183,18 +183,18 @@ fn hosts_with_an_older_agent_or_without_the_interface_are_refused() {
     );
     refuses(
         &mut cluster,
-        launch(2, |it| {
-            (it.network, it.instances[0].node) = (Some(LAN), old)
+        launch(2, |launch| {
+            (launch.network, launch.instances[0].node) = (Some(LAN), old)
         }),
         "too old",
     );
     cluster.done(fixture::launch_one(InstanceId(2), old));
     refuses(&mut cluster, expose(PROJECT, VM, 80, None), "too old");
-    cluster.done(launch(3, |it| it.network = Some(LAN)));
+    cluster.done(launch(3, |launch| launch.network = Some(LAN)));
     cluster.done(missing_interface());
     refuses(
         &mut cluster,
-        launch(4, |it| it.network = Some(LAN)),
+        launch(4, |launch| launch.network = Some(LAN)),
         "interface",
     );
 }
@@ -204,7 +204,7 @@ fn a_launch_takes_a_free_address_and_leaves_the_subnet_views_unchanged() {
     let mut cluster = cluster();
     let views = subnet::subnets(&cluster.state, LAN);
     assert_eq!(subnet::count_free(&cluster.state, LAN, views[0].range), 11);
-    cluster.done(launch(2, |it| it.network = Some(LAN)));
+    cluster.done(launch(2, |launch| launch.network = Some(LAN)));
     assert_eq!(subnet::count_free(&cluster.state, LAN, views[0].range), 10);
     assert_eq!(subnet::subnets(&cluster.state, LAN), views);
 }
@@ -216,7 +216,7 @@ fn an_address_that_answers_on_the_lan_is_skipped() {
         occupied: [first].into(),
         ..Survey::default()
     }));
-    cluster.done(launch(2, |it| it.network = Some(LAN)));
+    cluster.done(launch(2, |launch| launch.network = Some(LAN)));
     assert_eq!(cluster.instance(InstanceId(2)).address, first + 1);
 }
 
@@ -250,7 +250,7 @@ fn a_scaling_group_can_decline_public_ipv6() {
         }));
         let first = subnet::first_id(NETWORK);
         cluster.done(Command::SetSubnetPublicIpv6(PROJECT, first, true));
-        cluster.done(groups::create(1, |it| it.template = template.clone()));
+        cluster.done(groups::create(1, |group| group.template = template.clone()));
         cluster.done(groups::step(&template, &[(5, HOST.0)], false));
         let member = cluster.instance(InstanceId(5));
         assert_eq!(member.public_ipv6.is_none(), without_public_ipv6);

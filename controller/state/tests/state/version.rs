@@ -129,7 +129,9 @@ fn scaling_groups_need_version_1() {
 
 #[test]
 fn volumes_moves_backups_and_layers_need_version_1() {
-    let numbers: BTreeSet<_> = fixture::storage::all().map(|it| it.number()).collect();
+    let numbers: BTreeSet<_> = fixture::storage::all()
+        .map(|command| command.number())
+        .collect();
     assert_eq!(numbers, (96..=114).collect());
     let layered = Command::RegisterImage(fixture::storage::layered());
     for command in fixture::storage::all().chain([layered]) {

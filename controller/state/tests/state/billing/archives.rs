@@ -147,7 +147,12 @@ fn the_events_of_a_closed_month_move_to_a_file() {
     let files = archive_all(&mut cluster);
     assert_eq!(files.len(), 1);
     assert_eq!(files[0].events, old);
-    let left: Vec<_> = cluster.state.events.iter().map(|it| &it.action).collect();
+    let left: Vec<_> = cluster
+        .state
+        .events
+        .iter()
+        .map(|event| &event.action)
+        .collect();
     assert_eq!(left, ["invoice.close", "invoice.issue"]);
     let record = archive::events(&cluster.state).next().expect("a file");
     assert_eq!(record.first_event, Some((old[0].index, 0)));

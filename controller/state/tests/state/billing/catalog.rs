@@ -138,7 +138,9 @@ fn a_new_type_is_checked_and_priced_in_scheduled_versions_too() {
     cluster.done(reprice(&cluster, 2, Some(30)));
     cluster.done(Command::CreateInstanceType(sized(64, 1 << 18, 1 << 20), 7));
     let versions = cluster.state.prices.versions.iter();
-    let prices: Vec<_> = versions.map(|it| it.entries.get("t1.new")).collect();
+    let prices: Vec<_> = versions
+        .map(|version| version.entries.get("t1.new"))
+        .collect();
     assert_eq!(prices, [Some(&7), Some(&7)]);
 }
 

@@ -13,8 +13,8 @@ fn later(version: u32, hours: usize) -> TestCluster {
     cluster.done(fixture::raise_version(version));
     cluster.done(budget(cents(1_000), &[(100, Action::Stop)]));
     cluster.run(VM);
-    cluster.done(settings::update(VM, |it| {
-        it.expires_at = Some(at_ms(30 * 86_400_000))
+    cluster.done(settings::update(VM, |update| {
+        update.expires_at = Some(at_ms(30 * 86_400_000))
     }));
     (0..=40 * 24)
         .step_by(hours)
@@ -24,7 +24,7 @@ fn later(version: u32, hours: usize) -> TestCluster {
 
 /// Whether a month closes, a limit acts, and the instance has expired.
 fn effects(cluster: &TestCluster) -> [bool; 3] {
-    let closes = |it: &Command| matches!(it, Command::SealMonth(_));
+    let closes = |command: &Command| matches!(command, Command::SealMonth(_));
     [
         closing::plan(&cluster.state, 0).iter().any(closes),
         !budget::plan(&cluster.state).is_empty(),

@@ -78,7 +78,7 @@ fn each_reminder_is_sent_once_until_the_invoice_is_paid() {
             .state
             .mail
             .iter()
-            .filter(|it| it.topic == Topic::Reminder(FIRST));
+            .filter(|mail| mail.topic == Topic::Reminder(FIRST));
         assert_eq!(reminders.count(), sent, "day {late}");
     }
 }

@@ -47,9 +47,9 @@ impl TestCluster {
     }
 
     fn open_amount(&self, number: u64) -> Nanos {
-        let it = self.state.invoices.get(&number).expect("issued");
-        let credited = invoice::credit::credited_due(&self.state, it);
-        it.document.due().saturating_sub(credited)
+        let issued = self.state.invoices.get(&number).expect("issued");
+        let credited = invoice::credit::credited_due(&self.state, issued);
+        issued.document.due().saturating_sub(credited)
     }
 }
 
@@ -113,41 +113,48 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let invoice = any::<prop::sample::Index>;
     prop_oneof![
-        2 => (1..3_000_i64, any::<bool>()).prop_map(|(it, granted)| Step::TopUp(it, granted)),
+        2 => (1..3_000_i64, any::<bool>()).prop_map(|(amount, granted)| Step::TopUp(amount, granted)),
         2 => (1..3_000_i64).prop_map(Step::Bill),
-        6 => (invoice(), 1..400_i64).prop_map(|(it, part)| Step::Credit(it, Some(part), false)),
-        3 => (invoice(), any::<bool>()).prop_map(|(it, again)| Step::Credit(it, None, again)),
+        6 => (invoice(), 1..400_i64).prop_map(|(index, part)| Step::Credit(index, Some(part), false)),
+        3 => (invoice(), any::<bool>()).prop_map(|(index, again)| Step::Credit(index, None, again)),
         1 => invoice().prop_map(Step::Pay),
     ]
 }
 
 /// The net amount, VAT, paid credit and granted credit of a document.
-fn amounts(it: &nube_billing::invoice::Document) -> [i64; 4] {
-    let Credit { paid, granted } = it.credit_used();
-    [it.net().0, it.tax().0, paid.0, granted.0]
+fn amounts(document: &nube_billing::invoice::Document) -> [i64; 4] {
+    let Credit { paid, granted } = document.credit_used();
+    [document.net().0, document.tax().0, paid.0, granted.0]
 }
 
 fn conserved(cluster: &TestCluster, added: [i64; 2]) -> Result<(), TestCaseError> {
-    let documents = || cluster.state.invoices.iter().map(|it| &it.document);
+    let documents = || {
+        cluster
+            .state
+            .invoices
+            .iter()
+            .map(|invoice| &invoice.document)
+    };
     let Credit { paid, granted } = account::of(&cluster.state, PROJECT).credit;
     let mut found = [paid.0, granted.0];
-    for invoice in documents().filter(|it| !it.is_credit_note()) {
-        let corrects = |it: &&nube_billing::invoice::Document| {
-            it.is_credit_note()
-                && it
+    for invoice in documents().filter(|document| !document.is_credit_note()) {
+        let corrects = |document: &&nube_billing::invoice::Document| {
+            document.is_credit_note()
+                && document
                     .corrects
                     .as_ref()
-                    .is_some_and(|it| it.of == invoice.number)
+                    .is_some_and(|correction| correction.of == invoice.number)
         };
         let (mut left, mut is_credited) = (amounts(invoice), false);
         for note in documents().filter(corrects).map(amounts) {
             prop_assert!(
-                note.iter().all(|it| *it >= 0 && it % cents(1).0 == 0),
+                note.iter()
+                    .all(|amount| *amount >= 0 && amount % cents(1).0 == 0),
                 "{note:?}"
             );
             (left, is_credited) = (std::array::from_fn(|at| left[at] - note[at]), true);
         }
-        prop_assert!(left.iter().all(|it| *it >= 0), "{left:?}");
+        prop_assert!(left.iter().all(|amount| *amount >= 0), "{left:?}");
         prop_assert!(!is_credited || left[0] > 0 || left == [0; 4], "{left:?}");
         let open = cluster.open_amount(invoice.number.0);
         prop_assert_eq!(open.0, left[0] + left[1] - left[2]);
@@ -168,8 +175,9 @@ proptest! {
         let (mut cluster, mut added) = (cloud_with_vat(rate), [0; 2]);
         cluster.bill(2_099);
         for step in steps {
-            let all = cluster.state.invoices.iter().map(|it| &it.document);
-            let invoices: Vec<_> = all.filter(|it| !it.is_credit_note()).map(|it| it.number).collect();
+            let documents = cluster.state.invoices.iter().map(|invoice| &invoice.document);
+            let invoices = documents.filter(|document| !document.is_credit_note());
+            let invoices: Vec<_> = invoices.map(|invoice| invoice.number).collect();
             match step {
                 Step::TopUp(amount, is_granted) => {
                     cluster.done(credit(cents(amount), is_granted));

@@ -85,7 +85,7 @@ fn files_that_were_free_are_billed_from_the_upgrade_on() {
     cluster.done(fixture::raise_version(2));
     let run = usage::newest(&cluster.state, nube_billing::Subject::Kept(PROJECT));
     assert_eq!(
-        run.map(|it| (it.start, it.size)),
+        run.map(|run| (run.start, run.size)),
         Some((cluster.state.time, 300))
     );
 }
@@ -113,14 +113,20 @@ fn the_owner_of_a_shared_image_stops_paying_and_each_remaining_user_starts() {
     };
     root.image = Some(shared);
     cluster.done(Command::CreateVolume(root));
-    assert_eq!([PROJECT, OTHER].map(|it| cluster.kept(it)), [(0, 0); 2]);
+    assert_eq!(
+        [PROJECT, OTHER].map(|project| cluster.kept(project)),
+        [(0, 0); 2]
+    );
 
     cluster.at(1);
     cluster.done(Command::DeleteImage(owner, shared));
     let owners = usage::newest(&cluster.state, shared.into()).expect("a run");
     assert_eq!(owners.end, Some(cluster.state.time));
     assert_eq!(image::of_project(&cluster.state, owner).count(), 0);
-    assert_eq!([PROJECT, OTHER].map(|it| cluster.kept(it)), [(200, 200); 2]);
+    assert_eq!(
+        [PROJECT, OTHER].map(|project| cluster.kept(project)),
+        [(200, 200); 2]
+    );
     let refusal = cluster.refused(launch_of(9, 2));
     assert!(matches!(refusal, Refusal::NotFound { .. }), "{refusal}");
     cluster.done(Command::DeleteProject(owner));
@@ -128,7 +134,10 @@ fn the_owner_of_a_shared_image_stops_paying_and_each_remaining_user_starts() {
     cluster.power(VM, PowerAction::Stop);
     cluster.power(VM, PowerAction::Start);
     cluster.power(VM, PowerAction::Delete);
-    assert_eq!([PROJECT, OTHER].map(|it| cluster.kept(it).0), [0, 200]);
+    assert_eq!(
+        [PROJECT, OTHER].map(|project| cluster.kept(project).0),
+        [0, 200]
+    );
     cluster.done(Command::DeleteVolume(OTHER, VOLUME));
     assert_eq!(cluster.kept(OTHER), (0, 0));
     assert!(cluster.state.images.is_empty());
@@ -184,7 +193,7 @@ fn files_that_await_collection_are_limited_and_not_billed() {
         cluster.done(Command::RegisterImage(distinct(id, 400)));
         cluster.done(Command::DeleteImage(PROJECT, ImageId(id.into())));
     }
-    assert!(!cluster.state.usage.iter().any(|it| it.is_open()));
+    assert!(!cluster.state.usage.iter().any(|run| run.is_open()));
     let refusal = cluster.refused(fixture::upload(9, 1 << 20, false));
     assert!(refusal.to_string().contains("await removal"), "{refusal}");
     cluster.pass(16 * 60_000);

@@ -161,8 +161,8 @@ fn two_leaders_invoice_many_projects_once_each_in_one_chain() {
         previous = invoice::hash(&document);
     }
     let invoices = &mut cluster.state.invoices;
-    invoices.update(&7, |it| it.document.prepaid = cents(1));
-    let broken = invoice::broken_links(&cluster.state).map(|it| it.document.number);
+    invoices.update(&7, |invoice| invoice.document.prepaid = cents(1));
+    let broken = invoice::broken_links(&cluster.state).map(|invoice| invoice.document.number);
     assert_eq!(broken.collect::<Vec<_>>(), [InvoiceNumber(7)]);
 }
 
@@ -233,7 +233,10 @@ fn a_reissue_has_the_new_details_and_uses_the_same_credit_once() {
     let (note, new) = (cluster.document(2), cluster.document(3));
     assert!(note.is_credit_note() && !new.is_credit_note());
     assert_eq!((new.vat, new.month), (Vat::ReverseCharge, NOVEMBER));
-    assert_eq!(new.corrects.map(|it| it.of), Some(InvoiceNumber(1)));
+    assert_eq!(
+        new.corrects.map(|correction| correction.of),
+        Some(InvoiceNumber(1))
+    );
     assert_eq!(account::of(&cluster.state, PROJECT).credit.paid, cents(0));
     cluster.invalid(credit_note(1, None, true), "number", "credited in full");
 }

@@ -25,7 +25,7 @@ fn deleted_resources_fill_a_limit_of_their_own_project_until_they_are_archived()
     cluster.done(fixture::project(OTHER, "bee", None));
     cluster.done(storage::host(storage::SOURCE));
     cluster.run(VM);
-    let label = |it| (format!("{it:0>120}"), "v".repeat(250));
+    let label = |number| (format!("{number:0>120}"), "v".repeat(250));
     let labels: Labels = (0..48).map(label).collect();
     let create = |id| storage::create(VolumeId(id), 16);
     let mut cycles = 1;
@@ -66,21 +66,21 @@ fn invoices_leave_memory_after_two_years_and_stay_one_chain() {
     let mut cluster = accounted_cloud();
     cluster.run(VM);
     let (mut archived, months) = (Vec::new(), INVOICE_OPEN_MONTHS + 4);
-    for month in (0..months).map(|it| UtcMonth(NOVEMBER.0 + it)) {
+    for month in (0..months).map(|offset| UtcMonth(NOVEMBER.0 + offset)) {
         cluster.jump((month.end().0 - BEGIN_MS) / HOUR_MS + 1);
         cluster.close();
         if month == NOVEMBER {
             cluster.done(credit_note(1, Some(cents(1_600)), false));
         }
         let files = archive_all(&mut cluster).into_iter();
-        let rows = files.flat_map(|it| it.usage.into_values());
-        archived.extend(rows.flat_map(|it| it.invoices));
+        let rows = files.flat_map(|file| file.usage.into_values());
+        archived.extend(rows.flat_map(|rows| rows.invoices));
     }
     assert_eq!((archived.len(), cluster.state.invoices.len()), (4, 25));
     assert_eq!(archived[0].archived_credit, Some(cents(1_600)));
     let mut chain = Chain::default();
     archived.extend(cluster.state.invoices.iter().cloned());
-    assert!(archived.iter().all(|it| chain.link(it)));
+    assert!(archived.iter().all(|invoice| chain.link(invoice)));
     let refusal = cluster.refused(Command::SetInvoicePaid(InvoiceNumber(1), true));
     assert!(
         refusal.to_string().contains("can only be read"),

@@ -29,8 +29,8 @@ impl TestCluster {
         let report = verify(&transitions, &runs, &self.state.prices, self.state.time);
         assert!(report.is_clean(), "{:?}", report.findings);
         let second = |at: nube_types::TimestampMs| (at.0 - BEGIN_MS) / 1_000;
-        let own = runs.iter().filter(|it| it.subject == VM.into());
-        own.map(|it| (second(it.start), it.end.map(second)))
+        let own = runs.iter().filter(|run| run.subject == VM.into());
+        own.map(|run| (second(run.start), run.end.map(second)))
             .collect()
     }
 }
@@ -133,8 +133,8 @@ fn the_old_type_is_billed_until_the_new_guest_runs() {
         .state
         .usage
         .iter()
-        .filter(|it| it.subject == VM.into());
-    let types: Vec<_> = runs.map(|it| it.resource.as_str()).collect();
+        .filter(|run| run.subject == VM.into());
+    let types: Vec<_> = runs.map(|run| run.resource.as_str()).collect();
     assert_eq!(types, [UNIT, "n1.small"]);
 }
 

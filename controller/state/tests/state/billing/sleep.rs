@@ -20,7 +20,7 @@ const ASLEEP: Subject = Subject::Asleep(VM);
 const MEMORY: Subject = Subject::Memory(VM);
 
 fn upgrade_agent(cluster: &mut TestCluster, node: NodeId) {
-    let add = |it: &mut Node| it.facts.drivers.push(DRIVER.to_owned());
+    let add = |node: &mut Node| node.facts.drivers.push(DRIVER.to_owned());
     cluster.state.nodes.update(&node, add);
 }
 
@@ -105,8 +105,8 @@ fn runs(cluster: &TestCluster, subject: Subject) -> Vec<(u64, Option<u64>)> {
         .state
         .usage
         .iter()
-        .filter(|it| it.subject == subject);
-    own.map(|it| (second(it.start), it.end.map(second)))
+        .filter(|run| run.subject == subject);
+    own.map(|run| (second(run.start), run.end.map(second)))
         .collect()
 }
 
@@ -115,7 +115,7 @@ fn runs(cluster: &TestCluster, subject: Subject) -> Vec<(u64, Option<u64>)> {
 fn charged(cluster: &TestCluster) -> u64 {
     assert_verified(cluster);
     let state = &cluster.state;
-    let own = state.usage.iter().filter(|it| it.subject == AWAKE);
+    let own = state.usage.iter().filter(|run| run.subject == AWAKE);
     let own: Vec<_> = own.cloned().collect();
     let lines = rate(
         &own,
@@ -125,7 +125,7 @@ fn charged(cluster: &TestCluster) -> u64 {
     );
     lines
         .iter()
-        .map(|it| it.seconds + it.minimum_seconds_added)
+        .map(|line| line.seconds + line.minimum_seconds_added)
         .sum()
 }
 
@@ -154,7 +154,7 @@ fn the_commands_are_recorded_and_need_version_2() {
         Command::RegisterNode(facts),
         Command::LaunchInstances(new),
         Command::ReportInstances(fixture::report(host, 1, 1, seen)),
-        settings::update(id, |it| it.sleep_policy = Some(never)),
+        settings::update(id, |update| update.sleep_policy = Some(never)),
         oversell(host),
         Command::RequestSleep(PROJECT, id, Request::Sleep),
         Command::RequestSleep(PROJECT, id, Request::SleepUntilWoken),
@@ -185,9 +185,9 @@ fn a_late_journal_is_billed_at_its_real_times_whatever_the_hosts_clock() {
     for offset_ms in [0, BEGIN_MS, BEGIN_MS + HOUR_MS] {
         let mut cluster = running();
         cluster.now_ms = 900_000;
-        for mut it in [entry(100, true), entry(300, false), entry(450, true)] {
-            it.at_ms += offset_ms;
-            cluster.done(report(NODE, VM, offset_ms + 900_000, it));
+        for mut entry in [entry(100, true), entry(300, false), entry(450, true)] {
+            entry.at_ms += offset_ms;
+            cluster.done(report(NODE, VM, offset_ms + 900_000, entry));
             // Slow commits must not shift the later entries of a report.
             cluster.now_ms += 5_000;
         }
@@ -259,7 +259,9 @@ fn a_stop_that_overtakes_a_wake_bills_each_second_once() {
     journal(&mut cluster, 500, &[(200, false)]);
     cluster.see(VM, Is::Stopped);
     let all = [runs(&cluster, AWAKE), runs(&cluster, ASLEEP)].concat();
-    let seconds = all.iter().map(|it| it.1.expect("it has ended") - it.0);
+    let seconds = all
+        .iter()
+        .map(|&(start, end)| end.expect("it has ended") - start);
     assert_eq!(seconds.sum::<u64>(), 500, "{all:?}");
 }
 
@@ -338,7 +340,7 @@ fn a_live_move_asks_the_new_host_for_the_same_sleep() {
         let moved = cluster.instance(id);
         assert!(moved.node == to && moved.is_metered(&cluster.state));
         assert_eq!(
-            moved.sleep.as_ref().map(|it| it.request),
+            moved.sleep.as_ref().map(|sleep| sleep.request),
             Some(Request::SleepUntilWoken)
         );
         assert!(pending(&cluster, id) > Some(request));
@@ -387,7 +389,8 @@ fn a_sleep_until_woken_lasts_through_a_cold_move() {
 
 #[test]
 fn only_freed_memory_is_sold_again_and_only_if_the_operator_allows_it() {
-    let is_oversold = |it: &TestCluster| it.state.nodes.get(&NODE).expect("registered").oversold;
+    let is_oversold =
+        |cluster: &TestCluster| cluster.state.nodes.get(&NODE).expect("registered").oversold;
     let mut cluster = asleep_since(100);
     cluster.done(fixture::billing::overcommit(NODE, Some(1_000), None));
     for id in 2..=8 {

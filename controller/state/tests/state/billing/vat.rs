@@ -169,9 +169,18 @@ fn after_a_restore_no_number_is_issued_until_the_operator_gives_the_next() {
     cluster.done(next(7));
     cluster.close();
     cluster.done(credit_note(7, None, false));
-    let all = cluster.state.invoices.iter().map(|it| &it.document);
+    let all = cluster
+        .state
+        .invoices
+        .iter()
+        .map(|invoice| &invoice.document);
     let numbers: Vec<_> = all
-        .map(|it| (it.number.0, it.follows.map(|it| it.0)))
+        .map(|document| {
+            (
+                document.number.0,
+                document.follows.map(|previous| previous.0),
+            )
+        })
         .collect();
     assert_eq!(numbers, [(1, None), (7, Some(1)), (8, None)]);
 }
@@ -193,7 +202,12 @@ fn after_a_restore_unrequested_mail_waits_for_the_number_and_webhooks_do_not() {
     cluster.done(site::configure());
     cluster.done(hook(HOOK));
     cluster.close();
-    let due = |it: &TestCluster| (mail::due(&it.state).len(), webhook::due(&it.state).len());
+    let due = |cluster: &TestCluster| {
+        (
+            mail::due(&cluster.state).len(),
+            webhook::due(&cluster.state).len(),
+        )
+    };
     assert_eq!(due(&cluster), (1, 1));
     restore(&mut cluster);
     assert_eq!(due(&cluster), (0, 1));

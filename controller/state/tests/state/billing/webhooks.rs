@@ -37,7 +37,7 @@ fn messages_reach_the_webhooks_of_their_project_and_of_the_cluster() {
     };
     for key in [HOOK, CLUSTER_HOOK] {
         let pending = webhook::pending(&cluster.state, key);
-        let notices: Vec<_> = pending.map(|it| it.notice.clone()).collect();
+        let notices: Vec<_> = pending.map(|delivery| delivery.notice.clone()).collect();
         let invoice = Notice::Invoice(InvoiceNumber(1));
         assert_eq!(notices, [reached(50), reached(80), invoice]);
     }
@@ -95,6 +95,9 @@ fn webhooks_networks_and_queues_are_bounded() {
     for _ in 0..23 {
         cluster.done(Command::TestWebhook(HOOK, PROJECT));
     }
-    let kept = webhook::pending(&cluster.state, HOOK).map(|it| it.key.1.1.0 - before);
+    let kept = webhook::pending(&cluster.state, HOOK).map(|delivery| {
+        let (_, (_, (index, _))) = delivery.key;
+        index - before
+    });
     assert_eq!(kept.collect::<Vec<_>>(), (4..=23).collect::<Vec<u64>>());
 }

@@ -10,8 +10,8 @@ use crate::fixture::groups;
 fn create() -> impl Strategy<Value = Command> {
     let balancer = prop::option::weighted(0.4, Just(LoadBalancerId(60)));
     (0..5_u32, balancer, 0..3_u32).prop_map(|(size, balancer, warmup_s)| {
-        groups::create(size, |it| {
-            (it.load_balancer, it.policy.warmup_s) = (balancer, Some(warmup_s));
+        groups::create(size, |group| {
+            (group.load_balancer, group.policy.warmup_s) = (balancer, Some(warmup_s));
         })
     })
 }
@@ -20,9 +20,9 @@ fn update() -> impl Strategy<Value = Command> {
     let number = || prop::option::weighted(0.4, prop_oneof![9 => 0..5_u32, 1 => any::<u32>()]);
     let image = prop::option::weighted(0.3, (1..3_u64).prop_map(ImageId));
     (number(), number(), number(), image).prop_map(|(desired, min, max, image)| {
-        groups::update(|it| {
-            (it.desired, it.image) = (desired, image);
-            (it.policy.min, it.policy.max) = (min, max);
+        groups::update(|update| {
+            (update.desired, update.image) = (desired, image);
+            (update.policy.min, update.policy.max) = (min, max);
         })
     })
 }

@@ -252,7 +252,7 @@ fn picture(state: &State, id: NetworkId) -> Picture {
     };
     let has_internet = |subnet| {
         let network = state.networks.get(&id);
-        network.map(|it| route_table::of_subnet(state, it, subnet).has_internet(state))
+        network.map(|network| route_table::of_subnet(state, network, subnet).has_internet(state))
     };
     let subnets: Vec<_> = network::subnets(state, id)
         .iter()

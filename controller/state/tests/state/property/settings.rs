@@ -67,11 +67,16 @@ fn update() -> impl Strategy<Value = Command> {
         (keys(), keys(), any::<bool>(), revision()),
     );
     parts.prop_map(|(id, name, protected, expires_at, user_data, rest)| {
-        settings::update(id, |it| {
-            it.name = name.map(|number| fixture::name(&format!("web-{number}")));
-            (it.protected, it.expires_at) = (protected, expires_at);
-            it.user_data_sealed = user_data;
-            (it.add_keys, it.remove_keys, it.force, it.if_revision) = rest;
+        settings::update(id, |update| {
+            update.name = name.map(|number| fixture::name(&format!("web-{number}")));
+            (update.protected, update.expires_at) = (protected, expires_at);
+            update.user_data_sealed = user_data;
+            (
+                update.add_keys,
+                update.remove_keys,
+                update.force,
+                update.if_revision,
+            ) = rest;
         })
     })
 }
@@ -98,7 +103,9 @@ fn report() -> impl Strategy<Value = Command> {
 fn onboard() -> impl Strategy<Value = Command> {
     let maker = prop::option::weighted(0.2, (1..4_u64).prop_map(AccessKeyId));
     (2..5_u64, 1..5_u64, maker).prop_map(|(id, key, maker)| {
-        settings::onboard(id, |it| (it.key, it.made_with) = (AccessKeyId(key), maker))
+        settings::onboard(id, |onboarding| {
+            (onboarding.key, onboarding.made_with) = (AccessKeyId(key), maker)
+        })
     })
 }
 
@@ -127,7 +134,10 @@ pub fn command() -> impl Strategy<Value = Command> {
 pub fn sequence() -> impl Strategy<Value = Vec<Command>> {
     prop_oneof![
         2 => prop::sample::select(settings::lifetimes())
-            .prop_map(|it| [it.create, vec![Command::SetLabels(it.label), it.remove]].concat()),
+            .prop_map(|lifetime| {
+                let end = vec![Command::SetLabels(lifetime.label), lifetime.remove];
+                [lifetime.create, end].concat()
+            }),
         1 => (revoke(), report(), report()).prop_map(|(a, b, c)| vec![a, b, c]),
         1 => (onboard(), logout(), logout()).prop_map(|(a, b, c)| vec![a, b, c]),
     ]

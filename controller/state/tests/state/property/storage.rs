@@ -25,7 +25,8 @@ pub fn is_internal(command: &Command) -> bool {
 
 /// Whether the command is a report of the instance's new host, which was receiving it.
 pub fn has_received(before: &State, command: &Command, now: &Instance) -> bool {
-    let task = moves::of_instance(before, now.id).and_then(|it| it.as_move()?.task(now.node));
+    let task = moves::of_instance(before, now.id)
+        .and_then(|operation| operation.as_move()?.task(now.node));
     task == Some(Task::Receive)
         && matches!(command, Command::ReportStorage(c) if c.node == now.node)
 }

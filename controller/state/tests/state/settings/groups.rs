@@ -46,7 +46,7 @@ fn hosts() -> TestCluster {
 fn serving(size: u32, load_balancer: Option<LoadBalancerId>) -> TestCluster {
     let mut cluster = hosts();
     cluster.done(Command::CreateLoadBalancer(net::balancer(FRONT.0, "front")));
-    cluster.done(create(size, |it| it.load_balancer = load_balancer));
+    cluster.done(create(size, |group| group.load_balancer = load_balancer));
     cluster.round(1);
     cluster.check_health(|_| true);
     cluster.round(1);
@@ -89,7 +89,9 @@ impl TestCluster {
     /// The hosts finish every start and every delete.
     fn obey(&mut self) {
         let all = self.state.instances.iter();
-        let all: Vec<_> = all.map(|it| (it.id, it.state, it.image)).collect();
+        let all: Vec<_> = all
+            .map(|instance| (instance.id, instance.state, instance.image))
+            .collect();
         for (id, state, image) in all {
             match state {
                 InstanceState::Deleting => self.observe(id, InstanceState::Deleted),
@@ -110,7 +112,8 @@ impl TestCluster {
     fn check_health(&mut self, is_healthy: impl Fn(InstanceId) -> bool) {
         for node in [1, 2, 3].map(NodeId) {
             let all = self.state.instances_on(node);
-            let verdicts = all.map(|it| net::verdict(FRONT.0, it.id, 1, is_healthy(it.id)));
+            let verdicts =
+                all.map(|instance| net::verdict(FRONT.0, instance.id, 1, is_healthy(instance.id)));
             let verdicts = verdicts.collect();
             self.done(net::health(node, verdicts));
         }
@@ -126,7 +129,7 @@ impl TestCluster {
 #[test]
 fn a_group_reaches_its_size_after_the_warm_up() {
     let mut cluster = hosts();
-    cluster.done(create(3, |it| it.policy.warmup_s = Some(30)));
+    cluster.done(create(3, |group| group.policy.warmup_s = Some(30)));
     for (seconds, expected) in [(1, (3, 0)), (1, (3, 0)), (29, (3, 0)), (1, (0, 3))] {
         cluster.round(seconds);
         let counts = cluster.group().counts;
@@ -151,7 +154,7 @@ fn a_repeated_or_stale_step_launches_nothing_extra() {
     // The ids of the first are taken, and the hosts of the second were chosen for another image.
     cluster.done(scale(4));
     cluster.done(first);
-    cluster.done(update(|it| it.image = Some(NEWER)));
+    cluster.done(update(|update| update.image = Some(NEWER)));
     cluster.done(second);
     assert_eq!(cluster.state.instances.len(), 2);
     assert_eq!(cluster.group().obstacle, None);
@@ -237,7 +240,7 @@ fn an_outage_of_all_members_destroys_none_of_them() {
 #[test]
 fn a_rollout_replaces_a_quarter_at_a_time() {
     let mut cluster = serving(8, None);
-    cluster.done(update(|it| it.image = Some(NEWER)));
+    cluster.done(update(|update| update.image = Some(NEWER)));
     for expected in [(2, 8), (2, 6), (2, 4), (2, 2), (0, 0)] {
         cluster.round(1);
         let counts = cluster.group().counts;
@@ -253,7 +256,7 @@ fn a_rollout_replaces_a_quarter_at_a_time() {
 fn a_bad_image_backs_off_and_gives_up_and_a_rollback_replaces_nothing() {
     let mut cluster = serving(4, None);
     let before = cluster.members();
-    cluster.done(update(|it| it.image = Some(BAD)));
+    cluster.done(update(|update| update.image = Some(BAD)));
     let mut seen: BTreeSet<_> = before.iter().copied().collect();
     let mut launches_s = Vec::new();
     for round in 0..150_u64 {
@@ -266,7 +269,7 @@ fn a_bad_image_backs_off_and_gives_up_and_a_rollback_replaces_nothing() {
     assert_eq!(launches_s, [0, 15, 40, 85, 170, 335]);
     assert_eq!(cluster.group().failures, FAILURES_MAX);
     assert_eq!(cluster.events("scaling_group.failure"), 6);
-    cluster.done(update(|it| it.image = Some(IMAGE)));
+    cluster.done(update(|update| update.image = Some(IMAGE)));
     cluster.round(1);
     let group = cluster.group();
     assert_eq!((group.failures, group.counts.outdated), (0, 0));
@@ -364,7 +367,9 @@ fn members_that_a_suspension_stops_have_neither_crashed_nor_failed() {
 fn a_spending_limit_blocks_new_members() {
     let mut cluster = hosts();
     cluster.done(budget(cents(100), &[(100, Action::Refuse)]));
-    cluster.done(create(1, |it| it.template.instance_type = UNIT.to_owned()));
+    cluster.done(create(1, |group| {
+        group.template.instance_type = UNIT.to_owned()
+    }));
     cluster.round(1);
     cluster.at(2);
     assert_eq!(cluster.enforce(), 1);
@@ -382,7 +387,9 @@ fn a_small_subnet_is_filled_before_the_group_is_blocked() {
     let mut cluster = hosts();
     let range = net::range("172.16.0.0/28");
     cluster.done(net::subnet(NETWORK.0, 30, "small", range));
-    cluster.done(create(16, |it| it.template.subnet = Some(SubnetId(30))));
+    cluster.done(create(16, |group| {
+        group.template.subnet = Some(SubnetId(30))
+    }));
     cluster.round(1);
     assert_eq!(cluster.group().obstacle, Some(Obstacle::NoAddress));
     assert_eq!(cluster.members().len(), 11);

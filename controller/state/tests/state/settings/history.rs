@@ -40,7 +40,10 @@ fn assert_shares(
         found.push((team.map_or("", String::as_str), amount.0));
     }
     assert_eq!(found, expected);
-    assert_eq!(found.iter().map(|it| it.1).sum::<i64>(), lines[0].amount.0);
+    assert_eq!(
+        found.iter().map(|(_, amount)| amount).sum::<i64>(),
+        lines[0].amount.0
+    );
 }
 
 /// Selects the subject's line of runs on this day of the scenario.
@@ -116,7 +119,9 @@ fn the_labels_at_the_start_of_a_run_owe_its_minimum_charge() {
 #[test]
 fn a_disk_has_the_history_of_its_instance_and_an_address_its_own() {
     let mut cluster = priced_cloud();
-    cluster.done(settings::launch(VM, |it| it.disk = Some(Mib(2_048))));
+    cluster.done(settings::launch(VM, |options| {
+        options.disk = Some(Mib(2_048))
+    }));
     cluster.done(net::address(50, "www"));
     cluster.at(2);
     cluster.done(relabel(Kind::Instance, VM.0, "db"));

@@ -21,7 +21,7 @@ fn register(cluster: &mut TestCluster, id: u64, change: fn(&mut RegisterImage)) 
 
 #[test]
 fn a_rename_frees_the_old_name_and_reaches_the_host_without_a_restart() {
-    let rename = |id, text| update(id, |it| it.name = Some(name(text)));
+    let rename = |id, text| update(id, |update| update.name = Some(name(text)));
     let mut cluster = cloud();
     cluster.run(VM);
     cluster.run(SECOND);
@@ -39,7 +39,8 @@ fn a_rename_frees_the_old_name_and_reaches_the_host_without_a_restart() {
     assert_eq!(cluster.instance(VM).generation, 1);
     cluster.done(rename(VM, "api"));
     cluster.done(rename(SECOND, "web-1"));
-    let holder = |text| instance::by_name(&cluster.state, PROJECT, text).map(|it| it.id);
+    let holder =
+        |text| instance::by_name(&cluster.state, PROJECT, text).map(|instance| instance.id);
     let holders = ["api", "web-1", "web-2"].map(holder);
     assert_eq!(holders, [Some(VM), Some(SECOND), None]);
 }
@@ -50,8 +51,8 @@ fn an_update_needs_the_owner_and_the_current_revision() {
     cluster.done(fixture::project(OTHER, "other", None));
     cluster.run(VM);
     let asked = cluster.instance(VM).revision;
-    let protect = update(VM, |it| {
-        (it.protected, it.if_revision) = (Some(true), Some(asked));
+    let protect = update(VM, |update| {
+        (update.protected, update.if_revision) = (Some(true), Some(asked));
     });
     cluster.done(protect.clone());
     let expected = Refusal::ResourceChanged {
@@ -60,7 +61,7 @@ fn an_update_needs_the_owner_and_the_current_revision() {
         changed: cluster.state.index,
     };
     assert_eq!(cluster.refused(protect), expected);
-    let foreign = cluster.refused(update(VM, |it| it.project = OTHER));
+    let foreign = cluster.refused(update(VM, |update| update.project = OTHER));
     assert!(matches!(foreign, Refusal::NotFound { .. }), "{foreign:?}");
 }
 
@@ -68,9 +69,11 @@ fn an_update_needs_the_owner_and_the_current_revision() {
 fn protection_refuses_delete_rebuild_and_expiry() {
     let mut cluster = cloud();
     let later = Some(at_ms(HOUR_MS));
-    let both = launch(VM, |it| (it.protected, it.expires_at) = (true, later));
+    let both = launch(VM, |options| {
+        (options.protected, options.expires_at) = (true, later)
+    });
     cluster.invalid(both, "delete_protection", "cannot both");
-    cluster.done(launch(VM, |it| it.protected = true));
+    cluster.done(launch(VM, |options| options.protected = true));
     cluster.see(VM, InstanceState::Running);
     let delete = |force| action(VM, PowerAction::Delete, force);
     cluster.done(fixture::snapshot(70, "before", VM));
@@ -83,10 +86,10 @@ fn protection_refuses_delete_rebuild_and_expiry() {
     ] {
         assert_eq!(cluster.refused(command), Refusal::Protected(name("web-1")));
     }
-    let expire = update(VM, |it| it.expires_at = later);
+    let expire = update(VM, |update| update.expires_at = later);
     cluster.invalid(expire, "delete_protection", "cannot both");
     cluster.power(VM, PowerAction::Stop);
-    cluster.done(update(VM, |it| it.protected = Some(false)));
+    cluster.done(update(VM, |update| update.protected = Some(false)));
     cluster.power(VM, PowerAction::Delete);
     assert_eq!(cluster.instance(VM).state, InstanceState::Deleted);
 }
@@ -96,7 +99,9 @@ fn a_tick_deletes_an_expired_instance_and_ends_its_bill() {
     let mut cluster = priced_cloud();
     cluster.run(VM);
     for hour in [2, 3] {
-        cluster.done(update(VM, |it| it.expires_at = Some(at_ms(hour * HOUR_MS))));
+        cluster.done(update(VM, |update| {
+            update.expires_at = Some(at_ms(hour * HOUR_MS))
+        }));
     }
     cluster.pass(2 * HOUR_MS - 1);
     assert_eq!(cluster.instance(VM).state, InstanceState::Running);
@@ -113,9 +118,13 @@ fn a_tick_deletes_an_expired_instance_and_ends_its_bill() {
 fn an_expiry_from_the_launch_applies_unless_it_is_removed() {
     let mut cluster = cloud();
     for id in [VM, SECOND] {
-        cluster.done(launch(id, |it| it.expires_at = Some(at_ms(1_000))));
+        cluster.done(launch(id, |options| {
+            options.expires_at = Some(at_ms(1_000))
+        }));
     }
-    cluster.done(update(VM, |it| it.expires_at = Some(TimestampMs(0))));
+    cluster.done(update(VM, |update| {
+        update.expires_at = Some(TimestampMs(0))
+    }));
     cluster.pass(1_000);
     let states = [VM, SECOND].map(|id| cluster.instance(id).state);
     assert_eq!(states, [InstanceState::Pending, InstanceState::Deleting]);
@@ -125,7 +134,9 @@ fn an_expiry_from_the_launch_applies_unless_it_is_removed() {
 fn nothing_expires_within_a_day_of_a_restore() {
     let mut cluster = cloud();
     for (id, hour) in [(VM, 1), (SECOND, 40)] {
-        cluster.done(launch(id, |it| it.expires_at = Some(at_ms(hour * HOUR_MS))));
+        cluster.done(launch(id, |options| {
+            options.expires_at = Some(at_ms(hour * HOUR_MS))
+        }));
     }
     let index = cluster.state.index;
     cluster
@@ -142,7 +153,7 @@ fn nothing_expires_within_a_day_of_a_restore() {
 
 #[test]
 fn a_larger_disk_at_launch_is_reserved_and_billed() {
-    let sized = |id, mib| launch(id, |it| it.disk = Some(Mib(mib)));
+    let sized = |id, mib| launch(id, |options| options.disk = Some(Mib(mib)));
     let mut cluster = priced_cloud();
     let refusal = cluster.refused(sized(VM, 64 * 1_024));
     assert!(
@@ -161,8 +172,8 @@ fn a_larger_disk_at_launch_is_reserved_and_billed() {
 #[test]
 fn a_rebuild_keeps_the_identity_and_an_earlier_snapshot_undoes_it() {
     let mut cluster = priced_cloud();
-    let alpine = register(&mut cluster, 2, |it| {
-        (it.user, it.disk_min) = ("alpine".to_owned(), Mib(2_048));
+    let alpine = register(&mut cluster, 2, |image| {
+        (image.user, image.disk_min) = ("alpine".to_owned(), Mib(2_048));
     });
     cluster.run(VM);
     cluster.done(fixture::snapshot(70, "before", VM));
@@ -193,11 +204,13 @@ fn a_rebuild_needs_a_fitting_image_and_leaves_a_stopped_instance_stopped() {
     let mut cluster = cloud();
     cluster.done(fixture::project(OTHER, "other", None));
     cluster.run(VM);
-    let container = register(&mut cluster, 2, |it| it.disk_format = DiskFormat::Rootfs);
+    let container = register(&mut cluster, 2, |image| {
+        image.disk_format = DiskFormat::Rootfs
+    });
     cluster.invalid(rebuild(VM, container, None), "image", "an image for VMs");
-    let large = register(&mut cluster, 3, |it| it.memory_min = Mib(256));
+    let large = register(&mut cluster, 3, |image| image.memory_min = Mib(256));
     cluster.invalid(rebuild(VM, large, None), "image", "resize the instance");
-    let foreign = register(&mut cluster, 4, |it| it.project = OTHER);
+    let foreign = register(&mut cluster, 4, |image| image.project = OTHER);
     let refusal = cluster.refused(rebuild(VM, foreign, None));
     assert!(matches!(refusal, Refusal::NotFound { .. }), "{refusal:?}");
     cluster.power(VM, PowerAction::Stop);

@@ -27,7 +27,7 @@ fn set_agent(cluster: &mut TestCluster, version: &str) {
 }
 
 fn add(key: SshKeyId) -> Command {
-    update(VM, |it| it.add_keys = vec![key])
+    update(VM, |update| update.add_keys = vec![key])
 }
 
 fn changes(cluster: &TestCluster) -> &KeyChanges {
@@ -48,11 +48,15 @@ fn report(cluster: &mut TestCluster, problem: &str) {
 #[test]
 fn the_last_key_is_removed_only_by_force() {
     let mut cluster = running();
-    let remove = |key, force| update(VM, |it| (it.remove_keys, it.force) = (vec![key], force));
+    let remove = |key, force| {
+        update(VM, |update| {
+            (update.remove_keys, update.force) = (vec![key], force)
+        })
+    };
     let refusal = cluster.refused(remove(KEY, false));
     assert_eq!(refusal, Refusal::LastKey(name("web-1")));
-    cluster.done(update(VM, |it| {
-        (it.remove_keys, it.add_keys) = (vec![KEY], vec![BOB]);
+    cluster.done(update(VM, |update| {
+        (update.remove_keys, update.add_keys) = (vec![KEY], vec![BOB]);
     }));
     assert_eq!(
         cluster.instance(VM).authorized_keys,
@@ -140,8 +144,8 @@ fn a_revocation_checks_every_guest_but_ends_tunnels_only_where_the_key_was() {
     assert!(cluster.state.ssh_keys.get(&BOB).is_none());
     assert_eq!(key_state(&cluster), Some(KeyState::Pending));
     report(&mut cluster, "");
-    cluster.done(update(VM, |it| {
-        (it.remove_keys, it.force) = (vec![KEY], true)
+    cluster.done(update(VM, |update| {
+        (update.remove_keys, update.force) = (vec![KEY], true)
     }));
     report(&mut cluster, "");
     assert_eq!(changes(&cluster).revocations, 0);

@@ -25,7 +25,7 @@ fn the_new_key_administers_only_the_new_project() {
     );
     assert_eq!(access_key::permissions(state, key), Some(AccessRole::Admin));
     // Each of the four steps is audited once.
-    let audited = state.events.iter().filter(|it| it.request.is_some());
+    let audited = state.events.iter().filter(|event| event.request.is_some());
     assert_eq!(audited.count(), 4);
 }
 
@@ -34,10 +34,10 @@ fn a_refusal_at_any_step_leaves_nothing() {
     let mut cluster = cloud();
     cluster.done(onboard(7, |_| ()));
     let refusals = [
-        onboard(8, |it| it.project.name = name("p7")),
-        onboard(8, |it| it.user.name = name("u7")),
-        onboard(8, |it| it.key = AccessKeyId(7)),
-        onboard(8, |it| it.made_with = Some(AccessKeyId(9))),
+        onboard(8, |onboarding| onboarding.project.name = name("p7")),
+        onboard(8, |onboarding| onboarding.user.name = name("u7")),
+        onboard(8, |onboarding| onboarding.key = AccessKeyId(7)),
+        onboard(8, |onboarding| onboarding.made_with = Some(AccessKeyId(9))),
     ]
     .map(|command| cluster.refused(command));
     let is_expected = matches!(

@@ -145,7 +145,7 @@ fn an_adopted_volume_is_never_created_blank_and_is_billed_at_its_size() {
     ]);
     let volume = cluster.state.volumes.get(&unused).expect("created");
     assert_eq!((volume.node, volume.is_filled), (Some(TARGET), true));
-    let sizes: Vec<u64> = cluster.runs(unused).iter().map(|it| it.size).collect();
+    let sizes: Vec<u64> = cluster.runs(unused).iter().map(|run| run.size).collect();
     assert_eq!(sizes, [64, 128]);
     cluster.conflicts(adopt_volume(unused, TARGET, false), "needs no adoption");
 }

@@ -47,7 +47,7 @@ fn store(cluster: &mut TestCluster, root: u8) {
 
 fn ids(cluster: &TestCluster) -> Vec<u64> {
     let all = backup::of_project(&cluster.state, PROJECT);
-    all.map(|it| it.id.0).collect()
+    all.map(|backup| backup.id.0).collect()
 }
 
 #[test]
@@ -83,7 +83,11 @@ fn the_end_of_one_operation_ends_all() {
         let mut cluster = cluster();
         let cancel = Command::CancelOperation(PROJECT, OperationId(cancelled));
         cluster.all([start(1), cancel]);
-        let all = cluster.state.operations.iter().map(|it| it.status);
+        let all = cluster
+            .state
+            .operations
+            .iter()
+            .map(|operation| operation.status);
         assert_eq!(Vec::from_iter(all), [Status::Cancelled; 2]);
     }
 }
@@ -157,6 +161,9 @@ fn a_containers_root_is_attached_as_data_only_where_the_agent_hides_its_layout()
     cluster.all([Command::RegisterNode(host), storage::attach(VM)]);
     let volume = cluster.volume();
     assert_eq!(volume.content, Some(Content::ContainerRoot));
-    let path = volume.attachment.as_ref().map(|it| it.path.as_str());
+    let path = volume
+        .attachment
+        .as_ref()
+        .map(|attachment| attachment.path.as_str());
     assert_eq!(path, Some("/mnt/data-1"));
 }

@@ -80,7 +80,7 @@ fn a_bound_volume_and_its_bill_end_with_the_instance() {
     delete(&mut cluster, VM);
     assert!(cluster.state.volumes.is_empty());
     assert_eq!(
-        cluster.runs(VOLUME).last().and_then(|it| it.end),
+        cluster.runs(VOLUME).last().and_then(|run| run.end),
         Some(at_ms(2_000))
     );
 }
@@ -110,7 +110,7 @@ fn a_failed_attachment_releases_a_volume_of_the_launch_only_on_a_detach() {
     cluster.done(Command::DetachVolume(PROJECT, detached));
     delete(&mut cluster, id);
     assert_eq!(
-        Vec::from_iter(cluster.state.volumes.iter().map(|it| it.id)),
+        Vec::from_iter(cluster.state.volumes.iter().map(|volume| volume.id)),
         [VOLUME, detached]
     );
 }

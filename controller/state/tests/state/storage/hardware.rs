@@ -37,14 +37,14 @@ fn cluster(cluster_version: u32) -> TestCluster {
         };
         facts
             .drivers
-            .extend(drivers.iter().map(|it| (*it).to_owned()));
+            .extend(drivers.iter().map(|driver| (*driver).to_owned()));
         cluster.done(Command::RegisterNode(facts));
     }
     cluster
 }
 
 fn launch(id: InstanceId, node: NodeId, bus: DiskBus) -> Command {
-    let mut command = settings::launch(id, |it| it.devices = Some(devices(bus)));
+    let mut command = settings::launch(id, |options| options.devices = Some(devices(bus)));
     if let Command::LaunchInstances(launch) = &mut command {
         launch.instances[0].node = node;
     }
@@ -52,7 +52,9 @@ fn launch(id: InstanceId, node: NodeId, bus: DiskBus) -> Command {
 }
 
 fn change(id: InstanceId, version: Option<u32>, devices: Choice) -> Command {
-    settings::update(id, |it| it.hardware = Some(Change { version, devices }))
+    settings::update(id, |update| {
+        update.hardware = Some(Change { version, devices })
+    })
 }
 
 fn report(generation: u64, awaits_start: bool, variables: Option<&[u8]>) -> Command {

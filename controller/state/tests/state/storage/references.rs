@@ -37,8 +37,8 @@ fn a_backup_blocks_a_delete_from_version_2_on() {
 #[test]
 fn an_expiry_waits_for_a_backup() {
     let mut cluster = backing_up(2);
-    cluster.done(settings::update(VM, |it| {
-        it.expires_at = Some(at_ms(1_000))
+    cluster.done(settings::update(VM, |update| {
+        update.expires_at = Some(at_ms(1_000))
     }));
     cluster.pass(2_000);
     assert_eq!(cluster.instance(VM).desired, DesiredState::Running);
@@ -97,7 +97,7 @@ fn the_invariant_finds_a_dangling_reference() {
     assert!(
         broken
             .iter()
-            .any(|it| it.starts_with("C18") && it.ends_with("image bad")),
+            .any(|violation| violation.starts_with("C18") && violation.ends_with("image bad")),
         "{broken:?}"
     );
 }

@@ -30,9 +30,9 @@ fn only_the_power_off_of_an_unprotected_guest_deletes_it() {
         (POWERED_OFF, false, Some(false), DesiredState::Stopped),
         ("killed", false, None, DesiredState::Stopped),
     ] {
-        let update = settings::update(VM, |it| {
-            it.protected = Some(is_protected);
-            it.behavior = Some(Behavior {
+        let update = settings::update(VM, |update| {
+            update.protected = Some(is_protected);
+            update.behavior = Some(Behavior {
                 delete_on_shutdown,
                 ..Behavior::default()
             });
@@ -84,7 +84,7 @@ fn a_member_takes_the_place_of_its_zone() {
         host(NodeId(3), "c"),
         net::subnet(NETWORK.0, 30, "near", net::range("172.16.10.0/24")),
         net::subnet(NETWORK.0, 31, "far", net::range("172.16.20.0/24")),
-        groups::create(2, |it| it.template = template.clone()),
+        groups::create(2, |group| group.template = template.clone()),
         groups::step(&template, &[(5, 3)], false),
     ]);
     assert!(cluster.state.instances.is_empty());
@@ -117,7 +117,7 @@ fn a_whole_template_is_only_for_later_members() {
     );
     for (command, images) in [
         (
-            groups::update(|it| it.template = Some(new.clone())),
+            groups::update(|update| update.template = Some(new.clone())),
             vec![IMAGE],
         ),
         (groups::scale(2), vec![IMAGE, new.image]),
@@ -126,7 +126,13 @@ fn a_whole_template_is_only_for_later_members() {
         cluster.pass(1_000);
         cluster.done(groups::step(&new, &[(20, HOST.0), (30, HOST.0)], false));
         assert_eq!(
-            Vec::from_iter(cluster.state.instances.iter().map(|it| it.image)),
+            Vec::from_iter(
+                cluster
+                    .state
+                    .instances
+                    .iter()
+                    .map(|instance| instance.image)
+            ),
             images
         );
         let group = cluster

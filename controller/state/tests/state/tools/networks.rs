@@ -33,9 +33,9 @@ fn route(table: u64) -> Command {
 }
 
 fn entries(numbers: Range<usize>) -> Entries {
-    let entry = |it| {
+    let entry = |number| {
         (
-            format!("10.0.{it}.0/24").parse().expect("a range"),
+            format!("10.0.{number}.0/24").parse().expect("a range"),
             "why".to_owned(),
         )
     };
@@ -139,7 +139,11 @@ fn a_nat_gateway_leaves_a_silent_or_evacuated_edge_and_does_not_return() {
     ] {
         cluster.done(command);
         assert_eq!(
-            cluster.state.nat_gateways.get(&NAT).map(|it| it.edge),
+            cluster
+                .state
+                .nat_gateways
+                .get(&NAT)
+                .map(|gateway| gateway.edge),
             Some(edge)
         );
         for node in [HOST, old, spare] {
@@ -173,7 +177,7 @@ fn a_route_leads_out_only_through_a_nat_gateway_with_internet() {
         let table = state
             .route_tables
             .iter()
-            .find(|it| it.id == id)
+            .find(|table| table.id == id)
             .expect("created");
         assert_eq!(table.nat(state).is_some(), leads_out, "{command:?}");
         assert!(!table.has_internet(state));
@@ -186,7 +190,7 @@ fn with_list() -> TestCluster {
         create_list(PROJECT, false),
         net::group(GROUP, "guarded"),
         net::add_rule(GROUP, list_rule(22)),
-        launch(|it| it.security_groups = vec![SecurityGroupId(GROUP)]),
+        launch(|launch| launch.security_groups = vec![SecurityGroupId(GROUP)]),
     ])
 }
 
@@ -203,9 +207,9 @@ fn hosts_get_a_rule_for_each_range_of_a_list() {
     let rules = group
         .expanded(&cluster.state)
         .into_iter()
-        .filter(|it| it.port_min == 22);
+        .filter(|rule| rule.port_min == 22);
     assert_eq!(
-        Vec::from_iter(rules.map(|it| it.peer)),
+        Vec::from_iter(rules.map(|rule| rule.peer)),
         ["10.0.1.0/24", "10.0.2.0/24"].map(net::from_range)
     );
     refuses(&mut cluster, update_list(3..4, 0..0, 1), "read it again");
@@ -268,7 +272,7 @@ fn an_acl_closes_what_has_no_entry() {
 #[test]
 fn an_older_agent_gets_neither_a_closed_acl_nor_a_nat_gateway() {
     let old = NodeId(1);
-    let there = launch(|it| it.instances[0].node = old);
+    let there = launch(|launch| launch.instances[0].node = old);
     for (command, words) in [
         (acl(100, None), "too old"),
         (create_nat(VPC.0), "current agents"),

@@ -359,30 +359,30 @@ fn edits(t: &mut LogBuilder) {
     t.ask(settings::relabel(Kind::Address, 50, "edge"));
     t.ask(settings::relabel(Kind::Subnet, 20, "lab"));
     t.ask(fixture::ssh_key(dave, "dave", "DDDD"));
-    t.ask(settings::update(vm, |it| {
-        (it.name, it.add_keys) = (Some(fixture::name("db")), vec![dave]);
+    t.ask(settings::update(vm, |update| {
+        (update.name, update.add_keys) = (Some(fixture::name("db")), vec![dave]);
     }));
     t.ask(settings::rebuild(vm, IMAGE, Some(vec![8; 5])));
     t.report(vm, InstanceState::Running);
-    t.ask(settings::update(vm, |it| it.protected = Some(true)));
+    t.ask(settings::update(vm, |update| update.protected = Some(true)));
     t.ask(fixture::action(vm, PowerAction::Delete, true));
     t.ask(settings::revoke(dave, "DDDD"));
     let changes = t
         .state
         .instances
         .get(&vm)
-        .and_then(|it| it.key_changes.as_ref());
+        .and_then(|instance| instance.key_changes.as_ref());
     let result = settings::key_result(vm, 2, changes.expect("revoked").version, "");
     t.append(settings::report_keys(NODES[0], vec![result]));
     let soon = at_ms(t.now_ms + 60_000);
-    t.ask(settings::launch(brief, |it| {
-        (it.disk, it.expires_at) = (Some(Mib(1_280)), Some(soon));
+    t.ask(settings::launch(brief, |options| {
+        (options.disk, options.expires_at) = (Some(Mib(1_280)), Some(soon));
     }));
     t.wait(60);
     t.ask(settings::onboard(7, |_| ()));
     // Refused after its first step.
-    t.ask(settings::onboard(8, |it| {
-        it.user.name = fixture::name("u7")
+    t.ask(settings::onboard(8, |onboarding| {
+        onboarding.user.name = fixture::name("u7")
     }));
 }
 

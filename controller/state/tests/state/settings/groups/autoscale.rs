@@ -17,7 +17,7 @@ fn proposed<const N: usize>(members: u32, loads: [(u64, u32); N]) -> [Option<u32
             cpu_percent,
         };
         let command = window.observe(cluster.group(), at_ms(second * 1_000), Some(load));
-        command.map(|it| it.desired)
+        command.map(|command| command.desired)
     })
 }
 
@@ -57,7 +57,7 @@ fn the_owner_wins_over_a_proposal_that_is_under_way() {
     assert_eq!(cluster.group().desired, 3);
     cluster.done(autoscale(cluster.group().scaled_at, 99));
     assert_eq!(cluster.group().desired, 10);
-    cluster.done(update(|it| it.policy.cpu_target_percent = Some(0)));
+    cluster.done(update(|update| update.policy.cpu_target_percent = Some(0)));
     cluster.done(autoscale(cluster.group().scaled_at, 5));
     assert_eq!(cluster.group().desired, 10);
     assert_eq!(cluster.events("scaling_group.scale"), 1);

@@ -15,7 +15,8 @@ fn moving(cluster_version: u32, is_cold: bool) -> (TestCluster, InstanceId) {
     let mut cluster = serving(2, Some(FRONT));
     cluster.state.cluster.as_mut().expect("initialised").version = Some(cluster_version);
     for node in [1, 2, 3].map(NodeId) {
-        let add = |it: &mut nube_state::Node| it.facts.drivers.push(Backend::Local.driver().into());
+        let add =
+            |node: &mut nube_state::Node| node.facts.drivers.push(Backend::Local.driver().into());
         cluster.state.nodes.update(&node, add);
     }
     let instance = cluster.members()[0];
@@ -69,7 +70,9 @@ fn a_target_stays_in_service_through_a_live_move() {
     let serves = |cluster: &TestCluster, id| {
         let front = cluster.state.load_balancers.get(&FRONT).expect("created");
         let targets = load_balancer::targets(&cluster.state, front);
-        targets.iter().any(|it| it.instance == id && it.takes_new)
+        targets
+            .iter()
+            .any(|target| target.instance == id && target.takes_new)
     };
     let (mut cluster, id) = moving(version::CONTINUITY, false);
     cluster.done(finished(TO, Task::Receive));

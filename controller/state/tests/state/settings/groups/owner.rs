@@ -18,42 +18,54 @@ fn invalid_settings_are_refused() {
     cluster.done(net::network(20, "lab", net::range("10.9.0.0/24")));
     cluster.done(Command::CreateLoadBalancer(net::balancer(FRONT.0, "front")));
     let cases: [(Edit, &str, &str); 8] = [
-        (|it| it.name = name(&"a".repeat(55)), "name", "at most 54"),
-        (|it| it.policy.max = Some(1), "desired", "0 to 1"),
-        (|it| it.policy.min = Some(3), "desired", "3 to 10"),
         (
-            |it| it.policy.max = Some(u32::MAX),
+            |group| group.name = name(&"a".repeat(55)),
+            "name",
+            "at most 54",
+        ),
+        (|group| group.policy.max = Some(1), "desired", "0 to 1"),
+        (|group| group.policy.min = Some(3), "desired", "3 to 10"),
+        (
+            |group| group.policy.max = Some(u32::MAX),
             "max",
             "behind a load balancer",
         ),
         (
-            |it| it.policy.cpu_target_percent = Some(101),
+            |group| group.policy.cpu_target_percent = Some(101),
             "cpu_target_percent",
             "0 to 90",
         ),
-        (|it| it.policy.grace_s = Some(0), "grace_seconds", "1 to"),
         (
-            |it| it.template.network = NetworkId(20),
+            |group| group.policy.grace_s = Some(0),
+            "grace_seconds",
+            "1 to",
+        ),
+        (
+            |group| group.template.network = NetworkId(20),
             "load_balancer",
             "another network",
         ),
         (
-            |it| it.template.labels = settings::labels(&[("team", "db")]),
+            |group| group.template.labels = settings::labels(&[("team", "db")]),
             "labels",
             "team=web",
         ),
     ];
     for (edit, field, cause) in cases {
-        let command = create(2, |it| {
-            it.load_balancer = Some(FRONT);
-            edit(it);
+        let command = create(2, |group| {
+            group.load_balancer = Some(FRONT);
+            edit(group);
         });
         cluster.invalid(command, field, cause);
     }
     cluster.done(create(2, |_| ()));
-    cluster.invalid(update(|it| it.policy.min = Some(11)), "min", "0 to 10");
+    cluster.invalid(
+        update(|update| update.policy.min = Some(11)),
+        "min",
+        "0 to 10",
+    );
     cluster.invalid(scale(11), "desired", "0 to 10");
-    let refusal = cluster.refused(create(2, |it| it.id.0 += 1));
+    let refusal = cluster.refused(create(2, |group| group.id.0 += 1));
     assert!(matches!(refusal, Refusal::NameTaken { .. }), "{refusal:?}");
 }
 
@@ -62,18 +74,18 @@ fn a_group_refers_only_to_what_its_project_has() {
     let mut cluster = hosts();
     cluster.done(fixture::project(OTHER, "other", None));
     let cases: [Edit; 7] = [
-        |it| it.template.image = ImageId(9),
-        |it| it.template.instance_type = "n1.none".to_owned(),
-        |it| it.template.network = NetworkId(OTHER.0),
-        |it| it.template.subnet = Some(SubnetId(9)),
-        |it| it.template.security_groups = vec![SecurityGroupId(OTHER.0)],
-        |it| it.template.ssh_keys = vec![SshKeyId(9)],
-        |it| it.load_balancer = Some(FRONT),
+        |group| group.template.image = ImageId(9),
+        |group| group.template.instance_type = "n1.none".to_owned(),
+        |group| group.template.network = NetworkId(OTHER.0),
+        |group| group.template.subnet = Some(SubnetId(9)),
+        |group| group.template.security_groups = vec![SecurityGroupId(OTHER.0)],
+        |group| group.template.ssh_keys = vec![SshKeyId(9)],
+        |group| group.load_balancer = Some(FRONT),
     ];
     let mut refusals = Vec::from(cases.map(|edit| cluster.refused(create(1, edit))));
     cluster.done(create(1, |_| ()));
-    refusals.push(cluster.refused(update(|it| it.project = OTHER)));
-    refusals.push(cluster.refused(update(|it| it.image = Some(ImageId(9)))));
+    refusals.push(cluster.refused(update(|update| update.project = OTHER)));
+    refusals.push(cluster.refused(update(|update| update.image = Some(ImageId(9)))));
     for refusal in refusals {
         assert!(matches!(refusal, Refusal::NotFound { .. }), "{refusal:?}");
     }
@@ -88,10 +100,10 @@ fn what_an_empty_group_needs_cannot_be_deleted() {
     cluster.done(Command::CreateLoadBalancer(balancer));
     cluster.done(net::subnet(20, 30, "far", net::range("172.16.0.0/28")));
     cluster.done(net::group(40, "web"));
-    cluster.done(create(0, |it| {
-        (it.template.image, it.load_balancer) = (NEWER, Some(FRONT));
-        (it.template.network, it.template.subnet) = (NetworkId(20), Some(SubnetId(30)));
-        it.template.security_groups = vec![SecurityGroupId(40)];
+    cluster.done(create(0, |group| {
+        (group.template.image, group.load_balancer) = (NEWER, Some(FRONT));
+        (group.template.network, group.template.subnet) = (NetworkId(20), Some(SubnetId(30)));
+        group.template.security_groups = vec![SecurityGroupId(40)];
     }));
     let deletes = [
         Command::DeleteImage(PROJECT, NEWER),
@@ -122,9 +134,9 @@ fn a_project_with_a_group_cannot_be_deleted() {
     let mut cluster = hosts();
     cluster.done(fixture::project(OTHER, "other", None));
     cluster.done(fixture::offer(IMAGE, Some("other"), true));
-    cluster.done(create(0, |it| {
-        (it.project, it.template.network) = (OTHER, NetworkId(OTHER.0));
-        it.template.ssh_keys.clear();
+    cluster.done(create(0, |group| {
+        (group.project, group.template.network) = (OTHER, NetworkId(OTHER.0));
+        group.template.ssh_keys.clear();
     }));
     assert_held_by_a_group(&cluster.refused(Command::DeleteProject(OTHER)));
 }
@@ -148,7 +160,7 @@ fn new_members_are_launched_without_a_deleted_or_revoked_key() {
 #[test]
 fn a_member_cannot_be_protected() {
     let mut cluster = serving(1, None);
-    let protect = settings::update(cluster.members()[0], |it| it.protected = Some(true));
+    let protect = settings::update(cluster.members()[0], |update| update.protected = Some(true));
     cluster.invalid(protect, "delete_protection", "scaling group");
 }
 
@@ -156,15 +168,15 @@ fn a_member_cannot_be_protected() {
 fn deleting_a_group_deletes_its_members_and_ends_their_billing() {
     let mut cluster = serving(3, None);
     let (members, late) = (cluster.members(), cluster.next_step());
-    assert!(cluster.state.usage.iter().any(|it| it.is_open()));
+    assert!(cluster.state.usage.iter().any(|run| run.is_open()));
     cluster.done(delete());
     assert!(matches!(cluster.refused(late), Refusal::NotFound { .. }));
     cluster.obey();
     for id in members {
         assert_eq!(cluster.instance(id).state, InstanceState::Deleted);
     }
-    let mut open = cluster.state.usage.iter().filter(|it| it.is_open());
-    assert!(open.all(|it| it.subject.instance().is_none()));
+    let mut open = cluster.state.usage.iter().filter(|run| run.is_open());
+    assert!(open.all(|run| run.subject.instance().is_none()));
     assert!(cluster.state.group_members.is_empty());
 }
 
@@ -174,7 +186,7 @@ fn a_hibernated_member_gets_no_connections_and_is_not_replaced() {
     cluster.state.cluster.as_mut().expect("initialised").version = Some(version::SLEEP);
     let id = cluster.members()[0];
     let node = cluster.instance(id).node;
-    let upgrade = |it: &mut Node| it.facts.drivers.push(DRIVER.to_owned());
+    let upgrade = |node: &mut Node| node.facts.drivers.push(DRIVER.to_owned());
     cluster.state.nodes.update(&node, upgrade);
     for (request, serves) in [
         (Request::SleepUntilWoken, false),

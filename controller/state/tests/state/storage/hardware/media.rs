@@ -49,7 +49,7 @@ fn a_disc_is_reserved_on_the_host_and_keeps_its_image() {
         Command::DeleteImage(fixture::PROJECT, first),
     );
     assert_eq!(version::needed(&media(Eject(0))), version::HARDWARE);
-    cluster.all([first, first, second].map(|it| media(Insert(0, it))));
+    cluster.all([first, first, second].map(|image| media(Insert(0, image))));
     assert_eq!(cluster.instance(VM).discs(), [Some(first), Some(second)]);
     assert_eq!(
         (used(&cluster), cluster.instance(VM).generation),
@@ -110,13 +110,13 @@ fn an_older_host_has_neither_drives_nor_rescue() {
 fn each_new_disk_changes_the_generation_of_windows_alone() {
     for (os, expected) in [(Os::Windows, Some(2)), (Os::Other, None)] {
         let mut cluster = cluster(2);
-        cluster.done(settings::launch(VM, |it| {
-            it.devices = Some(Devices {
+        cluster.done(settings::launch(VM, |options| {
+            options.devices = Some(Devices {
                 os,
                 ..Devices::default()
             })
         }));
-        cluster.all([IMAGE; 2].map(|it| settings::rebuild(VM, it, None)));
+        cluster.all([IMAGE; 2].map(|image| settings::rebuild(VM, image, None)));
         assert_eq!(cluster.instance(VM).disk_generation, expected);
     }
 }
