@@ -153,13 +153,13 @@ pub fn parse_amount(text: &str) -> Result<i64, String> {
 
 /// An amount above zero. Warns if it may have been meant otherwise.
 pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
-    budget::doubt_about_amount(text).inspect(|it| warn(it));
+    budget::doubt_about_amount(text).inspect(|doubt| warn(doubt));
     budget::parse_positive_amount(text)
 }
 
 /// A VAT rate in basis points. Warns if it may have been meant otherwise.
 pub fn parse_vat_rate(text: &str) -> Result<u32, String> {
-    budget::doubt_about_rate(text).inspect(|it| warn(it));
+    budget::doubt_about_rate(text).inspect(|doubt| warn(doubt));
     nube_types::amount::parse_basis_points(text)
 }
 
@@ -206,7 +206,8 @@ mod test {
         assert!(parse_seconds("1e9").is_err());
         assert!(parse_request_id("../x").is_err());
         let listener = nube_present::resource::load_balancer::parse_listener("tcp:80:8080");
-        let listener = listener.map(|it| (it.protocol, it.port, it.target_port));
+        let listener =
+            listener.map(|listener| (listener.protocol, listener.port, listener.target_port));
         assert_eq!(listener, Ok(("tcp".into(), 80, 8080)));
         for bad in [
             "tcp",

@@ -36,7 +36,7 @@ fn pages(directory: &Path) -> Vec<PathBuf> {
     let below = |path: PathBuf| {
         if path.is_dir() {
             pages(&path)
-        } else if path.extension().is_some_and(|it| it == "png") {
+        } else if path.extension().is_some_and(|extension| extension == "png") {
             Vec::new()
         } else {
             vec![path]

@@ -53,7 +53,7 @@ pub fn each_member(
         }
         text if ["entire block", "overflow", "future member"]
             .iter()
-            .any(|it| text.contains(it)) =>
+            .any(|phrase| text.contains(phrase)) =>
         {
             cut()
         }

@@ -15,13 +15,14 @@ use crate::progress::Progress;
 use crate::source::natural_order;
 
 const BUILT_IN: &str = include_str!("../../../deploy/config/catalog.toml");
-/// Extends the built-in catalog, if it exists.
+/// The operator's file, which extends the built-in catalog if it exists.
 pub const OPERATORS_FILE: &str = "/etc/nube/catalog.toml";
-/// Of a directory's index or a list of checksums.
+/// The size limit of a directory's index and of a list of checksums.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
-/// The digits of the vendor's checksum that are an image's version.
+/// An image's version is this many digits of the vendor's checksum.
 const VERSION_DIGITS: usize = 12;
 
+/// The images that can be pulled by name, and the mirrors that serve them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Catalog {
@@ -31,6 +32,7 @@ pub struct Catalog {
     images: BTreeMap<String, Entry>,
 }
 
+/// One image of the catalog.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
@@ -44,7 +46,7 @@ pub struct Entry {
     pub user: String,
     firmware: Option<Boot>,
     datasource: Option<Datasource>,
-    /// The least that it boots with.
+    /// The least memory that the image boots with.
     #[serde(default)]
     pub memory_mib: u64,
 }
@@ -70,15 +72,16 @@ enum Datasource {
 /// The file that a catalog name stands for today.
 pub struct Release {
     pub url: String,
-    /// The same for the same file.
+    /// The start of the checksum, so the same file always has the same version.
     pub version: String,
     pub options: Options,
 }
 
 impl Catalog {
-    /// The built-in catalog, extended by each file's name and text in turn.
+    /// Returns the built-in catalog, extended by each of `files` in turn. A file is a pair of its
+    /// name and its text.
     pub fn load(files: &[(String, String)]) -> Result<Self> {
-        let mut all = Self::default();
+        let mut catalog = Self::default();
         let files = files
             .iter()
             .map(|(name, text)| (name.as_str(), text.as_str()));
@@ -86,43 +89,48 @@ impl Catalog {
             .into_iter()
             .chain(files)
         {
-            let wrong = |what: &str| {
+            let invalid = |problem: &str| {
                 let hint = "correct the file; the manual's page on guest systems shows the format";
                 let error = Error::failed(format!("`{name}` is not an image catalog"));
-                what.lines().fold(error.hint(hint), Error::detail)
+                problem.lines().fold(error.hint(hint), Error::detail)
             };
-            let more: Self = toml::from_str(text).map_err(|error| wrong(&error.to_string()))?;
-            let known = Vec::from_iter(all.mirrors.keys().cloned());
-            all.mirrors.extend(more.mirrors);
-            all.images.extend(more.images);
-            all.check(&known).map_err(|rule| wrong(&rule))?;
+            let extension: Self =
+                toml::from_str(text).map_err(|error| invalid(&error.to_string()))?;
+            let earlier_mirrors = Vec::from_iter(catalog.mirrors.keys().cloned());
+            catalog.mirrors.extend(extension.mirrors);
+            catalog.images.extend(extension.images);
+            catalog
+                .check(&earlier_mirrors)
+                .map_err(|rule| invalid(&rule))?;
         }
-        Ok(all)
+        Ok(catalog)
     }
 
-    /// `known` are the mirrors of the earlier files.
-    fn check(&self, known: &[String]) -> Result<(), String> {
+    /// Returns the first mistake. `earlier_mirrors` are the mirrors that earlier files defined.
+    fn check(&self, earlier_mirrors: &[String]) -> Result<(), String> {
         for (name, url) in &self.mirrors {
             let scheme = url
                 .trim()
                 .split_once("://")
-                .map(|(it, _)| it.to_ascii_lowercase());
+                .map(|(scheme, _)| scheme.to_ascii_lowercase());
             if !matches!(scheme.as_deref(), Some("http" | "https")) {
                 return Err(format!(
                     "mirrors.{name}: `{url}` is not an http or https URL"
                 ));
             }
             // With a misspelt name, images would silently come from the vendor.
-            if !known.contains(name) && self.images.values().all(|it| it.mirror != *name) {
-                let known = known.join(", ");
+            if !earlier_mirrors.contains(name)
+                && self.images.values().all(|entry| entry.mirror != *name)
+            {
+                let known = earlier_mirrors.join(", ");
                 return Err(format!(
                     "mirrors.{name}: no image uses it; there are {known}"
                 ));
             }
         }
         for (name, entry) in &self.images {
-            let named = image::check_name(name).and_then(|_| image::check_user(&entry.user));
-            named.map_err(|(field, rule)| format!("images.{name}: {field}: {rule}"))?;
+            let checked = image::check_name(name).and_then(|_| image::check_user(&entry.user));
+            checked.map_err(|(field, rule)| format!("images.{name}: {field}: {rule}"))?;
             if !self.mirrors.contains_key(&entry.mirror) {
                 return Err(format!(
                     "images.{name}: `{}` is not in [mirrors]",
@@ -133,28 +141,32 @@ impl Catalog {
         Ok(())
     }
 
-    /// Ordered by name, and by release within a vendor.
+    /// Returns the images ordered by name, and by release within a vendor.
     pub fn entries(&self) -> Vec<(&str, &Entry)> {
-        let mut all = Vec::from_iter(self.images.iter().map(|(name, it)| (name.as_str(), it)));
-        all.sort_by_key(|(name, _)| natural_order(name));
-        all
+        let mut entries = Vec::from_iter(
+            self.images
+                .iter()
+                .map(|(name, entry)| (name.as_str(), entry)),
+        );
+        entries.sort_by_key(|(name, _)| natural_order(name));
+        entries
     }
 
-    /// Accepts `Ubuntu 24.04` and `ubuntu:24.04` too.
+    /// Looks an image up by name. Spellings such as `Ubuntu 24.04` and `ubuntu:24.04` match too.
     pub fn find(&self, typed: &str) -> Option<(&str, &Entry)> {
-        let plain = |name: &str| {
+        let normalized = |name: &str| {
             name.trim()
                 .replace([' ', ':', '/', '_'], "-")
                 .to_lowercase()
         };
         self.entries()
             .into_iter()
-            .find(|(name, _)| plain(name) == plain(typed))
+            .find(|(name, _)| normalized(name) == normalized(typed))
     }
 
-    /// The URL of an image's directory, with a slash at its end.
+    /// Returns the URL of an image's directory, with a slash at its end.
     pub fn directory(&self, entry: &Entry) -> String {
-        let mirror = self.mirrors.get(&entry.mirror).map_or("", |it| it.trim());
+        let mirror = self.mirrors.get(&entry.mirror).map_or("", |url| url.trim());
         let url = format!(
             "{}/{}",
             mirror.trim_end_matches('/'),
@@ -166,15 +178,16 @@ impl Catalog {
     /// Asks the mirror for the file's name and checksum.
     pub fn release(&self, entry: &Entry, progress: &dyn Progress) -> Result<Release> {
         let directory = self.directory(entry);
-        let lacking = |what: String| {
-            Error::failed(what).hint(
+        let not_on_mirror = |message: String| {
+            Error::failed(message).hint(
                 "the release may have ended, or the mirror may lack it; see `cloudctl image \
                  catalog`, or name another mirror with --catalog",
             )
         };
         let get = |name: &str| {
             let url = format!("{directory}{name}");
-            fetch(&url, progress)?.ok_or_else(|| lacking(format!("the mirror has no `{url}`")))
+            fetch(&url, progress)?
+                .ok_or_else(|| not_on_mirror(format!("the mirror has no `{url}`")))
         };
         let has_pattern = entry.file.contains('*') || entry.checksums.contains('*');
         let index = has_pattern
@@ -183,13 +196,13 @@ impl Catalog {
             .unwrap_or_default();
         let resolve = |name: &str| match name.contains('*') {
             true => highest(&String::from_utf8_lossy(&index), name)
-                .ok_or_else(|| lacking(format!("`{directory}` lists no `{name}`"))),
+                .ok_or_else(|| not_on_mirror(format!("`{directory}` lists no `{name}`"))),
             false => Ok(name.to_owned()),
         };
         let file = resolve(&entry.file)?;
         let list = resolve(&entry.checksums.replace("{file}", &file))?;
         let checksum = checksums::find(&get(&list)?, &file);
-        let absent = || lacking(format!("`{directory}{list}` has no checksum of `{file}`"));
+        let absent = || not_on_mirror(format!("`{directory}{list}` has no checksum of `{file}`"));
         let checksum = checksum.ok_or_else(absent)?;
         Ok(Release {
             url: format!("{directory}{file}"),
@@ -203,11 +216,11 @@ impl Entry {
     fn options(&self, checksum: Checksum) -> Options {
         Options {
             user: Some(self.user.clone()),
-            firmware: self.firmware.map(|it| match it {
+            firmware: self.firmware.map(|firmware| match firmware {
                 Boot::Bios => Firmware::Bios,
                 Boot::Uefi => Firmware::Uefi,
             }),
-            datasource: self.datasource.map(|it| match it {
+            datasource: self.datasource.map(|datasource| match datasource {
                 Datasource::Nocloud => v1::Datasource::Nocloud,
                 Datasource::NocloudNet => v1::Datasource::NocloudNet,
                 Datasource::ConfigDrive => v1::Datasource::ConfigDrive,
@@ -219,7 +232,7 @@ impl Entry {
     }
 }
 
-/// `None` if the server does not have it.
+/// Downloads a small file. Returns `None` if the server does not have it.
 fn fetch(url: &str, progress: &dyn Progress) -> Result<Option<Vec<u8>>> {
     let agent = download::agent(
         url.to_ascii_lowercase().starts_with("https"),
@@ -228,19 +241,19 @@ fn fetch(url: &str, progress: &dyn Progress) -> Result<Option<Vec<u8>>> {
     )?;
     let name = format!("`{url}`");
     download::patiently(PATIENCE, &name, progress, || {
-        let mut answer = agent.get(url).call()?;
-        match answer.status().as_u16() {
-            200 => download::text(&mut answer, TEXT_BYTES_MAX).map(Some),
+        let mut response = agent.get(url).call()?;
+        match response.status().as_u16() {
+            200 => download::text(&mut response, TEXT_BYTES_MAX).map(Some),
             404 | 410 => Ok(None),
             status => Err(download::refusal(&name, status)),
         }
     })
 }
 
-/// The name in a directory's index that matches with the highest version. A `*` matches digits and
-/// dots only, so that it never picks another variant.
+/// Returns the name in a directory's index that matches `pattern` and has the highest version. A
+/// `*` matches digits and dots only, so that it never picks another variant.
 fn highest(index: &str, pattern: &str) -> Option<String> {
-    let is_version = |it: char| it.is_ascii_digit() || it == '.';
+    let is_version = |character: char| character.is_ascii_digit() || character == '.';
     let matches = |name: &&str| {
         let mut parts = pattern.split('*');
         let start = name.strip_prefix(parts.next().unwrap_or_default());
@@ -253,10 +266,11 @@ fn highest(index: &str, pattern: &str) -> Option<String> {
         });
         rest == Some("")
     };
-    let names = index.split(|it: char| !it.is_ascii_alphanumeric() && !"._-+".contains(it));
+    let names = index
+        .split(|character: char| !character.is_ascii_alphanumeric() && !"._-+".contains(character));
     names
         .filter(matches)
-        .max_by_key(|it| natural_order(it))
+        .max_by_key(|name| natural_order(name))
         .map(str::to_owned)
 }
 
@@ -299,10 +313,10 @@ mod test {
             ),
             (format!("{image}mirror = 'debian'"), "missing field `user`"),
         ] {
-            let said = load(&text).expect_err(&text).render();
+            let message = load(&text).expect_err(&text).render();
             assert!(
-                said.contains("own.toml") && said.contains(expected),
-                "{said}"
+                message.contains("own.toml") && message.contains(expected),
+                "{message}"
             );
         }
     }
@@ -316,8 +330,9 @@ mod test {
             "a-3.11-metal-x-r0.img",
             "a-3.12-x-r0.img.asc",
         ];
-        let index =
-            String::from_iter(names.map(|it| format!("<a href=\"./{it}\">{it:.9}..&gt;</a>\n")));
+        let index = String::from_iter(
+            names.map(|name| format!("<a href=\"./{name}\">{name:.9}..&gt;</a>\n")),
+        );
         assert_eq!(
             highest(&index, "a-3.*-x-r*.img").as_deref(),
             Some("a-3.10-x-r2.img")

@@ -15,11 +15,12 @@ use prost::Message;
 use crate::error::{Context, Error, Result};
 use crate::{Options, Silent, prepare};
 
-const CACHE: &str = "XDG_CACHE_HOME";
+const CACHE_VARIABLE: &str = "XDG_CACHE_HOME";
+const SHA512_HEX_DIGITS: usize = 128;
 
-/// The options of a catalog's entry, for a host.
+/// Converts the options of a catalog entry to the request that a host gets.
 pub fn request(options: &Options) -> ConvertTarget {
-    let firmware = options.firmware.map(|it| match it {
+    let firmware = options.firmware.map(|firmware| match firmware {
         Firmware::Bios => v1::Firmware::Bios,
         Firmware::Uefi => v1::Firmware::Uefi,
     });
@@ -30,27 +31,28 @@ pub fn request(options: &Options) -> ConvertTarget {
         checksum: options
             .checksum
             .as_ref()
-            .map(|it| it.digest.clone())
+            .map(|checksum| checksum.digest.clone())
             .unwrap_or_default(),
     }
 }
 
-fn options(asked: ConvertTarget) -> Options {
-    let algorithm = if asked.checksum.len() == 128 {
+fn options(request: ConvertTarget) -> Options {
+    let algorithm = if request.checksum.len() == SHA512_HEX_DIGITS {
         Algorithm::Sha512
     } else {
         Algorithm::Sha256
     };
     Options {
-        firmware: match asked.firmware() {
+        firmware: match request.firmware() {
             v1::Firmware::Unspecified => None,
             v1::Firmware::Bios => Some(Firmware::Bios),
             v1::Firmware::Uefi => Some(Firmware::Uefi),
         },
-        datasource: Some(asked.datasource()).filter(|it| *it != v1::Datasource::Unspecified),
-        user: Some(asked.user).filter(|it| !it.is_empty()),
-        checksum: Some(asked.checksum)
-            .filter(|it| !it.is_empty())
+        datasource: Some(request.datasource())
+            .filter(|datasource| *datasource != v1::Datasource::Unspecified),
+        user: Some(request.user).filter(|user| !user.is_empty()),
+        checksum: Some(request.checksum)
+            .filter(|digest| !digest.is_empty())
             .map(|digest| Checksum {
                 algorithm,
                 file: String::new(),
@@ -64,14 +66,17 @@ fn options(asked: ConvertTarget) -> Options {
 /// Call this first in `main`. It returns an exit code if an agent has started this process.
 pub fn enter() -> Option<u8> {
     let mut arguments = std::env::args_os().skip(1);
-    let directory = (arguments.next()? == WORD).then(|| arguments.next())??;
-    // The agent passes no environment.
-    if std::env::var_os(CACHE).is_none() {
-        let mut again = Command::new("/proc/self/exe");
-        let error = again
+    if arguments.next()? != WORD {
+        return None;
+    }
+    let directory = arguments.next()?;
+    // The agent passes no environment, so the process executes itself again with one.
+    if std::env::var_os(CACHE_VARIABLE).is_none() {
+        let mut command = Command::new("/proc/self/exe");
+        let error = command
             .arg(WORD)
             .arg(&directory)
-            .env(CACHE, &directory)
+            .env(CACHE_VARIABLE, &directory)
             .env("PATH", "/usr/bin")
             .exec();
         eprintln!("{error}");
@@ -88,8 +93,9 @@ pub fn enter() -> Option<u8> {
 
 fn convert(directory: &Path) -> Result<()> {
     std::env::set_current_dir(directory).context("the directory")?;
-    let asked = ConvertTarget::decode(&*fs::read(REQUEST).context(REQUEST)?).context(REQUEST)?;
-    let prepared = prepare(SOURCE, &options(asked), &Silent)?;
+    let encoded = fs::read(REQUEST).context(REQUEST)?;
+    let request = ConvertTarget::decode(&*encoded).context(REQUEST)?;
+    let prepared = prepare(SOURCE, &options(request), &Silent)?;
     if !prepared.data_disks.is_empty() {
         return Err(Error::failed("this VM has several disks")
             .hint("`cloudctl image import` imports the others as volumes"));

@@ -21,11 +21,13 @@ use crate::system::{self, Obstacle, System};
 use crate::workspace::Workspace;
 use crate::{convert, hardware};
 
+/// A VM's boot disk, and what its descriptor says about the VM.
 pub struct Vm {
     pub disk: Part,
     pub machine: Machine,
 }
 
+/// Returns the image's description and its disk as compressed qcow2.
 pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Converted> {
     let Vm { disk, machine } = vm;
     let print = |text: &str| work.progress.print(text);
@@ -55,8 +57,11 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
     image.virtual_size_bytes = bytes;
     if let Some(wanted) = machine.disk_bytes.filter(|wanted| *wanted > bytes) {
         if wanted > IMAGE_DISK_BYTES_MAX {
-            let (bytes, bytes_max) = (wanted, IMAGE_DISK_BYTES_MAX);
-            return Err(Refused::TooLarge { bytes, bytes_max }).in_file(&disk);
+            return Err(Refused::TooLarge {
+                bytes: wanted,
+                bytes_max: IMAGE_DISK_BYTES_MAX,
+            })
+            .in_file(&disk);
         }
         image.disk_mib_min = wanted.div_ceil(1 << 20);
     }
@@ -69,7 +74,7 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
     Ok((image, convert::to_qcow2(work, &raw, bytes)?))
 }
 
-/// A disk that need not boot, and its size.
+/// Converts a disk that need not boot. Returns the qcow2 file and the disk's size in bytes.
 pub fn convert_data(work: &Workspace<'_>, disk: &Part) -> Result<(Part, u64)> {
     let (format, bytes) = disk.inspect(|pieces| {
         let format = format::detect(pieces)?;
@@ -97,10 +102,11 @@ fn describe(
         .firmware
         .filter(|wanted| system.firmwares.contains(wanted));
     let os = hardware::family(machine, system, options.hardware);
-    let uefi = hardware::preferred(os, options.hardware).filter(|it| system.firmwares.contains(it));
+    let preferred = hardware::preferred(os, options.hardware)
+        .filter(|firmware| system.firmwares.contains(firmware));
     // A kernel that the host starts runs under the BIOS.
     let for_kernel = options.has_kernel.then_some(Firmware::Bios);
-    let firmware = for_kernel.or(options.firmware).or(described).or(uefi);
+    let firmware = for_kernel.or(options.firmware).or(described).or(preferred);
     let firmware = firmware
         .or(system.firmwares.first().copied())
         .or(machine.firmware);
@@ -125,23 +131,17 @@ fn describe(
     // In the smallest type, neither UEFI's GRUB nor a distribution's initramfs has room.
     let is_large = is_uefi || system.drivers.initramfs.is_some();
     let usual_mib = if is_large { 512 } else { 0 };
-    let devices = hardware::choose((machine, system), is_uefi, options.hardware, progress)?;
+    let devices = hardware::choose(machine, system, is_uefi, options.hardware, progress)?;
     let datasource = options.datasource.unwrap_or(v1::Datasource::Nocloud);
     let obstacle = system
         .obstacle
         .as_ref()
-        .and_then(|it| explain(it, datasource));
-    obstacle
-        .iter()
-        .for_each(|it| progress.print(&format!("warning: {it}")));
-    let user_data = obstacle.map_or(system.user_data, |_| v1::UserDataSupport::None);
-    let mut variables = Vec::new();
-    if is_uefi && !system.loaders.is_empty() {
-        let loaders = system.loaders.join(", ");
-        progress.print(&format!("UEFI boot entry: {loaders}"));
-        let entries = nube_disk::uefi::boot_entries(&system.loaders);
-        variables = zstd::bulk::compress(&entries, 1).context("pack the UEFI variables")?;
+        .and_then(|obstacle| explain(obstacle, datasource));
+    if let Some(explanation) = &obstacle {
+        progress.print(&format!("warning: {explanation}"));
     }
+    let user_data = obstacle.map_or(system.user_data, |_| v1::UserDataSupport::None);
+    let variables = uefi_variables(is_uefi, system, progress)?;
     Ok(v1::Image {
         user: user.to_owned(),
         disk_format: v1::DiskFormat::Qcow2.into(),
@@ -151,14 +151,27 @@ fn describe(
         firmware: wire(firmware).into(),
         default_memory_mib: machine
             .memory_bytes
-            .map_or(usual_mib, |it| it.div_ceil(1 << 20)),
+            .map_or(usual_mib, |bytes| bytes.div_ceil(1 << 20)),
         default_vcpus: machine.vcpus.unwrap_or(0),
         user_data_support: user_data.into(),
         ..v1::Image::default()
     })
 }
 
-/// An installed system has accounts of its own, and usually nothing that would install a key.
+/// Returns compressed UEFI variables with a boot entry for each of the disk's loaders, or nothing
+/// if the firmware needs no entry.
+fn uefi_variables(is_uefi: bool, system: &System, progress: &dyn Progress) -> Result<Vec<u8>> {
+    if !is_uefi || system.loaders.is_empty() {
+        return Ok(Vec::new());
+    }
+    let loaders = system.loaders.join(", ");
+    progress.print(&format!("UEFI boot entry: {loaders}"));
+    let entries = nube_disk::uefi::boot_entries(&system.loaders);
+    zstd::bulk::compress(&entries, 1).context("pack the UEFI variables")
+}
+
+/// Guesses the login user of an installed system, and warns: such a system has accounts of its own,
+/// and usually nothing that would install a key.
 fn usual_user(
     os: Os,
     machine: &Machine,
@@ -179,7 +192,8 @@ fn usual_user(
     Some(user)
 }
 
-/// Why the VMs get no key, and the way in. `None` if cloud-init reads the chosen datasource.
+/// Explains why the VMs get no key, and how to log in. Returns `None` if cloud-init reads the
+/// chosen datasource.
 fn explain(obstacle: &Obstacle, datasource: v1::Datasource) -> Option<String> {
     let (cause, setting) = match obstacle {
         Obstacle::Disabled => (
@@ -192,7 +206,7 @@ fn explain(obstacle: &Obstacle, datasource: v1::Datasource) -> Option<String> {
                 v1::Datasource::ConfigDrive => "ConfigDrive",
                 _ => "NoCloud",
             };
-            if list.iter().any(|it| it == chosen) {
+            if list.iter().any(|name| name == chosen) {
                 return None;
             }
             (
@@ -208,6 +222,7 @@ fn explain(obstacle: &Obstacle, datasource: v1::Datasource) -> Option<String> {
     ))
 }
 
+/// Converts the firmware to the API's type.
 pub fn wire(firmware: Firmware) -> v1::Firmware {
     match firmware {
         Firmware::Bios => v1::Firmware::Bios,

@@ -12,20 +12,22 @@ use crate::progress::Progress;
 use crate::system::System;
 use crate::system::drivers::Drivers;
 
+/// The disk buses besides virtio in the order of preference, each with its Linux module.
 const BUSES: [(DiskBus, &str); 4] = [
     (DiskBus::Sata, "ahci"),
     (DiskBus::Pvscsi, "vmw_pvscsi"),
     (DiskBus::LsiSas, "mptsas"),
     (DiskBus::Ide, "ata_piix"),
 ];
+/// The network cards besides virtio in the order of preference, each with its Linux module.
 const CARDS: [(NetworkCard, &str); 3] = [
     (NetworkCard::E1000e, "e1000e"),
     (NetworkCard::Vmxnet3, "vmxnet3"),
     (NetworkCard::E1000, "e1000"),
 ];
 
-/// In lower case, without spaces and punctuation.
-fn plain(name: &str) -> String {
+/// Returns the name in lower case, without spaces and punctuation.
+fn normalize(name: &str) -> String {
     name.chars()
         .filter(char::is_ascii_alphanumeric)
         .collect::<String>()
@@ -33,15 +35,18 @@ fn plain(name: &str) -> String {
 }
 
 fn has_any(name: &str, parts: &[&str]) -> bool {
-    parts.iter().any(|it| name.contains(it))
+    parts.iter().any(|part| name.contains(part))
 }
 
-/// As chosen, or by the name in a descriptor or on an installer disc, or by the file systems.
+/// Returns the guest's operating system. The user's choice comes first, then the name in a
+/// descriptor or on an installer disc, then the disk's file systems.
 pub fn family(machine: &Machine, system: &System, choice: Choice) -> Os {
-    let name = plain(machine.system.as_deref().unwrap_or_default());
+    let name = normalize(machine.system.as_deref().unwrap_or_default());
     if let Some(os) = choice.os {
         os
-    } else if ["sol1", "oihipster"].iter().any(|it| name.starts_with(it))
+    } else if ["sol1", "oihipster"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
         || has_any(
             &name,
             &["solaris", "illumos", "openindiana", "omnios", "smartos"],
@@ -58,31 +63,32 @@ pub fn family(machine: &Machine, system: &System, choice: Choice) -> Os {
     }
 }
 
-/// The firmware to take where there is a choice.
+/// Returns the firmware to take if the disk can boot with both.
 pub fn preferred(os: Os, choice: Choice) -> Option<boot::Firmware> {
     (os == Os::Windows || choice.secure_boot == Some(Switch::On)).then_some(boot::Firmware::Uefi)
 }
 
-/// `Err` has the nearest for a controller that Nube lacks.
-fn bus(name: &str) -> Result<DiskBus, DiskBus> {
-    match plain(name) {
-        it if it.contains("virtio") => Err(DiskBus::Virtio),
-        it if has_any(&it, &["sata", "ahci"]) => Ok(DiskBus::Sata),
-        it if has_any(&it, &["pvscsi", "virtualscsi"]) => Ok(DiskBus::Pvscsi),
-        it if has_any(&it, &["lsisas", "lsilogicsas"]) => Ok(DiskBus::LsiSas),
-        it if it == "ide" || has_any(&it, &["piix", "ich6"]) => Ok(DiskBus::Ide),
-        // Systems of its time have no driver for AHCI.
-        it if it == "buslogic" => Err(DiskBus::Ide),
+/// Returns the bus for a descriptor's controller. If Nube lacks it, `Err` has the nearest bus.
+fn bus_named(controller: &str) -> Result<DiskBus, DiskBus> {
+    match normalize(controller) {
+        name if name.contains("virtio") => Err(DiskBus::Virtio),
+        name if has_any(&name, &["sata", "ahci"]) => Ok(DiskBus::Sata),
+        name if has_any(&name, &["pvscsi", "virtualscsi"]) => Ok(DiskBus::Pvscsi),
+        name if has_any(&name, &["lsisas", "lsilogicsas"]) => Ok(DiskBus::LsiSas),
+        name if name == "ide" || has_any(&name, &["piix", "ich6"]) => Ok(DiskBus::Ide),
+        // Systems that used BusLogic are too old to have a driver for AHCI.
+        name if name == "buslogic" => Err(DiskBus::Ide),
         _ => Err(DiskBus::Sata),
     }
 }
 
-fn card(name: &str) -> Result<NetworkCard, NetworkCard> {
-    match plain(name) {
-        it if it.contains("virtio") => Ok(NetworkCard::Virtio),
-        it if it.contains("e1000e") => Ok(NetworkCard::E1000e),
-        it if has_any(&it, &["e1000", "8254"]) => Ok(NetworkCard::E1000),
-        it if it.contains("vmxnet3") => Ok(NetworkCard::Vmxnet3),
+/// Returns the card for a descriptor's model. If Nube lacks it, `Err` has the nearest card.
+fn card_named(model: &str) -> Result<NetworkCard, NetworkCard> {
+    match normalize(model) {
+        name if name.contains("virtio") => Ok(NetworkCard::Virtio),
+        name if name.contains("e1000e") => Ok(NetworkCard::E1000e),
+        name if has_any(&name, &["e1000", "8254"]) => Ok(NetworkCard::E1000),
+        name if name.contains("vmxnet3") => Ok(NetworkCard::Vmxnet3),
         _ => Err(NetworkCard::E1000),
     }
 }
@@ -91,16 +97,16 @@ fn choose_bus(source: Option<DiskBus>, drivers: &Drivers, is_uefi: bool) -> Disk
     let usable = || {
         BUSES
             .iter()
-            .filter(|(it, _)| !is_uefi || it.can_boot_uefi())
+            .filter(|(bus, _)| !is_uefi || bus.can_boot_uefi())
     };
-    let shown: Vec<_> = usable()
-        .filter(|(_, it)| drivers.has_at_boot(it))
-        .map(|(it, _)| *it)
+    let supported: Vec<_> = usable()
+        .filter(|(_, module)| drivers.has_at_boot(module))
+        .map(|(bus, _)| *bus)
         .collect();
     let has_virtio = drivers.has_at_boot("virtio_blk") && drivers.has_at_boot("virtio_pci");
-    match (source, shown.first()) {
+    match (source, supported.first()) {
         (_, other) if has_virtio && !(drivers.names_disks && other.is_some()) => DiskBus::Virtio,
-        (Some(bus), _) if shown.contains(&bus) => bus,
+        (Some(bus), _) if supported.contains(&bus) => bus,
         (_, Some(other)) if drivers.is_complete() => *other,
         (Some(bus), other) if is_uefi && !bus.can_boot_uefi() => *other.unwrap_or(&DiskBus::Sata),
         (source, _) => source.unwrap_or_default(),
@@ -108,41 +114,44 @@ fn choose_bus(source: Option<DiskBus>, drivers: &Drivers, is_uefi: bool) -> Disk
 }
 
 fn choose_card(source: Option<NetworkCard>, drivers: &Drivers) -> NetworkCard {
-    let shown: Vec<_> = CARDS
+    let supported: Vec<_> = CARDS
         .iter()
-        .filter(|(_, it)| drivers.has(it))
-        .map(|(it, _)| *it)
+        .filter(|(_, module)| drivers.has(module))
+        .map(|(card, _)| *card)
         .collect();
     // Without the root file system's modules, a driver may be there although it was not found.
     let is_known = !drivers.installed.is_empty();
-    match (source, shown.first()) {
+    match (source, supported.first()) {
         _ if drivers.has("virtio_net") && drivers.has("virtio_pci") => NetworkCard::Virtio,
-        (Some(card), _) if shown.contains(&card) => card,
+        (Some(card), _) if supported.contains(&card) => card,
         (_, Some(other)) if is_known || source.is_some() => *other,
         (source, _) => source.unwrap_or_default(),
     }
 }
 
-/// The devices, and a line for each one of the source's that the VM cannot get.
+/// Returns the devices, and a warning for each of the source's devices that the VM cannot get.
 fn detect(
     machine: &Machine,
     system: &System,
     is_uefi: bool,
     choice: Choice,
 ) -> (Devices, Vec<String>) {
-    let (family, drivers) = (family(machine, system, choice), &system.drivers);
+    let family = family(machine, system, choice);
+    let drivers = &system.drivers;
     let usual = (family != Os::Other).then(|| family.devices());
-    let (usual_bus, usual_card) = usual.map(|it| (it.disk_bus, it.network_card)).unzip();
+    let (usual_bus, usual_card) = usual
+        .map(|devices| (devices.disk_bus, devices.network_card))
+        .unzip();
     let source_bus = machine
         .disk_controller
         .as_deref()
-        .map(|it| bus(it).unwrap_or_else(|nearest| nearest));
+        .map(|name| bus_named(name).unwrap_or_else(|nearest| nearest));
     let source_card = machine
         .network_card
         .as_deref()
-        .map(|it| card(it).unwrap_or_else(|nearest| nearest));
+        .map(|name| card_named(name).unwrap_or_else(|nearest| nearest));
     // Windows boots only from a controller that it has booted from, or from SATA.
-    let source_bus = source_bus.filter(|it| family != Os::Windows || *it != DiskBus::Virtio);
+    let source_bus = source_bus.filter(|bus| family != Os::Windows || *bus != DiskBus::Virtio);
     let disk_bus = choose_bus(source_bus.or(usual_bus), drivers, is_uefi);
     let disk_bus = choice.disk_bus.unwrap_or(disk_bus);
     let network_card = choose_card(source_card.or(usual_card), drivers);
@@ -177,11 +186,14 @@ fn detect(
         firmware: Firmware::Image,
         ..devices.with(described).with(Choice { firmware, ..choice })
     };
-    (devices, notes(machine, drivers, devices, (is_uefi, choice)))
+    (
+        devices,
+        substitution_warnings(machine, drivers, devices, is_uefi, choice),
+    )
 }
 
-/// What a descriptor states exactly. The pattern is exhaustive, so a new field of a descriptor
-/// needs a decision here.
+/// Returns the settings that a descriptor states exactly. The pattern is exhaustive, so a new field
+/// of a descriptor needs a decision here.
 fn described(machine: &Machine) -> Choice {
     let Machine {
         has_secure_boot,
@@ -217,7 +229,7 @@ fn described(machine: &Machine) -> Choice {
     }
 }
 
-/// The source's settings and state that the image does not get.
+/// Lists the source's settings and state that the image does not get.
 fn left_out(machine: &Machine, devices: Devices, choice: Choice) -> Vec<&'static str> {
     let loses_secure_boot = machine.has_secure_boot == Some(true)
         && !devices.secure_boot.is_on()
@@ -234,36 +246,42 @@ fn left_out(machine: &Machine, devices: Devices, choice: Choice) -> Vec<&'static
         ),
     ]
     .into_iter()
-    .filter_map(|(applies, what)| applies.then_some(what))
+    .filter_map(|(applies, description)| applies.then_some(description))
     .collect()
 }
 
-fn notes(
+/// Returns a warning for the source's disk controller and network card, if they are replaced.
+fn substitution_warnings(
     machine: &Machine,
     drivers: &Drivers,
     devices: Devices,
-    (is_uefi, choice): (bool, Choice),
+    is_uefi: bool,
+    choice: Choice,
 ) -> Vec<String> {
-    let (disk_bus, network_card) = (devices.disk_bus, devices.network_card);
+    let Devices {
+        disk_bus,
+        network_card,
+        ..
+    } = devices;
     let had_bus = machine
         .disk_controller
         .as_deref()
-        .map(|name| (name, bus(name)));
+        .map(|name| (name, bus_named(name)));
     let had_card = machine
         .network_card
         .as_deref()
-        .map(|name| (name, card(name)));
+        .map(|name| (name, card_named(name)));
     let mut notes = Vec::new();
     let lacks = |name: &str| format!("Nube has no `{:.40}`", name.escape_debug().to_string());
     let is_sure = disk_bus == DiskBus::Virtio && drivers.has_at_boot("virtio_blk");
-    let why = match had_bus.filter(|_| choice.disk_bus.is_none() && !is_sure) {
+    let reason = match had_bus.filter(|_| choice.disk_bus.is_none() && !is_sure) {
         Some((name, Err(_))) => Some(lacks(name)),
         Some((_, Ok(bus))) if is_uefi && !bus.can_boot_uefi() => {
             Some(format!("the UEFI firmware cannot boot from {bus}"))
         }
         _ => None,
     };
-    notes.extend(why.map(|why| {
+    notes.extend(reason.map(|why| {
         format!("{why}, so the disk is on {disk_bus}; if the system does not find it, try another --disk-bus")
     }));
     if let Some((name, Err(_))) =
@@ -279,7 +297,8 @@ fn notes(
 
 /// Chooses the devices and prints them.
 pub fn choose(
-    (machine, system): (&Machine, &System),
+    machine: &Machine,
+    system: &System,
     is_uefi: bool,
     choice: Choice,
     progress: &dyn Progress,
@@ -290,8 +309,8 @@ pub fn choose(
     notes
         .iter()
         .for_each(|note| progress.print(&format!("warning: {note}")));
-    for what in left_out(machine, devices, choice) {
-        progress.print(&format!("left out: {what}"));
+    for description in left_out(machine, devices, choice) {
+        progress.print(&format!("left out: {description}"));
     }
     Ok(devices)
 }
@@ -303,7 +322,7 @@ mod test {
     /// `source` is the controller, the card and the system; `modules` are in a known initramfs.
     fn chosen(source: [&str; 3], modules: &[&'static str], is_uefi: bool) -> (String, Vec<String>) {
         let [disk_controller, network_card, system] =
-            source.map(|it| (!it.is_empty()).then(|| it.to_owned()));
+            source.map(|name| (!name.is_empty()).then(|| name.to_owned()));
         let machine = Machine {
             disk_controller,
             network_card,

@@ -174,18 +174,23 @@ impl Import<'_> {
         // Hashing the holes of a thin disk would take longer than the import.
         let is_thin = file.len() - file.allocated()? > 4 << 30;
         if self.options.sha256.is_some() || !is_thin {
-            let found = digest::of_part(&file, &SHA256, self.work.progress)?;
-            if let Some(wanted) = self.options.sha256.as_ref().filter(|it| **it != found) {
+            let actual = digest::of_part(&file, &SHA256, self.work.progress)?;
+            if let Some(wanted) = self
+                .options
+                .sha256
+                .as_ref()
+                .filter(|wanted| **wanted != actual)
+            {
                 let text = format!("{file} has another digest than --sha256");
                 return Err(Error::failed(text)
                     .detail(format!("wanted: {wanted}"))
-                    .detail(format!("found:  {found}"))
+                    .detail(format!("found:  {actual}"))
                     .hint(format!(
                         "give the digest of the file as published, or {COPY_AGAIN}"
                     )));
             }
-            self.work.progress.print(&format!("sha256 {found}"));
-            self.input = file.path().map(|path| (path.to_owned(), found));
+            self.work.progress.print(&format!("sha256 {actual}"));
+            self.input = file.path().map(|path| (path.to_owned(), actual));
         }
         unpack::file(self.work, file, self.options)
     }

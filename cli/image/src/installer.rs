@@ -27,11 +27,9 @@ pub fn describe(work: &Workspace<'_>, iso: Part, options: &Options) -> Result<Co
     let os = hardware::family(&machine, &system::System::default(), options.hardware);
     let usual = hardware::preferred(os, options.hardware);
     let firmware = options.firmware.or(usual).unwrap_or(Firmware::Bios);
-    let (source, is_uefi) = (
-        (&machine, &system::System::default()),
-        firmware == Firmware::Uefi,
-    );
-    let devices = hardware::choose(source, is_uefi, options.hardware, work.progress)?;
+    let is_uefi = firmware == Firmware::Uefi;
+    let system = system::System::default();
+    let devices = hardware::choose(&machine, &system, is_uefi, options.hardware, work.progress)?;
     let image = v1::Image {
         user: options.user.as_deref().unwrap_or("root").to_owned(),
         disk_format: v1::DiskFormat::Cd.into(),

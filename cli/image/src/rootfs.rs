@@ -52,8 +52,10 @@ impl RootFinder {
         let prefixes = INITS.iter().filter_map(|init| path.strip_suffix(*init));
         let mut prefixes = prefixes.filter(|prefix| prefix.is_empty() || prefix.ends_with(b"/"));
         let depth = |prefix: &[u8]| prefix.iter().filter(|byte| **byte == b'/').count();
-        // One folder, or `rootfs/`, `NAME/rootfs/` and `backup/container/rootfs/`.
-        let is_root = |it: &&[u8]| depth(it) <= 1 || (depth(it) <= 3 && it.ends_with(b"/rootfs/"));
+        // The root is one folder, or `rootfs/`, `NAME/rootfs/` or `backup/container/rootfs/`.
+        let is_root = |prefix: &&[u8]| {
+            depth(prefix) <= 1 || (depth(prefix) <= 3 && prefix.ends_with(b"/rootfs/"))
+        };
         let Some(prefix) = prefixes.find(is_root) else {
             return Ok(());
         };
@@ -113,7 +115,7 @@ pub fn convert(
         if system::is_cloud_config(&path) && configs.len() < system::CLOUD_CFG_FILES_MAX {
             let text = member.data.read(0, system::CLOUD_CFG_BYTES_MAX)?;
             configs.insert(path.into_owned(), text);
-        } else if let Some(rank) = system::PROGRAMS.iter().position(|it| *it == path) {
+        } else if let Some(rank) = system::PROGRAMS.iter().position(|program| *program == path) {
             let head = member.data.read(0, architecture::ELF_BYTES)?;
             programs.extend(architecture::of_elf(&head).map(|name| (rank, name)));
         }

@@ -139,7 +139,7 @@ fn datasources(files: &BTreeMap<String, Vec<u8>>) -> Option<Obstacle> {
             Vec::from_iter(names.filter_map(Value::as_str).map(str::to_owned)),
         ))
     })?;
-    let has_ours = list.iter().any(|it| it.eq_ignore_ascii_case("NoCloud"));
+    let has_ours = list.iter().any(|name| name.eq_ignore_ascii_case("NoCloud"));
     (!has_ours).then(|| Obstacle::Datasources(path.clone(), list))
 }
 

@@ -70,7 +70,10 @@ fn write_layout(path: &Path, layers: &[Vec<u8>]) {
         let kind = format!("application/vnd.oci.image.{kind}");
         json!({ "mediaType": kind, "digest": format!("sha256:{digest}"), "size": bytes.len() })
     };
-    let layers: Vec<Value> = layers.iter().map(|it| blob("layer.v1.tar", it)).collect();
+    let layers: Vec<Value> = layers
+        .iter()
+        .map(|layer| blob("layer.v1.tar", layer))
+        .collect();
     let digests: Vec<&Value> = layers.iter().map(|layer| &layer["digest"]).collect();
     let config = json!({
         "architecture": "amd64", "os": "linux",
@@ -92,7 +95,9 @@ fn listing(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut rest = vec![root.to_owned()];
     while let Some(folder) = rest.pop() {
         let entries = fs::read_dir(folder).expect("readable");
-        let mut paths: Vec<_> = entries.map(|it| it.expect("an entry").path()).collect();
+        let mut paths: Vec<_> = entries
+            .map(|entry| entry.expect("an entry").path())
+            .collect();
         paths.sort();
         for path in paths {
             let file = fs::symlink_metadata(&path).expect("readable");
@@ -118,7 +123,7 @@ fn compare_with_umoci(seed: u64) {
     let (dir, is_root) = (directory(), rustix::process::geteuid().is_root());
     let (layout, ours) = (dir.path().join("layout"), dir.path().join("ours"));
     let layers = stack::generate(seed, is_root);
-    let archives: Vec<_> = layers.iter().map(|it| stack::archive(it)).collect();
+    let archives: Vec<_> = layers.iter().map(|layer| stack::archive(layer)).collect();
     write_layout(&layout, &archives);
     eprintln!("seed {seed}");
 
@@ -143,7 +148,7 @@ fn compare_with_umoci(seed: u64) {
         let shown = || {
             layers
                 .iter()
-                .map(|it| format!("\n{it:?}"))
+                .map(|layer| format!("\n{layer:?}"))
                 .collect::<String>()
         };
         assert_eq!(ours.get(path), theirs.get(path), "{path:?}{}", shown());

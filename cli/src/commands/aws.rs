@@ -8,14 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use nube_client::aws;
 use nube_client::error::{Context, Result};
 use nube_present::text::{escape, role, time};
-use nube_proto::v1::{AccessKey, AccessRole};
+use nube_proto::v1::{AccessKey, AccessRole, AwsCredentials};
 
 use self::args::{Aws as Verb, Role};
 use super::App;
 use crate::config::Contexts;
 use crate::output::{Output, now_ms};
 
-/// As AWS's SDKs name them.
+/// The services that Nube offers, as AWS's SDKs name them.
 const SERVICES: [&str; 4] = ["ec2", "sts", "ssm", "auto_scaling"];
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
@@ -40,7 +40,7 @@ fn with_system_roots(ca: &str) -> Result<String> {
         blake3::hash(text.as_bytes()).to_hex().as_str()
     );
     for root in rustls_native_certs::load_native_certs().certs {
-        let lines = Vec::from_iter(root.chunks(48).map(|it| STANDARD.encode(it)));
+        let lines = Vec::from_iter(root.chunks(48).map(|chunk| STANDARD.encode(chunk)));
         text += &format!(
             "\n-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
             lines.join("\n")
@@ -78,54 +78,76 @@ async fn print(app: &App, profile: Option<String>, access: args::Access) -> Resu
     if let Some(key) = &key {
         eprintln!("{}", escape(&notice(key)));
     }
-    let got = aws::credentials(&client, key.map(|it| it.id).unwrap_or_default()).await?;
+    let credentials = aws::credentials(&client, key.map(|key| key.id).unwrap_or_default()).await?;
     match profile {
-        None => {
-            let names = SERVICES.map(|it| format!("AWS_ENDPOINT_URL_{}", it.to_ascii_uppercase()));
-            let mut settings = vec![
-                ("AWS_ENDPOINT_URL", got.endpoint_url.as_str()),
-                ("AWS_REGION", got.region.as_str()),
-                ("AWS_DEFAULT_REGION", got.region.as_str()),
-                ("AWS_ACCESS_KEY_ID", got.access_key_id.as_str()),
-                ("AWS_SECRET_ACCESS_KEY", got.secret_access_key.as_str()),
-                ("AWS_CA_BUNDLE", bundle.as_str()),
-                ("AWS_EC2_METADATA_DISABLED", "true"),
-                ("NODE_EXTRA_CA_CERTS", ca.as_str()),
-            ];
-            if access.per_service {
-                settings.splice(
-                    ..1,
-                    names
-                        .iter()
-                        .map(|it| (it.as_str(), got.endpoint_url.as_str())),
-                );
-            }
-            output.value(&settings.iter().copied().collect(), |_| exports(&settings))
-        }
-        Some(name) => {
-            let (url, mut services) = (got.endpoint_url.as_str(), String::new());
-            if access.per_service {
-                services = format!("[services {name}]\n");
-                services.extend(
-                    SERVICES.map(|it| format!("{it} =\n  endpoint_url = {}\n", escape(url))),
-                );
-            }
-            let settings = [
-                if access.per_service {
-                    ("services", name.as_str())
-                } else {
-                    ("endpoint_url", url)
-                },
-                ("region", got.region.as_str()),
-                ("aws_access_key_id", got.access_key_id.as_str()),
-                ("aws_secret_access_key", got.secret_access_key.as_str()),
-                ("ca_bundle", bundle.as_str()),
-            ];
-            output.value(&settings.into_iter().collect(), |_| {
-                section(&name, &settings) + &services
-            })
-        }
+        None => print_exports(&output, &credentials, &ca, &bundle, access.per_service),
+        Some(name) => print_profile(&output, &credentials, &name, &bundle, access.per_service),
     }
+}
+
+/// Prints the environment variables for a shell.
+fn print_exports(
+    output: &Output,
+    credentials: &AwsCredentials,
+    ca: &str,
+    bundle: &str,
+    per_service: bool,
+) -> Result<()> {
+    let url = credentials.endpoint_url.as_str();
+    let names =
+        SERVICES.map(|service| format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase()));
+    let mut settings = vec![
+        ("AWS_ENDPOINT_URL", url),
+        ("AWS_REGION", credentials.region.as_str()),
+        ("AWS_DEFAULT_REGION", credentials.region.as_str()),
+        ("AWS_ACCESS_KEY_ID", credentials.access_key_id.as_str()),
+        (
+            "AWS_SECRET_ACCESS_KEY",
+            credentials.secret_access_key.as_str(),
+        ),
+        ("AWS_CA_BUNDLE", bundle),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("NODE_EXTRA_CA_CERTS", ca),
+    ];
+    if per_service {
+        settings.splice(..1, names.iter().map(|name| (name.as_str(), url)));
+    }
+    output.value(&settings.iter().copied().collect(), |_| exports(&settings))
+}
+
+/// Prints the profile `name` for AWS's configuration file.
+fn print_profile(
+    output: &Output,
+    credentials: &AwsCredentials,
+    name: &str,
+    bundle: &str,
+    per_service: bool,
+) -> Result<()> {
+    let url = credentials.endpoint_url.as_str();
+    let mut services = String::new();
+    if per_service {
+        services = format!("[services {name}]\n");
+        services.extend(
+            SERVICES.map(|service| format!("{service} =\n  endpoint_url = {}\n", escape(url))),
+        );
+    }
+    let settings = [
+        if per_service {
+            ("services", name)
+        } else {
+            ("endpoint_url", url)
+        },
+        ("region", credentials.region.as_str()),
+        ("aws_access_key_id", credentials.access_key_id.as_str()),
+        (
+            "aws_secret_access_key",
+            credentials.secret_access_key.as_str(),
+        ),
+        ("ca_bundle", bundle),
+    ];
+    output.value(&settings.into_iter().collect(), |_| {
+        section(name, &settings) + &services
+    })
 }
 
 fn notice(key: &AccessKey) -> String {

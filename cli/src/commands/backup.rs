@@ -57,22 +57,22 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             volume::create(app, &client, args).await
         }
         Verb::Delete(backup) => {
-            let mut say = format!("deleted {}\n", escape(&backup.name));
+            let mut text = format!("deleted {}\n", escape(&backup.name));
             // A repeated request finds no backup, and the delete itself reports any other error.
-            let known = get(&client, backup.name.clone()).await;
-            if let Some(parts) = known
+            let existing = get(&client, backup.name.clone()).await;
+            if let Some(parts) = existing
                 .ok()
-                .map(|it| volume_backups(&it))
-                .filter(|it| !it.is_empty())
+                .map(|backup| volume_backups(&backup))
+                .filter(|parts| !parts.is_empty())
             {
-                say += &format!("the backups of its volumes stay: {}\n", escape(&parts));
+                text += &format!("the backups of its volumes stay: {}\n", escape(&parts));
             }
             let request = DeleteBackupRequest {
                 request_id: client.request_id(),
                 backup: backup.name,
             };
             let done = client.call("delete backup", request).await?;
-            app.output.message(&done, |_| say)
+            app.output.message(&done, |_| text)
         }
         Verb::Schedule {
             source,

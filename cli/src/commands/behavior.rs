@@ -3,7 +3,7 @@
 use clap::Args;
 use nube_proto::v1::InstanceBehavior;
 
-// No doc comment: clap would show it instead of the command's help.
+// A doc comment here would replace the command's help in clap.
 #[derive(Debug, Args)]
 pub struct Behavior {
     /// Whether the metadata service needs a token. optional allows IMDSv1, and with it, a program
@@ -19,12 +19,16 @@ pub struct Behavior {
 }
 
 impl Behavior {
+    /// Returns the options as the API takes them, or `None` if none is given.
     pub fn message(&self) -> Option<InstanceBehavior> {
-        let it = InstanceBehavior {
-            metadata_without_token: self.metadata_tokens.as_ref().map(|it| it == "optional"),
+        let behavior = InstanceBehavior {
+            metadata_without_token: self
+                .metadata_tokens
+                .as_ref()
+                .map(|tokens| tokens == "optional"),
             metadata_hop_limit: self.metadata_hops,
-            delete_on_shutdown: self.on_shutdown.as_ref().map(|it| it == "delete"),
+            delete_on_shutdown: self.on_shutdown.as_ref().map(|action| action == "delete"),
         };
-        (it != InstanceBehavior::default()).then_some(it)
+        (behavior != InstanceBehavior::default()).then_some(behavior)
     }
 }

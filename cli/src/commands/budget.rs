@@ -39,23 +39,26 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 }
 
 /// The thresholds of each action are replaced only if that action is named.
-fn merged(mut all: Vec<BudgetThreshold>, args: &Set) -> Vec<BudgetThreshold> {
+fn merged(mut thresholds: Vec<BudgetThreshold>, args: &Set) -> Vec<BudgetThreshold> {
     for (action, percents, is_removed) in [
         (BudgetAction::Warn, args.warn.as_slice(), false),
         (BudgetAction::Refuse, args.refuse.as_slice(), args.no_refuse),
         (BudgetAction::Stop, args.stop.as_slice(), args.no_stop),
     ] {
-        all.retain(|it| it.action() != action || percents.is_empty() && !is_removed);
-        all.extend(percents.iter().map(|percent| BudgetThreshold {
+        thresholds
+            .retain(|threshold| threshold.action() != action || percents.is_empty() && !is_removed);
+        thresholds.extend(percents.iter().map(|percent| BudgetThreshold {
             percent: *percent,
             action: action.into(),
             reached: false,
         }));
     }
-    all.iter_mut().for_each(|it| it.reached = false);
-    all.sort_by_key(|it| (it.percent, it.action));
-    or_warnings(&mut all);
-    all
+    thresholds
+        .iter_mut()
+        .for_each(|threshold| threshold.reached = false);
+    thresholds.sort_by_key(|threshold| (threshold.percent, threshold.action));
+    or_warnings(&mut thresholds);
+    thresholds
 }
 
 pub async fn credit(app: &App, verb: Credit) -> Result<()> {
@@ -74,8 +77,10 @@ pub async fn credit(app: &App, verb: Credit) -> Result<()> {
     let budget = match verb {
         Credit::Show => get(&client).await?,
         Credit::List => {
-            let all = nube_client::bill::accounts(&client, "").await?;
-            return app.output.message(&all, |style| table(style, &all));
+            let response = nube_client::bill::accounts(&client, "").await?;
+            return app
+                .output
+                .message(&response, |style| table(style, &response));
         }
         Credit::Add(amount) => add(amount, 1, None).await?,
         Credit::Remove {
@@ -103,13 +108,13 @@ async fn set(client: &Client, mut request: SetBudgetRequest) -> Result<Budget> {
     client.call("budget", request).await
 }
 
-fn table(style: Style, all: &ListAccountsResponse) -> String {
-    let rows = all.accounts.iter().map(|account| {
+fn table(style: Style, response: &ListAccountsResponse) -> String {
+    let rows = response.accounts.iter().map(|account| {
         let note = match account {
-            it if it.deleted => format!("deleted, {}", it.project_id),
-            it if !it.pending_buyer.is_empty() => "details await approval".to_owned(),
-            it if !it.buyer_problem.is_empty() => "details are wrong".to_owned(),
-            it if it.prepaid => "prepaid".to_owned(),
+            _ if account.deleted => format!("deleted, {}", account.project_id),
+            _ if !account.pending_buyer.is_empty() => "details await approval".to_owned(),
+            _ if !account.buyer_problem.is_empty() => "details are wrong".to_owned(),
+            _ if account.prepaid => "prepaid".to_owned(),
             _ => String::new(),
         };
         Fields::of("PROJECT", &account.project_name)
@@ -117,7 +122,7 @@ fn table(style: Style, all: &ListAccountsResponse) -> String {
             .with(">PAID", style.money(account.paid_credit_nanos))
             .with(">GRANTED", style.money(account.granted_credit_nanos))
             .with(">BALANCE", style.money(account.balance_nanos))
-            .with("", &all.currency)
+            .with("", &response.currency)
             .with("NOTE", note)
     });
     let nothing = "no project has credit or billing details";
@@ -135,10 +140,11 @@ fn view(style: Style, budget: &Budget) -> String {
         .with("forecast", money(budget.forecast_nanos))
         .with("per hour", money(budget.cost_nanos_per_hour))
         .with("budget", monthly);
-    for one in &budget.thresholds {
-        fields = fields.with("", threshold(one));
+    for configured in &budget.thresholds {
+        fields = fields.with("", threshold(configured));
     }
-    let (paid, granted) = (budget.paid_credit_nanos, budget.granted_credit_nanos);
+    let paid = budget.paid_credit_nanos;
+    let granted = budget.granted_credit_nanos;
     if budget.prepaid || (paid, granted) != (0, 0) {
         let mode = if budget.prepaid { ", prepaid" } else { "" };
         let credit = format!("{} paid, {} granted{mode}", money(paid), money(granted));
@@ -164,7 +170,9 @@ mod test {
             no_refuse: false,
             no_stop,
         };
-        let words = |all: &[BudgetThreshold]| Vec::from_iter(all.iter().map(threshold)).join(", ");
+        let words = |thresholds: &[BudgetThreshold]| {
+            Vec::from_iter(thresholds.iter().map(threshold)).join(", ")
+        };
         let first = merged(Vec::new(), &set(&[], Some(100), false));
         for (args, expected) in [
             (set(&[], None, false), "stop at 100%"),

@@ -31,7 +31,7 @@ pub enum Cd {
         #[arg(value_name = "IMAGE", add = complete::names("image"))]
         image: String,
         /// 1 or 2. A disc that is there is replaced [default: the first empty drive].
-        #[arg(long, value_name = "NUMBER", value_parser = drives())]
+        #[arg(long, value_name = "NUMBER", value_parser = drive_parser())]
         drive: Option<u32>,
     },
     /// Take discs out, even if the guest is using them.
@@ -39,7 +39,7 @@ pub enum Cd {
         #[command(flatten)]
         vm: Vm,
         /// 1 or 2 [default: both].
-        #[arg(long, value_name = "NUMBER", value_parser = drives())]
+        #[arg(long, value_name = "NUMBER", value_parser = drive_parser())]
         drive: Option<u32>,
     },
     /// Start or reboot a VM from an inserted disc, once.
@@ -47,7 +47,7 @@ pub enum Cd {
         #[command(flatten)]
         boot: Boot,
         /// 1 or 2 [default: the first drive with a disc].
-        #[arg(long, value_name = "NUMBER", value_parser = drives())]
+        #[arg(long, value_name = "NUMBER", value_parser = drive_parser())]
         drive: Option<u32>,
     },
 }
@@ -62,14 +62,14 @@ pub struct Vm {
     wait_timeout: Duration,
 }
 
-fn drives() -> clap::builder::RangedI64ValueParser<u32> {
+fn drive_parser() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=CD_DRIVES as i64)
 }
 
 pub async fn run(app: &App, command: Cd) -> Result<()> {
     let client = app.client()?;
     let request_id = client.request_id();
-    let (now, timeout) = match command {
+    let (instance, timeout) = match command {
         Cd::Insert { vm, image, drive } => {
             let request = InsertCdRequest {
                 request_id,
@@ -94,34 +94,44 @@ pub async fn run(app: &App, command: Cd) -> Result<()> {
                 drive: drive.unwrap_or(0),
                 force: boot.force,
             };
-            let now = client.call("boot from CD", request).await?;
-            return app.output.row(&boot.follow(&client, now).await?);
+            let instance = client.call("boot from CD", request).await?;
+            return app.output.row(&boot.follow(&client, instance).await?);
         }
     };
-    let now = wait::limited(timeout, now.name.clone(), settle(&client, now)).await?;
+    let instance = wait::limited(
+        timeout,
+        instance.name.clone(),
+        wait_for_drives(&client, instance),
+    )
+    .await?;
     let line = |drive| {
-        let disc = now.cd_drives.iter().find(|it| it.drive == drive);
+        let disc = instance.cd_drives.iter().find(|disc| disc.drive == drive);
         format!(
             "drive {drive}: {}\n",
-            escape(disc.map_or("empty", |it| &it.image_name))
+            escape(disc.map_or("empty", |disc| &disc.image_name))
         )
     };
     app.output
-        .message(&now, |_| (1..=CD_DRIVES as u32).map(line).collect())
+        .message(&instance, |_| (1..=CD_DRIVES as u32).map(line).collect())
 }
 
-async fn settle(client: &Client, mut now: Instance) -> Result<Instance> {
-    let (progress, mut waiter) = (Progress::new(), wait::Waiter::endless());
-    let track = progress.track(&now.name);
+/// Waits until a running VM's host has changed the discs. It fails if the host reports a problem.
+async fn wait_for_drives(client: &Client, mut instance: Instance) -> Result<Instance> {
+    let progress = Progress::new();
+    let mut waiter = wait::Waiter::endless();
+    let track = progress.track(&instance.name);
     track.doing("its host fetches and changes the disc");
-    while now.state() == InstanceState::Running && !now.cd_drives_ready && waiter.again().await {
-        if !now.cd_problem.is_empty() {
-            return Err(Error::failed(&now.cd_problem).hint(format!(
+    while instance.state() == InstanceState::Running
+        && !instance.cd_drives_ready
+        && waiter.again().await
+    {
+        if !instance.cd_problem.is_empty() {
+            return Err(Error::failed(&instance.cd_problem).hint(format!(
                 "the host keeps trying; see `cloudctl why {}`",
-                now.name
+                instance.name
             )));
         }
-        now = with_boot_state(client, &now.id).await?;
+        instance = with_boot_state(client, &instance.id).await?;
     }
-    Ok(now)
+    Ok(instance)
 }

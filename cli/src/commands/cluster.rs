@@ -93,8 +93,11 @@ pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
 /// Whether the cluster is about to raise its version, as a new one does after its first entry.
 pub fn is_upgrading(cluster: &Cluster) -> bool {
     // A member that has not been asked yet shows 0, as a first release does.
-    let known = cluster.members.iter().filter(|it| !it.version.is_empty());
-    match known.map(|it| it.cluster_version_max).min() {
+    let reporting = cluster
+        .members
+        .iter()
+        .filter(|member| !member.version.is_empty());
+    match reporting.map(|member| member.cluster_version_max).min() {
         Some(supported) => supported > cluster.cluster_version,
         // A controller of this build is still asking, but one of the first releases never does.
         None => cluster.members.is_empty() || cluster.version == nube_os::version::text(),
@@ -234,9 +237,9 @@ pub mod test {
             (vec![new, old], 1, false),
             (vec![unknown, unknown], 0, true),
         ] {
-            let member = |it: &(&str, u32)| Member {
-                version: it.0.to_owned(),
-                cluster_version_max: it.1,
+            let member = |&(version, cluster_version_max): &(&str, u32)| Member {
+                version: version.to_owned(),
+                cluster_version_max,
                 ..Member::default()
             };
             let cluster = Cluster {

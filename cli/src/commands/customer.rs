@@ -35,7 +35,7 @@ pub enum Customer {
 }
 
 pub async fn run(app: &App, client: &Client, verb: Customer) -> Result<()> {
-    let (name, reason, done) = match verb {
+    let (name, reason, past_tense) = match verb {
         Customer::Suspend { name, reason } => (name, Some(reason), "suspended"),
         Customer::Resume { name } => (name, None, "resumed"),
         Customer::List { search } => {
@@ -43,9 +43,9 @@ pub async fn run(app: &App, client: &Client, verb: Customer) -> Result<()> {
                 all_projects: true,
                 ..Default::default()
             };
-            let mut all = client.all("list customers", request).await?;
-            select(&mut all.accounts, &search.unwrap_or_default());
-            return app.output.list(&all, &all.accounts);
+            let mut response = client.all("list customers", request).await?;
+            select(&mut response.accounts, &search.unwrap_or_default());
+            return app.output.list(&response, &response.accounts);
         }
     };
     let request = SetSuspendedRequest {
@@ -57,5 +57,6 @@ pub async fn run(app: &App, client: &Client, verb: Customer) -> Result<()> {
         .in_project(Some(&name))?
         .call("customer", request)
         .await?;
-    app.output.message(&budget, |_| format!("{done} {name}"))
+    app.output
+        .message(&budget, |_| format!("{past_tense} {name}"))
 }

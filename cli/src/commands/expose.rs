@@ -43,10 +43,10 @@ pub struct Unexpose {
 pub async fn expose(app: &App, args: Expose) -> Result<()> {
     let client = app.client()?;
     let Some((target, port)) = args.target.zip(args.port) else {
-        let all = client
+        let response = client
             .all("list exposed ports", ListExposedPortsRequest::default())
             .await?;
-        return app.output.list(&all, &all.exposed_ports);
+        return app.output.list(&response, &response.exposed_ports);
     };
     let request = ExposePortRequest {
         request_id: client.request_id(),
@@ -55,11 +55,12 @@ pub async fn expose(app: &App, args: Expose) -> Result<()> {
         public_port: args.public_port.unwrap_or_default().into(),
         ..Default::default()
     };
-    let made = client.call("expose", request).await?;
-    warn_if_closed(&client, &made).await;
-    app.output.row(&made)
+    let exposed = client.call("expose", request).await?;
+    warn_if_closed(&client, &exposed).await;
+    app.output.row(&exposed)
 }
 
+/// Warns if an ingress rule blocks traffic from the internet to the port.
 pub async fn warn_if_closed(client: &Client, port: &ExposedPort) {
     let request = ExplainPathRequest {
         from: "internet".to_owned(),
@@ -72,7 +73,7 @@ pub async fn warn_if_closed(client: &Client, port: &ExposedPort) {
         && path
             .steps
             .iter()
-            .any(|it| !it.passes && it.stage.starts_with("ingress"))
+            .any(|step| !step.passes && step.stage.starts_with("ingress"))
     {
         warn(&escape(&path.summary));
     }
@@ -86,6 +87,6 @@ pub async fn unexpose(app: &App, Unexpose { target, port }: Unexpose) -> Result<
         target,
         port,
     };
-    let done = client.call("unexpose", request).await?;
-    app.output.line(&done, &text)
+    let response = client.call("unexpose", request).await?;
+    app.output.line(&response, &text)
 }

@@ -45,7 +45,8 @@ pub enum Firmware {
     Uefi,
 }
 
-/// Parses a value of the second field's type with its own rules, and lists its words in the help.
+/// Parses a value with `T`'s own rules, and lists the words of the first field in the help. The
+/// second field only selects `T`.
 #[derive(Clone)]
 struct Words<T>(&'static [&'static str], T);
 
@@ -64,7 +65,8 @@ impl<T: std::str::FromStr<Err = String> + Clone + Send + Sync + 'static> TypedVa
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        Some(Box::new(self.0.iter().copied().map(PossibleValue::new)))
+        let Self(words, _) = self;
+        Some(Box::new(words.iter().copied().map(PossibleValue::new)))
     }
 }
 
@@ -76,7 +78,7 @@ impl Devices {
             machine: self.machine,
             clock: self.clock,
             os: self.os,
-            firmware: self.firmware.map(|it| match it {
+            firmware: self.firmware.map(|firmware| match firmware {
                 Firmware::Bios => hardware::Firmware::Bios,
                 Firmware::Uefi => hardware::Firmware::Uefi,
             }),
@@ -85,21 +87,21 @@ impl Devices {
         }
     }
 
-    /// `None` if no option is given.
+    /// Returns the options as the API takes them, or `None` if none is given.
     pub fn message(self) -> Option<Hardware> {
         (self.choice() != Choice::default()).then(|| self.choice().into())
     }
 }
 
-/// Adds what the host knows of a VM that was waited for in vain.
+/// Adds what the host knows about the VM's boot to the error of a wait that timed out.
 pub async fn explain(client: &Client, instance: &str, error: Error) -> Error {
     if error.exit() != Exit::Unavailable {
         return error;
     }
     // If this fails too, the first error says enough.
-    let now = with_boot_state(client, instance).await.ok();
-    match now.as_ref().and_then(nube_present::hardware::obstacle) {
-        Some((known, next)) => known.iter().fold(error, Error::detail).hint(next),
+    let current = with_boot_state(client, instance).await.ok();
+    match current.as_ref().and_then(nube_present::hardware::obstacle) {
+        Some((details, next_step)) => details.iter().fold(error, Error::detail).hint(next_step),
         None => error,
     }
 }

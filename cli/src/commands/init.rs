@@ -76,7 +76,8 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
         ..app.global.clone()
     })?;
     track.doing("waiting for the controller");
-    let is_ready = |it: &nube_proto::v1::Cluster| !cluster::is_upgrading(it) && it.projects > 0;
+    let is_ready =
+        |status: &nube_proto::v1::Cluster| !cluster::is_upgrading(status) && status.projects > 0;
     let has_members = async || Ok(Some(cluster::get(&client, false).await?).filter(is_ready));
     let cluster = wait(Service::Controller, has_members).await?;
     super::price::set_currency(&client, args.currency.as_deref()).await?;
@@ -120,8 +121,12 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
 
 /// Whether there is neither a person nor an invitation to a cluster role.
 fn needs_link(principals: &[Principal], open: &[Invitation]) -> bool {
-    principals.iter().all(|it| it.email.is_empty())
-        && open.iter().all(|it| !it.project_name.is_empty())
+    principals
+        .iter()
+        .all(|principal| principal.email.is_empty())
+        && open
+            .iter()
+            .all(|invitation| !invitation.project_name.is_empty())
 }
 
 /// Empty if none is needed, or the controller serves no console.
@@ -140,7 +145,7 @@ async fn owners_link(client: &Client) -> Result<String> {
     };
     match client.call("invite", request).await {
         Err(error) if error.reason() == "NO_ENDPOINT" => Ok(String::new()),
-        made => made.map(|it| it.url),
+        invited => invited.map(|invitation| invitation.url),
     }
 }
 

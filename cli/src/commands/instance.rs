@@ -37,12 +37,16 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     }
     let request = nube_proto::v1::ListProjectsRequest::default();
     let projects = client.all("list projects", request).await?.projects;
-    let names = std::collections::BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
+    let names = std::collections::BTreeMap::from_iter(
+        projects.iter().map(|project| (&project.id, &project.name)),
+    );
     let mut list = nube_present::view::List::of(&all.instances, crate::output::now_ms());
-    for (row, it) in list.rows.iter_mut().zip(&all.instances) {
+    for (row, instance) in list.rows.iter_mut().zip(&all.instances) {
         *row = std::mem::take(row).with(
             "PROJECT",
-            names.get(&it.project_id).unwrap_or(&&it.project_id),
+            names
+                .get(&instance.project_id)
+                .unwrap_or(&&instance.project_id),
         );
     }
     app.output

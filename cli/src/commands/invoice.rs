@@ -32,11 +32,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             unpaid,
             overdue,
         } => {
-            let mut all = list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
-            all.invoices.retain(|it| {
-                (!unpaid || document::status(it).1 == Some(false)) && (!overdue || it.overdue)
+            let mut response =
+                list(&client, month.unwrap_or_default(), drafts, all_projects).await?;
+            response.invoices.retain(|invoice| {
+                let (_, is_paid) = document::status(invoice);
+                (!unpaid || is_paid == Some(false)) && (!overdue || invoice.overdue)
             });
-            print_list(app, &all)
+            print_list(app, &response)
         }
         Verb::Charge {
             amount,

@@ -74,7 +74,7 @@ pub fn no_key(new: &Instance) -> Option<String> {
 }
 
 async fn unroutable(client: &Client, new: &Instance) -> Option<String> {
-    let address = Some(&new.elastic_address).filter(|it| !it.is_empty())?;
+    let address = Some(&new.elastic_address).filter(|address| !address.is_empty())?;
     let request = GetSubnetRequest {
         subnet: new.subnet_id.clone(),
         network: new.network_id.clone(),
@@ -365,15 +365,17 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
             money(always, 4)
         );
     }
-    for it in answer.instances.iter().flat_map(|it| &it.exposed_ports) {
-        let (public, port, price) = (
-            exposed_port::public(it),
-            exposed_port::port(it),
-            money(it.price_nanos_per_hour, 4),
-        );
+    for exposed in answer
+        .instances
+        .iter()
+        .flat_map(|instance| &instance.exposed_ports)
+    {
+        let public = exposed_port::public(exposed);
+        let port = exposed_port::port(exposed);
+        let price = money(exposed.price_nanos_per_hour, 4);
         text += &format!(
             "public: {public} for {port} of {}, {price} {currency} per hour\n",
-            it.target_name
+            exposed.target_name
         );
     }
     if let Some(runway) = &answer.runway {

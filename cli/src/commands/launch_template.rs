@@ -37,16 +37,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list launch templates", request).await?;
-            app.output.list(&all, &all.launch_templates)
+            let response = client.all("list launch templates", request).await?;
+            app.output.list(&response, &response.launch_templates)
         }
         Verb::Show { launch_template } => {
             let request = ListLaunchTemplateVersionsRequest {
                 launch_template,
                 ..Default::default()
             };
-            let all = client.all("show launch template", request).await?;
-            app.output.list(&all, &all.versions)
+            let response = client.all("show launch template", request).await?;
+            app.output.list(&response, &response.versions)
         }
         Verb::Delete { launch_template } => {
             let text = format!("deleted launch template {launch_template}");
@@ -54,8 +54,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id: client.request_id(),
                 launch_template,
             };
-            let done = client.call("delete launch template", request).await?;
-            app.output.line(&done, &text)
+            let response = client.call("delete launch template", request).await?;
+            app.output.line(&response, &text)
         }
     }
 }

@@ -66,7 +66,7 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
     let file = match args
         .file
         .to_str()
-        .and_then(|it| it.strip_prefix("https://"))
+        .and_then(|text| text.strip_prefix("https://"))
     {
         Some(address) => browser::credentials(address, args.ca.as_deref(), !args.no_open).await?,
         None => CredentialsFile::read(&args.file)?,
@@ -80,9 +80,9 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
         .profile(&ca)
         .settle(&format!("`{}`", args.file.display()), dir)?;
     let mut contexts = Contexts::read(&path)?;
-    let is_other = contexts.contexts.get(&name).is_some_and(|known| {
-        known.project != profile.project
-            || !files::read_text(&known.ca).is_ok_and(|it| it == file.ca)
+    let is_other = contexts.contexts.get(&name).is_some_and(|existing| {
+        existing.project != profile.project
+            || !files::read_text(&existing.ca).is_ok_and(|ca| ca == file.ca)
     });
     if is_other && !args.replace {
         let text = format!("context `{name}` is for another cluster or project");

@@ -34,12 +34,13 @@ pub enum Mail {
 }
 
 pub async fn run(app: &App, client: &Client, verb: Mail) -> Result<()> {
-    let (out, request_id) = (&app.output, client.request_id());
+    let out = &app.output;
+    let request_id = client.request_id();
     let queued = "queued; `cloudctl mail list` shows it until it is delivered";
     match verb {
         Mail::List => {
-            let all = client.all("list mail", ListMailRequest::default()).await?;
-            out.list(&all, &all.mail)
+            let response = client.all("list mail", ListMailRequest::default()).await?;
+            out.list(&response, &response.mail)
         }
         Mail::Test { email } => {
             let request = TestMailRequest { request_id, email };
@@ -71,7 +72,7 @@ async fn retry_all(app: &App, client: &Client) -> Result<()> {
         match client.call("mail", request).await {
             // It was delivered in the meantime.
             Err(error) if error.exit() == Exit::NotFound => {}
-            answer => drop(answer?),
+            result => drop(result?),
         }
     }
     let count = nube_present::text::plural(failed.mail.len(), "message");

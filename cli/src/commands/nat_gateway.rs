@@ -64,8 +64,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list NAT gateways", request).await?;
-            app.output.list(&all, &all.nat_gateways)
+            let response = client.all("list NAT gateways", request).await?;
+            app.output.list(&response, &response.nat_gateways)
         }
         Verb::Delete { nat_gateway } => {
             let text = format!(
@@ -75,8 +75,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id,
                 nat_gateway,
             };
-            let done = client.call("delete NAT gateway", request).await?;
-            app.output.line(&done, &text)
+            let response = client.call("delete NAT gateway", request).await?;
+            app.output.line(&response, &text)
         }
     }
 }

@@ -22,10 +22,10 @@ pub struct Password {
 }
 
 pub async fn run(app: &App, Password { instance }: Password) -> Result<()> {
-    let found = app
+    let login = app
         .client()?
         .call("password", GetPasswordRequest { instance })
         .await?;
-    let fields = Fields::of("user", &found.user).with("password", &found.password);
-    app.output.message(&found, |_| lines(fields))
+    let fields = Fields::of("user", &login.user).with("password", &login.password);
+    app.output.message(&login, |_| lines(fields))
 }

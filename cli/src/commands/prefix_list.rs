@@ -67,8 +67,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list prefix lists", request).await?;
-            app.output.list(&all, &all.prefix_lists)
+            let response = client.all("list prefix lists", request).await?;
+            app.output.list(&response, &response.prefix_lists)
         }
         Verb::Update {
             prefix_list,
@@ -91,8 +91,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 request_id,
                 prefix_list,
             };
-            let done = client.call("delete prefix list", request).await?;
-            app.output.line(&done, &text)
+            let response = client.call("delete prefix list", request).await?;
+            app.output.line(&response, &text)
         }
     }
 }

@@ -68,7 +68,7 @@ async fn delete(
     let credit = credit_left(client, &project).await?;
     let left = credit
         .as_ref()
-        .map(|it| format!(" ({it} of credit is left)"));
+        .map(|amount| format!(" ({amount} of credit is left)"));
     let loss = format!(
         "project {}{} and its network",
         project.name,
@@ -81,10 +81,10 @@ async fn delete(
     };
     let done = client.call("delete project", request).await?;
     let name = escape(&project.name);
-    let left = credit.map(|it| {
+    let left = credit.map(|amount| {
         format!(
             "{} of credit stays in `cloudctl credit list`\n",
-            escape(&it)
+            escape(&amount)
         )
     });
     let left = left.unwrap_or_default();
@@ -94,14 +94,23 @@ async fn delete(
 
 /// What remains once its usage is invoiced, if anything.
 async fn credit_left(client: &Client, project: &Project) -> Result<Option<String>> {
-    let all = match nube_client::bill::accounts(client, &project.id).await {
+    let response = match nube_client::bill::accounts(client, &project.id).await {
         // A controller of 0.2.0 cannot tell.
         Err(error) if error.is_unimplemented() => return Ok(None),
-        all => all?,
+        response => response?,
     };
-    let balance = all.accounts.first().map(|it| it.balance_nanos);
-    let text = |nanos| format!("{} {}", nube_present::text::amount(nanos), all.currency);
-    Ok(balance.filter(|it| *it > 0).map(text))
+    let balance = response
+        .accounts
+        .first()
+        .map(|account| account.balance_nanos);
+    let text = |nanos| {
+        format!(
+            "{} {}",
+            nube_present::text::amount(nanos),
+            response.currency
+        )
+    };
+    Ok(balance.filter(|nanos| *nanos > 0).map(text))
 }
 
 async fn get(client: &Client, project: String) -> Result<Project> {
@@ -139,7 +148,7 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
         .out
         .unwrap_or_else(|| format!("{}.toml", args.name).into());
     let file =
-        files::Reserved::take(file).map_err(|it| it.hint("--out FILE names another file"))?;
+        files::Reserved::take(file).map_err(|error| error.hint("--out FILE names another file"))?;
     let request = OnboardProjectRequest {
         request_id: client.request_id(),
         name: args.name,

@@ -59,21 +59,23 @@ pub struct Boot {
 }
 
 impl Boot {
-    /// Waits until the VM runs, if it is to.
-    pub async fn follow(&self, client: &Client, mut now: Instance) -> Result<Instance> {
-        if now.desired_state() == DesiredState::Running && now.state() != InstanceState::Failed {
+    /// Waits until the VM runs, unless it is meant to stay stopped or has failed.
+    pub async fn follow(&self, client: &Client, mut instance: Instance) -> Result<Instance> {
+        if instance.desired_state() == DesiredState::Running
+            && instance.state() != InstanceState::Failed
+        {
             let progress = Progress::new();
-            let track = progress.track(&now.name);
+            let track = progress.track(&instance.name);
             track.doing("booting");
             instance::settle(
                 client,
                 PowerAction::Start,
-                std::slice::from_mut(&mut now),
+                std::slice::from_mut(&mut instance),
                 self.wait_timeout,
             )
             .await?;
         }
-        Ok(now)
+        Ok(instance)
     }
 }
 
@@ -85,19 +87,19 @@ pub async fn begin(app: &App, Rescue { boot, image }: Rescue) -> Result<()> {
         image: image.unwrap_or_default(),
         force: boot.force,
     };
-    let now = client.call("rescue", request).await?;
-    launch::no_key(&now).inspect(|text| warn(text));
-    if now.rescue_image_name == "micro" {
+    let instance = client.call("rescue", request).await?;
+    launch::no_key(&instance).inspect(|text| warn(text));
+    if instance.rescue_image_name == "micro" {
         warn("`micro` mounts only ext4 and FAT; `cloudctl image build rescue` adds more, and fsck");
     }
-    let now = boot.follow(&client, now).await?;
-    hardware::notes(&now).for_each(|note| eprintln!("{}", escape(&note)));
-    let answer = LaunchInstancesResponse {
-        revision: now.revision,
-        instances: vec![now],
+    let instance = boot.follow(&client, instance).await?;
+    hardware::notes(&instance).for_each(|note| eprintln!("{}", escape(&note)));
+    let response = LaunchInstancesResponse {
+        revision: instance.revision,
+        instances: vec![instance],
         runway: None,
     };
-    launch::follow_all(app, &client, answer, Wait::Ssh, boot.wait_timeout).await
+    launch::follow_all(app, &client, response, Wait::Ssh, boot.wait_timeout).await
 }
 
 pub async fn end(app: &App, Unrescue { boot }: Unrescue) -> Result<()> {
@@ -107,8 +109,8 @@ pub async fn end(app: &App, Unrescue { boot }: Unrescue) -> Result<()> {
         instance: boot.instance.clone(),
         force: boot.force,
     };
-    let now = client
+    let instance = client
         .call("unrescue", rpc::UnrescueInstance(request))
         .await?;
-    app.output.row(&boot.follow(&client, now).await?)
+    app.output.row(&boot.follow(&client, instance).await?)
 }

@@ -112,8 +112,8 @@ async fn tables(client: &Client) -> Result<ListRouteTablesResponse> {
 }
 
 async fn find(client: &Client, id: &str) -> Result<RouteTable> {
-    let mut all = tables(client).await?.route_tables.into_iter();
-    all.find(|it| it.id == id).ok_or_else(|| {
+    let mut route_tables = tables(client).await?.route_tables.into_iter();
+    route_tables.find(|table| table.id == id).ok_or_else(|| {
         Error::new(Exit::NotFound, format!("route table `{id}` not found"))
             .hint("`cloudctl route-table list` shows the ids")
     })
@@ -122,10 +122,10 @@ async fn find(client: &Client, id: &str) -> Result<RouteTable> {
 /// The id of the gateway of a table's network.
 async fn attached(client: &Client, table: &str) -> Result<String> {
     let table = find(client, table).await?;
-    let mut all = gateways(client).await?.gateways.into_iter();
-    let found = all.find(|it| it.network_id == table.network_id);
+    let mut candidates = gateways(client).await?.gateways.into_iter();
+    let gateway = candidates.find(|gateway| gateway.network_id == table.network_id);
     let name = table.network_name;
-    found.map(|it| it.id).ok_or_else(|| {
+    gateway.map(|gateway| gateway.id).ok_or_else(|| {
         Error::failed(format!("network `{name}` has no gateway"))
             .hint(format!("`cloudctl network attach-gateway {name}`"))
     })

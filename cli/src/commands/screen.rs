@@ -24,7 +24,7 @@ use crate::complete;
 use crate::output::progress::warn;
 use crate::output::{print, print_bytes};
 
-/// Further ones wait in the listener's backlog.
+/// Further connections wait in the listener's backlog.
 const CONNECTIONS_MAX: usize = 16;
 
 /// Serve a VM's screen, keyboard and mouse to a VNC viewer on this machine, until Ctrl-C.
@@ -67,7 +67,9 @@ pub async fn screenshot(app: &App, Screenshot { instance, file }: Screenshot) ->
         return print_bytes(&picture.data);
     }
     std::fs::write(&file, &picture.data).context(format!("write `{}`", file.display()))?;
-    let (file, width, height) = (file.to_string_lossy(), picture.width, picture.height);
+    let file = file.to_string_lossy();
+    let width = picture.width;
+    let height = picture.height;
     let saved = json!({ "file": file, "width": width, "height": height });
     app.output.value(&saved, |_| {
         format!("saved {} ({width} x {height})\n", escape(&file))
@@ -89,10 +91,8 @@ pub async fn run(app: &App, args: Screen) -> Result<()> {
         .map_err(|error| {
             Error::failed(format!("cannot listen on port {port}: {error}")).hint("leave out --port")
         })?;
-    let (address, password) = (
-        listener.local_addr().context("the local port")?,
-        Password::new(),
-    );
+    let address = listener.local_addr().context("the local port")?;
+    let password = Password::new();
     let mut interrupt = signal(SignalKind::interrupt()).context("signals")?;
     announce(app, address, &password)?;
     let serve = async |mut viewer: TcpStream| {
@@ -103,26 +103,29 @@ pub async fn run(app: &App, args: Screen) -> Result<()> {
         announce(app, address, &password)?;
         session::serve(&client, &id, viewer).await
     };
-    let (mut viewers, mut gone) = (
-        FuturesUnordered::new(),
-        Box::pin(wait::until_deleted(&client, &id)),
-    );
+    let mut viewers = FuturesUnordered::new();
+    let mut deleted = Box::pin(wait::until_deleted(&client, &id));
     loop {
         tokio::select! {
             accepted = listener.accept(), if viewers.len() < CONNECTIONS_MAX => {
-                viewers.push(serve(accepted.context("accept a viewer")?.0));
+                let (viewer, _) = accepted.context("accept a viewer")?;
+                viewers.push(serve(viewer));
             }
             Some(served) = viewers.next() => if let Err(error) = served {
                 eprint!("{}", error.render());
             },
-            ended = &mut gone => return ended.and(Err(Error::failed("the instance was deleted"))),
+            ended = &mut deleted => {
+                return ended.and(Err(Error::failed("the instance was deleted")));
+            }
             _ = interrupt.recv() => return Ok(()),
         }
     }
 }
 
+/// Prints the address and the password that the next viewer needs.
 fn announce(app: &App, address: SocketAddr, password: &Password) -> Result<()> {
-    let (password, port) = (password.current(), address.port());
+    let password = password.current();
+    let port = address.port();
     print(&match app.output.for_people() {
         true => format!("vnc://{address} (vncviewer 127.0.0.1::{port}), password {password}\n"),
         false => format!("{}\n", json!({ "address": address, "password": password })),

@@ -83,13 +83,14 @@ pub enum Site {
     },
 }
 
-fn secret(file: Option<PathBuf>) -> Result<String> {
-    let text = file.map(|it| files::read_text(&it)).transpose()?;
+/// Returns the file's trimmed text, or an empty string without a file.
+fn read_secret(file: Option<PathBuf>) -> Result<String> {
+    let text = file.map(|path| files::read_text(&path)).transpose()?;
     Ok(text.unwrap_or_default().trim().to_owned())
 }
 
 pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
-    let mut it = UpdateSiteRequest {
+    let mut request = UpdateSiteRequest {
         request_id: client.request_id(),
         ..Default::default()
     };
@@ -109,11 +110,14 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             acme_key_id,
             acme_hmac_file,
         } => {
-            it.acme_key_id = acme_key_id.unwrap_or_default();
-            it.acme_hmac_key = secret(acme_hmac_file)?;
-            let logo = logo.map(|it| files::read_argument(&it)).transpose()?;
-            it.logo = logo.or(no_logo.then(Vec::new)).map(Into::into);
-            (it.name, it.support, it.url, it.acme) = (name, support, url, acme);
+            request.acme_key_id = acme_key_id.unwrap_or_default();
+            request.acme_hmac_key = read_secret(acme_hmac_file)?;
+            let logo = logo.map(|path| files::read_argument(&path)).transpose()?;
+            request.logo = logo.or(no_logo.then(Vec::new)).map(Into::into);
+            request.name = name;
+            request.support = support;
+            request.url = url;
+            request.acme = acme;
         }
         Site::Mail {
             url,
@@ -122,11 +126,11 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             password_file,
             no_reminders,
         } => {
-            it.mail = Some(MailServer {
+            request.mail = Some(MailServer {
                 url,
                 from: from.unwrap_or_default(),
                 user: user.unwrap_or_default(),
-                password: secret(password_file)?,
+                password: read_secret(password_file)?,
                 no_reminders,
             });
         }
@@ -138,10 +142,10 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             groups_claim,
             check_seconds,
         } => {
-            it.provider = Some(IdentityProvider {
+            request.provider = Some(IdentityProvider {
                 issuer,
                 client_id: client_id.unwrap_or_default(),
-                client_secret: secret(secret_file)?,
+                client_secret: read_secret(secret_file)?,
                 groups_claim,
                 roles,
                 check_seconds,
@@ -149,5 +153,6 @@ pub async fn run(app: &App, client: &Client, verb: Site) -> Result<()> {
             });
         }
     }
-    app.output.details(&client.call("change site", it).await?)
+    app.output
+        .details(&client.call("change site", request).await?)
 }

@@ -17,7 +17,7 @@ use super::App;
 use crate::args::{parse_percent, parse_seconds};
 use crate::complete;
 
-// No doc comment: clap would show it instead of the command's help.
+// A doc comment here would replace the command's help in clap.
 #[derive(Debug, Args)]
 #[group(id = "sleep_policy")]
 pub struct Policy {
@@ -43,16 +43,17 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// Returns the options as the API takes them, or `None` if none is given.
     pub fn message(&self) -> Option<SleepPolicy> {
-        let joined = |all: &[String]| (!all.is_empty()).then(|| all.join(","));
-        let it = SleepPolicy {
+        let joined = |values: &[String]| (!values.is_empty()).then(|| values.join(","));
+        let policy = SleepPolicy {
             after_seconds: self.sleep_after,
             cpu_percent: self.sleep_cpu,
             wake_ports: joined(&self.wake_ports),
             wake_sources: joined(&self.wake_from),
             wake_seconds_per_day: self.wake_hours,
         };
-        (it != SleepPolicy::default()).then_some(it)
+        (policy != SleepPolicy::default()).then_some(policy)
     }
 }
 
@@ -93,7 +94,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Sleep { names, until_woken } => (names, Some(until_woken)),
         Verb::Wake(names) => (names, None),
     };
-    let (client, mut changed) = (app.client()?, ListInstancesResponse::default());
+    let client = app.client()?;
+    let mut changed = ListInstancesResponse::default();
     client.allow_mutations(names.instances.len())?;
     for instance in names.instances {
         let request_id = client.request_id();
@@ -116,32 +118,33 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             }
         });
     }
-    for it in &mut changed.instances {
-        let settled = outcome(&client, it, sleep.is_some());
-        *it = wait::limited(names.wait_timeout, it.name.clone(), settled).await?;
-        changed.revision = changed.revision.max(it.revision);
+    for instance in &mut changed.instances {
+        let settled = outcome(&client, instance, sleep.is_some());
+        *instance = wait::limited(names.wait_timeout, instance.name.clone(), settled).await?;
+        changed.revision = changed.revision.max(instance.revision);
     }
     super::instance::print_changed(app, &changed)
 }
 
-async fn outcome(client: &Client, asked: &Instance, sleeps: bool) -> Result<Instance> {
-    let mut watch = Watch::new(client, &asked.id);
+/// Waits until the host has put the instance to sleep if `sleeps`, or else has woken it.
+async fn outcome(client: &Client, requested: &Instance, sleeps: bool) -> Result<Instance> {
+    let mut watch = Watch::new(client, &requested.id);
     loop {
-        let now = watch.next().await?;
-        let sleep = now.sleep.clone().unwrap_or_default();
-        let problem = match now.state() {
-            _ if now.revision < asked.revision => continue,
-            _ if sleep.pending && !now.node_reachable => {
+        let current = watch.next().await?;
+        let sleep = current.sleep.clone().unwrap_or_default();
+        let problem = match current.state() {
+            _ if current.revision < requested.revision => continue,
+            _ if sleep.pending && !current.node_reachable => {
                 "its host is unreachable, and gets the request when it is back"
             }
             _ if sleep.pending => continue,
             InstanceState::Running if sleep.problem.is_empty() || sleep.asleep == sleeps => {
-                return Ok(now);
+                return Ok(current);
             }
             InstanceState::Running => &sleep.problem,
             _ => "it has stopped meanwhile",
         };
-        return Err(Error::failed(format!("`{}`: {problem}", now.name))
-            .hint(format!("`cloudctl why {}`", now.name)));
+        return Err(Error::failed(format!("`{}`: {problem}", current.name))
+            .hint(format!("`cloudctl why {}`", current.name)));
     }
 }

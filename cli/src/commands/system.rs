@@ -206,7 +206,11 @@ pub fn firewall_of_services() -> Vec<Problem> {
 
 fn firewall_for(has_agent: bool, listen: &[String], console: &[String]) -> Vec<Problem> {
     let port = |address: &String| address.rsplit(':').next()?.parse().ok();
-    let is_local = |it: &str| it.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+    let is_local = |address: &str| {
+        address
+            .parse()
+            .is_ok_and(|socket: SocketAddr| socket.ip().is_loopback())
+    };
     let mut ports: Vec<_> = listen
         .iter()
         .chain(console.iter().filter(|address| !is_local(address)))

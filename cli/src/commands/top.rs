@@ -20,7 +20,7 @@ use crate::output::print_bytes;
 use crate::output::table::{Style, Table};
 
 const REFRESH: Duration = Duration::from_secs(2);
-/// Characters of a chart, so that its table fits 80 columns.
+/// The width of a chart in characters, chosen so that its table fits 80 columns.
 const CHART_WIDTH: usize = 30;
 const HOUR_MS: u64 = 3_600_000;
 
@@ -56,7 +56,8 @@ pub enum Order {
 }
 
 pub async fn run(app: &App, args: Top) -> Result<()> {
-    let (client, labels) = (app.client()?, args.filter.labels());
+    let client = app.client()?;
+    let labels = args.filter.labels();
     let redraws = args.watch && app.output.for_people() && app.output.style().terminal;
     let clear = || {
         if redraws {
@@ -71,15 +72,16 @@ pub async fn run(app: &App, args: Top) -> Result<()> {
                 let request = GetInstanceMetricsRequest {
                     instance: name.clone(),
                 };
-                let one = client.call("top", request).await?;
-                clear()?;
-                app.output.message(&one, |style| history(style, &one))?;
-            }
-            None => {
-                let all = list(&client, labels.clone(), args.sort).await?;
+                let metrics = client.call("top", request).await?;
                 clear()?;
                 app.output
-                    .message(&all, |style| table(style, &all.instances))?;
+                    .message(&metrics, |style| history(style, &metrics))?;
+            }
+            None => {
+                let response = list(&client, labels.clone(), args.sort).await?;
+                clear()?;
+                app.output
+                    .message(&response, |style| table(style, &response.instances))?;
             }
         }
         if !args.watch {
@@ -98,34 +100,33 @@ async fn list(
         labels,
         ..Default::default()
     };
-    let mut all = client.all("top", request).await?;
-    all.instances.sort_by_cached_key(|it| {
-        let now = it.current.unwrap_or_default();
+    let mut response = client.all("top", request).await?;
+    response.instances.sort_by_cached_key(|metrics| {
+        let sample = metrics.current.unwrap_or_default();
         let size = match order {
-            Order::Cpu => u64::from(now.cpu_millicores) * 1000 / u64::from(it.vcpus.max(1)),
-            Order::Memory => now.memory_bytes,
-            Order::Disk => now
+            Order::Cpu => u64::from(sample.cpu_millicores) * 1000 / u64::from(metrics.vcpus.max(1)),
+            Order::Memory => sample.memory_bytes,
+            Order::Disk => sample
                 .disk_read_bytes_per_second
-                .saturating_add(now.disk_write_bytes_per_second),
-            Order::Network => now
+                .saturating_add(sample.disk_write_bytes_per_second),
+            Order::Network => sample
                 .network_in_bytes_per_second
-                .saturating_add(now.network_out_bytes_per_second),
+                .saturating_add(sample.network_out_bytes_per_second),
             Order::Name => 0,
         };
-        (Reverse(size), it.instance_name.clone())
+        (Reverse(size), metrics.instance_name.clone())
     });
-    Ok(all)
+    Ok(response)
 }
 
-/// At most five characters, with binary prefixes.
+/// Formats an amount of bytes in at most five characters, with binary prefixes.
 fn bytes(amount: u64) -> String {
-    let (mut tenths, mut units) = (
-        u128::from(amount) * 10,
-        ["B", "K", "M", "G", "T", "P", "E"].iter(),
-    );
+    let mut tenths = u128::from(amount) * 10;
+    let mut units = ["B", "K", "M", "G", "T", "P", "E"].iter();
     let mut unit = units.next();
     while tenths >= 10_000 {
-        (tenths, unit) = (tenths / 1024, units.next());
+        tenths /= 1024;
+        unit = units.next();
     }
     match (tenths, unit.copied().unwrap_or_default()) {
         (tenths @ ..100, unit) if unit != "B" => format!("{}.{}{unit}", tenths / 10, tenths % 10),
@@ -134,9 +135,11 @@ fn bytes(amount: u64) -> String {
 }
 
 fn problems(instances: &[InstanceMetrics]) -> String {
-    let failed = instances.iter().filter(|it| !it.problem.is_empty());
+    let failed = instances
+        .iter()
+        .filter(|metrics| !metrics.problem.is_empty());
     failed
-        .map(|it| escape(&format!("{}: {}", it.instance_name, it.problem)) + "\n")
+        .map(|metrics| escape(&format!("{}: {}", metrics.instance_name, metrics.problem)) + "\n")
         .collect()
 }
 
@@ -146,10 +149,11 @@ fn table(style: Style, instances: &[InstanceMetrics]) -> String {
         "+ID",
     ];
     let mut table = Table::new(style, &header);
-    for it in instances {
-        let show =
-            |text: &dyn Fn(MetricsSample) -> String| it.current.map_or("-".to_owned(), text).into();
-        let of = |used, total_mib: u64| {
+    for metrics in instances {
+        let show = |text: &dyn Fn(MetricsSample) -> String| {
+            metrics.current.map_or("-".to_owned(), text).into()
+        };
+        let used_of_total = |used, total_mib: u64| {
             format!(
                 "{}/{}",
                 bytes(used),
@@ -157,25 +161,26 @@ fn table(style: Style, instances: &[InstanceMetrics]) -> String {
             )
         };
         table.row([
-            it.instance_name.as_str().into(),
-            show(&|now| percent(now.cpu_millicores.into(), it.vcpus)),
-            show(&|now| of(now.memory_bytes, it.memory_mib)),
-            show(&|now| of(now.disk_used_bytes, it.disk_mib)),
-            show(&|now| bytes(now.disk_read_bytes_per_second)),
-            show(&|now| bytes(now.disk_write_bytes_per_second)),
-            show(&|now| bytes(now.network_in_bytes_per_second)),
-            show(&|now| bytes(now.network_out_bytes_per_second)),
-            it.vcpus.to_string().into(),
-            it.instance_id.as_str().into(),
+            metrics.instance_name.as_str().into(),
+            show(&|sample| percent(sample.cpu_millicores.into(), metrics.vcpus)),
+            show(&|sample| used_of_total(sample.memory_bytes, metrics.memory_mib)),
+            show(&|sample| used_of_total(sample.disk_used_bytes, metrics.disk_mib)),
+            show(&|sample| bytes(sample.disk_read_bytes_per_second)),
+            show(&|sample| bytes(sample.disk_write_bytes_per_second)),
+            show(&|sample| bytes(sample.network_in_bytes_per_second)),
+            show(&|sample| bytes(sample.network_out_bytes_per_second)),
+            metrics.vcpus.to_string().into(),
+            metrics.instance_id.as_str().into(),
         ]);
     }
     table.render_or("no running instances") + &problems(instances)
 }
 
-/// The peak of every two minutes, scaled to the peak of the hour. A dot is a time without samples.
+/// Draws the peak of every two minutes, scaled to the peak of the hour. A dot marks a time without
+/// samples.
 fn chart(samples: &[&MetricsSample], value: fn(&MetricsSample) -> u64) -> String {
     const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let end_ms = samples.last().map_or(0, |it| it.time_ms);
+    let end_ms = samples.last().map_or(0, |sample| sample.time_ms);
     let mut peaks = [None; CHART_WIDTH];
     for sample in samples {
         let age = end_ms.saturating_sub(sample.time_ms) / (HOUR_MS / CHART_WIDTH as u64);
@@ -186,28 +191,28 @@ fn chart(samples: &[&MetricsSample], value: fn(&MetricsSample) -> u64) -> String
             *peak = Some(value(sample)).max(*peak);
         }
     }
-    let top = u128::from(peaks.iter().flatten().copied().max().unwrap_or(0).max(1));
-    let bar = |peak: u64| BARS[usize::try_from(u128::from(peak) * 7 / top).unwrap_or(7)];
+    let highest = u128::from(peaks.iter().flatten().copied().max().unwrap_or(0).max(1));
+    let bar = |peak: u64| BARS[usize::try_from(u128::from(peak) * 7 / highest).unwrap_or(7)];
     peaks.iter().map(|peak| peak.map_or('·', bar)).collect()
 }
 
-fn history(style: Style, it: &InstanceMetrics) -> String {
+fn history(style: Style, metrics: &InstanceMetrics) -> String {
     type Row = (&'static str, fn(&MetricsSample) -> u64);
     const ROWS: [Row; 7] = [
-        ("cpu", |it| it.cpu_millicores.into()),
-        ("memory", |it| it.memory_bytes),
-        ("disk used", |it| it.disk_used_bytes),
-        ("disk read", |it| it.disk_read_bytes_per_second),
-        ("disk write", |it| it.disk_write_bytes_per_second),
-        ("net in", |it| it.network_in_bytes_per_second),
-        ("net out", |it| it.network_out_bytes_per_second),
+        ("cpu", |sample| sample.cpu_millicores.into()),
+        ("memory", |sample| sample.memory_bytes),
+        ("disk used", |sample| sample.disk_used_bytes),
+        ("disk read", |sample| sample.disk_read_bytes_per_second),
+        ("disk write", |sample| sample.disk_write_bytes_per_second),
+        ("net in", |sample| sample.network_in_bytes_per_second),
+        ("net out", |sample| sample.network_out_bytes_per_second),
     ];
-    let samples: Vec<_> = it.history.iter().chain(&it.current).collect();
+    let samples: Vec<_> = metrics.history.iter().chain(&metrics.current).collect();
     let mut table = Table::new(style, &["", ">NOW", ">AVERAGE", ">PEAK", "LAST HOUR"]);
     for (name, value) in ROWS.into_iter().filter(|_| !samples.is_empty()) {
         let text = |amount| {
             if name == "cpu" {
-                percent(amount, it.vcpus)
+                percent(amount, metrics.vcpus)
             } else {
                 bytes(amount)
             }
@@ -215,23 +220,25 @@ fn history(style: Style, it: &InstanceMetrics) -> String {
         let values = || samples.iter().map(|sample| value(sample));
         table.row([
             name.into(),
-            it.current
+            metrics
+                .current
                 .as_ref()
-                .map_or("-".to_owned(), |now| text(value(now)))
+                .map_or("-".to_owned(), |sample| text(value(sample)))
                 .into(),
             text(values().fold(0, u64::saturating_add) / samples.len() as u64).into(),
             text(values().max().unwrap_or(0)).into(),
             chart(&samples, value).into(),
         ]);
     }
-    let (memory, disk) = (amount_mib(it.memory_mib), amount_mib(it.disk_mib));
+    let memory = amount_mib(metrics.memory_mib);
+    let disk = amount_mib(metrics.disk_mib);
     let head = format!(
         "{}: {} vCPU, {memory} memory, {disk} disk\n",
-        escape(&it.instance_name),
-        it.vcpus
+        escape(&metrics.instance_name),
+        metrics.vcpus
     );
     head + &table.render_or("no measurements in the last hour")
-        + &problems(std::slice::from_ref(it))
+        + &problems(std::slice::from_ref(metrics))
 }
 
 #[cfg(test)]
@@ -240,8 +247,8 @@ mod test {
 
     #[test]
     fn sizes_are_short() {
-        let all = [0, 999, 1000, 1536, 256 << 20, 20 << 30, u64::MAX].map(bytes);
-        assert_eq!(all, ["0B", "999B", "0.9K", "1.5K", "256M", "20G", "15E"]);
+        let sizes = [0, 999, 1000, 1536, 256 << 20, 20 << 30, u64::MAX].map(bytes);
+        assert_eq!(sizes, ["0B", "999B", "0.9K", "1.5K", "256M", "20G", "15E"]);
     }
 
     #[test]

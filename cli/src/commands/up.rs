@@ -415,7 +415,7 @@ fn next_steps(
         "controllers": cluster.controllers,
         "nodes": cluster.nodes,
         "endpoints": endpoints,
-        "differences": differences.map(|it| it.differences.len() + it.more as usize),
+        "differences": differences.map(|list| list.differences.len() + list.more as usize),
     });
     app.output.value(&answer, |_| match differences {
         Some(all) => {

@@ -137,7 +137,7 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         behavior,
         ..UpdateInstanceRequest::default()
     };
-    send(app, request, |it| lines(it.details())).await
+    send(app, request, |updated| lines(updated.details())).await
 }
 
 pub async fn rename(app: &App, args: Rename) -> Result<()> {

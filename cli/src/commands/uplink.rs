@@ -106,19 +106,19 @@ pub struct Grant {
 
 pub async fn run(app: &App, verb: Uplink) -> Result<()> {
     let client = app.client()?;
-    let grant = |it: Grant| ExternalGrant {
-        network: it.network,
-        project: it.holder,
+    let grant = |args: Grant| ExternalGrant {
+        network: args.network,
+        project: args.holder,
     };
-    let asked = match verb {
+    let requested = match verb {
         Uplink::Show => return show(app, &client.call("show uplink", GetUplinkRequest {}).await?),
         Uplink::Suggest => {
-            let found = check(&client).await?;
+            let report = check(&client).await?;
             return app
                 .output
-                .message(&found, |_| match found.suggestions.is_empty() {
+                .message(&report, |_| match report.suggestions.is_empty() {
                     true => "no host reports a usable address\n".to_owned(),
-                    false => escape_lines(&found.suggestions.join("\n\n")) + "\n",
+                    false => escape_lines(&report.suggestions.join("\n\n")) + "\n",
                 });
         }
         Uplink::AddPorts {
@@ -150,12 +150,12 @@ pub async fn run(app: &App, verb: Uplink) -> Result<()> {
             projects: Vec::new(),
         }),
         Uplink::RemoveNetwork { name } => Change::RemoveExternalNetwork(name),
-        Uplink::Grant(it) => Change::Grant(grant(it)),
-        Uplink::Revoke(it) => Change::Revoke(grant(it)),
+        Uplink::Grant(args) => Change::Grant(grant(args)),
+        Uplink::Revoke(args) => Change::Revoke(grant(args)),
         Uplink::SetMtu { bytes } => Change::LinkMtu(bytes),
         Uplink::Export { table } => Change::ExportTable(table),
     };
-    show(app, &change(&client, asked).await?)
+    show(app, &change(&client, requested).await?)
 }
 
 fn range(address: String, ports: String, node: Option<String>) -> PortRange {
@@ -190,23 +190,23 @@ pub fn escape_lines(suggestions: &str) -> String {
     Vec::from_iter(suggestions.split('\n').map(escape)).join("\n")
 }
 
-/// For a trial cluster, unless it offers ports already.
+/// Offers a range of ports on a trial cluster, unless the cluster offers ports already.
 pub async fn offer_ports(client: &Client, address: String) -> Result<()> {
-    let now = client.call("show uplink", GetUplinkRequest {}).await?;
-    if now.port_ranges.is_empty() {
+    let uplink = client.call("show uplink", GetUplinkRequest {}).await?;
+    if uplink.port_ranges.is_empty() {
         let ports = range(address, "20000-29999".to_owned(), None);
         change(client, Change::AddPortRange(ports)).await?;
     }
     Ok(())
 }
 
-fn show(app: &App, it: &v1::Uplink) -> Result<()> {
-    app.output.message(it, |style| {
+fn show(app: &App, uplink: &v1::Uplink) -> Result<()> {
+    app.output.message(uplink, |style| {
         [
-            lines(settings(it)),
-            list(style, &it.port_ranges),
-            list(style, &it.ipv6_prefixes),
-            list(style, &it.external_networks),
+            lines(settings(uplink)),
+            list(style, &uplink.port_ranges),
+            list(style, &uplink.ipv6_prefixes),
+            list(style, &uplink.external_networks),
         ]
         .join("\n")
     })

@@ -89,7 +89,7 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
     } else {
         AccessRole::Member
     };
-    let mut next = None;
+    let mut retry_hint = None;
     if let Some(name) = args.new_project {
         client.allow_mutations(2)?;
         let request = CreateProjectRequest {
@@ -98,8 +98,9 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
             ..Default::default()
         };
         let project = client.call("create project", request).await?;
-        (client, role) = (client.in_project(Some(&project.id))?, AccessRole::Admin);
-        next = Some(format!(
+        client = client.in_project(Some(&project.id))?;
+        role = AccessRole::Admin;
+        retry_hint = Some(format!(
             "the project was created; continue with `--project {} --role admin`",
             project.name
         ));
@@ -111,14 +112,18 @@ pub async fn invite(app: &App, mut client: Client, args: Invite) -> Result<()> {
         cluster: args.cluster,
         print: args.print,
     };
-    let made = client
+    let invitation = client
         .call("invite", request)
         .await
-        .map_err(|error| next.into_iter().fold(error, Error::hint))?;
-    app.output.message(&made, |_| match made.url.as_str() {
-        "" => format!("the invitation is on its way to {}", escape(&made.email)),
-        url => link(url, made.expires_at_ms),
-    })
+        .map_err(|error| retry_hint.into_iter().fold(error, Error::hint))?;
+    app.output
+        .message(&invitation, |_| match invitation.url.as_str() {
+            "" => format!(
+                "the invitation is on its way to {}",
+                escape(&invitation.email)
+            ),
+            url => link(url, invitation.expires_at_ms),
+        })
 }
 
 pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
@@ -147,9 +152,9 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
                 request_id,
                 principal: user,
             };
-            let made = client.call("reset", request).await?;
+            let reset = client.call("reset", request).await?;
             app.output
-                .message(&made, |_| link(&made.url, made.expires_at_ms))
+                .message(&reset, |_| link(&reset.url, reset.expires_at_ms))
         }
         User::ResetCodes { user } => {
             let request = ResetCodesRequest {
@@ -163,10 +168,10 @@ pub async fn run(app: &App, client: &Client, verb: User) -> Result<()> {
             )
         }
         User::Confirm { all: true, .. } => {
-            let known = client
+            let response = client
                 .all("list users", ListPrincipalsRequest::default())
                 .await?;
-            let waiting = known
+            let waiting = response
                 .principals
                 .into_iter()
                 .filter(|principal| principal.asleep);
@@ -193,14 +198,16 @@ async fn list(app: &App, client: &Client) -> Result<()> {
 
 async fn confirm(app: &App, client: &Client, ids: Vec<String>) -> Result<()> {
     client.allow_mutations(ids.len())?;
-    let mut done = ListPrincipalsResponse::default();
+    let mut confirmed = ListPrincipalsResponse::default();
     for principal in ids {
         let request = ConfirmPersonRequest {
             request_id: client.request_id(),
             principal,
         };
-        done.principals.push(client.call("confirm", request).await?);
+        confirmed
+            .principals
+            .push(client.call("confirm", request).await?);
     }
-    let users = plural(done.principals.len(), "user");
-    app.output.line(&done, &format!("confirmed {users}"))
+    let users = plural(confirmed.principals.len(), "user");
+    app.output.line(&confirmed, &format!("confirmed {users}"))
 }

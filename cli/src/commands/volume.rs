@@ -108,8 +108,8 @@ pub async fn get(client: &Client, name: &str) -> Result<Volume> {
 pub async fn warn_of_left_out(client: &Client, instance: &str, copy: &str) {
     match list(client, instance.to_owned(), Labels::new()).await {
         Ok(attached) => {
-            let data = attached.volumes.iter().filter(|it| !it.is_root);
-            let names: Vec<&str> = data.map(|it| it.name.as_str()).collect();
+            let data = attached.volumes.iter().filter(|volume| !volume.is_root);
+            let names: Vec<&str> = data.map(|volume| volume.name.as_str()).collect();
             if !names.is_empty() {
                 warn(&format!(
                     "the {copy} has only the root disk, and not these volumes: {}; `cloudctl \

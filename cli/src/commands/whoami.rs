@@ -26,7 +26,10 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
         (name, id) => format!("{name} ({id})"),
     };
     let fields = Fields::of("you are", &me.actor)
-        .with("e-mail", me.person.as_ref().map_or("", |it| &it.email))
+        .with(
+            "e-mail",
+            me.person.as_ref().map_or("", |person| &person.email),
+        )
         .with("context", context)
         .with("access key", &me.access_key_id)
         .with("project", project)

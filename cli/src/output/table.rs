@@ -74,7 +74,7 @@ impl Table {
     /// The table as text. Each line ends with a newline.
     pub fn render(&self) -> String {
         let shown = |(at, column): (usize, &Heading)| {
-            let is_unused = column.has("?") && self.rows.iter().all(|it| it[at].text.is_empty());
+            let is_unused = column.has("?") && self.rows.iter().all(|row| row[at].text.is_empty());
             !column.has("/") && (self.style.wide || !(column.has("+*") || is_unused))
         };
         let keep: Vec<bool> = self.columns.iter().enumerate().map(shown).collect();
@@ -123,12 +123,15 @@ impl Table {
     }
 }
 
-pub fn list<V: View>(style: Style, all: &[V]) -> String {
-    render(style, List::of(all, super::now_ms()))
+pub fn list<V: View>(style: Style, resources: &[V]) -> String {
+    render(style, List::of(resources, super::now_ms()))
 }
 
 pub fn render(style: Style, list: List) -> String {
-    let footnotes = list.footnotes.iter().map(|it| escape(it) + "\n");
+    let footnotes = list
+        .footnotes
+        .iter()
+        .map(|footnote| escape(footnote) + "\n");
     render_rows(style, list.rows, list.none) + &footnotes.collect::<String>()
 }
 
@@ -144,19 +147,25 @@ pub fn render_rows(style: Style, rows: Vec<Fields>, nothing: &str) -> String {
 }
 
 /// One resource, and its parts below.
-pub fn details(style: Style, one: &impl View) -> String {
-    let parts = one.parts().map(|it| format!("\n{}", render(style, it)));
-    lines(one.details()) + &parts.unwrap_or_default()
+pub fn details(style: Style, resource: &impl View) -> String {
+    let parts = resource
+        .parts()
+        .map(|parts| format!("\n{}", render(style, parts)));
+    lines(resource.details()) + &parts.unwrap_or_default()
 }
 
 /// Name and value lines, with all values in one column. Empty values are left out.
-pub fn lines(Fields(mut all): Fields) -> String {
-    all.retain(|(heading, value)| !heading.has("/") && !value.text.is_empty());
-    let width = all.iter().map(|it| it.0.name().len()).max().unwrap_or(0);
+pub fn lines(Fields(mut fields): Fields) -> String {
+    fields.retain(|(heading, value)| !heading.has("/") && !value.text.is_empty());
+    let width = fields
+        .iter()
+        .map(|(heading, _)| heading.name().len())
+        .max()
+        .unwrap_or(0);
     let line = |(heading, value): &(Heading, Value)| {
         format!("{:width$}  {}\n", heading.name(), escape(&value.text))
     };
-    all.iter().map(line).collect()
+    fields.iter().map(line).collect()
 }
 
 fn pick<T>(keep: &[bool], all: impl Iterator<Item = T>) -> Vec<T> {

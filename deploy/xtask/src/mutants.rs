@@ -55,7 +55,7 @@ pub fn run(args: &Args) -> Result<()> {
     // It tests the simulator, and takes minutes to build.
     if mutants[1..]
         .iter()
-        .all(|it| matches!(it.checker, Checker::EndToEnd { .. }))
+        .all(|mutant| matches!(mutant.checker, Checker::EndToEnd { .. }))
         && mutants.len() > 1
     {
         mutants.remove(0);

@@ -19,7 +19,7 @@ pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part
         let file = files.file(work, name)?;
         manifest
             .iter()
-            .try_for_each(|it| it.verify(work, name, &file))?;
+            .try_for_each(|manifest| manifest.verify(work, name, &file))?;
         Ok::<_, Error>(file)
     };
     let descriptor = verified(name)?;

@@ -12,9 +12,10 @@ use crate::error::{Context, Error, Result};
 
 const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 
+/// Returns the TLS settings for a download. `registry` is the `HOST[:PORT]` of a registry.
 pub fn config(registry: Option<&str>) -> Result<TlsConfig> {
-    // It reads SSL_CERT_FILE and SSL_CERT_DIR. As in other clients, one unreadable file in the
-    // system's store does not stop the rest from being used.
+    // This call reads SSL_CERT_FILE and SSL_CERT_DIR. As in other clients, one unreadable file in
+    // the system's store does not stop the rest from being used.
     let mut roots = rustls_native_certs::load_native_certs().certs;
     for file in registry.into_iter().flat_map(registry_files) {
         let part = crate::part::Part::open(&file)?;
@@ -24,7 +25,7 @@ pub fn config(registry: Option<&str>) -> Result<TlsConfig> {
         }
     }
     let roots = match roots.is_empty() {
-        // A minimal system without the package ca-certificates.
+        // A minimal system may lack the package ca-certificates.
         true => RootCerts::WebPki,
         false => RootCerts::from(
             roots
@@ -37,21 +38,21 @@ pub fn config(registry: Option<&str>) -> Result<TlsConfig> {
     Ok(builder.root_certs(roots).build())
 }
 
-/// `certs.d/HOST[:PORT]/*.crt`.
+/// Returns the files `certs.d/HOST[:PORT]/*.crt` of Podman and Docker.
 fn registry_files(host: &str) -> Vec<PathBuf> {
     let home = std::env::var_os("HOME").map(|home| Path::new(&home).join(".config/containers"));
     let folders = home
         .into_iter()
         .chain(["/etc/containers", "/etc/docker"].map(PathBuf::from));
     // Most of them do not exist.
-    let folders = folders.filter_map(|it| it.join("certs.d").join(host).read_dir().ok());
+    let folders = folders.filter_map(|folder| folder.join("certs.d").join(host).read_dir().ok());
     let files = folders.flatten().flatten().map(|entry| entry.path());
     files
-        .filter(|file| file.extension().is_some_and(|it| it == "crt"))
+        .filter(|file| file.extension().is_some_and(|extension| extension == "crt"))
         .collect()
 }
 
-/// The error for a certificate that is not accepted. Another attempt would not help.
+/// Returns the error for a certificate that is not accepted. Another attempt would not help.
 pub fn refusal(error: &ureq::Error) -> Option<Error> {
     let cause = match error {
         ureq::Error::Rustls(cause) => cause,

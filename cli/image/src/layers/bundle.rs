@@ -73,8 +73,13 @@ impl<'a> Bundle<'a> {
     }
 
     /// An index may lead to another one, which lists architectures.
-    fn manifest(&self, work: &Workspace<'_>, it: &Descriptor, depth: u32) -> Result<Manifest> {
-        let text = self.description(work, What::Manifest, it)?;
+    fn manifest(
+        &self,
+        work: &Workspace<'_>,
+        descriptor: &Descriptor,
+        depth: u32,
+    ) -> Result<Manifest> {
+        let text = self.description(work, What::Manifest, descriptor)?;
         match serde_json::from_slice::<Index>(&text) {
             Ok(next) if depth < 2 => self.manifest(work, next.choose(None)?, depth + 1),
             _ => serde_json::from_slice(&text).context("the image's manifest"),
@@ -98,10 +103,15 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    fn description(&self, work: &Workspace<'_>, what: What, it: &Descriptor) -> Result<Vec<u8>> {
-        let file = self.blob(work, what, it)?;
+    fn description(
+        &self,
+        work: &Workspace<'_>,
+        what: What,
+        descriptor: &Descriptor,
+    ) -> Result<Vec<u8>> {
+        let file = self.blob(work, what, descriptor)?;
         let text = file.text(TEXT_BYTES_MAX)?;
-        check(&it.digest, &digest::sha256(&text), &file)?;
+        check(&descriptor.digest, &digest::sha256(&text), &file)?;
         Ok(text)
     }
 

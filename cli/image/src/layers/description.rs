@@ -90,7 +90,11 @@ fn is_meant<'a>(mut names: impl Iterator<Item = &'a String>, tag: Option<&str>) 
         format!(":{tag}"),
         format!("/{tag}:latest"),
     ];
-    names.any(|name| endings.iter().any(|it| format!("/{name}").ends_with(it)))
+    names.any(|name| {
+        endings
+            .iter()
+            .any(|ending| format!("/{name}").ends_with(ending))
+    })
 }
 
 fn not_one<'a>(count: usize, names: impl Iterator<Item = &'a String>, prefix: &str) -> Error {
@@ -103,14 +107,16 @@ fn not_one<'a>(count: usize, names: impl Iterator<Item = &'a String>, prefix: &s
 }
 
 impl Saved {
-    pub fn choose<'a>(all: &'a [Self], tag: Option<&str>) -> Result<&'a Self> {
+    pub fn choose<'a>(images: &'a [Self], tag: Option<&str>) -> Result<&'a Self> {
         let names = |saved: &'a Self| saved.repo_tags.iter().flatten();
-        let meant = all.iter().filter(|saved| is_meant(names(saved), tag));
+        let meant = images.iter().filter(|saved| is_meant(names(saved), tag));
         match &meant.collect::<Vec<_>>()[..] {
-            [first, rest @ ..] if rest.iter().all(|it| it.config == first.config) => Ok(first),
+            [first, rest @ ..] if rest.iter().all(|saved| saved.config == first.config) => {
+                Ok(first)
+            }
             meant => Err(not_one(
                 meant.len(),
-                all.iter().flat_map(names),
+                images.iter().flat_map(names),
                 "docker-archive",
             )),
         }
@@ -135,7 +141,10 @@ fn is_ours(architecture: &str, os: &str) -> bool {
 impl Index {
     /// Selects the manifest for linux/amd64.
     pub fn choose(&self, tag: Option<&str>) -> Result<&Descriptor> {
-        let meant = self.manifests.iter().filter(|it| is_meant(it.names(), tag));
+        let meant = self
+            .manifests
+            .iter()
+            .filter(|manifest| is_meant(manifest.names(), tag));
         let meant: Vec<_> = meant.collect();
         let fits = |descriptor: &&Descriptor| match &descriptor.platform {
             Some(platform) => is_ours(&platform.architecture, &platform.os),

@@ -118,10 +118,10 @@ impl Tree {
     /// Creates a directory unless something is there, as Docker does for a volume.
     pub fn ensure_directory(&mut self, path: &[u8]) -> Result<()> {
         let path = self.resolve(path)?;
-        let is_no_directory = |it: &[u8]| {
+        let is_no_directory = |ancestor: &[u8]| {
             self.nodes
-                .get(it)
-                .is_some_and(|it| it.kind != Kind::Directory)
+                .get(ancestor)
+                .is_some_and(|node| node.kind != Kind::Directory)
         };
         if ancestors(&path).any(is_no_directory) {
             return Ok(());
@@ -135,7 +135,7 @@ impl Tree {
             match self
                 .nodes
                 .get_mut(path)
-                .filter(|it| it.kind == Kind::Directory)
+                .filter(|node| node.kind == Kind::Directory)
             {
                 Some(node) if node.layer == layer => break,
                 Some(node) => node.layer = layer,
@@ -159,7 +159,7 @@ impl Tree {
         if self
             .nodes
             .get(path)
-            .is_some_and(|it| it.kind == Kind::Directory)
+            .is_some_and(|node| node.kind == Kind::Directory)
         {
             return Ok(path.to_vec());
         }
@@ -253,7 +253,7 @@ impl<'a> Plan<'a> {
         let is_empty = |path| {
             nodes
                 .range(below(path))
-                .all(|(_, it)| it.kind == Kind::Device)
+                .all(|(_, node)| node.kind == Kind::Device)
         };
         let implied = nodes.iter().filter(|(_, node)| node.entry == IMPLIED);
         let empty = implied.filter(move |(path, _)| is_empty(path));

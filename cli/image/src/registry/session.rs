@@ -158,7 +158,7 @@ impl Session {
         let answer = serde_json::from_slice::<Token>(&text).ok();
         let mut tokens = answer
             .into_iter()
-            .flat_map(|it| [it.token, it.access_token])
+            .flat_map(|body| [body.token, body.access_token])
             .flatten();
         let token = tokens.find(|token| !token.is_empty()).ok_or_else(|| {
             let host = &self.reference.host;

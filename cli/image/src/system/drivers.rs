@@ -27,16 +27,21 @@ const ENTRIES_MAX: usize = 500;
 const TEXT_BYTES_MAX: usize = 2 << 20;
 const INITRAMFS_BYTES_MAX: u64 = 1 << 30;
 const CPIO_HEADER_BYTES: usize = 110;
+/// The offsets of two fields in a cpio header. Each field has eight hexadecimal digits.
+const CPIO_FILE_SIZE_OFFSET: usize = 54;
+const CPIO_NAME_SIZE_OFFSET: usize = 94;
 const NAME_BYTES_MAX: u64 = 4096;
 
 type Names = BTreeSet<&'static str>;
 
+/// The modules of `MODULES` that a system has, by where they are.
 #[derive(Debug, Default)]
 pub struct Drivers {
-    /// `None` if it was not found or could not be read, as for the next.
+    /// The modules in the kernel. `None` if their list was not found or could not be read.
     pub built_in: Option<Names>,
+    /// The modules in the initramfs. `None` if it was not found or could not be read.
     pub initramfs: Option<Names>,
-    /// Modules on the root file system.
+    /// The modules on the root file system.
     pub installed: Names,
     /// `/etc/fstab` needs a disk by a name such as `/dev/sda1`, which virtio would change.
     pub names_disks: bool,
@@ -45,7 +50,7 @@ pub struct Drivers {
 impl Drivers {
     pub fn has_at_boot(&self, module: &str) -> bool {
         let mut sets = self.built_in.iter().chain(&self.initramfs);
-        sets.any(|it| it.contains(module))
+        sets.any(|modules| modules.contains(module))
     }
 
     pub fn has(&self, module: &str) -> bool {
@@ -63,53 +68,54 @@ impl Drivers {
             Some(String::from_utf8_lossy(&read(root, path, TEXT_BYTES_MAX)?).into_owned())
         };
         if let Some(modules) = newest(root, "lib/modules", |_| true) {
-            let list = |name| text(&format!("{modules}/{name}")).map(|it| in_list(&it));
+            let list = |name| text(&format!("{modules}/{name}")).map(|content| in_list(&content));
             self.built_in = self.built_in.take().or_else(|| list("modules.builtin"));
             self.installed
                 .extend(list("modules.dep").unwrap_or_default());
         }
-        let in_boot = |is_meant: fn(&str) -> bool| {
-            newest(root, "boot", is_meant).or_else(|| newest(root, ".", is_meant))
+        let in_boot = |matches: fn(&str) -> bool| {
+            newest(root, "boot", matches).or_else(|| newest(root, ".", matches))
         };
         if self.built_in.is_none() {
-            let config = in_boot(|name| name.starts_with("config-")).and_then(|it| text(&it));
-            self.built_in = config.map(|it| in_config(&it));
+            let config = in_boot(|name| name.starts_with("config-")).and_then(|path| text(&path));
+            self.built_in = config.map(|content| in_config(&content));
         }
         if self.initramfs.is_none() {
-            let file = in_boot(is_initramfs).and_then(|it| root.open(&format!("/{it}")).ok());
-            self.initramfs = file.and_then(|it| in_initramfs(it).ok());
+            let file = in_boot(is_initramfs).and_then(|path| root.open(&format!("/{path}")).ok());
+            self.initramfs = file.and_then(|file| in_initramfs(file).ok());
         }
-        self.names_disks |= text("etc/fstab").is_some_and(|it| names_disks(&it));
+        self.names_disks |= text("etc/fstab").is_some_and(|fstab| names_disks(&fstab));
     }
 }
 
 fn is_initramfs(name: &str) -> bool {
     let is_other = ["rescue", "kdump", "fallback", ".old"]
         .iter()
-        .any(|it| name.contains(it));
+        .any(|marker| name.contains(marker));
     (name.starts_with("initrd") || name.starts_with("initramfs")) && !is_other
 }
 
-fn newest(root: &Ext4, directory: &str, is_meant: fn(&str) -> bool) -> Option<String> {
+/// Returns the path of the matching file in `directory` whose name has the highest version.
+fn newest(root: &Ext4, directory: &str, matches: fn(&str) -> bool) -> Option<String> {
     let entries = root.read_dir(&format!("/{directory}")).ok()?;
     let names = entries
         .take(ENTRIES_MAX)
         .flatten()
-        .map(|it| it.file_name().display().to_string());
-    let names = names.filter(|name| !name.starts_with('.') && is_meant(name));
+        .map(|entry| entry.file_name().display().to_string());
+    let names = names.filter(|name| !name.starts_with('.') && matches(name));
     Some(format!(
         "{directory}/{}",
-        names.max_by_key(|it| natural_order(it))?
+        names.max_by_key(|name| natural_order(name))?
     ))
 }
 
-/// The module that a path such as `kernel/drivers/ata/ahci.ko.xz` is.
+/// Returns the module of `MODULES` at a path such as `kernel/drivers/ata/ahci.ko.xz`.
 fn module(path: &str) -> Option<&'static str> {
     let (name, _) = path.rsplit('/').next()?.split_once(".ko")?;
     MODULES
         .iter()
-        .map(|(known, _)| *known)
-        .find(|it| *it == name)
+        .map(|(module, _)| *module)
+        .find(|module| *module == name)
 }
 
 fn in_list(text: &str) -> Names {
@@ -119,11 +125,14 @@ fn in_list(text: &str) -> Names {
 }
 
 fn in_config(text: &str) -> Names {
-    let set = text
+    let built_in = text
         .lines()
         .filter_map(|line| line.strip_prefix("CONFIG_")?.strip_suffix("=y"));
-    set.filter_map(|option| Some(MODULES.iter().find(|(_, it)| *it == option)?.0))
-        .collect()
+    let module_of = |option: &str| {
+        let (module, _) = MODULES.iter().find(|(_, candidate)| *candidate == option)?;
+        Some(*module)
+    };
+    built_in.filter_map(module_of).collect()
 }
 
 fn names_disks(fstab: &str) -> bool {
@@ -135,42 +144,45 @@ fn names_disks(fstab: &str) -> bool {
 
 /// An initramfs is any number of plain cpio archives, such as microcode, and then compressed ones.
 fn in_initramfs(file: impl Read) -> io::Result<Names> {
-    let (mut found, mut plain) = (Names::new(), BufReader::new(file));
-    if read_archives(&mut plain, &mut found)? {
+    let mut modules = Names::new();
+    let mut plain = BufReader::new(file);
+    if read_archives(&mut plain, &mut modules)? {
         Compression::detect(plain.fill_buf()?).ok_or(io::ErrorKind::InvalidData)?;
         let rest = compression::decode(plain)?.take(INITRAMFS_BYTES_MAX);
-        read_archives(&mut BufReader::new(rest), &mut found)?;
+        read_archives(&mut BufReader::new(rest), &mut modules)?;
     }
-    Ok(found)
+    Ok(modules)
 }
 
 /// Reads entries in the `newc` format. Returns whether something else follows.
-fn read_archives(from: &mut impl BufRead, found: &mut Names) -> io::Result<bool> {
+fn read_archives(reader: &mut impl BufRead, modules: &mut Names) -> io::Result<bool> {
     loop {
-        match from.fill_buf()? {
+        match reader.fill_buf()? {
             [] => return Ok(false),
             [b'0', ..] => {}
             padding @ [0, ..] => {
-                let zeros = padding.iter().take_while(|it| **it == 0).count();
-                from.consume(zeros);
+                let zeros = padding.iter().take_while(|byte| **byte == 0).count();
+                reader.consume(zeros);
                 continue;
             }
             _ => return Ok(true),
         }
         let mut header = [0; CPIO_HEADER_BYTES];
-        from.read_exact(&mut header)?;
-        let number = |at: usize| {
-            let digits = std::str::from_utf8(&header[at..at + 8]).ok();
+        reader.read_exact(&mut header)?;
+        let number = |offset: usize| {
+            let digits = std::str::from_utf8(&header[offset..offset + 8]).ok();
             digits
-                .and_then(|it| u64::from_str_radix(it, 16).ok())
+                .and_then(|digits| u64::from_str_radix(digits, 16).ok())
                 .ok_or(io::ErrorKind::InvalidData)
         };
-        let (file_bytes, name_bytes) = (number(54)?, number(94)?.min(NAME_BYTES_MAX));
-        let (mut name, header_bytes) = (Vec::new(), CPIO_HEADER_BYTES as u64);
+        let file_bytes = number(CPIO_FILE_SIZE_OFFSET)?;
+        let name_bytes = number(CPIO_NAME_SIZE_OFFSET)?.min(NAME_BYTES_MAX);
+        let mut name = Vec::new();
+        let header_bytes = CPIO_HEADER_BYTES as u64;
         let padded = (header_bytes + name_bytes).next_multiple_of(4) - header_bytes;
-        from.by_ref().take(padded).read_to_end(&mut name)?;
-        found.extend(module(&String::from_utf8_lossy(&name)));
-        io::copy(&mut from.by_ref().take(file_bytes), &mut io::sink())?;
+        reader.by_ref().take(padded).read_to_end(&mut name)?;
+        modules.extend(module(&String::from_utf8_lossy(&name)));
+        io::copy(&mut reader.by_ref().take(file_bytes), &mut io::sink())?;
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use crate::part::{Part, Reader};
 
-/// In the order of preference: shim starts the GRUB beside it.
+/// The boot loaders in the order of preference. shim comes first: it starts the GRUB beside it.
 const LOADERS: [&str; 8] = [
     "shimx64.efi",
     "shim.efi",
@@ -16,62 +16,73 @@ const LOADERS: [&str; 8] = [
     "elilo.efi",
     "Boot/bootmgfw.efi",
 ];
+/// The loader that the firmware finds without a boot entry.
 const FALLBACK: &str = "EFI/BOOT/BOOTX64.EFI";
 const VENDORS_MAX: usize = 32;
 /// The clusters of an untrusted directory may form a loop.
 const READS_MAX: u32 = 1_000_000;
 
+/// What the import needs to know about an EFI system partition.
 pub struct Esp {
-    /// As UEFI writes paths. Empty if the firmware needs no boot entry.
+    /// The loaders' paths in UEFI's notation. It is empty if the firmware needs no boot entry.
     pub loaders: Vec<String>,
     pub is_flatcar: bool,
 }
 
-/// `None` if the partition has no FAT file system.
+/// Returns `None` if the partition has no FAT file system.
 pub fn read(partition: &Part) -> Option<Esp> {
-    let view = View(partition.reader(), READS_MAX);
-    let system = fatfs::FileSystem::new(view, fatfs::FsOptions::new()).ok()?;
-    let root = system.root_dir();
+    let view = ReadOnlyPartition {
+        reader: partition.reader(),
+        reads_left: READS_MAX,
+    };
+    let file_system = fatfs::FileSystem::new(view, fatfs::FsOptions::new()).ok()?;
+    let root = file_system.root_dir();
     let exists = |path: &str| root.open_file(path).is_ok();
     let vendors = root.open_dir("EFI").ok().filter(|_| !exists(FALLBACK));
     let vendors = vendors
         .iter()
         .flat_map(fatfs::Dir::iter)
         .map_while(Result::ok);
-    let names = vendors.take(VENDORS_MAX).map(|it| it.file_name());
+    let names = vendors.take(VENDORS_MAX).map(|entry| entry.file_name());
     let loader = |vendor: String| {
         let mut paths = LOADERS.iter().map(|file| format!("EFI/{vendor}/{file}"));
         Some(format!(
             "\\{}",
-            paths.find(|it| exists(it))?.replace('/', "\\")
+            paths.find(|path| exists(path))?.replace('/', "\\")
         ))
     };
     Some(Esp {
         loaders: names
-            .filter(|it| !it.starts_with('.'))
+            .filter(|name| !name.starts_with('.'))
             .filter_map(loader)
             .collect(),
         is_flatcar: exists("flatcar/first_boot"),
     })
 }
 
-/// A partition that cannot be written, and how often it may still be read.
-struct View(Reader, u32);
+/// A partition that cannot be written, and that can be read only a limited number of times.
+struct ReadOnlyPartition {
+    reader: Reader,
+    reads_left: u32,
+}
 
-impl Read for View {
-    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
-        self.1 = self.1.checked_sub(1).ok_or(io::ErrorKind::InvalidData)?;
-        self.0.read(to)
+impl Read for ReadOnlyPartition {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reads_left = self
+            .reads_left
+            .checked_sub(1)
+            .ok_or(io::ErrorKind::InvalidData)?;
+        self.reader.read(buffer)
     }
 }
 
-impl Seek for View {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.0.seek(to)
+impl Seek for ReadOnlyPartition {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.reader.seek(position)
     }
 }
 
-impl Write for View {
+impl Write for ReadOnlyPartition {
     fn write(&mut self, _: &[u8]) -> io::Result<usize> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
     }

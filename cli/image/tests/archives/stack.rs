@@ -38,7 +38,10 @@ pub fn archive(entries: &[Entry]) -> Vec<u8> {
         header.set_mtime(1_700_000_000);
         // As Docker writes it, a long path follows the attributes.
         let is_long = entry.path.len() > 100;
-        let records = entry.attribute.iter().map(|it| (&*key, it.as_bytes()));
+        let records = entry
+            .attribute
+            .iter()
+            .map(|attribute| (&*key, attribute.as_bytes()));
         let records = records.chain(is_long.then_some(("path", entry.path.as_bytes())));
         let path = if is_long { "cut" } else { &entry.path };
         builder.append_pax_extensions(records).expect("added");
@@ -103,7 +106,10 @@ impl Stack {
     }
 
     fn pick(&mut self, fits: impl Fn(&str, &Node) -> bool) -> Option<String> {
-        let found = self.nodes.iter().filter(|(path, it)| fits(path, &it.0));
+        let found = self
+            .nodes
+            .iter()
+            .filter(|(path, (node, _))| fits(path, node));
         let mut found: Vec<_> = found.map(|(path, _)| path.clone()).collect();
         (!found.is_empty()).then(|| found.swap_remove(self.below(found.len())))
     }
@@ -162,8 +168,8 @@ impl Stack {
                 (EntryType::Symlink, text, Node::Alias(target))
             }
             10..13 => {
-                let target = self.pick(|it, node| {
-                    *node != Node::Directory && it != path && !is_below(it, &path)
+                let target = self.pick(|other, node| {
+                    *node != Node::Directory && other != path && !is_below(other, &path)
                 })?;
                 (EntryType::Link, target, Node::Other)
             }
@@ -171,10 +177,10 @@ impl Stack {
             _ => return self.whiteout((&parent, &named), None),
         };
         if node != Node::Directory {
-            self.nodes.retain(|it, _| !is_below(it, &path));
+            self.nodes.retain(|other, _| !is_below(other, &path));
         }
         let parents = path.match_indices('/').map(|(at, _)| &path[..at]);
-        let parents = parents.map(|it| (it.to_owned(), (Node::Directory, self.layer)));
+        let parents = parents.map(|parent| (parent.to_owned(), (Node::Directory, self.layer)));
         self.nodes.extend(parents);
         self.nodes.insert(path, (node, self.layer));
         Some(self.entry(join(&named, &name), kind, &text))

@@ -24,7 +24,7 @@ pub async fn prepare(
             )),
         );
     }
-    let was = backup.instance.unwrap_or_else(|| {
+    let original = backup.instance.unwrap_or_else(|| {
         warn(&format!(
             "backup `{name}` does not record a type, network or security groups; the defaults apply"
         ));
@@ -38,36 +38,39 @@ pub async fn prepare(
         }
     });
     if request.instance_type.is_empty() {
-        request.instance_type = was.instance_type;
+        request.instance_type = original.instance_type;
     }
     if request.network.is_empty() && request.subnet.is_empty() {
-        (request.network, request.subnet) = (was.network_id, was.subnet_id);
+        request.network = original.network_id;
+        request.subnet = original.subnet_id;
     }
     if request.security_groups.is_empty() {
-        request.security_groups = was.security_group_ids;
+        request.security_groups = original.security_group_ids;
     }
-    if let Some(old) = was.behavior {
+    if let Some(old) = original.behavior {
         let new = request.behavior.get_or_insert_default();
         new.metadata_without_token = new.metadata_without_token.or(old.metadata_without_token);
         new.metadata_hop_limit = new.metadata_hop_limit.or(old.metadata_hop_limit);
         new.delete_on_shutdown = new.delete_on_shutdown.or(old.delete_on_shutdown);
     }
-    request.sleep_policy = request.sleep_policy.take().or(was.sleep_policy);
-    client.allow_mutations(1 + was.disks.len())?;
-    let (mut made, mut volumes) = (Vec::new(), Vec::new());
-    for disk in was.disks {
-        let volume = match restore(client, &disk, &request.name, made.is_empty()).await {
+    request.sleep_policy = request.sleep_policy.take().or(original.sleep_policy);
+    client.allow_mutations(1 + original.disks.len())?;
+    let mut restored = Vec::new();
+    let mut volumes = Vec::new();
+    for disk in original.disks {
+        let is_root = restored.is_empty();
+        let volume = match restore(client, &disk, &request.name, is_root).await {
             Ok(volume) => volume,
-            Err(error) => return Err(undo(client, made, error).await),
+            Err(error) => return Err(undo(client, restored, error).await),
         };
-        made.push(volume.clone());
+        restored.push(volume.clone());
         let path = disk.path;
         volumes.push(VolumeAttachment { volume, path });
     }
     let mut volumes = volumes.into_iter();
     request.boot_volume = volumes.next().unwrap_or_default().volume;
     request.volumes.splice(..0, volumes);
-    Ok(made)
+    Ok(restored)
 }
 
 /// Returns the new volume's name.
@@ -98,8 +101,8 @@ async fn restore(
     Ok(volume.name)
 }
 
-/// Deletes the volumes of a launch that has failed. If it has succeeded unnoticed, they are attached
-/// and stay.
+/// Deletes the volumes of a launch that has failed. If the launch has succeeded unnoticed, the
+/// volumes are attached and stay.
 pub async fn undo(client: &Client, volumes: Vec<String>, mut error: Error) -> Error {
     for volume in volumes {
         let kept = format!("volume `{volume}` was restored, and could not be deleted again");

@@ -154,18 +154,20 @@ pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) ->
     let mut documents = invoice::list(client, month, false, all_projects)
         .await?
         .invoices;
-    let issued: std::collections::BTreeSet<_> =
-        documents.iter().map(|it| it.project_id.clone()).collect();
+    let issued: std::collections::BTreeSet<_> = documents
+        .iter()
+        .map(|document| document.project_id.clone())
+        .collect();
     documents.extend(
         drafts
             .invoices
             .into_iter()
-            .filter(|it| !issued.contains(&it.project_id)),
+            .filter(|draft| !issued.contains(&draft.project_id)),
     );
     let seller = invoice::details(client)
         .await?
         .seller
-        .and_then(|it| it.party);
+        .and_then(|seller| seller.party);
     let provider = seller.map_or_else(|| "Nube".to_owned(), |party| party.name);
     output::print_csv(focus::rows(
         &all.lines,

@@ -249,23 +249,23 @@ pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
 }
 
 pub fn usage_csv(usage: &ListUsageResponse) -> Vec<Vec<String>> {
-    let columns = |it: &UsageInterval| {
+    let columns = |interval: &UsageInterval| {
         [
-            ("resource_id", it.resource_id.clone()),
-            ("project_id", it.project_id.clone()),
-            ("run", it.run.to_string()),
-            ("resource", it.resource.clone()),
-            ("started_at_ms", it.started_at_ms.to_string()),
-            ("start_index", it.start_index.to_string()),
-            ("ended_at_ms", it.ended_at_ms.to_string()),
-            ("end_index", it.end_index.to_string()),
-            ("end_reason", it.end_reason.clone()),
-            ("seconds", it.seconds.to_string()),
-            ("size_mib", it.size_mib.to_string()),
+            ("resource_id", interval.resource_id.clone()),
+            ("project_id", interval.project_id.clone()),
+            ("run", interval.run.to_string()),
+            ("resource", interval.resource.clone()),
+            ("started_at_ms", interval.started_at_ms.to_string()),
+            ("start_index", interval.start_index.to_string()),
+            ("ended_at_ms", interval.ended_at_ms.to_string()),
+            ("end_index", interval.end_index.to_string()),
+            ("end_reason", interval.end_reason.clone()),
+            ("seconds", interval.seconds.to_string()),
+            ("size_mib", interval.size_mib.to_string()),
         ]
     };
     let header = columns(&UsageInterval::default()).map(|(name, _)| name.to_owned());
-    let row = |it: &UsageInterval| columns(it).map(|(_, value)| value);
+    let row = |interval: &UsageInterval| columns(interval).map(|(_, value)| value);
     let rows = std::iter::once(header).chain(usage.intervals.iter().map(row));
     rows.map(Vec::from).collect()
 }

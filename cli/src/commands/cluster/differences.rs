@@ -16,7 +16,7 @@ use super::args::Held;
 use crate::args::Confirm;
 use crate::commands::{App, node};
 
-/// After this long, the host goes on by itself.
+/// How long `discard` waits for the host's cleanup. After that, the host goes on by itself.
 const CLEANUP: Duration = Duration::from_secs(60);
 /// One host that hangs delays the answer by 10 s, which is the whole default timeout.
 const LIST_MAX: Duration = Duration::from_secs(120);
@@ -30,71 +30,71 @@ pub async fn list(client: &Client) -> Result<ListDifferencesResponse> {
 }
 
 pub async fn show(app: &App) -> Result<()> {
-    let all = list(&app.client()?).await?;
-    app.output.message(&all, |_| report(&all, "cloudctl"))
+    let response = list(&app.client()?).await?;
+    app.output
+        .message(&response, |_| report(&response, "cloudctl"))
 }
 
-/// `ctl` is how the suggested commands begin.
-pub fn report(all: &ListDifferencesResponse, ctl: &str) -> String {
+/// Lists the differences with the commands that settle them. Each command begins with `ctl`.
+pub fn report(response: &ListDifferencesResponse, ctl: &str) -> String {
     let mut text = String::new();
-    for difference in &all.differences {
-        let (found, commands) = advice(difference);
-        text += &(escape(&format!("{}: {found}", difference.node_name)) + "\n");
+    for difference in &response.differences {
+        let (finding, commands) = advice(difference);
+        text += &(escape(&format!("{}: {finding}", difference.node_name)) + "\n");
         for command in commands {
             text += &(escape(&format!("  {ctl} {command}")) + "\n");
         }
     }
-    match (text.is_empty(), all.more) {
+    match (text.is_empty(), response.more) {
         (true, _) => "The hosts have exactly the instances and volumes of the state.\n".to_owned(),
         (_, 0) => text,
         (_, more) => text + &format!("and {more} more; settle these, and ask again\n"),
     }
 }
 
-/// What differs, and the commands of which one settles it.
-fn advice(it: &Difference) -> (String, Vec<String>) {
-    let (id, node) = (&it.id, shell_word(&it.node_name));
+/// Returns a sentence on what differs, and the commands of which any one settles it.
+fn advice(difference: &Difference) -> (String, Vec<String>) {
+    let id = &difference.id;
+    let node = shell_word(&difference.node_name);
     let is_volume = id.parse::<VolumeId>().is_ok();
     let kind = if is_volume { "volume" } else { "instance" };
-    let what = match (it.name.as_str(), it.project_name.as_str()) {
+    let subject = match (difference.name.as_str(), difference.project_name.as_str()) {
         ("", _) => format!("{kind} {id}"),
         (name, "") => format!("{kind} `{name}`"),
         (name, project) => format!("{kind} `{name}` of project {project}"),
     };
-    let (adopt, discard) = (
-        format!("cluster adopt {node} {id}"),
-        format!("cluster discard {node} {id}"),
-    );
-    match it.kind() {
+    let adopt = format!("cluster adopt {node} {id}");
+    let discard = format!("cluster discard {node} {id}");
+    match difference.kind() {
         // An unknown local volume has no name.
-        DifferenceKind::Unknown if is_volume && !it.name.is_empty() => {
-            let found = format!(
+        DifferenceKind::Unknown if is_volume && !difference.name.is_empty() => {
+            let finding = format!(
                 "Ceph image `{}` is unknown and not billed; keep or remove it as \
                  docs/operations/backup-restore.md describes",
-                it.name
+                difference.name
             );
-            (found, Vec::new())
+            (finding, Vec::new())
         }
         DifferenceKind::Unknown => {
             let project = if is_volume { " --project PROJECT" } else { "" };
-            let found = format!("{what} is unknown; adopt or discard it");
-            (found, vec![adopt + project, discard])
+            let finding = format!("{subject} is unknown; adopt or discard it");
+            (finding, vec![adopt + project, discard])
         }
-        DifferenceKind::Misplaced => (format!("{what} is here"), vec![adopt]),
-        DifferenceKind::OtherImage => (format!("{what} has another image"), vec![adopt]),
-        DifferenceKind::SpareCopy => (format!("{what} has a spare copy here"), vec![discard]),
+        DifferenceKind::Misplaced => (format!("{subject} is here"), vec![adopt]),
+        DifferenceKind::OtherImage => (format!("{subject} has another image"), vec![adopt]),
+        DifferenceKind::SpareCopy => (format!("{subject} has a spare copy here"), vec![discard]),
         DifferenceKind::Missing => {
             let group = if is_volume { "volume " } else { "" };
             let delete = format!(
                 "{group}delete {id} --project {}",
-                shell_word(&it.project_name)
+                shell_word(&difference.project_name)
             );
-            (format!("{what} is gone"), vec![delete])
+            (format!("{subject} is gone"), vec![delete])
         }
         DifferenceKind::SilentHost | DifferenceKind::Unspecified => {
-            let found = "no answer from it or its Ceph pool; start or join it first, because it \
+            let finding = "no answer from it or its Ceph pool; start or join it first, because it \
                          may have what is gone";
-            (found.to_owned(), vec!["cluster differences".to_owned()])
+            (finding.to_owned(), vec!["cluster differences".to_owned()])
         }
     }
 }
@@ -109,22 +109,22 @@ pub async fn adopt(app: &App, held: Held, name: Option<String>, file_system: boo
         name: name.unwrap_or_default(),
         file_system,
     };
-    let done = client.call("adopt", request).await?;
-    app.output.line(&done, &text)
+    let response = client.call("adopt", request).await?;
+    app.output.line(&response, &text)
 }
 
 pub async fn discard(app: &App, held: Held, confirm: Confirm) -> Result<()> {
     let client = app.client()?;
-    let what = format!("{} on {}", held.id, held.node);
-    crate::confirm::ask(confirm, &format!("the data of {what}"), &held.id)?;
+    let disk = format!("{} on {}", held.id, held.node);
+    crate::confirm::ask(confirm, &format!("the data of {disk}"), &held.id)?;
     let request = DiscardDiskRequest {
         request_id: client.request_id(),
         node: held.node.clone(),
         disk: held.id,
     };
-    let done = client.call("discard", request).await?;
-    // Until then, the host takes no instance and none can be adopted on it.
+    let response = client.call("discard", request).await?;
+    // Until the host has cleaned up, it takes no instance and none can be adopted on it.
     let mut waiter = Waiter::new(CLEANUP);
     while node::get(&client, held.node.clone()).await?.evictions > 0 && waiter.again().await {}
-    app.output.line(&done, &format!("discarded {what}"))
+    app.output.line(&response, &format!("discarded {disk}"))
 }

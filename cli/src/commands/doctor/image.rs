@@ -35,6 +35,7 @@ fn request_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
+/// Launches a guest from the image, tests it and deletes it. An error becomes a failed check.
 pub async fn check(app: &App, client: &Client, image: &str) -> Vec<Check> {
     try_image(app, client, image).await.unwrap_or_else(|error| {
         let todo = error
@@ -68,14 +69,14 @@ async fn try_image(app: &App, client: &Client, image: &str) -> Result<Vec<Check>
         let directory = tempfile::tempdir().context("a temporary directory")?;
         let identity = directory.path().join("key");
         files::write_private(&identity, key.private_key.as_bytes())?;
-        test(app, client, (&guest, &image), &identity).await
+        test(app, client, &guest, &image, &identity).await
     };
     let tested = tested.await;
     launch::delete(client, &guest).await?;
     tested
 }
 
-/// Its disk is at least twice as large as the image, so that growth shows.
+/// Launches the guest with a disk at least twice as large as the image, so that growth shows.
 async fn launch_guest(client: &Client, image: &Image, name: &str) -> Result<Instance> {
     let mut request = LaunchInstancesRequest {
         request_id: request_id(),
@@ -102,7 +103,8 @@ fn image_mib(image: &Image) -> u64 {
 async fn test(
     app: &App,
     client: &Client,
-    (guest, image): (&Instance, &Image),
+    guest: &Instance,
+    image: &Image,
     identity: &Path,
 ) -> Result<Vec<Check>> {
     let progress = Progress::new();
@@ -128,11 +130,10 @@ async fn test(
     let command = inside_command(client, &guest).await?;
     let output = match (&logged_in, &has_agent) {
         (Ok(()), _) => Some(ssh(&session, &login, &command).await?),
-        (_, Ok(())) => Some(
-            exec::capture(client, &guest.id, &["sh", "-c", &command])
-                .await?
-                .1,
-        ),
+        (_, Ok(())) => {
+            let (_, output) = exec::capture(client, &guest.id, &["sh", "-c", &command]).await?;
+            Some(output)
+        }
         _ => None,
     };
     let not_tried = "not tried: neither SSH nor the guest agent runs a command";
@@ -155,7 +156,7 @@ async fn test(
     Ok(checks)
 }
 
-/// The error has what OpenSSH has printed.
+/// Runs a command over SSH and returns its output. An error has what OpenSSH has printed.
 async fn ssh(session: &Session, login: &Login, command: &str) -> Result<String> {
     let mut ssh = session.command("ssh", login)?;
     ssh.args([&session.id, "--", command])
@@ -181,11 +182,11 @@ enum LoginFailure {
 }
 
 impl LoginFailure {
-    fn of(error: &Error) -> Self {
-        let says = |text| error.lines().any(|line| line.contains(text));
-        if says("Host key verification failed") || says("no matching host key type") {
+    fn from_error(error: &Error) -> Self {
+        let contains = |text| error.lines().any(|line| line.contains(text));
+        if contains("Host key verification failed") || contains("no matching host key type") {
             Self::WrongHostKey
-        } else if says("Permission denied") {
+        } else if contains("Permission denied") {
             Self::KeyRefused
         } else {
             Self::NoServer(first_line(error))
@@ -194,9 +195,10 @@ impl LoginFailure {
 }
 
 async fn log_in(session: &Session, login: &Login) -> Result<(), LoginFailure> {
-    let (mut booting, mut settling) = (Waiter::new(START), None);
+    let mut booting = Waiter::new(START);
+    let mut settling = None;
     while let Err(error) = ssh(session, login, "true").await {
-        let failure = LoginFailure::of(&error);
+        let failure = LoginFailure::from_error(&error);
         let waiter = match failure {
             LoginFailure::NoServer(_) => &mut booting,
             _ => settling.get_or_insert_with(|| Waiter::new(SETTLING)),
@@ -240,7 +242,8 @@ async fn has_guest_agent(client: &Client, guest: &Instance) -> Result<()> {
     Ok(())
 }
 
-/// Renames the guest, because its own `/etc/hosts` may have the name of its launch.
+/// Returns the command that runs [`SCRIPT`] in the guest. It first renames the guest, because the
+/// guest's own `/etc/hosts` may have the name of its launch.
 async fn inside_command(client: &Client, guest: &Instance) -> Result<String> {
     let name = format!("{}-dns", guest.name);
     let request = UpdateInstanceRequest {
@@ -294,14 +297,14 @@ fn inside_checks(output: &str, image_mib: u64) -> Vec<Check> {
         .lines()
         .find_map(|line| line.strip_prefix("root-kib ")?.parse::<u64>().ok());
     let root_mib = root_kib.unwrap_or_default() / 1024;
-    let found = format!(
+    let finding = format!(
         "the root file system has {}, and the image {}",
         mib(root_mib),
         mib(image_mib)
     );
     checks.push(match root_mib > image_mib {
-        true => Check::ok(AREA, "disk growth", found),
-        false => Check::fail(AREA, "disk growth", found, GUIDE),
+        true => Check::ok(AREA, "disk growth", finding),
+        false => Check::fail(AREA, "disk growth", finding, GUIDE),
     });
     checks
 }
@@ -316,7 +319,8 @@ async fn shut_down(client: &Client, guest: &Instance) -> Result<Check> {
     let stopping = ask(client, PowerAction::Stop, request).await?;
     let stopped = wait::until(client, &stopping, InstanceState::Stopped, |_| {});
     wait::limited(START, guest.name.clone(), stopped).await?;
-    let (took, grace) = (begun.elapsed(), Duration::from_millis(STOP_GRACE_MS));
+    let took = begun.elapsed();
+    let grace = Duration::from_millis(STOP_GRACE_MS);
     if took < grace {
         return Ok(Check::ok(
             AREA,
@@ -324,9 +328,9 @@ async fn shut_down(client: &Client, guest: &Instance) -> Result<Check> {
             format!("took {} s", took.as_secs()),
         ));
     }
-    let found = format!("the power was cut after {} s", grace.as_secs());
+    let finding = format!("the power was cut after {} s", grace.as_secs());
     let todo = "make the image power off when its ACPI power button is pressed";
-    Ok(Check::fail(AREA, "shutdown", found, todo))
+    Ok(Check::fail(AREA, "shutdown", finding, todo))
 }
 
 #[cfg(test)]
@@ -360,7 +364,7 @@ mod test {
             ("nube@i-1: Permission denied (publickey).", "keys"),
             ("Connection closed by UNKNOWN port 65535", "SSH"),
         ] {
-            let failure = LoginFailure::of(&Error::failed(printed));
+            let failure = LoginFailure::from_error(&Error::failed(printed));
             assert_eq!(failed(login_checks(&Err(failure))), [defect]);
         }
     }

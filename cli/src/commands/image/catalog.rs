@@ -17,10 +17,11 @@ use crate::files;
 use crate::output::progress::Progress;
 use crate::output::table::Table;
 
-fn load(own: Option<&Path>) -> Result<Catalog> {
+/// Loads the built-in catalog, extended by the operator's file and then by `own_file`.
+fn load(own_file: Option<&Path>) -> Result<Catalog> {
     let operators = files::read_text_if_there(Path::new(OPERATORS_FILE))?;
     let mut texts = Vec::from_iter(operators.map(|text| (OPERATORS_FILE.to_owned(), text)));
-    if let Some(path) = own {
+    if let Some(path) = own_file {
         texts.push((path.display().to_string(), files::read_text(path)?));
     }
     Ok(Catalog::load(&texts)?)
@@ -30,29 +31,30 @@ pub fn list(app: &App, file: &CatalogFile) -> Result<()> {
     let catalog = load(file.catalog.as_deref())?;
     let entries = catalog.entries();
     let source = |entry: &_| catalog.directory(entry) + &entry.file;
-    let images = entries.iter().map(|(name, it)| {
+    let images = entries.iter().map(|(name, entry)| {
         json!({
-            "name": name, "title": it.title, "user": it.user,
-            "memory_mib_min": it.memory_mib, "source": source(it),
+            "name": name, "title": entry.title, "user": entry.user,
+            "memory_mib_min": entry.memory_mib, "source": source(entry),
         })
     });
     app.output
         .value(&json!({ "images": Vec::from_iter(images) }), |style| {
             let mut table =
                 Table::new(style, &["NAME", "SYSTEM", "USER", ">MEMORY MIN", "+SOURCE"]);
-            for (name, it) in &entries {
+            for (name, entry) in &entries {
                 table.row([
                     (*name).into(),
-                    it.title.as_str().into(),
-                    it.user.as_str().into(),
-                    mib(it.memory_mib).into(),
-                    source(it).into(),
+                    entry.title.as_str().into(),
+                    entry.user.as_str().into(),
+                    mib(entry.memory_mib).into(),
+                    source(entry).into(),
                 ]);
             }
             table.render_or("no images")
         })
 }
 
+/// Imports the vendor's current build of the catalog image `typed`, unless the project has it.
 pub async fn pull(
     client: &Client,
     typed: &str,
@@ -66,7 +68,7 @@ pub async fn pull(
             .take_while(char::is_ascii_alphabetic)
             .collect();
         let names = catalog.entries().into_iter().map(|(name, _)| name);
-        let similar = Vec::from_iter(names.filter(|it| it.starts_with(&vendor.to_lowercase())));
+        let similar = Vec::from_iter(names.filter(|name| name.starts_with(&vendor.to_lowercase())));
         let error = Error::new(
             Exit::NotFound,
             format!("the catalog has no image `{typed}`"),
@@ -92,11 +94,11 @@ pub async fn pull(
     let progress = Progress::new();
     let mut release = block_in_place(|| catalog.release(entry, &progress))?;
     match super::get(client, format!("{name}@{}", release.version)).await {
-        Ok(there) if there.offered_by.is_empty() => {
+        Ok(existing) if existing.offered_by.is_empty() => {
             progress.print(&format!(
                 "{name}: already there, and the vendor has no newer build"
             ));
-            return Ok(there);
+            return Ok(existing);
         }
         Err(error) if error.exit() != Exit::NotFound => return Err(error),
         _ => {}
@@ -107,13 +109,14 @@ pub async fn pull(
 
 /// Adds the command that fetches a missing image, if the catalog has it.
 pub fn suggest(image: &str, error: Error) -> Error {
-    let is_missing = error.exit() == Exit::NotFound && error.lines().any(|it| it.contains(image));
-    let own = std::env::var_os("NUBE_CATALOG").filter(|it| !it.is_empty());
+    let is_missing =
+        error.exit() == Exit::NotFound && error.lines().any(|line| line.contains(image));
+    let own_file = std::env::var_os("NUBE_CATALOG").filter(|path| !path.is_empty());
     // A catalog that cannot be read is reported by the commands that need it.
     let catalog = is_missing
-        .then(|| load(own.as_deref().map(Path::new)).ok())
+        .then(|| load(own_file.as_deref().map(Path::new)).ok())
         .flatten();
-    match catalog.as_ref().and_then(|it| it.find(image)) {
+    match catalog.as_ref().and_then(|catalog| catalog.find(image)) {
         Some((name, _)) => error.hint(format!(
             "`cloudctl image pull {name}` fetches it from its vendor"
         )),

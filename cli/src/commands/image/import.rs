@@ -47,7 +47,9 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
         client => client.ok(),
     };
     // `--request-id` names one mutation, which is the image's registration.
-    options.boot_disk_only |= client.iter().any(|it| it.allow_mutations(2).is_err());
+    options.boot_disk_only |= client
+        .iter()
+        .any(|client| client.allow_mutations(2).is_err());
     let progress = Progress::new();
     let dir = Path::new(&source);
     let (mut image, files, prepared) = if dir.join(MANIFEST).is_file() {
@@ -70,7 +72,9 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
         ));
     }
     image.version = options.version.unwrap_or(image.version);
-    let data_disks = prepared.as_ref().map_or(&[][..], |it| &it.data_disks);
+    let data_disks = prepared
+        .as_ref()
+        .map_or(&[][..], |prepared| &prepared.data_disks);
     let done = match (nube_proto::image::check(&image), client, options.dry_run) {
         (Err((field, rule)), ..) => Err(Error::failed(format!("the image's {field}: {rule}"))),
         (Ok(()), Some(client), false) => {
@@ -223,7 +227,7 @@ async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
         Err(error) => return Err(error),
     };
     if same_content(&there, wanted) {
-        let devices = |it: &Image| it.hardware.unwrap_or_default().devices().ok();
+        let devices = |image: &Image| image.hardware.unwrap_or_default().devices().ok();
         if devices(&there) != devices(wanted) {
             warn(&format!(
                 "`{reference}` keeps the hardware that it was imported with; for the one above, \

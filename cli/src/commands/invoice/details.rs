@@ -160,7 +160,7 @@ fn with_party(fields: Fields, role: &'static str, party: Option<&Party>) -> Fiel
 
 fn view(details: &BillingDetails) -> String {
     let seller = details.seller.as_ref();
-    let party = seller.and_then(|it| it.party.as_ref());
+    let party = seller.and_then(|seller| seller.party.as_ref());
     let mut fields = with_party(Fields::default(), "seller", party);
     if let Some(seller) = seller {
         fields = fields

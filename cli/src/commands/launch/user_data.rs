@@ -59,7 +59,7 @@ pub fn warning(user_data: &[u8], image: &Image) -> Option<String> {
     let is_script = user_data.starts_with(b"#!");
     let text = String::from_utf8_lossy(user_data);
     let json = serde_json::from_slice::<serde_json::Value>(user_data);
-    let is_for_ignition = json.is_ok_and(|it| it["ignition"]["version"].is_string());
+    let is_for_ignition = json.is_ok_and(|config| config["ignition"]["version"].is_string());
     match image.user_data_support() {
         UserDataSupport::None | UserDataSupport::Unspecified if is_for_ignition => None,
         UserDataSupport::None => Some(format!(

@@ -39,29 +39,29 @@ fn agent(ca: Option<&Path>) -> Result<ureq::Agent> {
         .into())
 }
 
-/// `address` follows `https://`.
-pub async fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Result<CredentialsFile> {
-    let origin = format!(
-        "https://{}",
-        address
-            .split('/')
-            .next()
-            .unwrap_or_default()
-            .trim_end_matches(":443")
-    );
-    let (agent, secret) = (agent(ca)?, hex::encode(rand::random::<[u8; 32]>()));
-    let ask = || {
+/// Prints a code, and returns the credentials once the user has entered it in the console.
+/// `address` is the console's URL without `https://`.
+pub async fn credentials(
+    address: &str,
+    ca: Option<&Path>,
+    opens_browser: bool,
+) -> Result<CredentialsFile> {
+    let authority = address.split('/').next().unwrap_or_default();
+    let origin = format!("https://{}", authority.trim_end_matches(":443"));
+    let agent = agent(ca)?;
+    let secret = hex::encode(rand::random::<[u8; 32]>());
+    let poll = || {
         let sent = agent
             .post(format!("{origin}/login/terminal"))
             .header("origin", &origin)
             .send_form([("secret", &*secret)]);
         let hint =
             "check the console's address; --ca FILE trusts the cluster's own certificate authority";
-        let mut answer = sent.map_err(|error| {
+        let mut response = sent.map_err(|error| {
             Error::new(Exit::Unavailable, format!("{origin}: {error}")).hint(hint)
         })?;
-        match answer.status().as_u16() {
-            200 => serde_json::from_str(&answer.body_mut().read_to_string().context(&origin)?)
+        match response.status().as_u16() {
+            200 => serde_json::from_str(&response.body_mut().read_to_string().context(&origin)?)
                 .context(&origin)
                 .map(Some),
             202 | 503 => Ok(None),
@@ -71,21 +71,19 @@ pub async fn credentials(address: &str, ca: Option<&Path>, opens: bool) -> Resul
             ),
         }
     };
-    block_in_place(ask)?;
-    let (digits, page) = (
-        hex::encode_upper(Sha256::digest(&secret)),
-        format!("{origin}/account/terminal"),
-    );
-    eprintln!(
-        "Open {page} and enter this code:\n\n  {}\n",
-        [0, 4, 8, 12].map(|at| &digits[at..at + 4]).join("-")
-    );
-    if opens && web::has_display() {
+    block_in_place(poll)?;
+    let digits = hex::encode_upper(Sha256::digest(&secret));
+    let code = [0, 4, 8, 12]
+        .map(|start| &digits[start..start + 4])
+        .join("-");
+    let page = format!("{origin}/account/terminal");
+    eprintln!("Open {page} and enter this code:\n\n  {code}\n");
+    if opens_browser && web::has_display() {
         tokio::spawn(web::open_browser(page));
     }
     let mut waiter = Waiter::new(WAIT_MAX).every(PAUSE);
     while waiter.again().await {
-        if let Some(credentials) = block_in_place(ask)? {
+        if let Some(credentials) = block_in_place(poll)? {
             return Ok(credentials);
         }
     }

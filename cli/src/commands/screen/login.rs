@@ -16,10 +16,10 @@ const VNC_AUTHENTICATION: u8 = 2;
 const ALPHABET: &[u8] = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
 /// A viewer asks its user for the password in the middle of the handshake.
 const LOGIN_MAX: Duration = Duration::from_secs(120);
-const WRONG_PAUSE: Duration = Duration::from_secs(1);
-const WRONG: &str = "the password is wrong, or was used before";
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
+const WRONG_PASSWORD: &str = "the password is wrong, or was used before";
 
-/// VNC uses eight characters at most.
+/// The password for the next viewer. VNC uses eight characters at most.
 pub struct Password(Mutex<[u8; 8]>);
 
 fn random() -> [u8; 8] {
@@ -39,6 +39,7 @@ impl Password {
         self.bytes().map(char::from).iter().collect()
     }
 
+    /// Checks a viewer's response to the challenge. A correct response replaces the password.
     fn redeem(&self, mut challenge: [u8; 16], response: [u8; 16]) -> bool {
         let mut password = self.bytes();
         let cipher = Des::new(&password.map(u8::reverse_bits).into());
@@ -51,7 +52,7 @@ impl Password {
         challenge == response
     }
 
-    /// Returns after the viewer's `ClientInit`.
+    /// Authenticates a viewer, and returns after its `ClientInit`.
     pub async fn check(&self, viewer: &mut TcpStream) -> io::Result<()> {
         tokio::time::timeout(LOGIN_MAX, self.handshake(viewer)).await?
     }
@@ -78,12 +79,12 @@ impl Password {
             viewer.write_u32(0).await?;
             return viewer.read_u8().await.map(drop);
         }
-        tokio::time::sleep(WRONG_PAUSE).await;
+        tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
         viewer.write_u32(1).await?;
         if version == VERSION {
-            viewer.write_u32(WRONG.len() as u32).await?;
-            viewer.write_all(WRONG.as_bytes()).await?;
+            viewer.write_u32(WRONG_PASSWORD.len() as u32).await?;
+            viewer.write_all(WRONG_PASSWORD.as_bytes()).await?;
         }
-        Err(io::Error::other(WRONG))
+        Err(io::Error::other(WRONG_PASSWORD))
     }
 }

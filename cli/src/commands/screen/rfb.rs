@@ -16,49 +16,100 @@ const ZLIB: i32 = 6;
 pub const DESKTOP_SIZE: i32 = -223;
 /// QEMU's key events with scan codes, which work with any keyboard layout.
 const EXTENDED_KEYS: i32 = -258;
-/// Above QEMU's largest screen at four bytes per pixel.
+/// This is above the size of QEMU's largest screen at four bytes per pixel.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// Width and height, as on the wire.
+/// A screen's width and height, as on the wire.
 pub type Size = [u8; 4];
 
 pub fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("unexpected VNC {what}"))
 }
 
-pub async fn array<const N: usize>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; N]> {
+/// Reads exactly `N` bytes.
+pub async fn array<const N: usize>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    from.read_exact(&mut bytes).await.map(|_| bytes)
+    reader.read_exact(&mut bytes).await.map(|_| bytes)
 }
 
-/// Appends bytes to a message, and returns the last four of them as a number.
-async fn more(
-    from: &mut (impl AsyncRead + Unpin),
+/// Reads `count` bytes and appends them to `message`. Returns the last four of them, or fewer, as a
+/// big-endian number.
+async fn read_bytes(
+    reader: &mut (impl AsyncRead + Unpin),
     message: &mut Vec<u8>,
     count: usize,
 ) -> io::Result<usize> {
-    let at = message.len();
-    if at + count > MESSAGE_BYTES_MAX {
+    let start = message.len();
+    if start + count > MESSAGE_BYTES_MAX {
         return Err(invalid("message length"));
     }
-    message.resize(at + count, 0);
-    from.read_exact(&mut message[at..]).await?;
-    let last = &message[at + count.saturating_sub(4)..];
-    Ok(last.iter().fold(0, |sum, it| sum << 8 | usize::from(*it)))
+    message.resize(start + count, 0);
+    reader.read_exact(&mut message[start..]).await?;
+    let last = &message[start + count.saturating_sub(4)..];
+    Ok(last
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
 }
 
-/// Appends `skipped` bytes, a count of `width` bytes, and that many items of `each` bytes.
-pub async fn list(
-    from: &mut (impl AsyncRead + Unpin),
+/// The shape of a part of a message: a fixed part, a count, and that many items.
+#[derive(Clone, Copy)]
+pub struct Layout {
+    fixed_bytes: usize,
+    count_bytes: usize,
+    item_bytes: usize,
+}
+
+impl Layout {
+    /// The pixel format and the name, which follow the screen's size in `ServerInit`.
+    pub const SERVER_INIT: Self = Self {
+        fixed_bytes: 16,
+        count_bytes: 4,
+        item_bytes: 1,
+    };
+    const SET_ENCODINGS: Self = Self {
+        fixed_bytes: 1,
+        count_bytes: 2,
+        item_bytes: 4,
+    };
+    const CLIPBOARD: Self = Self {
+        fixed_bytes: 3,
+        count_bytes: 4,
+        item_bytes: 1,
+    };
+    const COLOR_MAP: Self = Self {
+        fixed_bytes: 3,
+        count_bytes: 2,
+        item_bytes: 6,
+    };
+    const ZLIB_DATA: Self = Self {
+        fixed_bytes: 0,
+        count_bytes: 4,
+        item_bytes: 1,
+    };
+
+    fn fixed(fixed_bytes: usize) -> Self {
+        Self {
+            fixed_bytes,
+            count_bytes: 0,
+            item_bytes: 0,
+        }
+    }
+}
+
+/// Reads a part with this layout and appends it to `message`.
+pub async fn read_part(
+    reader: &mut (impl AsyncRead + Unpin),
     message: &mut Vec<u8>,
-    [skipped, width, each]: [usize; 3],
+    layout: Layout,
 ) -> io::Result<()> {
-    more(from, message, skipped).await?;
-    let count = more(from, message, width).await?;
-    more(from, message, count * each).await.map(drop)
+    read_bytes(reader, message, layout.fixed_bytes).await?;
+    let count = read_bytes(reader, message, layout.count_bytes).await?;
+    read_bytes(reader, message, count * layout.item_bytes)
+        .await
+        .map(drop)
 }
 
-/// Skips the clipboard, which no guest receives.
+/// Reads the viewer's next message. It skips the clipboard, which no guest receives.
 pub async fn from_viewer(viewer: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     const KEY: u8 = 4;
     const POINTER: u8 = 5;
@@ -67,65 +118,70 @@ pub async fn from_viewer(viewer: &mut (impl AsyncRead + Unpin)) -> io::Result<Ve
     loop {
         let mut message = vec![viewer.read_u8().await?];
         let layout = match message[0] {
-            SET_PIXEL_FORMAT => [19, 0, 0],
-            SET_ENCODINGS => [1, 2, 4],
-            UPDATE_REQUEST => [9, 0, 0],
-            KEY => [7, 0, 0],
-            POINTER => [5, 0, 0],
-            CLIPBOARD => [3, 4, 1],
-            EXTENDED_KEY => [11, 0, 0],
+            SET_PIXEL_FORMAT => Layout::fixed(19),
+            SET_ENCODINGS => Layout::SET_ENCODINGS,
+            UPDATE_REQUEST => Layout::fixed(9),
+            KEY => Layout::fixed(7),
+            POINTER => Layout::fixed(5),
+            CLIPBOARD => Layout::CLIPBOARD,
+            EXTENDED_KEY => Layout::fixed(11),
             _ => return Err(invalid("message of the viewer")),
         };
-        list(viewer, &mut message, layout).await?;
+        read_part(viewer, &mut message, layout).await?;
         if message[0] != CLIPBOARD {
             return Ok(message);
         }
     }
 }
 
-/// Whether a `SetEncodings` message lists this one.
-pub fn has(message: &[u8], encoding: i32) -> bool {
+/// Whether a `SetEncodings` message lists `encoding`.
+pub fn lists_encoding(message: &[u8], encoding: i32) -> bool {
     message
         .chunks(4)
         .skip(1)
-        .any(|it| it == encoding.to_be_bytes())
+        .any(|listed| listed == encoding.to_be_bytes())
 }
 
-/// The `SetEncodings` message that the VM gets in place of the viewer's.
-pub fn encodings(of_viewer: &[u8]) -> Vec<u8> {
-    let mut all = vec![ZLIB, DESKTOP_SIZE, EXTENDED_KEYS];
-    all.retain(|it| *it == ZLIB || has(of_viewer, *it));
-    let header = [SET_ENCODINGS, 0, 0, all.len() as u8].into_iter();
+/// Returns the `SetEncodings` message that the VM gets in place of the viewer's.
+pub fn encodings(viewer_message: &[u8]) -> Vec<u8> {
+    let mut encodings = vec![ZLIB, DESKTOP_SIZE, EXTENDED_KEYS];
+    encodings.retain(|encoding| *encoding == ZLIB || lists_encoding(viewer_message, *encoding));
+    let header = [SET_ENCODINGS, 0, 0, encodings.len() as u8].into_iter();
     header
-        .chain(all.into_iter().flat_map(i32::to_be_bytes))
+        .chain(encodings.into_iter().flat_map(i32::to_be_bytes))
         .collect()
 }
 
+/// Returns an update that changes the size of the viewer's screen.
 pub fn resize(size: Size) -> Vec<u8> {
     [[0, 0, 0, 1], [0; 4], size, DESKTOP_SIZE.to_be_bytes()].concat()
 }
 
-/// A whole message for the viewer, and the screen's new size if it has one.
+/// Reads the VM's next message. Returns it for the viewer, with the screen's new size if any.
 pub async fn from_vm(
     vm: &mut (impl AsyncRead + Unpin),
     zlib: &mut Decompress,
 ) -> io::Result<(Vec<u8>, Option<Size>)> {
     const UPDATE: u8 = 0;
     const COLOR_MAP: u8 = 1;
-    let (mut message, mut size) = (vec![vm.read_u8().await?], None);
+    let mut message = vec![vm.read_u8().await?];
+    let mut size = None;
     let rectangles = match message[0] {
-        UPDATE => more(vm, &mut message, 3).await? & 0xffff,
-        COLOR_MAP => list(vm, &mut message, [3, 2, 6]).await.map(|()| 0)?,
+        UPDATE => read_bytes(vm, &mut message, 3).await? & 0xffff,
+        COLOR_MAP => read_part(vm, &mut message, Layout::COLOR_MAP)
+            .await
+            .map(|()| 0)?,
         _ => return Err(invalid("message of the VM")),
     };
     for _ in 0..rectangles {
-        let sides = more(vm, &mut message, 8).await?;
+        // A rectangle's header ends with its width and height, of 16 bits each.
+        let sides = read_bytes(vm, &mut message, 8).await?;
         let encoding = vm.read_i32().await?;
         message.extend(if encoding == ZLIB { RAW } else { encoding }.to_be_bytes());
         match encoding {
             ZLIB => {
                 let mut packed = Vec::new();
-                list(vm, &mut packed, [0, 4, 1]).await?;
+                read_part(vm, &mut packed, Layout::ZLIB_DATA).await?;
                 // With a byte to spare, zlib also consumes the end of the block.
                 let room = 4 * (sides >> 16) * (sides & 0xffff) + 1;
                 let mut pixels = Vec::with_capacity(room.min(MESSAGE_BYTES_MAX));
@@ -150,16 +206,15 @@ mod test {
     #[tokio::test]
     async fn rectangles_of_one_zlib_stream_become_raw_and_a_cut_message_is_withheld() {
         let mut packer = flate2::write::ZlibEncoder::new(Vec::new(), Default::default());
-        let (mut sent, mut expected) = (vec![0, 0, 0, 2], vec![0, 0, 0, 2]);
+        let mut sent = vec![0, 0, 0, 2];
+        let mut expected = vec![0, 0, 0, 2];
         for pixels in [[1; 8], [2; 8]] {
             packer
                 .write_all(&pixels)
                 .and_then(|()| packer.flush())
                 .expect("packed");
-            let (packed, place) = (
-                std::mem::take(packer.get_mut()),
-                &[0, 0, 0, 0, 0, 2, 0, 1][..],
-            );
+            let packed = std::mem::take(packer.get_mut());
+            let place = &[0, 0, 0, 0, 0, 2, 0, 1][..];
             sent.extend([place, &[0, 0, 0, 6, 0, 0, 0, packed.len() as u8], &packed].concat());
             expected.extend([place, &[0; 4], &pixels].concat());
         }

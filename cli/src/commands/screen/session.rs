@@ -26,7 +26,7 @@ struct Session {
     viewer: OwnedWriteHalf,
     input: mpsc::Receiver<Vec<u8>>,
     settings: Settings,
-    /// As the viewer knows it. `None` before its `ServerInit`.
+    /// The screen's size as the viewer knows it. It is `None` before the viewer's `ServerInit`.
     size: Option<Size>,
 }
 
@@ -37,8 +37,8 @@ struct Settings {
 }
 
 impl Settings {
-    /// Returns the message for the VM.
-    fn note(&mut self, mut message: Vec<u8>) -> Vec<u8> {
+    /// Keeps a copy of the viewer's message if it is a setting. Returns the message for the VM.
+    fn record(&mut self, mut message: Vec<u8>) -> Vec<u8> {
         match message[0] {
             rfb::SET_PIXEL_FORMAT => self.pixel_format.clone_from(&message),
             rfb::SET_ENCODINGS => {
@@ -51,8 +51,10 @@ impl Settings {
     }
 }
 
+/// Relays between an authenticated viewer and the VM's screen, until the viewer leaves.
 pub async fn serve(client: &Client, instance: &str, viewer: TcpStream) -> Result<()> {
-    let ((reader, viewer), (messages, input)) = (viewer.into_split(), mpsc::channel(guest::QUEUE));
+    let (reader, viewer) = viewer.into_split();
+    let (messages, input) = mpsc::channel(guest::QUEUE);
     let reading = async move {
         let mut reader = BufReader::new(reader);
         loop {
@@ -81,7 +83,8 @@ pub async fn serve(client: &Client, instance: &str, viewer: TcpStream) -> Result
     .map(drop)
 }
 
-fn may_return(error: &Error) -> bool {
+/// Whether the screen may become available again, as after a reboot or a move.
+fn is_transient(error: &Error) -> bool {
     error.reason() == "NOT_RUNNING" || error.exit() == Exit::Unavailable
 }
 
@@ -89,17 +92,17 @@ async fn open(client: &Client, instance: &str) -> Result<guest::Console> {
     let mut waiter = Waiter::endless().every(RETRY);
     loop {
         match guest::screen(client, instance).await {
-            Err(error) if may_return(&error) => {}
+            Err(error) if is_transient(&error) => {}
             opened => return opened,
         }
         waiter.again().await;
     }
 }
 
-/// If this fails, the other direction has the reason.
-async fn send(to: &mpsc::Sender<ConsoleRequest>, bytes: &[u8]) {
+/// Sends bytes to the VM. A failure is ignored, because the other direction reports its reason.
+async fn send(to_vm: &mpsc::Sender<ConsoleRequest>, bytes: &[u8]) {
     let message = Some(console_request::Message::Data(bytes.to_vec().into()));
-    drop(to.send(ConsoleRequest { message }).await);
+    drop(to_vm.send(ConsoleRequest { message }).await);
 }
 
 impl Session {
@@ -109,7 +112,7 @@ impl Session {
             // Keys that are typed meanwhile must not reach whatever is on the screen later.
             let discarding = async {
                 while let Some(message) = self.input.recv().await {
-                    self.settings.note(message);
+                    self.settings.record(message);
                 }
             };
             let stream = tokio::select! {
@@ -122,29 +125,29 @@ impl Session {
             let status = end.downcast::<Status>().map_err(Error::failed)?;
             let error = Error::from_status("screen", &status);
             let is_idle = status.code() == Code::DeadlineExceeded;
-            if is_idle || !(may_return(&error) || nube_client::is_lost(&status)) {
+            if is_idle || !(is_transient(&error) || nube_client::is_lost(&status)) {
                 return Err(error);
             }
             waiter.again().await;
         }
     }
 
-    /// Succeeds when the viewer has left.
+    /// Relays over one stream. It succeeds when the viewer has left, and fails if the stream ends.
     async fn relay(&mut self, stream: guest::Console) -> io::Result<()> {
         let end = futures::stream::iter([Err(Status::unavailable("the stream has ended"))]);
-        let mut vm =
-            StreamReader::new(stream.from_guest.chain(end).map(
-                |it| match it.map(|it| it.message) {
-                    Ok(Some(console_response::Message::Data(data))) => Ok(data),
-                    Ok(_) => Ok(Bytes::new()),
-                    Err(status) => Err(io::Error::other(status)),
-                },
-            ));
-        self.begin(&mut vm, &stream.to_guest).await?;
+        let responses = stream.from_guest.chain(end);
+        let mut vm = StreamReader::new(responses.map(|received| {
+            match received.map(|response| response.message) {
+                Ok(Some(console_response::Message::Data(data))) => Ok(data),
+                Ok(_) => Ok(Bytes::new()),
+                Err(status) => Err(io::Error::other(status)),
+            }
+        }));
+        self.handshake(&mut vm, &stream.to_guest).await?;
         let mut has_left = false;
         let input = async {
             while let Some(message) = self.input.recv().await {
-                send(&stream.to_guest, &self.settings.note(message)).await;
+                send(&stream.to_guest, &self.settings.record(message)).await;
             }
             has_left = true;
             // The host ends the stream when it has passed on everything.
@@ -164,19 +167,20 @@ impl Session {
         if has_left { Ok(()) } else { end }
     }
 
-    async fn begin(
+    /// Completes the handshake with the VM, and brings the VM and the viewer into step.
+    async fn handshake(
         &mut self,
         vm: &mut (impl AsyncRead + Unpin),
         to_vm: &mpsc::Sender<ConsoleRequest>,
     ) -> io::Result<()> {
-        // The security type None, and a shared screen.
+        // The two bytes choose the security type None and a shared screen.
         send(to_vm, &[&rfb::VERSION[..], &[1, 1]].concat()).await;
         if rfb::array::<18>(vm).await?[12..] != [1, 1, 0, 0, 0, 0] {
             return Err(rfb::invalid("handshake"));
         }
         let size: Size = rfb::array(vm).await?;
         let mut server_init = size.to_vec();
-        rfb::list(vm, &mut server_init, [16, 4, 1]).await?;
+        rfb::read_part(vm, &mut server_init, rfb::Layout::SERVER_INIT).await?;
         let Settings {
             pixel_format,
             encodings,
@@ -184,8 +188,8 @@ impl Session {
         send(to_vm, &[&pixel_format[..], encodings].concat()).await;
         match self.size.replace(size) {
             None => return self.viewer.write_all(&server_init).await,
-            Some(known) if known == size => {}
-            Some(_) if rfb::has(encodings, rfb::DESKTOP_SIZE) => {
+            Some(previous) if previous == size => {}
+            Some(_) if rfb::lists_encoding(encodings, rfb::DESKTOP_SIZE) => {
                 self.viewer.write_all(&rfb::resize(size)).await?
             }
             Some(_) => {

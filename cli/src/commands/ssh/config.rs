@@ -65,7 +65,7 @@ pub fn parse_domain(text: &str) -> std::result::Result<String, &'static str> {
 fn plain(text: &std::ffi::OsStr) -> Result<&str> {
     let is_special = |c: char| c.is_control() || "\"'\\%$*?[".contains(c);
     text.to_str()
-        .filter(|it| !it.contains(is_special))
+        .filter(|text| !text.contains(is_special))
         .ok_or_else(|| {
             Error::failed(format!(
                 "OpenSSH's configuration cannot hold `{}`",
@@ -136,12 +136,13 @@ pub async fn run(app: &App, args: SshConfig) -> Result<()> {
          \x20   ProxyCommand false\n\
          Match all\n"
     );
-    let (config, inventory) = (dir.join("config"), dir.join("inventory"));
+    let config = dir.join("config");
+    let inventory = dir.join("inventory");
     let before = match std::fs::read_to_string(&config) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         read => Some(read.context(format!("`{}`", config.display()))?),
     };
-    if before.is_some_and(|it| !it.contains(&me.project_id)) && !args.replace {
+    if before.is_some_and(|text| !text.contains(&me.project_id)) && !args.replace {
         let text = format!("NAME.{domain} leads to another project or cluster");
         let hint =
             format!("choose another suffix, such as --domain other.{domain}, or use --replace");
@@ -229,7 +230,7 @@ fn forget_unused(hosts: &Path) -> std::io::Result<()> {
         let entry = entry?;
         let removed = entry
             .metadata()
-            .and_then(|it| match it.modified()?.elapsed() {
+            .and_then(|metadata| match metadata.modified()?.elapsed() {
                 Ok(age) if age > UNUSED_MAX => std::fs::remove_file(entry.path()),
                 _ => Ok(()),
             });

@@ -69,8 +69,8 @@ fn plain_key(key: &str) -> String {
 fn inventory(instances: &[Instance], domain: &str) -> Value {
     let mut groups: BTreeMap<String, Vec<&str>> = [("all".to_owned(), Vec::new())].into();
     let mut variables = BTreeMap::new();
-    let has_login = |it: &&Instance| {
-        it.state() == InstanceState::Running && it.kind() != InstanceKind::Application
+    let has_login = |instance: &&Instance| {
+        instance.state() == InstanceState::Running && instance.kind() != InstanceKind::Application
     };
     for instance in instances.iter().filter(has_login) {
         let own = instance.labels.iter().map(|(key, value)| group(key, value));

@@ -41,7 +41,10 @@ pub async fn change(app: &App, args: Change, detach: Option<bool>) -> Result<()>
         }
         client.call("change keys", request).await?;
     }
-    follow(app, &client, args.wait, |it| ids.contains(&it.id)).await
+    follow(app, &client, args.wait, |instance| {
+        ids.contains(&instance.id)
+    })
+    .await
 }
 
 pub async fn revoke(app: &App, ssh_key: String, wait: Wait) -> Result<()> {
@@ -63,11 +66,12 @@ pub async fn status(app: &App, labels: Labels) -> Result<()> {
 
 /// The instances that have a login, by name.
 async fn list(client: &Client, labels: Labels) -> Result<ListInstancesResponse> {
-    let mut all = instance::list_all(client, labels, false).await?;
-    all.instances
-        .retain(|it| it.ssh_key_state() != SshKeyState::Unspecified);
-    all.instances.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(all)
+    let mut response = instance::list_all(client, labels, false).await?;
+    response
+        .instances
+        .retain(|instance| instance.ssh_key_state() != SshKeyState::Unspecified);
+    response.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(response)
 }
 
 /// Waits through failures too, because a guest that is booting fails at first.
@@ -77,9 +81,9 @@ async fn follow(
     wait: Wait,
     is_wanted: impl Fn(&Instance) -> bool,
 ) -> Result<()> {
-    let is_behind = |it: &&Instance| {
+    let is_behind = |instance: &&Instance| {
         matches!(
-            it.ssh_key_state(),
+            instance.ssh_key_state(),
             SshKeyState::Pending | SshKeyState::Failed
         )
     };
@@ -114,7 +118,7 @@ async fn show(app: &App, client: &Client, all: &ListInstancesResponse) -> Result
         for instance in &all.instances {
             let ids = instance.ssh_key_ids.iter();
             let keys: Vec<_> = ids
-                .map(|id| names.get(id).map_or(id, |it| it).as_str())
+                .map(|id| names.get(id).map_or(id, |name| name).as_str())
                 .collect();
             let tone = match instance.ssh_key_state() {
                 SshKeyState::Failed => Tone::Bad,

@@ -76,8 +76,10 @@ pub fn check_state(now: &Instance) -> Result<()> {
 pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> Result<Open> {
     let attempt = ATTEMPT
         .min(wait)
-        .min(client.deadline().map_or(ATTEMPT, |it| it / 2));
-    let (begun, progress, mut boot) = (Instant::now(), Progress::new(), Boot::default());
+        .min(client.deadline().map_or(ATTEMPT, |deadline| deadline / 2));
+    let begun = Instant::now();
+    let progress = Progress::new();
+    let mut boot = Boot::default();
     let mut advanced = begun;
     loop {
         let target = TunnelOpen {

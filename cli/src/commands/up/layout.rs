@@ -43,10 +43,12 @@ impl LocalCluster {
     /// --purge` would delete them.
     pub fn write(&self, dir: &Path) -> Result<()> {
         fs::create_dir_all(dir).context(format!("`{}`", dir.display()))?;
-        let (path, partial) = (dir.join(MARKER), dir.join("nube.cell.new"));
+        let path = dir.join(MARKER);
+        let partial = dir.join("nube.cell.new");
         let entries = fs::read_dir(dir).context(format!("`{}`", dir.display()))?;
         // A crash before the rename below leaves this file, and must not block the next `up`.
-        let mut others = entries.filter(|it| !it.as_ref().is_ok_and(|it| it.path() == partial));
+        let mut others =
+            entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.path() == partial));
         if others.next().is_some() && Self::read(dir)?.is_none() {
             let text = format!("`{}` is not empty and holds no cluster", dir.display());
             return Err(Error::failed(text).hint("--dir or NUBE_DIR names another directory"));

@@ -140,15 +140,17 @@ pub async fn differences(
     if !dir.join(UNREPORTED).exists() {
         return Ok(None);
     }
-    let (mut waiter, own) = (Waiter::new(HOSTS_WAIT), cluster.node_names());
+    let mut waiter = Waiter::new(HOSTS_WAIT);
+    let own = cluster.node_names();
     loop {
-        let found = differences::list(client).await?;
-        let mut all = found.differences.iter();
-        let is_early =
-            all.any(|it| it.kind() == DifferenceKind::SilentHost && own.contains(&it.node_name));
+        let response = differences::list(client).await?;
+        let mut reported = response.differences.iter();
+        let is_early = reported.any(|difference| {
+            difference.kind() == DifferenceKind::SilentHost && own.contains(&difference.node_name)
+        });
         if !is_early || !waiter.again().await {
             std::fs::remove_file(dir.join(UNREPORTED)).context("noting the report")?;
-            return Ok(Some(found));
+            return Ok(Some(response));
         }
     }
 }

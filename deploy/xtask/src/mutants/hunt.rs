@@ -51,7 +51,10 @@ pub fn build(tree: &Path, mutants: &[Mutant]) -> Result<()> {
             .args(["--keep-going", "--workspace"])
             .args(targets),
     )?;
-    if mutants.iter().any(|it| it.checker == Checker::Consensus) {
+    if mutants
+        .iter()
+        .any(|mutant| mutant.checker == Checker::Consensus)
+    {
         process::run(cargo(tree, "build").arg("--keep-going").args(CONSENSUS))?;
     }
     Ok(())
@@ -165,7 +168,8 @@ fn simulated(line: &str) -> Option<u64> {
 /// Whether this is a summary of at least one seed or passed test.
 fn ran_something(line: &str) -> bool {
     let passed = line.strip_prefix("test result: ok. ");
-    passed.is_some_and(|it| !it.starts_with('0')) || simulated(line).is_some_and(|it| it > 0)
+    passed.is_some_and(|counts| !counts.starts_with('0'))
+        || simulated(line).is_some_and(|seeds| seeds > 0)
 }
 
 fn listen(command: &mut Command) -> Result<(bool, String)> {

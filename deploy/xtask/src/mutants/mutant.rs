@@ -84,7 +84,9 @@ fn read(path: PathBuf) -> Result<Mutant> {
         }
         other => anyhow::bail!("{name}: the second line says {other:?}"),
     };
-    let number = name.split_once('-').and_then(|(it, _)| it.parse().ok());
+    let number = name
+        .split_once('-')
+        .and_then(|(digits, _)| digits.parse().ok());
     Ok(Mutant {
         number: number.with_context(|| format!("{name}: the name does not begin with a number"))?,
         name: name.into_owned(),

@@ -8,10 +8,10 @@ use nube_proto::v1::{Blob, DiskFormat, Image};
 use crate::commands::image::args::ImportOptions;
 use crate::commands::image::manifest::Checked;
 
-/// Boots a bare file system, which is the first virtio disk.
+/// This command line boots a bare file system, which is the first virtio disk.
 const DEFAULT_CMDLINE: &str = "root=/dev/vda rw console=ttyS0";
 
-/// The kernel and the initrd, or nothing without those options.
+/// Returns the kernel and the initrd with their digests, or nothing without those options.
 pub fn files(options: &ImportOptions) -> Result<Vec<Checked>> {
     let given = [("kernel", &options.kernel), ("initrd", &options.initrd)];
     let given = given
@@ -33,7 +33,7 @@ fn check(what: &'static str, path: &Path) -> Result<Checked> {
     })
 }
 
-/// Makes the image start the result of [`files`].
+/// Makes the image start the kernel and the initrd that [`files`] returned.
 pub fn add(image: &mut Image, files: &[Checked], cmdline: Option<&str>) -> Result<()> {
     let [kernel, initrd] = files else {
         return Ok(());
