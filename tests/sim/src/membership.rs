@@ -63,7 +63,11 @@ impl World {
         self.propose_as(leader, waiter, Command::RedeemJoinToken(redeem));
         // Some newcomers are removed before any leader has reached them.
         if self.random.random_bool(0.2) {
-            let newest = self.controllers.iter().map(|it| it.id).max();
+            let newest = self
+                .controllers
+                .iter()
+                .map(|controller| controller.id)
+                .max();
             self.dismiss(leader, newest.unwrap_or(0) + 1);
         }
     }

@@ -195,7 +195,7 @@ fn wait_until_settled(world: &mut World) -> u64 {
 fn awaits_task(state: &State) -> bool {
     let is_recent = |at| state.time.since_ms(at) <= SILENCE_MS + 2 * TICK_MS;
     operation::running(state)
-        .any(|it| matches!(it.work, Work::Task(task) if is_recent(task.reported_at)))
+        .any(|operation| matches!(operation.work, Work::Task(task) if is_recent(task.reported_at)))
 }
 
 fn check(world: &mut World) {
@@ -318,9 +318,9 @@ impl World {
         };
         if let Some(instance) = state.instances.iter().find(unsettled) {
             let Instance { id, state, .. } = instance;
-            let agent = self.agents.iter().find(|it| it.node == instance.node);
-            let process = agent.and_then(|it| it.process.as_ref());
-            let seen = process.and_then(|it| it.view.instances.get(id));
+            let agent = self.agents.iter().find(|agent| agent.node == instance.node);
+            let process = agent.and_then(|agent| agent.process.as_ref());
+            let seen = process.and_then(|process| process.view.instances.get(id));
             return Some(format!(
                 "{id} is still {}: {instance:?}; its host has {seen:?}",
                 state.word()

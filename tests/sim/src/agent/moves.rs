@@ -46,50 +46,54 @@ impl World {
         }
     }
 
+    /// Performs one turn of this host's step of a move. `fails` injects a failure.
     pub(super) fn move_turn(
         &mut self,
         agent: usize,
-        it: &MoveSpec,
+        move_spec: &MoveSpec,
         is_first: bool,
         fails: bool,
     ) -> Result<Turn, String> {
-        let outcome = match it.step {
+        let outcome = match move_spec.step {
             _ if fails => Err("the host said no"),
-            MoveStep::Send if is_first => self.offer(agent, it),
-            MoveStep::Send => self.send_move(agent, it),
-            MoveStep::Receive if is_first => self.listen(agent, it),
-            MoveStep::Receive => self.receive_move(agent, it),
-            MoveStep::Finish => Ok(self.finish_move(agent, it)),
-            MoveStep::Resume => Ok(self.resume_source(agent, it)),
-            MoveStep::Discard => Ok(self.discard(agent, it)),
+            MoveStep::Send if is_first => self.offer(agent, move_spec),
+            MoveStep::Send => self.send_move(agent, move_spec),
+            MoveStep::Receive if is_first => self.listen(agent, move_spec),
+            MoveStep::Receive => self.receive_move(agent, move_spec),
+            MoveStep::Finish => Ok(self.finish_move(agent, move_spec)),
+            MoveStep::Resume => Ok(self.resume_source(agent, move_spec)),
+            MoveStep::Discard => Ok(self.discard(agent, move_spec)),
             MoveStep::Unspecified => Err("the step is unknown"),
         };
         if outcome.is_err() {
-            self.hang_up(Key::Move(it.id));
+            self.hang_up(Key::Move(move_spec.id));
         }
         Ok(outcome?)
     }
 
-    /// The move's guest on this host, if it has a process.
-    fn mover(&mut self, agent: usize, it: &MoveSpec) -> Option<&mut Guest> {
-        let guest = self.agents[agent].host.guests.get_mut(&it.instance?);
+    /// Returns the move's guest on this host, if it has a process.
+    fn mover(&mut self, agent: usize, move_spec: &MoveSpec) -> Option<&mut Guest> {
+        let guest = self.agents[agent].host.guests.get_mut(&move_spec.instance?);
         guest.filter(|guest| guest.run.is_some())
     }
 
-    fn advance_transfer(&mut self, it: &MoveSpec, stage: Stage) -> Turn {
-        self.transfers.entry(it.id).or_default().stage = stage;
+    fn advance_transfer(&mut self, move_spec: &MoveSpec, stage: Stage) -> Turn {
+        self.transfers.entry(move_spec.id).or_default().stage = stage;
         Turn::Waits
     }
 
-    fn offer(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
-        if let Some(id) = it.instance {
+    fn offer(&mut self, agent: usize, move_spec: &MoveSpec) -> Outcome {
+        if let Some(id) = move_spec.instance {
             self.agents[agent].host.sleepers.wake(id, true);
         }
         let holders = &self.agents[agent].host.disks.holders;
-        let mut holders = it.volumes.iter().filter_map(|it| holders.get(&it.id));
-        let is_held = holders.any(|holder| Some(holder.instance) != it.instance);
-        match (self.mover(agent, it), it.is_live) {
-            (Some(guest), true) => match guest.moving.replace(it.id) == Some(it.id) {
+        let mut holders = move_spec
+            .volumes
+            .iter()
+            .filter_map(|volume| holders.get(&volume.id));
+        let is_held = holders.any(|holder| Some(holder.instance) != move_spec.instance);
+        match (self.mover(agent, move_spec), move_spec.is_live) {
+            (Some(guest), true) => match guest.moving.replace(move_spec.id) == Some(move_spec.id) {
                 true => Err("the old host's agent was restarted"),
                 false => Ok(Turn::Waits),
             },
@@ -99,57 +103,59 @@ impl World {
         }
     }
 
-    fn send_move(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
-        let Some(transfer) = self.transfers.get_mut(&it.id) else {
+    fn send_move(&mut self, agent: usize, move_spec: &MoveSpec) -> Outcome {
+        let Some(transfer) = self.transfers.get_mut(&move_spec.id) else {
             return Ok(Turn::Waits);
         };
         let next = match transfer.stage {
             Stage::Listening => {
                 let files = &self.agents[agent].host.disks.files;
-                let ids = it.volumes.iter().map(|volume| volume.id);
+                let ids = move_spec.volumes.iter().map(|volume| volume.id);
                 transfer.files = ids.filter(|id| files.contains(id)).collect();
-                return Ok(self.advance_transfer(it, Stage::Offered));
+                return Ok(self.advance_transfer(move_spec, Stage::Offered));
             }
             Stage::Offered | Stage::Sent => return Ok(Turn::Waits),
             Stage::Prepared => Stage::Frozen,
             Stage::Frozen => Stage::Sent,
             Stage::Broken => {
-                self.resume_source(agent, it);
+                self.resume_source(agent, move_spec);
                 return Err(BROKEN);
             }
             Stage::Received => return Ok(Turn::Done),
         };
-        if it.is_live {
-            let guest = self.mover(agent, it);
-            let guest = guest.filter(|guest| guest.moving == Some(it.id));
+        if move_spec.is_live {
+            let guest = self.mover(agent, move_spec);
+            let guest = guest.filter(|guest| guest.moving == Some(move_spec.id));
             guest.ok_or("the guest has ended")?.is_frozen = true;
         }
-        Ok(self.advance_transfer(it, next))
+        Ok(self.advance_transfer(move_spec, next))
     }
 
-    fn listen(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
+    fn listen(&mut self, agent: usize, move_spec: &MoveSpec) -> Outcome {
         let host = &self.agents[agent].host;
-        let mut ids = it.volumes.iter().map(|volume| volume.id);
-        if it.instance.is_some_and(|id| host.guests.contains_key(&id))
+        let mut ids = move_spec.volumes.iter().map(|volume| volume.id);
+        if move_spec
+            .instance
+            .is_some_and(|id| host.guests.contains_key(&id))
             || ids.any(|id| host.disks.files.contains(&id))
         {
             return Err("the new host's agent was restarted");
         }
-        self.transfers.entry(it.id).or_default();
+        self.transfers.entry(move_spec.id).or_default();
         Ok(Turn::Waits)
     }
 
-    fn receive_move(&mut self, agent: usize, it: &MoveSpec) -> Outcome {
-        let has_process = self.mover(agent, it).is_some();
-        let transfer = self.transfers.entry(it.id).or_default();
+    fn receive_move(&mut self, agent: usize, move_spec: &MoveSpec) -> Outcome {
+        let has_process = self.mover(agent, move_spec).is_some();
+        let transfer = self.transfers.entry(move_spec.id).or_default();
         match transfer.stage {
             Stage::Listening => Ok(Turn::Waits),
             Stage::Offered => {
-                self.prepare_arrival(agent, it)?;
-                Ok(self.advance_transfer(it, Stage::Prepared))
+                self.prepare_arrival(agent, move_spec)?;
+                Ok(self.advance_transfer(move_spec, Stage::Prepared))
             }
             Stage::Broken | Stage::Received => Err(BROKEN),
-            _ if it.is_live && !has_process => Err("the new host's guest has ended"),
+            _ if move_spec.is_live && !has_process => Err("the new host's guest has ended"),
             Stage::Prepared | Stage::Frozen => Ok(Turn::Waits),
             Stage::Sent => {
                 transfer.stage = Stage::Received;
@@ -159,19 +165,22 @@ impl World {
         }
     }
 
-    fn prepare_arrival(&mut self, agent: usize, it: &MoveSpec) -> Result<(), &'static str> {
-        let Some(instance) = it.instance else {
+    fn prepare_arrival(&mut self, agent: usize, move_spec: &MoveSpec) -> Result<(), &'static str> {
+        let Some(instance) = move_spec.instance else {
             return Ok(());
         };
-        let spec = it.guest.as_deref().ok_or("it has no specification")?;
+        let spec = move_spec
+            .guest
+            .as_deref()
+            .ok_or("it has no specification")?;
         let mut guest = Guest::new(spec.clone());
         guest.is_incoming = true;
         self.agents[agent].host.guests.insert(instance, guest);
-        if !it.is_live {
+        if !move_spec.is_live {
             return Ok(());
         }
         let mut volumes = Vec::new();
-        for spec in &it.volumes {
+        for spec in &move_spec.volumes {
             let Some(user) = &spec.user else { continue };
             let disks = &mut self.agents[agent].host.disks;
             disks.holders.insert(spec.id, user.clone());
@@ -186,29 +195,32 @@ impl World {
             return Err("the host has no lease");
         }
         self.agents[agent].host.start(instance);
-        self.mover(agent, it).ok_or("it has no process")?.is_frozen = true;
+        self.mover(agent, move_spec)
+            .ok_or("it has no process")?
+            .is_frozen = true;
         self.plug(agent, instance, &volumes);
         self.after(1, Event::Fencer { agent });
         Ok(())
     }
 
-    fn finish_move(&mut self, agent: usize, it: &MoveSpec) -> Turn {
+    fn finish_move(&mut self, agent: usize, move_spec: &MoveSpec) -> Turn {
         let guests = &mut self.agents[agent].host.guests;
-        let Some(guest) = it.instance.and_then(|id| guests.get_mut(&id)) else {
+        let Some(guest) = move_spec.instance.and_then(|id| guests.get_mut(&id)) else {
             return Turn::Done;
         };
         if std::mem::take(&mut guest.is_incoming) {
             guest.is_frozen = false;
         }
-        let (instance, found) = (guest.spec.instance, guest.recovered());
+        let instance = guest.spec.instance;
+        let recovered = guest.recovered();
         self.check_guest("C16", agent, instance);
         self.check_writers(agent, instance);
-        Turn::Arrived(found)
+        Turn::Arrived(recovered)
     }
 
-    fn resume_source(&mut self, agent: usize, it: &MoveSpec) -> Turn {
-        let guest = self.mover(agent, it);
-        if let Some(guest) = guest.filter(|guest| guest.moving == Some(it.id))
+    fn resume_source(&mut self, agent: usize, move_spec: &MoveSpec) -> Turn {
+        let guest = self.mover(agent, move_spec);
+        if let Some(guest) = guest.filter(|guest| guest.moving == Some(move_spec.id))
             && std::mem::take(&mut guest.is_frozen)
         {
             let instance = guest.spec.instance;
@@ -219,15 +231,18 @@ impl World {
         Turn::Done
     }
 
-    fn discard(&mut self, agent: usize, it: &MoveSpec) -> Turn {
+    fn discard(&mut self, agent: usize, move_spec: &MoveSpec) -> Turn {
         let host = &mut self.agents[agent].host;
         let is_incoming = |id: &_| host.guests.get(id).is_some_and(|guest| guest.is_incoming);
-        let incoming = it.instance.filter(is_incoming);
+        let incoming = move_spec.instance.filter(is_incoming);
         if let Some(ended) = incoming.and_then(|id| host.remove(id)) {
             self.report_ended(agent, ended);
         }
-        for id in it.volumes.iter().map(|volume| volume.id) {
-            if self.storage_of(agent).is_some_and(|it| !it.table.has(id)) {
+        for id in move_spec.volumes.iter().map(|volume| volume.id) {
+            if self
+                .storage_of(agent)
+                .is_some_and(|storage| !storage.table.has(id))
+            {
                 self.close_image(agent, id);
                 let disks = &mut self.agents[agent].host.disks;
                 disks.files.remove(&id);

@@ -177,7 +177,7 @@ impl World {
                 // Simulated hosts have no networks or boot snapshots.
                 HubOutput::Networks(_) | HubOutput::Warm(_) | HubOutput::Mismatch(_) => {}
                 HubOutput::Storage(desired) => self.desire_storage(agent, desired),
-                HubOutput::Sleep(orders) => self.agents[agent].host.sleepers.obey(orders),
+                HubOutput::Sleep(orders) => self.agents[agent].host.sleepers.apply_settings(orders),
                 HubOutput::Lease(held) => self.core(agent, Input::Lease(held)),
                 HubOutput::Told(ids) => self.core(agent, Input::Told(ids)),
                 HubOutput::NoteTerm(term) => self.agents[agent].host.leader_term = term,

@@ -18,12 +18,14 @@ pub struct Sleepers {
     shutting_down: BTreeSet<InstanceId>,
     /// The host's wall clock at the agent's last tick.
     now_ms: u64,
-    has_news: bool,
+    has_unreported_change: bool,
 }
 
 impl Sleepers {
     pub fn is_asleep(&self, id: InstanceId) -> bool {
-        self.journals.get(&id).is_some_and(|it| it.last.is_asleep)
+        self.journals
+            .get(&id)
+            .is_some_and(|journal| journal.last.is_asleep)
     }
 
     pub fn shuts_down(&self, id: InstanceId) -> bool {
@@ -32,7 +34,7 @@ impl Sleepers {
 
     pub fn is_acknowledged(&self, id: InstanceId) -> bool {
         let journal = self.journals.get(&id);
-        journal.is_none_or(|it| it.message(id).entries.is_empty())
+        journal.is_none_or(|journal| journal.message(id).entries.is_empty())
     }
 
     pub fn is_settled(&self, instance: &Instance) -> bool {
@@ -41,11 +43,11 @@ impl Sleepers {
             && instance
                 .sleep
                 .as_ref()
-                .is_none_or(|it| it.pending.is_none())
+                .is_none_or(|sleep| sleep.pending.is_none())
     }
 
-    pub(super) fn obey(&mut self, all: Vec<(InstanceId, Orders)>) {
-        for (id, orders) in all {
+    pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, Orders)>) {
+        for (id, orders) in orders_by_instance {
             if orders.key.is_some() || self.journals.contains_key(&id) {
                 self.journals.entry(id).or_default().obey(orders);
             }
@@ -60,12 +62,17 @@ impl Sleepers {
     }
 
     pub(super) fn wake(&mut self, id: InstanceId, is_for_work: bool) {
-        if let Some(journal) = self.journals.get_mut(&id).filter(|it| it.last.is_asleep) {
+        if let Some(journal) = self
+            .journals
+            .get_mut(&id)
+            .filter(|journal| journal.last.is_asleep)
+        {
             let is_brief = is_for_work && journal.request() != Some(false);
-            journal.answer(false, self.now_ms, |it| {
-                (it.is_asleep, it.is_brief) = (false, is_brief);
+            journal.answer(false, self.now_ms, |status| {
+                status.is_asleep = false;
+                status.is_brief = is_brief;
             });
-            self.has_news = true;
+            self.has_unreported_change = true;
         }
     }
 
@@ -87,16 +94,17 @@ impl Sleepers {
 
 impl World {
     pub(super) fn sleep_tick(&mut self, agent: usize) {
-        let known = &mut self.agents[agent];
-        known.host.sleepers.now_ms = known.clock.wall(self.now_ms).0;
-        let ids: Vec<_> = known.host.sleepers.journals.keys().copied().collect();
+        let sim_agent = &mut self.agents[agent];
+        sim_agent.host.sleepers.now_ms = sim_agent.clock.wall(self.now_ms).0;
+        let ids: Vec<_> = sim_agent.host.sleepers.journals.keys().copied().collect();
         for id in ids {
             if let Some(mark) = self.sleep_or_wake(agent, id) {
                 self.mark(mark, agent as u64);
             }
         }
-        let has_news = std::mem::take(&mut self.agents[agent].host.sleepers.has_news);
-        if (has_news || self.now_ms % 1_000 < TICK_MS)
+        let has_changed =
+            std::mem::take(&mut self.agents[agent].host.sleepers.has_unreported_change);
+        if (has_changed || self.now_ms % 1_000 < TICK_MS)
             && let Some(report) = self.sleep_report(agent)
         {
             self.hub(agent, HubInput::Tell(Box::new(Message::Sleep(report))));
@@ -106,32 +114,37 @@ impl World {
     /// Returns the mark of a change. A calm host only answers requests.
     fn sleep_or_wake(&mut self, agent: usize, id: InstanceId) -> Option<&'static str> {
         let is_due = self.chance(60) && !self.calm;
-        let known = &mut self.agents[agent];
-        let has_leader = known.process.as_ref()?.hub.leader().is_some();
-        let (guest, sleepers) = (known.host.guests.get(&id)?, &mut known.host.sleepers);
+        let sim_agent = &mut self.agents[agent];
+        let has_leader = sim_agent.process.as_ref()?.hub.leader().is_some();
+        let guest = sim_agent.host.guests.get(&id)?;
+        let sleepers = &mut sim_agent.host.sleepers;
         let is_able = guest.executes()
             && guest.moving.is_none()
-            && !known.host.paused.contains(&id)
+            && !sim_agent.host.paused.contains(&id)
             && !sleepers.shutting_down.contains(&id);
-        let journal = sleepers.journals.get_mut(&id).filter(|it| it.orders.runs)?;
+        let journal = sleepers
+            .journals
+            .get_mut(&id)
+            .filter(|journal| journal.orders.runs)?;
         let was_asleep = journal.last.is_asleep;
         let may_change = match was_asleep {
             true => journal.heeds_traffic(sleepers.now_ms),
             false => is_able && !journal.is_full() && journal.orders.policy.after_seconds.is_some(),
         };
-        let unasked = (is_due && may_change).then_some(!was_asleep);
+        let spontaneous = (is_due && may_change).then_some(!was_asleep);
         // A request to sleep waits for the end of the move that brings the guest.
         let sleeps = journal
             .request()
-            .or(unasked)
+            .or(spontaneous)
             .filter(|_| !guest.is_incoming)?;
-        journal.answer(sleeps, sleepers.now_ms, |it| {
-            (it.is_asleep, it.saved_mib) = (sleeps && (is_able || was_asleep), 64);
-            if it.is_asleep != sleeps {
-                it.problem.push_str("the guest is busy");
+        journal.answer(sleeps, sleepers.now_ms, |status| {
+            status.is_asleep = sleeps && (is_able || was_asleep);
+            status.saved_mib = 64;
+            if status.is_asleep != sleeps {
+                status.problem.push_str("the guest is busy");
             }
         });
-        sleepers.has_news = true;
+        sleepers.has_unreported_change = true;
         (journal.last.is_asleep != was_asleep).then_some(match (has_leader, sleeps) {
             (false, _) => "a guest slept or woke without a leader",
             (true, true) => "a guest fell asleep",
@@ -140,11 +153,11 @@ impl World {
     }
 
     fn sleep_report(&self, agent: usize) -> Option<SleepReport> {
-        let known = &self.agents[agent];
-        let journals = known.host.sleepers.journals.iter();
+        let sim_agent = &self.agents[agent];
+        let journals = sim_agent.host.sleepers.journals.iter();
         report(
-            journals.map(|(id, it)| it.message(*id)),
-            known.clock.wall(self.now_ms).0,
+            journals.map(|(id, journal)| journal.message(*id)),
+            sim_agent.clock.wall(self.now_ms).0,
         )
     }
 

@@ -27,13 +27,13 @@ struct Running {
     token: u64,
     job: Job,
     turns: u64,
-    /// Set once the job has had its effect.
+    /// The result is set once the job has had its effect.
     result: Option<Result<Turn, String>>,
 }
 
 /// What a job has achieved in one event.
 pub(super) enum Turn {
-    /// It waits for the other host of its move.
+    /// The job waits for the other host of its move.
     Waits,
     Done,
     /// The reconciler takes this instance over.
@@ -45,7 +45,7 @@ impl World {
         Some(&mut self.agents[agent].process.as_mut()?.storage)
     }
 
-    /// The order is that of the real reconciler.
+    /// Passes on the desired storage, in the same order as the real reconciler.
     pub(super) fn desire_storage(&mut self, agent: usize, desired: Arc<Desired>) {
         if let Some(storage) = self.storage_of(agent) {
             storage.table.desire(&desired.volumes);
@@ -56,16 +56,18 @@ impl World {
     }
 
     pub(super) fn storage_tick(&mut self, agent: usize) {
-        let known = &self.agents[agent];
-        let Some(process) = &known.process else {
+        let sim_agent = &self.agents[agent];
+        let Some(process) = &sim_agent.process else {
             return;
         };
         let synced = process.storage.core.synced();
-        let broken = synced.filter(|it| known.host.disks.needs_sync(it));
+        let broken = synced.filter(|volume| sim_agent.host.disks.needs_sync(volume));
         let jobs = process.storage.jobs.iter();
         let input = Input::Tick {
-            broken: broken.map(|it| it.id).collect(),
-            progress: jobs.map(|(key, it)| (*key, (it.turns.min(8), 8))).collect(),
+            broken: broken.map(|volume| volume.id).collect(),
+            progress: jobs
+                .map(|(key, running)| (*key, (running.turns.min(8), 8)))
+                .collect(),
         };
         self.storage_input(agent, input);
     }
@@ -73,12 +75,14 @@ impl World {
     fn storage_input(&mut self, agent: usize, input: Input) {
         let now_ms = self.agents[agent].boottime_ms(self.now_ms);
         let storage = self.storage_of(agent);
-        let outputs = storage.map(|it| it.core.handle(now_ms, input));
+        let outputs = storage.map(|storage| storage.core.handle(now_ms, input));
         for output in outputs.unwrap_or_default() {
             match output {
                 Output::Begin { token, job } => self.begin_job(agent, token, job),
                 Output::Abort(key) => {
-                    let aborted = self.storage_of(agent).and_then(|it| it.jobs.remove(&key));
+                    let aborted = self
+                        .storage_of(agent)
+                        .and_then(|storage| storage.jobs.remove(&key));
                     if aborted.is_some() {
                         self.hang_up(key);
                     }
@@ -112,13 +116,14 @@ impl World {
     }
 
     fn continue_job(&mut self, agent: usize, job: (Key, u64)) {
-        let (ms, life) = (self.random.random_range(1..300), self.agents[agent].life);
+        let ms = self.random.random_range(1..300);
+        let life = self.agents[agent].life;
         self.after(ms, Event::JobDue { agent, life, job });
     }
 
     pub(crate) fn job_due(&mut self, agent: usize, life: u64, (key, token): (Key, u64)) {
         let is_alive = self.agents[agent].life == life;
-        let is_current = |it: &Running| is_alive && it.token == token;
+        let is_current = |running: &Running| is_alive && running.token == token;
         let Some(storage) = self.storage_of(agent) else {
             return;
         };
@@ -137,10 +142,11 @@ impl World {
         }
         let result = match &running.job {
             Job::Volume(spec) => self.sync_volume(agent, spec, fails).map(|()| Turn::Done),
-            Job::Move(it) => self.move_turn(agent, it, running.turns == 0, fails),
+            Job::Move(move_spec) => self.move_turn(agent, move_spec, running.turns == 0, fails),
         };
         self.note("storage job", agent as u64, token);
-        let (step, problem) = (running.job.step(), result.as_ref().err());
+        let step = running.job.step();
+        let problem = result.as_ref().err();
         self.trace
             .print_detail(|| format!("{key:?} {step} {problem:?}"));
         running.turns += 1;
@@ -153,8 +159,8 @@ impl World {
 
     fn end_job(&mut self, agent: usize, token: u64, job: &Job, result: Result<Turn, String>) {
         let result = result.map(|turn| {
-            if let (Turn::Arrived(found), Job::Move(it)) = (turn, job) {
-                let was_live = it.is_live;
+            if let (Turn::Arrived(found), Job::Move(move_spec)) = (turn, job) {
+                let was_live = move_spec.is_live;
                 self.core(agent, reconciler::Input::Arrived { found, was_live });
             }
         });

@@ -34,9 +34,15 @@ pub struct CephImage {
     pub clients: BTreeSet<usize>,
 }
 
-/// The leader's volumes, each with whether it is ready; `None` until the first attempt has ended.
+/// The volumes that the leader wants on a host.
 #[derive(Default)]
-pub struct Table(BTreeMap<VolumeId, (Arc<VolumeSpec>, Option<bool>)>);
+pub struct Table(BTreeMap<VolumeId, DesiredVolume>);
+
+struct DesiredVolume {
+    spec: Arc<VolumeSpec>,
+    /// This is `None` until the first attempt to provide the volume has ended.
+    is_ready: Option<bool>,
+}
 
 fn is_same_use(a: &VolumeSpec, b: &VolumeSpec) -> bool {
     (&a.user, a.writer) == (&b.user, b.writer)
@@ -46,10 +52,14 @@ impl Table {
     pub(super) fn desire(&mut self, list: &[Arc<VolumeSpec>]) {
         let mut before = std::mem::take(&mut self.0);
         for spec in list {
-            let known = before.remove(&spec.id);
-            let is_ready =
-                known.and_then(|(it, is_ready)| is_ready.filter(|_| is_same_use(&it, spec)));
-            self.0.insert(spec.id, (Arc::clone(spec), is_ready));
+            let unchanged = before
+                .remove(&spec.id)
+                .filter(|old| is_same_use(&old.spec, spec));
+            let volume = DesiredVolume {
+                spec: Arc::clone(spec),
+                is_ready: unchanged.and_then(|old| old.is_ready),
+            };
+            self.0.insert(spec.id, volume);
         }
     }
 
@@ -57,10 +67,10 @@ impl Table {
         self.0.contains_key(&id)
     }
 
-    fn of(&self, id: InstanceId) -> impl Iterator<Item = &(Arc<VolumeSpec>, Option<bool>)> {
+    fn used_by(&self, id: InstanceId) -> impl Iterator<Item = &DesiredVolume> {
         let is_user = move |user: &User| user.instance == id;
-        let all = self.0.values();
-        all.filter(move |(it, _)| it.user.as_ref().is_some_and(is_user))
+        let volumes = self.0.values();
+        volumes.filter(move |volume| volume.spec.user.as_ref().is_some_and(is_user))
     }
 }
 
@@ -68,26 +78,35 @@ impl World {
     /// Whether a launch must wait for the first attempt at one of its volumes.
     pub(super) fn awaits_volumes(&mut self, agent: usize, instance: InstanceId) -> bool {
         let storage = self.storage_of(agent);
-        storage.is_some_and(|it| it.table.of(instance).any(|(_, ready)| ready.is_none()))
+        storage.is_some_and(|storage| {
+            storage
+                .table
+                .used_by(instance)
+                .any(|volume| volume.is_ready.is_none())
+        })
     }
 
-    /// The volumes that a guest starts with. `None` unless all are ready, and its root is one.
+    /// Returns the volumes that a guest starts with. Returns `None` if one of them is not ready, or
+    /// if the root volume among them is not the one that the guest expects.
     pub(super) fn boot_volumes(&self, agent: usize, id: InstanceId) -> Option<Vec<VolumeId>> {
-        let known = &self.agents[agent];
-        let (mut volumes, mut root) = (Vec::new(), None);
-        for (spec, is_ready) in known.process.as_ref()?.storage.table.of(id) {
+        let sim_agent = &self.agents[agent];
+        let mut volumes = Vec::new();
+        let mut root = None;
+        for DesiredVolume { spec, is_ready } in
+            sim_agent.process.as_ref()?.storage.table.used_by(id)
+        {
             volumes.push((*is_ready)?.then_some(spec.id)?);
             root = root.or(spec.user.as_ref()?.slot.is_none().then_some(spec.id));
         }
-        let guest = known.host.guests.get(&id);
-        let has_root = guest.is_none_or(|it| it.spec.root_volume == root);
+        let guest = sim_agent.host.guests.get(&id);
+        let has_root = guest.is_none_or(|guest| guest.spec.root_volume == root);
         has_root.then_some(volumes)
     }
 
     /// Gives volumes to a guest, if it has a process.
     pub(super) fn plug(&mut self, agent: usize, instance: InstanceId, volumes: &[VolumeId]) {
         let guest = self.agents[agent].host.guests.get_mut(&instance);
-        if let Some(guest) = guest.filter(|it| it.run.is_some()) {
+        if let Some(guest) = guest.filter(|guest| guest.run.is_some()) {
             guest.volumes.extend(volumes);
         }
         self.check_writers(agent, instance);
@@ -104,9 +123,9 @@ impl World {
             false => self.provide(agent, spec),
         };
         let storage = self.storage_of(agent);
-        let entry = storage.and_then(|it| it.table.0.get_mut(&spec.id));
-        if let Some((_, is_ready)) = entry.filter(|(it, _)| is_same_use(it, spec)) {
-            *is_ready = Some(provided.is_ok());
+        let volume = storage.and_then(|storage| storage.table.0.get_mut(&spec.id));
+        if let Some(volume) = volume.filter(|volume| is_same_use(&volume.spec, spec)) {
+            volume.is_ready = Some(provided.is_ok());
         }
         provided?;
         if let Some(user) = &spec.user {
@@ -116,11 +135,12 @@ impl World {
     }
 
     fn provide(&mut self, agent: usize, spec: &VolumeSpec) -> Result<(), &'static str> {
-        let (host, id) = (&mut self.agents[agent].host, spec.id);
+        let host = &mut self.agents[agent].host;
+        let id = spec.id;
         let holder = host.disks.holders.get(&id);
-        if let Some(holder) = holder.filter(|it| Some(*it) != spec.user.as_ref()) {
+        if let Some(holder) = holder.filter(|holder| Some(*holder) != spec.user.as_ref()) {
             let guest = host.guests.get_mut(&holder.instance);
-            if let Some(guest) = guest.filter(|it| it.run.is_some()) {
+            if let Some(guest) = guest.filter(|guest| guest.run.is_some()) {
                 if holder.slot.is_none() || guest.is_frozen {
                     return Err("its guest does not release it");
                 }
@@ -155,11 +175,20 @@ impl World {
 
     /// Creates or renames a Ceph image, and blocklists the daemons of all other hosts.
     fn claim_image(&mut self, agent: usize, spec: &VolumeSpec) -> Result<(), &'static str> {
-        let (id, writer) = (spec.id, spec.writer);
-        if self.ceph.get(&id).is_some_and(|it| it.writer > writer) {
+        let id = spec.id;
+        let writer = spec.writer;
+        if self
+            .ceph
+            .get(&id)
+            .is_some_and(|image| image.writer > writer)
+        {
             return Err("another host has taken the volume over");
         }
-        let mut clients = self.ceph.get(&id).into_iter().flat_map(|it| &it.clients);
+        let mut clients = self
+            .ceph
+            .get(&id)
+            .into_iter()
+            .flat_map(|image| &image.clients);
         if clients.any(|host| *host != agent) {
             self.mark("a Ceph volume's old writer was fenced", agent as u64);
         }
@@ -177,7 +206,7 @@ impl World {
         spec: &VolumeSpec,
     ) -> Result<(), &'static str> {
         let image = self.ceph.get_mut(&spec.id);
-        let image = image.filter(|it| it.writer == spec.writer);
+        let image = image.filter(|image| image.writer == spec.writer);
         image.ok_or("it has another writer")?.clients.insert(agent);
         self.agents[agent].host.disks.daemons.insert(spec.id, None);
         Ok(())

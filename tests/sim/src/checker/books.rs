@@ -32,11 +32,13 @@ pub struct Books {
 }
 
 fn running(state: &State, project: ProjectId) -> usize {
-    let all = state.instances_of(project, None);
-    all.filter(|it| it.desired == DesiredState::Running).count()
+    let instances = state.instances_of(project, None);
+    instances
+        .filter(|instance| instance.desired == DesiredState::Running)
+        .count()
 }
 
-/// The live and the archived rows, in the order of their tables.
+/// Returns the live and the archived rows, in the order of their tables.
 fn history(state: &State, files: &[Contents]) -> (Vec<Transition>, Vec<UsageInterval>) {
     let mut transitions: Vec<_> = state.transitions.iter().cloned().collect();
     let mut intervals: Vec<_> = state.usage.iter().cloned().collect();
@@ -44,8 +46,8 @@ fn history(state: &State, files: &[Contents]) -> (Vec<Transition>, Vec<UsageInte
         transitions.extend_from_slice(&rows.transitions);
         intervals.extend_from_slice(&rows.intervals);
     }
-    transitions.sort_by_key(|it| (it.index, it.subject));
-    intervals.sort_by_key(|it| (it.subject, it.run));
+    transitions.sort_by_key(|transition| (transition.index, transition.subject));
+    intervals.sort_by_key(|interval| (interval.subject, interval.run));
     (transitions, intervals)
 }
 
@@ -76,14 +78,14 @@ fn check_admitted(before: &State, command: &Command, after: &State) {
 }
 
 impl Books {
-    /// Stands for a majority of the controllers' disks.
+    /// Stores an archive file. This stands for a majority of the controllers' disks.
     pub fn store(&mut self, bytes: Vec<u8>) -> Blob {
         let file = blob_of(&bytes);
         self.files.insert(file.sha256, bytes);
         file
     }
 
-    /// The files that the state refers to, oldest first.
+    /// Returns the files that the state refers to, oldest first.
     fn read(&self, state: &State) -> Vec<Contents> {
         let files = state.archives.iter().map(|archive| {
             let bytes = self.files.get(&archive.file.sha256);
@@ -124,7 +126,7 @@ impl Books {
 
     /// Archiving moves rows and events. It loses none and repeats none.
     fn check_moved(&self, before: &State, after: &State) {
-        let all = |state: &State| {
+        let snapshot = |state: &State| {
             let files = self.read(state);
             let archived = files.iter().flat_map(|file| &file.events);
             let events: Vec<_> = archived.chain(state.events.iter()).cloned().collect();
@@ -134,11 +136,13 @@ impl Books {
             labels.sort_by_key(|past| past.index);
             ((history(state, &files), labels), events)
         };
-        let (index, old, new) = (after.index, all(before), all(after));
-        hold("D1", old.0 == new.0, || {
+        let index = after.index;
+        let (old_ledger, old_events) = snapshot(before);
+        let (new_ledger, new_events) = snapshot(after);
+        hold("D1", old_ledger == new_ledger, || {
             format!("archiving at {index} changed the ledger")
         });
-        hold("A9", old.1 == new.1, || {
+        hold("A9", old_events == new_events, || {
             format!("archiving at {index} changed the events")
         });
     }
@@ -146,11 +150,13 @@ impl Books {
     /// Call after every entry. An issued document never changes (D8).
     pub fn applied(&mut self, state: &State, command: &Command, outcome: &Outcome) {
         let documents = || state.invoices.iter().map(|invoice| &invoice.document);
-        let known = self.issued.len();
-        hold("D8", documents().take(known).eq(&self.issued), || {
-            format!("an issued invoice changed at {}", state.index)
-        });
-        self.issued.extend(documents().skip(known).cloned());
+        let issued_before = self.issued.len();
+        hold(
+            "D8",
+            documents().take(issued_before).eq(&self.issued),
+            || format!("an issued invoice changed at {}", state.index),
+        );
+        self.issued.extend(documents().skip(issued_before).cloned());
         let mark = match (command, outcome) {
             (_, Outcome::Refused(Refusal::SpendingLimit { .. })) => {
                 "a spending limit refused a call"
@@ -165,8 +171,10 @@ impl Books {
             }
             (Command::SuspendProject(_, Some(_)), Outcome::Done) => "a project was suspended",
             (Command::SealMonth(_), Outcome::Done) => "a month was sealed",
-            (Command::IssueInvoices(_), _) if self.issued.len() > known => "an invoice was issued",
-            (Command::CreditInvoice(_), _) if self.issued.len() > known => {
+            (Command::IssueInvoices(_), _) if self.issued.len() > issued_before => {
+                "an invoice was issued"
+            }
+            (Command::CreditInvoice(_), _) if self.issued.len() > issued_before => {
                 "an invoice was credited"
             }
             (Command::ArchiveRows(rows), Outcome::Done) if rows.file.is_some() => {
@@ -192,8 +200,8 @@ impl Books {
                 report.findings.first()
             )
         });
-        let used = intervals.iter().map(|it| it.project);
-        let invoiced = self.issued.iter().map(|it| it.project);
+        let used = intervals.iter().map(|interval| interval.project);
+        let invoiced = self.issued.iter().map(|document| document.project);
         for project in used.chain(invoiced).collect::<BTreeSet<_>>() {
             let rows = files.iter().filter_map(|file| file.usage.get(&project));
             let archived: Vec<_> = rows.collect();
@@ -207,12 +215,18 @@ impl Books {
 
     /// Invoices equal their month's usage, and a billable month has exactly one original (D8).
     fn check_invoices(&self, ledger: Ledger<'_>) {
-        let (state, project) = (ledger.state, ledger.project);
-        let own = self.issued.iter().filter(|it| it.project == project);
+        let state = ledger.state;
+        let project = ledger.project;
+        let own = self
+            .issued
+            .iter()
+            .filter(|document| document.project == project);
         let mut months = BTreeSet::new();
-        for document in own.filter(|it| !it.is_credit_note()) {
-            let (number, month) = (document.number, document.month);
-            let (billed, used) = (document.usage(), ledger.items(month));
+        for document in own.filter(|document| !document.is_credit_note()) {
+            let number = document.number;
+            let month = document.month;
+            let billed = document.usage();
+            let used = ledger.items(month);
             hold("D8", billed == used, || {
                 format!("{number} has {billed:?}, but the ledger has {used:?}")
             });
@@ -223,7 +237,8 @@ impl Books {
         }
         // A run closes at most one month.
         let sealed = books::of(state).sealed;
-        if let Some(month) = sealed.filter(|it| *it < books::first_uninvoiced(state, project)) {
+        if let Some(month) = sealed.filter(|month| *month < books::first_uninvoiced(state, project))
+        {
             let is_owed = is_billable(&ledger.items(month), &state.prices.currency)
                 || self.charged.contains(&(project, month));
             hold("D8", is_owed == months.contains(&month), || {

@@ -41,20 +41,26 @@ impl Groups {
 }
 
 fn check_step(state: &State, group: &ScalingGroup, step: &StepScalingGroup) {
-    let (id, index, desired) = (group.id, state.index, group.desired as usize);
+    let id = group.id;
+    let index = state.index;
+    let desired = group.desired as usize;
     // A member is not deleted during a backup that its owner has asked for.
     let is_backed_up = |member| {
-        let mut own = operation::running(state).filter(|it| it.instance() == Some(member));
-        own.any(|it| it.as_backup().is_some_and(|job| !job.is_scheduled))
+        let mut own =
+            operation::running(state).filter(|operation| operation.instance() == Some(member));
+        own.any(|operation| operation.as_backup().is_some_and(|job| !job.is_scheduled))
     };
-    let counted = || members(state, id).filter(|it| !is_backed_up(it.instance));
-    let (all, digest) = (counted().count(), group.template.digest());
-    let current = counted().filter(|it| it.template == digest);
-    let current = current.filter(|it| it.phase != Phase::Unhealthy).count();
+    let counted = || members(state, id).filter(|member| !is_backed_up(member.instance));
+    let total = counted().count();
+    let digest = group.template.digest();
+    let current = counted().filter(|member| member.template == digest);
+    let current = current
+        .filter(|member| member.phase != Phase::Unhealthy)
+        .count();
     // Current, outdated and broken members are each limited to the size. None of them drains,
     // because these groups have no load balancer.
-    hold("C14", current <= desired && all <= 3 * desired, || {
-        format!("{id} of size {desired} has {current} current of {all} members at {index}")
+    hold("C14", current <= desired && total <= 3 * desired, || {
+        format!("{id} of size {desired} has {current} current of {total} members at {index}")
     });
     let mut candidates = step.candidates.iter();
     if candidates.any(|new| state.instances.get(&new.id).is_some()) {
@@ -83,12 +89,13 @@ pub fn is_backing_off(state: &State) -> bool {
 /// Describes a group that is neither steady nor blocked, and has not given up.
 pub fn unsettled(state: &State) -> Option<String> {
     state.scaling_groups.iter().find_map(|group| {
-        let (plan, counts) = (plan::plan(state, group), group.counts);
+        let plan = plan::plan(state, group);
+        let counts = group.counts;
         let is_busy = counts.starting > 0 || !plan.changed.is_empty() || !plan.delete.is_empty();
         let is_steady = members(state, group.id).count() == group.desired as usize
             && (counts.healthy, counts.outdated) == (group.desired, 0);
         let is_stuck = group.obstacle.is_some() || group.failures >= FAILURES_MAX;
-        let (id, desired) = (group.id, group.desired);
+        let ScalingGroup { id, desired, .. } = group;
         let is_settled = !is_busy && (is_steady || is_stuck);
         (!is_settled).then(|| format!("{id} of size {desired} still has {counts:?}"))
     })

@@ -11,53 +11,64 @@ impl World {
     /// Call when a guest starts or resumes. `invariant` is the one that a second copy violates.
     pub(crate) fn check_guest(&self, invariant: &'static str, agent: usize, instance: InstanceId) {
         let host = &self.agents[agent].host;
-        let Some(guest) = host.guests.get(&instance).filter(|g| g.executes()) else {
+        let Some(guest) = host.guests.get(&instance).filter(|guest| guest.executes()) else {
             return;
         };
         let port = (guest.spec.port.network, guest.spec.port.address);
         let mac = guest.spec.port.mac;
-        for (other, known) in self.agents.iter().enumerate() {
+        for (other, other_agent) in self.agents.iter().enumerate() {
             // Guests of a paused host do nothing.
-            if other == agent || known.paused_until_ms >= self.now_ms {
+            if other == agent || other_agent.paused_until_ms >= self.now_ms {
                 continue;
             }
-            for (id, there) in known.host.guests.iter().filter(|(_, g)| g.executes()) {
+            for (id, other_guest) in other_agent
+                .host
+                .guests
+                .iter()
+                .filter(|(_, guest)| guest.executes())
+            {
                 hold(invariant, *id != instance, || {
                     format!("{instance} runs on hosts {agent} and {other}")
                 });
                 // Other hosts accept no traffic from a removed host, so its addresses are free.
-                if known.is_removed() || self.agents[agent].is_removed() {
+                if other_agent.is_removed() || self.agents[agent].is_removed() {
                     continue;
                 }
-                let same = (there.spec.port.network, there.spec.port.address) == port
-                    || there.spec.port.mac == mac;
-                hold("C3", !same, || {
+                let collides = (other_guest.spec.port.network, other_guest.spec.port.address)
+                    == port
+                    || other_guest.spec.port.mac == mac;
+                hold("C3", !collides, || {
                     format!("{instance} and {id} run with one address or MAC")
                 });
             }
         }
     }
 
-    /// The hosts and guests whose writes reach a copy of the volume. Paused, cut off and removed
-    /// hosts count too.
+    /// Returns the hosts and guests whose writes reach a copy of the volume. Paused, cut off and
+    /// removed hosts count too.
     pub(crate) fn writers(&self, id: VolumeId) -> impl Iterator<Item = (usize, InstanceId)> {
         let clients = self.ceph.get(&id).map(|image| &image.clients);
-        let hosts = self.agents.iter().map(|it| &it.host).enumerate();
+        let hosts = self
+            .agents
+            .iter()
+            .map(|sim_agent| &sim_agent.host)
+            .enumerate();
         let able = hosts.filter(move |(agent, host)| {
-            let is_client = clients.is_some_and(|it| it.contains(agent));
+            let is_client = clients.is_some_and(|clients| clients.contains(agent));
             host.disks.files.contains(&id) || is_client && host.disks.daemons.contains_key(&id)
         });
         able.flat_map(move |(agent, host)| {
             let guests = host.guests.values();
-            let writing = guests.filter(move |it| it.executes() && it.volumes.contains(&id));
-            writing.map(move |it| (agent, it.spec.instance))
+            let writing =
+                guests.filter(move |guest| guest.executes() && guest.volumes.contains(&id));
+            writing.map(move |guest| (agent, guest.spec.instance))
         })
     }
 
     /// Call when a guest gets a volume, starts or resumes.
     pub(crate) fn check_writers(&self, agent: usize, instance: InstanceId) {
         let guest = self.agents[agent].host.guests.get(&instance);
-        for id in guest.into_iter().flat_map(|it| &it.volumes) {
+        for id in guest.into_iter().flat_map(|guest| &guest.volumes) {
             let writers: Vec<_> = self.writers(*id).collect();
             hold("C15", writers.len() <= 1, || {
                 format!("{id} can be written by these hosts and guests: {writers:?}")
@@ -67,39 +78,51 @@ impl World {
 
     /// Describes an operation or volume that has not converged, if there is one.
     pub(crate) fn unsettled_storage(&self, state: &State) -> Option<String> {
-        if let Some(it) = operation::open(state).next() {
-            return Some(format!("{} is still open: {:?}", it.id, it.work));
+        if let Some(operation) = operation::open(state).next() {
+            return Some(format!(
+                "{} is still open: {:?}",
+                operation.id, operation.work
+            ));
         }
-        if let Some(it) = state.remnants.iter().next() {
-            return Some(format!("{} has not given up {}", it.node, it.volume));
+        if let Some(remnant) = state.remnants.iter().next() {
+            return Some(format!(
+                "{} has not given up {}",
+                remnant.node, remnant.volume
+            ));
         }
-        let mut present = (0..self.agents.len()).filter(|at| !self.agents[*at].is_removed());
+        let mut present = (0..self.agents.len()).filter(|agent| !self.agents[*agent].is_removed());
         present.find_map(|agent| self.disks_differ(state, agent))
     }
 
     fn disks_differ(&self, state: &State, agent: usize) -> Option<String> {
-        let (node, host) = (self.agents[agent].node, &self.agents[agent].host);
+        let node = self.agents[agent].node;
+        let host = &self.agents[agent].host;
         let mut guests = host.guests.values();
-        if let Some(guest) = guests.find(|it| it.is_frozen || it.is_incoming) {
+        if let Some(guest) = guests.find(|guest| guest.is_frozen || guest.is_incoming) {
             let id = guest.spec.instance;
             return Some(format!("{id} still waits for its move on host {agent}"));
         }
-        let is_here = |id: &&VolumeId| state.volumes.get(id).and_then(|it| it.node) == Some(node);
+        let is_here =
+            |id: &&VolumeId| state.volumes.get(id).and_then(|volume| volume.node) == Some(node);
         let mut kept = host.disks.files.iter().chain(host.disks.daemons.keys());
         if let Some(id) = kept.find(|id| !is_here(id)) {
             return Some(format!("{id} is gone, but not from host {agent}"));
         }
-        volume::on_node(state, node).find_map(|it| {
-            let (id, problem) = (it.id, &it.problem);
-            if !it.is_settled() {
-                return Some(format!("{id} is not settled: {:?} {problem}", it.phase()));
+        volume::on_node(state, node).find_map(|volume| {
+            let id = volume.id;
+            let problem = &volume.problem;
+            if !volume.is_settled() {
+                return Some(format!(
+                    "{id} is not settled: {:?} {problem}",
+                    volume.phase()
+                ));
             }
-            if it.is_filled && !host.disks.files.contains(&id) && !self.ceph.contains_key(&id) {
+            if volume.is_filled && !host.disks.files.contains(&id) && !self.ceph.contains_key(&id) {
                 return Some(format!("the data of {id} is lost"));
             }
-            let user = it.user(state).map(|user| user.instance);
+            let user = volume.user(state).map(|user| user.instance);
             let user = user.filter(|user| host.running().any(|id| id == *user));
-            let writer = self.writers(id).find(|(at, _)| *at == agent);
+            let writer = self.writers(id).find(|(other, _)| *other == agent);
             let writer = writer.map(|(_, instance)| instance);
             (writer != user).then(|| format!("{id} is for {user:?}, but {writer:?} can write it"))
         })

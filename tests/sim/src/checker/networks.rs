@@ -6,7 +6,7 @@ use nube_state::{Command, Outcome, State, address, label};
 use super::hold;
 use crate::marks::Marks;
 
-/// The command without the labels for its result.
+/// Returns the command without the labels for its result.
 pub fn unlabeled(command: &Command) -> &Command {
     match command {
         Command::Labeled(labeled) => &labeled.command,
@@ -46,21 +46,24 @@ fn check_launch(state: &State, command: &Command, marks: &mut Marks) {
         return;
     };
     let network = launch.network.and_then(|id| state.networks.get(&id));
-    if network.is_some_and(|it| it.without_subnet) {
+    if network.is_some_and(|network| network.without_subnet) {
         marks.hit("an instance was launched in a network without a first subnet");
     }
-    let asked = launch.options.and_then(|it| it.public_address);
-    for id in launch.instances.iter().map(|it| it.id) {
-        let has = address::of_instance(state, id).is_some();
-        hold("C3", asked.is_none_or(|asked| asked == has), || {
-            format!("{id} asked for a public address: {asked:?}; it has one: {has}")
-        });
-        if has {
+    let requested = launch.options.and_then(|options| options.public_address);
+    for id in launch.instances.iter().map(|instance| instance.id) {
+        let has_address = address::of_instance(state, id).is_some();
+        hold(
+            "C3",
+            requested.is_none_or(|requested| requested == has_address),
+            || format!("{id} asked for a public address: {requested:?}; it has one: {has_address}"),
+        );
+        if has_address {
             marks.hit("an instance got a public address at launch");
         }
         if let Command::Labeled(labeled) = command {
-            let mut all = labeled.labels.iter();
-            let has_all = all.all(|(kind, labels)| label::selects(state, *kind, id.0, labels));
+            let mut labels_by_kind = labeled.labels.iter();
+            let has_all =
+                labels_by_kind.all(|(kind, labels)| label::selects(state, *kind, id.0, labels));
             hold("C13", has_all, || {
                 format!("{id} lacks labels of its launch")
             });

@@ -14,8 +14,8 @@ use super::fail;
 
 #[derive(Default)]
 pub struct Reports {
-    /// What each host has had, from what the state last showed. `None` while it had
-    /// nothing of the instance.
+    /// What each host has observed of an instance, starting with the observation that the state last
+    /// showed. An element is `None` while the host had nothing of the instance.
     history: BTreeMap<(NodeId, InstanceId), Vec<Option<ObservedInstance>>>,
     pub liars: BTreeSet<NodeId>,
 }
@@ -30,31 +30,41 @@ impl Reports {
         self.history.entry((node, *id)).or_default().push(seen);
     }
 
-    /// A new agent has found this on its host.
+    /// Records what a newly started agent has found on its host.
     pub fn recovered(&mut self, node: NodeId, view: &View) {
         for id in view.instances.keys() {
             self.history.entry((node, *id)).or_default();
         }
-        let all = (node, InstanceId(0))..=(node, InstanceId(u64::MAX));
-        for ((_, id), history) in self.history.range_mut(all) {
+        let keys_of_node = (node, InstanceId(0))..=(node, InstanceId(u64::MAX));
+        for ((_, id), history) in self.history.range_mut(keys_of_node) {
             history.push(view.instances.get(id).cloned());
         }
     }
 
-    /// The instances that a command may report on. A move changes their states by its own rules.
+    /// Returns the instances that a command may report on, with their states. It leaves out those
+    /// that move, because a move changes their states by its own rules.
     pub fn before(&self, state: &State, command: &Command) -> Vec<(InstanceId, InstanceState)> {
         match command {
             Command::ReportInstances(report) if !self.liars.contains(&report.node) => {
-                let all = state.instances_on(report.node);
-                let still = all.filter(|it| moves::of_instance(state, it.id).is_none());
-                still.map(|it| (it.id, it.state)).collect()
+                let instances = state.instances_on(report.node);
+                let unmoved =
+                    instances.filter(|instance| moves::of_instance(state, instance.id).is_none());
+                unmoved
+                    .map(|instance| (instance.id, instance.state))
+                    .collect()
             }
             _ => Vec::new(),
         }
     }
 
+    /// Checks each state that differs from the result of [`Self::before`] against its host's history.
     pub fn after(&mut self, state: &State, before: Vec<(InstanceId, InstanceState)>) {
-        let changed = |(id, was)| state.instances.get(&id).filter(|it| it.state != was);
+        let changed = |(id, old_state)| {
+            state
+                .instances
+                .get(&id)
+                .filter(|instance| instance.state != old_state)
+        };
         for instance in before.into_iter().filter_map(changed) {
             let history = self
                 .history
@@ -62,7 +72,7 @@ impl Reports {
                 .or_default();
             match history
                 .iter()
-                .position(|it| explains(it.as_ref(), instance))
+                .position(|seen| explains(seen.as_ref(), instance))
             {
                 Some(first) => drop(history.drain(..first)),
                 None => fail(
@@ -74,6 +84,7 @@ impl Reports {
     }
 }
 
+/// Whether the host's observation justifies the instance's recorded state.
 fn explains(seen: Option<&ObservedInstance>, instance: &Instance) -> bool {
     use InstanceState as Is;
     let Some(seen) = seen else {

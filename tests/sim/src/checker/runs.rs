@@ -1,5 +1,5 @@
-//! Compares the meter with what hosts really do (D12): a guest that executes is billed, for up to 30
-//! seconds after a stop or delete, and a guest that sleeps or has ended is not.
+//! Compares the meter with what hosts really do (D12): a guest that executes is billed, for up to
+//! 30 seconds after a stop or delete, and a guest that sleeps or has ended is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ const TICKS_MAX: u32 = 8;
 
 #[derive(Default)]
 pub struct Runs {
-    /// By agent: the time of its last tick, and its instances.
+    /// The time of each agent's last tick, and its instances at that tick.
     hosts: BTreeMap<usize, (u64, BTreeMap<InstanceId, Watched>)>,
     liars: BTreeSet<usize>,
     /// Cluster time at the last entry.
@@ -26,11 +26,17 @@ pub struct Runs {
 }
 
 struct Watched {
-    /// When it was last seen with the desired state `running`.
+    /// When the instance was last seen with the desired state `running`.
     wanted_at: TimestampMs,
-    /// Its process and its generation at that time.
-    boot: (Option<Run>, u64),
+    /// The instance's boot at that time.
+    boot: Boot,
     wrong_ticks: u32,
+}
+
+#[derive(Clone)]
+struct Boot {
+    run: Option<Run>,
+    generation: u64,
 }
 
 /// Lost hosts, moves, spending limits and suspensions have rules of their own.
@@ -38,9 +44,10 @@ fn follows_its_host(state: &State, instance: &Instance) -> bool {
     let account = state.accounts.get(&instance.project);
     let node = state.nodes.get(&instance.node);
     version::of(state) >= version::ACCOUNTING
-        && node.is_some_and(|it| it.reachable && !it.trust.gone)
-        && !account
-            .is_some_and(|it| it.budget.is_some() || it.is_prepaid || it.suspension.is_some())
+        && node.is_some_and(|node| node.reachable && !node.trust.gone)
+        && !account.is_some_and(|account| {
+            account.budget.is_some() || account.is_prepaid || account.suspension.is_some()
+        })
         && moves::of_instance(state, instance.id).is_none()
 }
 
@@ -55,7 +62,7 @@ impl Runs {
         for (_, watched) in self.hosts.values_mut() {
             watched.retain(|id, _| {
                 let instance = state.instances.get(id);
-                instance.is_some_and(|it| follows_its_host(state, it))
+                instance.is_some_and(|instance| follows_its_host(state, instance))
             });
         }
     }
@@ -63,45 +70,55 @@ impl Runs {
 
 impl World {
     fn is_acknowledged(&self, agent: usize) -> bool {
-        let hub = self.agents[agent].process.as_ref().map(|it| &it.hub);
+        let hub = self.agents[agent]
+            .process
+            .as_ref()
+            .map(|process| &process.hub);
         // An agent reports only what its journal has taken.
         let faults = &self.scenario.faults;
-        hub.is_some_and(|it| it.leader().is_some() && !it.awaits_acknowledgement())
+        hub.is_some_and(|hub| hub.leader().is_some() && !hub.awaits_acknowledgement())
             && (self.calm || !(faults.failing_verbs || faults.full_host_disks))
     }
 
     /// Call after each tick of an agent.
     pub(crate) fn check_runs(&mut self, agent: usize) {
         let is_acknowledged = self.is_acknowledged(agent);
-        let (known, runs) = (&self.agents[agent], &mut self.check.runs);
-        runs.liars.extend(known.lies.then_some(agent));
+        let sim_agent = &self.agents[agent];
+        let runs = &mut self.check.runs;
+        runs.liars.extend(sim_agent.lies.then_some(agent));
         let (ticked_ms, mut before) = runs.hosts.remove(&agent).unwrap_or_default();
         if self.now_ms - ticked_ms > 2 * TICK_MS || runs.liars.contains(&agent) {
             before.clear();
         }
-        let (state, mut now) = (self.check.reference.state(), BTreeMap::new());
+        let state = self.check.reference.state();
+        let mut watched = BTreeMap::new();
         for instance in state
-            .instances_on(known.node)
-            .filter(|it| follows_its_host(state, it))
+            .instances_on(sim_agent.node)
+            .filter(|instance| follows_its_host(state, instance))
         {
-            let (id, is_wanted) = (instance.id, instance.desired == DesiredState::Running);
-            let guest = known.host.guests.get(&id).filter(|it| !it.is_incoming);
-            let is_alive = guest.is_some_and(|it| it.executes());
-            let sleeps = known.host.sleepers.is_asleep(id);
-            let executes = is_alive && !sleeps && !known.host.paused.contains(&id);
+            let id = instance.id;
+            let is_wanted = instance.desired == DesiredState::Running;
+            let guest = sim_agent
+                .host
+                .guests
+                .get(&id)
+                .filter(|guest| !guest.is_incoming);
+            let is_alive = guest.is_some_and(|guest| guest.executes());
+            let sleeps = sim_agent.host.sleepers.is_asleep(id);
+            let executes = is_alive && !sleeps && !sim_agent.host.paused.contains(&id);
             let last = before.get(&id);
-            let run = guest.and_then(|it| it.run.clone());
+            let run = guest.and_then(|guest| guest.run.clone());
             // A start during a shutdown does not extend the old guest's grace period.
             let is_replaced = |Watched { boot, .. }: &Watched| {
                 instance.state == InstanceState::Stopping
                     && run.is_some()
-                    && boot.0 == run
-                    && boot.1 < instance.generation
+                    && boot.run == run
+                    && boot.generation < instance.generation
             };
             // In a reboot into another type, the grace period begins at the power button. It ends
             // before the host's if cluster time is catching up.
             let is_retyped =
-                instance.state == InstanceState::Pending && known.host.sleepers.shuts_down(id);
+                instance.state == InstanceState::Pending && sim_agent.host.sleepers.shuts_down(id);
             let (wanted_at, boot) = match last {
                 Some(last) if !is_wanted || is_retyped || is_replaced(last) => {
                     (last.wanted_at, last.boot.clone())
@@ -110,7 +127,13 @@ impl World {
                 None if !is_wanted || is_alive && instance.state != InstanceState::Running => {
                     continue;
                 }
-                _ => (state.time, (run, instance.generation)),
+                _ => (
+                    state.time,
+                    Boot {
+                        run,
+                        generation: instance.generation,
+                    },
+                ),
             };
             let is_metered = instance.is_metered(state);
             let is_wrong = match executes {
@@ -119,8 +142,8 @@ impl World {
                 false => is_metered && (sleeps || !is_wanted),
             };
             let wrong_ticks =
-                match is_wrong && is_acknowledged && known.host.sleepers.is_acknowledged(id) {
-                    true => last.map_or(0, |it| it.wrong_ticks) + 1,
+                match is_wrong && is_acknowledged && sim_agent.host.sleepers.is_acknowledged(id) {
+                    true => last.map_or(0, |last| last.wrong_ticks) + 1,
                     false => 0,
                 };
             hold("D12", wrong_ticks <= TICKS_MAX, || {
@@ -131,7 +154,7 @@ impl World {
                     .marks
                     .hit("a guest was billed while it shut down");
             }
-            now.insert(
+            watched.insert(
                 id,
                 Watched {
                     wanted_at,
@@ -140,6 +163,6 @@ impl World {
                 },
             );
         }
-        runs.hosts.insert(agent, (self.now_ms, now));
+        runs.hosts.insert(agent, (self.now_ms, watched));
     }
 }

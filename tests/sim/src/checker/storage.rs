@@ -16,7 +16,7 @@ pub struct Storage {
     /// The number of entries that changed an operation.
     pub changes: u64,
     digest: [u64; 4],
-    /// Attaching or attached, before the entry.
+    /// The instance that each volume was attaching or attached to before the entry.
     users: BTreeMap<VolumeId, InstanceId>,
 }
 
@@ -26,10 +26,13 @@ impl Storage {
         let before = std::mem::take(&mut self.users);
         for volume in state.volumes.iter() {
             let attachment = volume.attachment.as_ref();
-            let Some(it) = attachment.filter(|it| it.phase != Phase::Detaching) else {
+            let Some(attachment) =
+                attachment.filter(|attachment| attachment.phase != Phase::Detaching)
+            else {
                 continue;
             };
-            let (id, new) = (volume.id, it.instance);
+            let id = volume.id;
+            let new = attachment.instance;
             let old = before.get(&id).copied().unwrap_or(new);
             hold("C15", old == new, || {
                 format!("{id} is attached to {old}, and to {new} at {}", state.index)
@@ -39,14 +42,15 @@ impl Storage {
         let digest = state.operations.digest();
         if std::mem::replace(&mut self.digest, digest) != digest {
             self.changes += 1;
-            let all = state.operations.iter();
-            let changed = all.filter(|it| it.revision == state.index);
+            let operations = state.operations.iter();
+            let changed = operations.filter(|operation| operation.revision == state.index);
             changed.filter_map(ending).for_each(|name| marks.hit(name));
         }
         mark(entry, marks);
     }
 }
 
+/// Returns the mark for an operation that has ended.
 fn ending(operation: &Operation) -> Option<&'static str> {
     Some(match (operation.status, operation.as_move()) {
         (Status::Running, _) => return None,
@@ -54,7 +58,7 @@ fn ending(operation: &Operation) -> Option<&'static str> {
         (Status::Cancelled, _) => "an operation was cancelled",
         (Status::Failed, Some(_)) => "a move failed",
         (Status::Failed, None) => "a backup failed",
-        (Status::Succeeded, Some(it)) if it.is_live => "an instance moved live",
+        (Status::Succeeded, Some(job)) if job.is_live => "an instance moved live",
         (Status::Succeeded, Some(_)) if operation.instance().is_some() => "an instance moved cold",
         (Status::Succeeded, Some(_)) => "a volume moved alone",
         (Status::Succeeded, None) if operation.as_backup()?.is_scheduled => {
@@ -67,13 +71,13 @@ fn ending(operation: &Operation) -> Option<&'static str> {
 fn mark(entry: (&Command, &Outcome), marks: &mut Marks) {
     marks.hit(match entry {
         (_, Outcome::Refused(_)) => return,
-        (Command::CreateVolume(it), _) if it.backup.is_some() => "a backup was restored",
+        (Command::CreateVolume(create), _) if create.backup.is_some() => "a backup was restored",
         (Command::UpdateVolume(_), _) => "a volume was changed",
         (Command::DeleteVolume(..), _) => "a volume was deleted",
         (Command::AttachVolume(_), _) => "a volume was attached",
         (Command::DetachVolume(..), _) => "a volume was detached",
         (Command::LaunchWithVolumes(_), _) => "an instance was launched with a volume",
-        (Command::LaunchInstances(it), _) if it.new_volumes.is_some() => {
+        (Command::LaunchInstances(launch), _) if launch.new_volumes.is_some() => {
             "a launch created a volume"
         }
         (Command::EvacuateNode(_), _) => "a host was evacuated",

@@ -36,7 +36,7 @@ impl Sent {
     }
 }
 
-/// The result of the hub's outputs.
+/// What a host has put together from its hub's outputs.
 #[derive(Default)]
 pub struct HostView {
     pub instances: BTreeMap<InstanceId, DesiredInstance>,
@@ -48,12 +48,16 @@ pub struct HostView {
 impl World {
     /// Call before each output of a hub is performed.
     pub(crate) fn check_view(&mut self, agent: usize, output: &HubOutput) {
-        let known = &mut self.agents[agent];
-        let (node, Some(process)) = (known.node, &mut known.process) else {
+        let sim_agent = &mut self.agents[agent];
+        let node = sim_agent.node;
+        let Some(process) = &mut sim_agent.process else {
             return;
         };
         let view = &mut process.received;
-        let [instances, networks] = process.hub.revisions().map(|it| self.check.sent.0.get(&it));
+        let [instances, networks] = process
+            .hub
+            .revisions()
+            .map(|revision| self.check.sent.0.get(&revision));
         match output {
             HubOutput::Mismatch(stream) => {
                 fail("C22", format!("{node} has other {stream} than the leader"))
@@ -64,17 +68,24 @@ impl World {
                 unlisted,
                 fence_epoch,
             } => {
-                view.instances
-                    .retain(|id, _| unlisted.as_ref().is_some_and(|it| !it.contains(id)));
-                view.instances
-                    .extend(desired_list.iter().map(|it| (it.instance, it.clone())));
+                view.instances.retain(|id, _| {
+                    unlisted
+                        .as_ref()
+                        .is_some_and(|unlisted| !unlisted.contains(id))
+                });
+                view.instances.extend(
+                    desired_list
+                        .iter()
+                        .map(|desired| (desired.instance, desired.clone())),
+                );
                 let Some(state) = instances else { return };
                 let complete = desired::of_node(state, &self.secret, &mut view.host_keys, node);
                 let listed = complete
                     .instances
                     .into_iter()
                     .flat_map(convert::desired_instance);
-                let listed: BTreeMap<_, _> = listed.map(|it| (it.instance, it)).collect();
+                let listed: BTreeMap<_, _> =
+                    listed.map(|desired| (desired.instance, desired)).collect();
                 let storage = storage::convert::desired(complete.volumes, complete.moves);
                 same(node, state, &view.instances.len(), &listed.len());
                 for (id, wanted) in &listed {
@@ -88,7 +99,7 @@ impl World {
                 );
             }
             HubOutput::Networks(changes) => {
-                view.records.apply(changes, |it| it.part.clone());
+                view.records.apply(changes, |record| record.part.clone());
                 if let Some(state) = networks {
                     check_networks(node, state, &view.records);
                 }
@@ -102,17 +113,22 @@ impl World {
 }
 
 fn check_networks(node: NodeId, state: &State, records: &Mirror<Bytes>) {
-    let (mut own, mut hosts) = (Vec::new(), BTreeMap::new());
+    let mut own = Vec::new();
+    let mut hosts = BTreeMap::new();
     for parts in records.networks().values() {
         let mut parts: Vec<_> = parts
             .values()
-            .flat_map(|it| NetworkPart::decode(&it[..]))
+            .flat_map(|encoded| NetworkPart::decode(&encoded[..]))
             .collect();
-        let named = parts.iter_mut().flat_map(|it| it.hosts.drain(..));
-        hosts.extend(named.map(|it| {
+        let named = parts.iter_mut().flat_map(|part| part.hosts.drain(..));
+        hosts.extend(named.map(|host| {
             (
-                (it.address.clone(), it.key.clone(), it.key_next.clone()),
-                it,
+                (
+                    host.address.clone(),
+                    host.key.clone(),
+                    host.key_next.clone(),
+                ),
+                host,
             )
         }));
         own.extend(assemble(parts, node));

@@ -195,8 +195,12 @@ fn details(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
 }
 
 fn webhook(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Option<Command> {
-    let known = state.webhooks.iter().choose(random).map(|it| it.spec.key);
-    Some(match (random.random_range(0..6), known) {
+    let existing = state
+        .webhooks
+        .iter()
+        .choose(random)
+        .map(|webhook| webhook.spec.key);
+    Some(match (random.random_range(0..6), existing) {
         (0, _) => Command::AllowWebhookNetworks(vec!["10.0.5.0/24".parse().ok()?]),
         (1, Some(key)) => Command::DeleteWebhook(key),
         (2..=3, Some(key)) => Command::TestWebhook(key, key.0.unwrap_or(project)),

@@ -33,7 +33,7 @@ pub fn draw(
 
 fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Option<Command> {
     let image = nube_state::image::of_project(state, project).next()?;
-    let keys = state.ssh_keys.iter().filter(|it| it.project == project);
+    let keys = state.ssh_keys.iter().filter(|key| key.project == project);
     let template = Template {
         instance_type: TYPE.to_owned(),
         image: image.id,

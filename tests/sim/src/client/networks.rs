@@ -32,7 +32,7 @@ pub struct Port {
 
 impl Port {
     pub fn draw(random: &mut StdRng, state: &State, project: ProjectId) -> Option<Self> {
-        let has_subnet = |it: &&Network| !network::subnets(state, it.id).is_empty();
+        let has_subnet = |network: &&Network| !network::subnets(state, network.id).is_empty();
         let networks = network::of_project(state, project).filter(has_subnet);
         Some(Self {
             network: networks.choose(random)?.id,
@@ -115,8 +115,8 @@ pub fn draw(
 
 fn subnets(random: &mut StdRng, state: &State, network: &Network, fresh: &str) -> Option<Command> {
     let project = network.project;
-    let all = network::subnets(state, network.id);
-    let subnet = all.iter().choose(random).map(|it| it.id);
+    let subnets = network::subnets(state, network.id);
+    let subnet = subnets.iter().choose(random).map(|subnet| subnet.id);
     let has_room = network::of_project(state, project).count() < RESOURCES_MAX;
     Some(match (random.random_range(0..10), subnet) {
         (0..=3, _) if has_room => Command::CreateNetwork(CreateNetwork {
@@ -149,7 +149,7 @@ fn routes(random: &mut StdRng, state: &State, network: &Network) -> Option<Comma
     let project = network.project;
     let gateways = gateway::of_project(state, project);
     let mut tables = route_table::of_project(state, project);
-    tables.retain(|it| it.network == network.id);
+    tables.retain(|table| table.network == network.id);
     let gateway = gateways.iter().choose(random);
     let table = tables.iter().choose(random)?.id;
     Some(match random.random_range(0..14) {
@@ -175,16 +175,16 @@ fn routes(random: &mut StdRng, state: &State, network: &Network) -> Option<Comma
         }
         _ => {
             let attached = gateway::of_network(state, network);
-            Command::SetDefaultRoute(project, table, attached.map(|it| it.id))
+            Command::SetDefaultRoute(project, table, attached.map(|gateway| gateway.id))
         }
     })
 }
 
 fn groups(random: &mut StdRng, state: &State, network: &Network, fresh: &str) -> Option<Command> {
     let project = network.project;
-    let all = security_group::of_project(state, project);
-    let group = all.iter().choose(random)?;
-    let known = group.rules.iter().choose(random).map(|it| it.id);
+    let groups = security_group::of_project(state, project);
+    let group = groups.iter().choose(random)?;
+    let existing = group.rules.iter().choose(random).map(|rule| rule.id);
     // Few different ones, so that some are duplicates.
     let number = random.random_range(50..54);
     let mut rule = SecurityRule {
@@ -205,7 +205,7 @@ fn groups(random: &mut StdRng, state: &State, network: &Network, fresh: &str) ->
         add: Vec::new(),
     };
     match random.random_range(0..7) {
-        0 if all.len() <= RESOURCES_MAX => {
+        0 if groups.len() <= RESOURCES_MAX => {
             return Some(Command::CreateSecurityGroup(CreateSecurityGroup {
                 project,
                 id: SecurityGroupId(random.random()),
@@ -217,11 +217,11 @@ fn groups(random: &mut StdRng, state: &State, network: &Network, fresh: &str) ->
         }
         1 => return Some(Command::DeleteSecurityGroup(project, group.id)),
         2 => {
-            rule.id = known?;
+            rule.id = existing?;
             change.replace.push(rule);
         }
         _ => {
-            change.remove.extend(known.filter(|_| random.random()));
+            change.remove.extend(existing.filter(|_| random.random()));
             change.add.push((rule, labels()));
         }
     }
@@ -259,7 +259,7 @@ fn duplicate_key(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    let key = state.ssh_keys.iter().find(|it| it.project == project)?;
+    let key = state.ssh_keys.iter().find(|key| key.project == project)?;
     Some(Command::ImportSshKey(ImportSshKey {
         project,
         id: SshKeyId(random.random()),

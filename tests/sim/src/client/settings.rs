@@ -34,10 +34,10 @@ pub fn draw(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    let all = state.instances_of(project, None);
-    let living = all.filter(|it| it.desired != DesiredState::Deleted);
+    let instances = state.instances_of(project, None);
+    let living = instances.filter(|instance| instance.desired != DesiredState::Deleted);
     let instance = living.choose(random);
-    let keys = state.ssh_keys.iter().filter(|it| it.project == project);
+    let keys = state.ssh_keys.iter().filter(|key| key.project == project);
     let key = keys.choose(random);
     Some(match random.random_range(0..100) {
         0..=3 => labels(random, project, (Kind::Instance, instance?.id.0)),

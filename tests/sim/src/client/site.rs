@@ -17,7 +17,7 @@ use rand::seq::IteratorRandom;
 
 use super::ops::name;
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,
@@ -32,7 +32,7 @@ pub fn draw(
         4..=9 => people(random, state, project, fresh),
         10..=13 => task(random, state, project, fresh),
         14..=15 => Command::SetCharge(project, fresh.to_owned(), Nanos(1_000_000_000)),
-        // `billing::unblock` ends it.
+        // `billing::unblock` ends the suspension.
         16 => Command::SuspendProject(project, Some("unpaid".to_owned())),
         17 => {
             let old = state.access_keys.iter().choose(random)?;
@@ -82,18 +82,18 @@ fn people(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -
     let invitation = state.invitations.iter().choose(random);
     let person = state.people.iter().choose(random);
     match (random.random_range(0..6), invitation, person) {
-        (0, Some(it), _) => Command::CancelInvitation(it.spec.key),
-        (1..=2, _, Some(it)) => {
-            Command::ChangePerson(it.id, ChangePerson::MailReset(random.random()))
+        (0, Some(invitation), _) => Command::CancelInvitation(invitation.spec.key),
+        (1..=2, _, Some(person)) => {
+            Command::ChangePerson(person.id, ChangePerson::MailReset(random.random()))
         }
-        (1..=4, Some(it), _) => Command::LogIn(LogIn {
+        (1..=4, Some(invitation), _) => Command::LogIn(LogIn {
             person: PrincipalId(random.random()),
             login: random.random(),
             proof: Proof::New {
-                email: it.spec.email.clone(),
+                email: invitation.spec.email.clone(),
                 password_sealed: vec![2].into(),
             },
-            accepts: Some(it.spec.key),
+            accepts: Some(invitation.spec.key),
         }),
         _ => Command::Invite(Invite {
             key: (Some(project), random.random()),
@@ -107,7 +107,8 @@ fn people(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -
 }
 
 fn task(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
-    let tasks = operation::running(state).filter(|it| matches!(it.work, Work::Task(_)));
+    let tasks =
+        operation::running(state).filter(|operation| matches!(operation.work, Work::Task(_)));
     if let Some(task) = tasks.choose(random) {
         let report = match random.random_range(0..3) {
             0 => Report::Progress(TaskStep::Copying, 1, 2),
@@ -119,7 +120,7 @@ fn task(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> 
     let instance = state
         .instances_of(project, None)
         .choose(random)
-        .map(|it| it.id);
+        .map(|instance| instance.id);
     let instance = instance.filter(|_| random.random_bool(0.5));
     Command::StartTask(StartTask {
         operation: OperationId(random.random()),

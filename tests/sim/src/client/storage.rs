@@ -33,16 +33,16 @@ pub fn draw(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    let all = state.instances_of(project, None);
-    let living = all.filter(|it| it.desired != DesiredState::Deleted);
+    let instances = state.instances_of(project, None);
+    let living = instances.filter(|instance| instance.desired != DesiredState::Deleted);
     let instance = living.choose(random);
     let volumes = || volume::of_project(state, project);
     let volume = volumes().choose(random);
-    let user = volume.and_then(|it| state.instances.get(&it.attachment.as_ref()?.instance));
+    let user = volume.and_then(|volume| state.instances.get(&volume.attachment.as_ref()?.instance));
     let has_room = volumes().count() < VOLUMES_MAX;
     let origin = match random.random_bool(0.6) {
-        true => volume.map(|it| Origin::Volume(it.id)),
-        false => instance.map(|it| Origin::Instance(it.id)),
+        true => volume.map(|volume| Origin::Volume(volume.id)),
+        false => instance.map(|instance| Origin::Instance(instance.id)),
     };
     Some(match random.random_range(0..100) {
         0..=7 if has_room => create(random, state, project, fresh),
@@ -140,7 +140,7 @@ fn any_backup(random: &mut StdRng, state: &State, project: ProjectId) -> Option<
 fn create(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
     let image = nube_state::image::of_project(state, project).next();
     let (image, backup) = match random.random_range(0..3) {
-        0 => (image.map(|it| it.id), None),
+        0 => (image.map(|image| image.id), None),
         1 => (None, any_backup(random, state, project)),
         _ => (None, None),
     };
@@ -246,7 +246,7 @@ fn delete(instance: &Instance) -> Command {
 }
 
 fn relocate(random: &mut StdRng, state: &State, instance: &Instance) -> Command {
-    let to = state.hosts().choose(random).map(|it| it.facts.id);
+    let to = state.hosts().choose(random).map(|host| host.facts.id);
     let to = to.filter(|_| random.random_bool(0.3));
     Command::MoveInstance(MoveInstance {
         operation: OperationId(random.random()),
@@ -260,7 +260,7 @@ fn relocate(random: &mut StdRng, state: &State, instance: &Instance) -> Command 
 
 /// One host at a time, so that the others have room.
 fn evacuate(random: &mut StdRng, state: &State) -> Option<Command> {
-    if let Some(drained) = state.hosts().find(|it| it.drained) {
+    if let Some(drained) = state.hosts().find(|host| host.drained) {
         return Some(Command::SetNodeDrained(drained.facts.id, false));
     }
     Some(Command::EvacuateNode(EvacuateNode {

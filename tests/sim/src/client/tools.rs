@@ -42,14 +42,15 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network, fresh: &str) 
 fn nat(random: &mut StdRng, state: &State, network: &Network, fresh: &str) -> Option<Command> {
     use nat_gateway::Change;
     let project = network.project;
-    if let Some(known) = nat_gateway::of(state, (Kind::Project, project.0)).choose(random) {
+    if let Some(gateway) = nat_gateway::of(state, (Kind::Project, project.0)).choose(random) {
         let tables = route_table::of_project(state, project);
         return Some(match random.random_bool(0.3) {
-            true => Command::ChangeNatGateway(project, known.id, Change::Delete),
-            false => Command::SetNatRoute(project, tables.iter().choose(random)?.id, known.id),
+            true => Command::ChangeNatGateway(project, gateway.id, Change::Delete),
+            false => Command::SetNatRoute(project, tables.iter().choose(random)?.id, gateway.id),
         });
     }
-    let Some(free) = address::of_project(state, project).find(|it| it.target.is_none()) else {
+    let Some(free) = address::of_project(state, project).find(|address| address.target.is_none())
+    else {
         return Some(Command::AllocateAddress(AllocateAddress {
             project,
             id: AddressId(random.random()),
@@ -72,7 +73,7 @@ fn list(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> 
     use prefix_list::{Change, Entries};
     let range = format!("172.16.{}.0/24", random.random_range(0..4_u8));
     let entries = Entries::from([(range.parse().ok()?, String::new())]);
-    let Some(known) = prefix_list::of_project(state, project).choose(random) else {
+    let Some(existing) = prefix_list::of_project(state, project).choose(random) else {
         let change = Change::Create {
             name: name(fresh),
             is_ipv6: false,
@@ -88,13 +89,13 @@ fn list(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> 
         0 => Change::Delete,
         1..=3 => Change::Update {
             add: entries,
-            remove: known
+            remove: existing
                 .entries
                 .keys()
                 .copied()
                 .filter(|_| random.random())
                 .collect(),
-            if_version: Some(known.version),
+            if_version: Some(existing.version),
         },
         _ => {
             let group = security_group::of_project(state, project)
@@ -107,7 +108,7 @@ fn list(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> 
                 protocol: Protocol::Any,
                 port_min: 0,
                 port_max: 0,
-                peer: Peer::List(known.id),
+                peer: Peer::List(existing.id),
                 only: None,
                 description: None,
             };
@@ -118,22 +119,24 @@ fn list(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> 
             }));
         }
     };
-    Some(Command::ChangePrefixList(project, known.id, change))
+    Some(Command::ChangePrefixList(project, existing.id, change))
 }
 
 fn template(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) -> Command {
     use launch_template::Change;
     let sealed = fresh.as_bytes().to_vec().into();
-    let known = launch_template::of_project(state, project).choose(random);
-    let change = match known {
+    let existing = launch_template::of_project(state, project).choose(random);
+    let change = match existing {
         None => Change::Create(name(fresh), sealed),
         Some(_) if random.random_bool(0.2) => Change::Delete,
-        Some(it) => Change::Update {
+        Some(template) => Change::Update {
             add: Some(sealed),
-            remove: vec![random.random_range(0..=it.version_count)],
-            default: random.random_bool(0.5).then_some(it.version_count + 1),
+            remove: vec![random.random_range(0..=template.version_count)],
+            default: random
+                .random_bool(0.5)
+                .then_some(template.version_count + 1),
         },
     };
-    let id = known.map_or_else(|| LaunchTemplateId(random.random()), |it| it.id);
+    let id = existing.map_or_else(|| LaunchTemplateId(random.random()), |template| template.id);
     Command::ChangeTemplate(project, id, change)
 }

@@ -18,11 +18,9 @@ const PREFIX: PublicPrefix = PublicPrefix(0x2001_0db8 << 32);
 const POOLED: u32 = u32::from_be_bytes([198, 18, 0, 255]);
 
 pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Command> {
-    let (project, now, host) = (
-        network.project,
-        uplink::of(state),
-        &state.hosts().choose(random)?.facts,
-    );
+    let project = network.project;
+    let current = uplink::of(state);
+    let host = &state.hosts().choose(random)?.facts;
     let address = host
         .overlay_address
         .filter(|_| random.random())
@@ -33,7 +31,7 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Com
         last: 20_002,
     };
     Some(Command::ChangeUplink(match random.random_range(0..24) {
-        0..=10 if now.port_ranges.is_empty() => Change::AddPorts(ports, host.id),
+        0..=10 if current.port_ranges.is_empty() => Change::AddPorts(ports, host.id),
         0..=6 => {
             return Some(Command::ExposePort(ExposePort {
                 project,
@@ -58,7 +56,7 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Com
         }
         9 => Change::AddPorts(ports, host.id),
         10 => Change::RemovePorts(ports),
-        11..=14 if !now.prefixes.is_empty() => {
+        11..=14 if !current.prefixes.is_empty() => {
             return Some(Command::SetSubnetPublicIpv6(
                 project,
                 subnet::first_id(network.id),
@@ -67,7 +65,7 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Com
         }
         11..=15 => Change::AddPrefix(PREFIX, Some(host.id).filter(|_| random.random())),
         16 => Change::RemovePrefix(PREFIX),
-        17..=21 if now.external.is_empty() => Change::AddExternal(name("lan"), lan()?),
+        17..=21 if current.external.is_empty() => Change::AddExternal(name("lan"), lan()?),
         17..=19 => Change::Grant(name("lan"), project, NetworkId(random.random())),
         20 => Change::Revoke(name("lan"), project),
         21 => Change::RemoveExternal(name("lan")),

@@ -33,15 +33,18 @@ impl moves::Facts for Alike {
 impl World {
     /// Replaces the loops in `nube_controller::reconcile::{moves, backups}`.
     pub(crate) fn operate(&mut self, at: usize) {
-        let (state, random) = (&self.controllers[at].state, &mut self.random);
+        let state = &self.controllers[at].state;
+        let random = &mut self.random;
         let mut commands = backups::due(state, || OperationId(random.random()));
         commands.extend(moves::next(state, &Alike, &mut Rotation::default()));
-        for operation in operation::running(state).filter(|it| backups::can_run(state, it)) {
+        for operation in
+            operation::running(state).filter(|operation| backups::can_run(state, operation))
+        {
             let fails = random.random_bool(0.05) && self.scenario.faults.failing_verbs;
             let starts_again = random.random_bool(0.1) && !self.calm;
             let step = backup_step(random, state, operation, starts_again);
             // The real loop fails a backup after a refusal.
-            let step = step.filter(|it| apply::preview(state, it).is_ok());
+            let step = step.filter(|command| apply::preview(state, command).is_ok());
             let step = step.filter(|_| self.calm || !fails);
             let fail = || Command::FailOperation(operation.id, "the copy failed".to_owned());
             commands.push(step.unwrap_or_else(fail));
@@ -52,17 +55,20 @@ impl World {
     }
 }
 
-/// `starts_again` announces other files, as a new leader does. `None` if the disk is gone.
+/// Returns a backup's next command, or `None` if its disk is gone. With `starts_again`, it
+/// announces other files, as a new leader does.
 fn backup_step(
     random: &mut StdRng,
     state: &State,
     operation: &Operation,
     starts_again: bool,
 ) -> Option<Command> {
-    let is_new = |it: &&Operation| it.as_backup().is_some_and(|job| job.files.is_none());
+    let is_new =
+        |operation: &&Operation| operation.as_backup().is_some_and(|job| job.files.is_none());
     let new = job::together(state, operation).into_iter().find(is_new);
     let operation = new.unwrap_or(operation);
-    let (id, announced) = (operation.id, operation.as_backup()?.files.as_ref());
+    let id = operation.id;
+    let announced = operation.as_backup()?.files.as_ref();
     Some(match announced.filter(|_| !starts_again) {
         None => Command::AnnounceBackup(id, files(random, state, operation)?),
         Some(_) if operation.done_bytes == 0 => Command::ReportBackupProgress(id, 1 << 20),
@@ -71,9 +77,10 @@ fn backup_step(
 }
 
 fn files(random: &mut StdRng, state: &State, operation: &Operation) -> Option<Files> {
-    let (project, origin) = (operation.project, operation.subject);
+    let project = operation.project;
+    let origin = operation.subject;
     let last = backup::of_origin(state, project, origin).pop();
-    let packs = last.into_iter().flat_map(|it| &it.packs);
+    let packs = last.into_iter().flat_map(|last| &last.packs);
     let reused_packs = packs.filter(|_| random.random_bool(0.7)).cloned().collect();
     let mut blob = || Blob {
         sha256: random.random(),
