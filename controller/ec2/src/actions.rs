@@ -30,7 +30,7 @@ mod vpc;
 use futures::future::BoxFuture;
 
 use crate::call::Call;
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 use crate::listing::{Listing, Query};
 use crate::xml::Xml;
 
@@ -76,7 +76,7 @@ actions! {
         `/dev/xvda` or `/dev/sda1`, at least as large as the type's, and always deleted with the \
         instance. Tokens are required unless `HttpTokens` is `optional`. `Monitoring`, \
         `EbsOptimized` and CPU credits read back, and have no effect.";
-    DescribeInstances instance::all [INSTANCES] "A failed instance is `stopped`. The public DNS \
+    DescribeInstances instance::describe_all [INSTANCES] "A failed instance is `stopped`. The public DNS \
         name is the address, unless the operator has set a domain.";
     MonitorInstances option::monitor;
     UnmonitorInstances option::monitor;
@@ -87,7 +87,7 @@ actions! {
     CreateLaunchTemplate template::create "Takes what `RunInstances` does.";
     CreateLaunchTemplateVersion template::create_version;
     ModifyLaunchTemplate template::modify;
-    DescribeLaunchTemplates template::all [TEMPLATES];
+    DescribeLaunchTemplates template::describe_all [TEMPLATES];
     DescribeLaunchTemplateVersions template::versions [VERSIONS] "Of one template. Needs the role \
         `member`.";
     DeleteLaunchTemplateVersions template::delete_versions;
@@ -112,7 +112,7 @@ actions! {
     DescribeAvailabilityZones catalog::zones [ZONES] "The hosts' zones or their aliases. The id is \
         the zone's own name.";
     DescribeAccountAttributes catalog::account [ACCOUNT] "`supported-platforms` and `default-vpc`.";
-    DescribeImages image::all [IMAGES] "The project's own, shared and public images. They have no \
+    DescribeImages image::describe_all [IMAGES] "The project's own, shared and public images. They have no \
         snapshots.";
     CreateImage image::create "Returns when the image is available, so raise the client's read \
         timeout for a large disk. Copies only the root disk, and never reboots.";
@@ -121,29 +121,29 @@ actions! {
     ModifyImageAttribute image::modify "Only the description.";
     CreateKeyPair key_pair::create;
     ImportKeyPair key_pair::import "OpenSSH format only.";
-    DescribeKeyPairs key_pair::all [KEY_PAIRS] "An RSA key that Nube 0.2.0 created has the MD5 \
+    DescribeKeyPairs key_pair::describe_all [KEY_PAIRS] "An RSA key that Nube 0.2.0 created has the MD5 \
         fingerprint of an imported one.";
     DeleteKeyPair key_pair::delete;
     CreateTags tag::create;
     DeleteTags tag::delete;
-    DescribeTags tag::all [TAGS];
+    DescribeTags tag::describe_all [TAGS];
     CreateVpc vpc::create "One private IPv4 range.";
-    DescribeVpcs vpc::all [VPCS];
+    DescribeVpcs vpc::describe_all [VPCS];
     DescribeVpcAttribute vpc::attribute;
     ModifyVpcAttribute vpc::modify "Guests always have DNS and private names, whatever \
         `EnableDnsHostnames` is.";
     DeleteVpc vpc::delete;
     CreateSubnet subnet::create "Without a zone, its instances run in any, and it shows the first.";
-    DescribeSubnets subnet::all [SUBNETS];
+    DescribeSubnets subnet::describe_all [SUBNETS];
     ModifySubnetAttribute subnet::modify "Only `MapPublicIpOnLaunch` and `AssignIpv6AddressOnCreation`.";
     DeleteSubnet subnet::delete;
     CreateInternetGateway gateway::create;
-    DescribeInternetGateways gateway::all [GATEWAYS];
+    DescribeInternetGateways gateway::describe_all [GATEWAYS];
     AttachInternetGateway gateway::attach;
     DetachInternetGateway gateway::detach "Allowed while instances have public addresses.";
     DeleteInternetGateway gateway::delete;
     CreateRouteTable route_table::create;
-    DescribeRouteTables route_table::all [ROUTE_TABLES];
+    DescribeRouteTables route_table::describe_all [ROUTE_TABLES];
     DeleteRouteTable route_table::delete;
     CreateRoute route_table::create_route "Only `0.0.0.0/0` to a NAT gateway or an internet \
         gateway. With the latter, instances without a public address also reach the internet.";
@@ -154,43 +154,43 @@ actions! {
     DisassociateRouteTable route_table::disassociate;
     CreateNatGateway nat::create "Public and zonal, with one address. It has no private address \
         and no interface.";
-    DescribeNatGateways nat::all [NATS];
+    DescribeNatGateways nat::describe_all [NATS];
     DeleteNatGateway nat::delete "It disappears at once.";
     DescribeVpcEndpoints vpc::endpoints [ENDPOINTS] "Nube has none.";
-    DescribeNetworkAcls acl::all [ACLS] "Each VPC has only its default ACL.";
+    DescribeNetworkAcls acl::describe_all [ACLS] "Each VPC has only its default ACL.";
     CreateNetworkAclEntry acl::set "Only entries that allow everything of one family.";
     ReplaceNetworkAclEntry acl::set;
     DeleteNetworkAclEntry acl::set "Traffic without an entry is dropped at the subnets' borders.";
     ReplaceNetworkAclAssociation acl::associate "Only with the same ACL.";
     CreateManagedPrefixList prefix_list::create "At most 120 entries. Only those that exist count \
         as rules.";
-    DescribeManagedPrefixLists prefix_list::all [LISTS] "There are none of AWS's own.";
+    DescribeManagedPrefixLists prefix_list::describe_all [LISTS] "There are none of AWS's own.";
     GetManagedPrefixListEntries prefix_list::entries [ENTRIES] "Only the current version.";
     ModifyManagedPrefixList prefix_list::modify;
     DeleteManagedPrefixList prefix_list::delete;
     CreateSecurityGroup group::create;
-    DescribeSecurityGroups group::all [GROUPS] "Groups that belong to no network are shown in the \
+    DescribeSecurityGroups group::describe_all [GROUPS] "Groups that belong to no network are shown in the \
         default VPC, and work in all. Default groups also allow egress to `::/0`.";
     DeleteSecurityGroup group::delete;
     AuthorizeSecurityGroupIngress rule::authorize "Port 0 only in 0 to 65535.";
     AuthorizeSecurityGroupEgress rule::authorize;
     RevokeSecurityGroupIngress rule::revoke "Also cuts the connections that the rule allowed.";
     RevokeSecurityGroupEgress rule::revoke;
-    DescribeSecurityGroupRules rule::all [RULES];
+    DescribeSecurityGroupRules rule::describe_all [RULES];
     ModifySecurityGroupRules rule::modify;
     UpdateSecurityGroupRuleDescriptionsIngress rule::describe;
     UpdateSecurityGroupRuleDescriptionsEgress rule::describe;
-    DescribeNetworkInterfaces interface::all [INTERFACES] "The primary interface of each instance.";
+    DescribeNetworkInterfaces interface::describe_all [INTERFACES] "The primary interface of each instance.";
     ModifyNetworkInterfaceAttribute interface::modify "Only the groups.";
     AllocateAddress address::allocate;
-    DescribeAddresses address::all [ADDRESSES];
+    DescribeAddresses address::describe_all [ADDRESSES];
     DescribeAddressesAttribute address::attributes [ATTRIBUTES] "There is no reverse DNS.";
     AssociateAddress address::associate "Refused if the instance has another elastic address.";
     DisassociateAddress address::disassociate;
     ReleaseAddress address::release;
     CreateVolume volume::create "`gp3`, `gp2` and `standard` are all the same local volume, \
         without encryption. It follows its instance into any zone.";
-    DescribeVolumes volume::all [VOLUMES] "Includes the instances' root disks.";
+    DescribeVolumes volume::describe_all [VOLUMES] "Includes the instances' root disks.";
     AttachVolume volume::attach "A guest with virtio disks sees \
         `/dev/disk/by-id/virtio-VOLUME_ID`, whatever the device name is. At most four per instance.";
     DetachVolume volume::detach "Refused if the VM's guest agent reports the volume as mounted, \
@@ -200,20 +200,21 @@ actions! {
         current values.";
     DeleteVolume volume::delete;
     CreateSnapshot snapshot::create "A snapshot is a backup.";
-    DescribeSnapshots snapshot::all [SNAPSHOTS];
+    DescribeSnapshots snapshot::describe_all [SNAPSHOTS];
     DeleteSnapshot snapshot::delete;
     "sts":
     GetCallerIdentity catalog::identity;
     "ssm":
-    GetParameter parameter::one "Only images: the operator's aliases, and `/nube/image/NAME`.";
-    GetParameters parameter::several;
+    GetParameter parameter::get_one "Only images: the operator's aliases, and `/nube/image/NAME`.";
+    GetParameters parameter::get_several;
 }
 
-/// The actions of every service, in the manual's order.
+/// Returns the actions of every service, in the manual's order.
 pub fn all() -> impl Iterator<Item = &'static Action> {
     ACTIONS.iter().chain(scaling::ACTIONS)
 }
 
+/// Performs the call's action, and words a failure as `service` does.
 pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
     let mut fault = match perform(call, service).await {
         Ok(result) => return Ok(result),
@@ -225,7 +226,7 @@ pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
     if service == "autoscaling"
         && ["Invalid", "Missing"]
             .iter()
-            .any(|it| fault.code.starts_with(it))
+            .any(|prefix| fault.code.starts_with(prefix))
     {
         fault.code = "ValidationError";
     }
@@ -233,14 +234,14 @@ pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
 }
 
 async fn perform<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
-    let found = all().find(|it| it.name == call.action && it.service == service);
-    let Some(action) = found else {
-        // An expired key learns nothing, not even this.
+    let action = all().find(|action| action.name == call.action && action.service == service);
+    let Some(action) = action else {
+        // The API checks the key first, so that an expired one does not learn what is supported.
         catalog::who_am_i(call).await?;
         return Err(Fault::unsupported(format!(
             "Nube does not support the action {}:{}; its manual lists those that it does",
-            shown(service),
-            shown(call.action)
+            shortened(service),
+            shortened(call.action)
         )));
     };
     let result = match action.work {

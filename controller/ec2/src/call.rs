@@ -11,7 +11,7 @@ use crate::Signer;
 use crate::fault::Result;
 use crate::params::{Form, Params};
 
-/// Limit on one call with its retries. It covers an election.
+/// The time limit of one call with its retries. It is long enough to cover an election.
 const CALL_MAX: Duration = Duration::from_secs(15);
 
 pub struct Call<'a> {
@@ -22,15 +22,17 @@ pub struct Call<'a> {
     /// The project's twelve digits.
     pub account: String,
     pub region: &'a str,
-    /// As the client names this endpoint.
+    /// The host name under which the client reached this endpoint.
     pub host: &'a str,
     pub is_dry_run: bool,
     id: Uuid,
+    /// While this is set, mutations are dry runs, even if the request is not one.
     is_rehearsal: AtomicBool,
-    /// The mutations that have succeeded.
+    /// The number of mutations that have succeeded. It gives each its own request id.
     steps: AtomicU32,
 }
 
+/// Returns an id that depends only on the scope and the text.
 pub fn derive_id(scope: &[u8], text: &[u8]) -> Uuid {
     let mut hasher = blake3::Hasher::new();
     hasher.update(scope).update(&[0]).update(text);
@@ -62,12 +64,13 @@ impl<'a> Call<'a> {
         self.form.check_all_read()
     }
 
-    /// Sixteen digits that a retry of this request gets too.
+    /// Returns sixteen digits that are the same for each retry of this request.
     pub fn digits(&self) -> String {
-        format!("{:016x}", self.id.as_u64_pair().1)
+        let (_, low_bits) = self.id.as_u64_pair();
+        format!("{low_bits:016x}")
     }
 
-    /// A name for a resource that has none in EC2.
+    /// Returns a name for a resource that has none in EC2.
     pub fn name(&self, stem: &str) -> String {
         format!("{stem}-{:.10}", self.digits())
     }
@@ -76,6 +79,7 @@ impl<'a> Call<'a> {
         format!("arn:aws:ec2:{}:{}:{kind}/{id}", self.region, self.account)
     }
 
+    /// Sets whether the following mutations are dry runs.
     pub fn rehearse(&self, is_rehearsal: bool) {
         self.is_rehearsal.store(is_rehearsal, Ordering::Relaxed);
     }
@@ -84,20 +88,20 @@ impl<'a> Call<'a> {
         Ok(self.client.call(self.action, request).await?)
     }
 
-    /// All items of a list.
-    pub async fn all<R: Paged>(&self, request: R) -> Result<Vec<R::Item>> {
-        let mut all = self.client.all(self.action, request).await?;
-        Ok(std::mem::take(R::page(&mut all).0))
+    /// Returns the items of all pages of a list.
+    pub async fn read_all<R: Paged>(&self, request: R) -> Result<Vec<R::Item>> {
+        let mut response = self.client.all(self.action, request).await?;
+        Ok(std::mem::take(R::page(&mut response).0))
     }
 
-    /// One mutation. Read all parameters before the first one.
+    /// Sends one mutation. The action must have read all its parameters before the first one.
     pub async fn change<R: Rpc<Request: Mutation>>(&self, mut request: R) -> Result<R::Response> {
         *request.message().request_id() = self.request_id()?;
         self.finish(self.client.call(self.action, request).await)
     }
 
-    /// A mutation for each item, after a dry run of them all, so that a bad one changes nothing.
-    pub async fn for_all<'i, I, T, F>(
+    /// Changes each item. Several get a dry run first, so that a bad one changes nothing.
+    pub async fn change_each<'i, I, T, F>(
         &self,
         items: &'i [I],
         change: impl Fn(&'i I) -> F,
@@ -106,7 +110,11 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<T>>,
     {
         let mut results = Vec::new();
-        for is_rehearsal in [true, false].into_iter().skip(usize::from(items.len() < 2)) {
+        let needs_no_rehearsal = items.len() < 2;
+        for is_rehearsal in [true, false]
+            .into_iter()
+            .skip(usize::from(needs_no_rehearsal))
+        {
             self.rehearse(is_rehearsal);
             for item in items {
                 match change(item).await {
@@ -118,7 +126,7 @@ impl<'a> Call<'a> {
         Ok(results)
     }
 
-    /// The request id for the next mutation.
+    /// Returns the request id for the next mutation.
     pub fn request_id(&self) -> Result<String> {
         self.check_all_read()?;
         let id = match self.steps.load(Ordering::Relaxed) {
@@ -132,6 +140,7 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// Counts a mutation that succeeded, so that the next one gets another request id.
     pub fn finish<T>(&self, result: nube_client::error::Result<T>) -> Result<T> {
         self.steps
             .fetch_add(result.is_ok().into(), Ordering::Relaxed);

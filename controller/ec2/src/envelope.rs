@@ -10,16 +10,16 @@ use crate::xml::Xml;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     Ec2,
-    /// With its namespace.
+    /// AWS's query protocol, with the service's XML namespace.
     Query(&'static str),
-    /// A result is its text.
+    /// The action returns its JSON document as a text.
     Json,
     S3,
 }
 
 impl Protocol {
-    pub fn of(service: &str, request: &Parts) -> Self {
-        let kind = request.headers.get(header::CONTENT_TYPE);
+    pub fn for_request(service: &str, request: &Parts) -> Self {
+        let content_type = request.headers.get(header::CONTENT_TYPE);
         match service {
             "ec2" => Self::Ec2,
             "s3" => Self::S3,
@@ -27,7 +27,9 @@ impl Protocol {
             "autoscaling" => Self::Query("http://autoscaling.amazonaws.com/doc/2011-01-01/"),
             "route53" | "cloudfront" => Self::Query(""),
             _ if service != "ssm"
-                && kind.is_some_and(|it| it.as_bytes().starts_with(b"application/x-www-form")) =>
+                && content_type.is_some_and(|value| {
+                    value.as_bytes().starts_with(b"application/x-www-form")
+                }) =>
             {
                 Self::Query("")
             }
@@ -45,7 +47,7 @@ impl Protocol {
 
 /// What the response needs to know of the request, as far as that was read.
 pub struct Envelope {
-    /// It is also the request id in the audit log.
+    /// The id of the response, which is also the request id in the audit log.
     pub id: Uuid,
     pub protocol: Protocol,
     pub action: String,
@@ -53,7 +55,8 @@ pub struct Envelope {
 
 impl Envelope {
     pub fn success(&self, result: Xml) -> String {
-        let (root, id) = (format!("{}Response", self.action), self.id.to_string());
+        let root = format!("{}Response", self.action);
+        let id = self.id.to_string();
         match self.protocol {
             Protocol::Json => result.text().to_owned(),
             Protocol::Query(namespace) => {
@@ -70,8 +73,10 @@ impl Envelope {
     }
 
     pub fn failure(&self, fault: &Fault) -> String {
-        let (code, message) = (fault.code, &fault.message);
-        let (error, id) = (xml! { Code: code, Message: message }, self.id.to_string());
+        let code = fault.code;
+        let message = &fault.message;
+        let error = xml! { Code: code, Message: message };
+        let id = self.id.to_string();
         match self.protocol {
             Protocol::Ec2 => {
                 xml! { Errors: xml! { Error: error }, RequestID: id }.document("Response", None)

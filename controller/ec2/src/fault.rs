@@ -7,6 +7,8 @@ use crate::id;
 
 pub type Result<T> = std::result::Result<T, Fault>;
 
+const QUOTED_CHARS_MAX: usize = 80;
+
 #[derive(Debug)]
 pub struct Fault {
     pub code: &'static str,
@@ -15,9 +17,9 @@ pub struct Fault {
     cause: String,
 }
 
-/// A client's text, short enough for a message.
-pub fn shown(text: &str) -> String {
-    text.chars().take(80).collect()
+/// Shortens a client's text for use in a message.
+pub fn shortened(text: &str) -> String {
+    text.chars().take(QUOTED_CHARS_MAX).collect()
 }
 
 impl Fault {
@@ -30,7 +32,8 @@ impl Fault {
     }
 
     pub fn invalid(name: &str, value: &str, rule: &str) -> Self {
-        let (name, value) = (shown(name), shown(value));
+        let name = shortened(name);
+        let value = shortened(value);
         let message = format!("Value ({value}) for parameter {name} is invalid: {rule}");
         Self::new("InvalidParameterValue", message)
     }
@@ -40,7 +43,7 @@ impl Fault {
         Self::new("MissingParameter", message)
     }
 
-    /// For parameters that exclude each other.
+    /// Returns the error for parameters that exclude each other.
     pub fn combination(message: &str) -> Self {
         Self::new("InvalidParameterCombination", message)
     }
@@ -58,6 +61,7 @@ impl Fault {
         self.code == "DryRunOperation"
     }
 
+    /// Returns whether the API gave this reason, or refused the field of this name.
     pub fn is(&self, cause: &str) -> bool {
         self.cause == cause
     }
@@ -87,7 +91,7 @@ impl From<Error> for Fault {
         };
         let absent = error
             .subject()
-            .and_then(|it| id::absent(&it.kind, &it.name));
+            .and_then(|subject| id::absent(&subject.kind, &subject.name));
         let fault = match absent {
             Some(fault) => fault,
             None if cause == DRY_RUN_REASON => Self::dry_run(),
@@ -123,11 +127,11 @@ fn code(error: &Error) -> &'static str {
 
 pub trait Recode {
     /// Gives the error another code if it has this cause: a reason of the API, or an invalid field.
-    fn on(self, cause: &str, code: &'static str) -> Self;
+    fn recode(self, cause: &str, code: &'static str) -> Self;
 }
 
 impl<T> Recode for Result<T> {
-    fn on(self, cause: &str, code: &'static str) -> Self {
+    fn recode(self, cause: &str, code: &'static str) -> Self {
         self.map_err(|fault| match fault.is(cause) {
             true => Fault { code, ..fault },
             false => fault,

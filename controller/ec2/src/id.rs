@@ -1,16 +1,22 @@
 //! EC2's ids. They have the digits of Nube's, with EC2's prefixes.
 
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 
+/// The number of hexadecimal digits in an id of the API.
+pub const ID_DIGITS: usize = 16;
+
+/// A kind of resource, with its names and id prefixes in EC2 and in the API.
 #[derive(PartialEq, Eq)]
 pub struct Kind {
-    /// As in a tag specification.
+    /// The `ResourceType` of a tag specification.
     pub name: &'static str,
     pub prefix: &'static str,
     /// The API's kind, for labels.
     pub native: &'static str,
     native_prefix: &'static str,
+    /// The error code for a resource that does not exist.
     absent: &'static str,
+    /// The error code for a malformed id.
     malformed: &'static str,
 }
 
@@ -53,77 +59,82 @@ kinds! {
     TEMPLATE "launch-template" "lt-" = "launch_template" "lt-", "LaunchTemplateId" "LaunchTemplateId";
 }
 
-/// The part after the prefix.
+/// Returns the part of an id after its prefix.
 pub fn digits(id: &str) -> &str {
     id.rsplit('-').next().unwrap_or_default()
 }
 
 impl Kind {
-    /// The id of this kind with the digits of another id.
-    pub fn of(&self, id: &str) -> String {
+    /// Returns EC2's id of this kind that has the digits of `id`.
+    pub fn ec2_id(&self, id: &str) -> String {
         [self.prefix, digits(id)].concat()
     }
 
-    /// The API's id. It is never a name, so that an id cannot select a resource by its name.
+    /// Returns the API's id. It is never a name, so that an id cannot select a resource by name.
     pub fn parse(&self, id: &str) -> Result<String> {
-        let is_hex = |it: &&str| it.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        let is_hex = |digits: &&str| {
+            digits
+                .bytes()
+                .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+        };
         match id.strip_prefix(self.prefix).filter(is_hex) {
-            Some(digits) if digits.len() == 16 => Ok([self.native_prefix, digits].concat()),
-            // AWS's own lengths.
+            Some(digits) if digits.len() == ID_DIGITS => Ok([self.native_prefix, digits].concat()),
+            // Ids of AWS's own lengths are well-formed, but never exist here.
             Some(digits) if matches!(digits.len(), 8 | 17) => Err(self.absent(id)),
             _ => {
-                let (id, prefix) = (shown(id), self.prefix);
+                let id = shortened(id);
+                let prefix = self.prefix;
                 let message = format!("Invalid id: \"{id}\" (expecting \"{prefix}...\")");
                 Err(Fault::new(self.malformed, message))
             }
         }
     }
 
-    /// The item with this id, or the error that EC2 has for an absent one of this kind.
+    /// Returns the item with this id, or EC2's error for an absent resource of this kind.
     pub fn find<T>(
         &self,
         items: impl IntoIterator<Item = T>,
         id: &str,
         id_of: fn(&T) -> &String,
     ) -> Result<T> {
-        let found = items.into_iter().find(|it| id_of(it) == id);
-        found.ok_or_else(|| self.absent(id))
+        let matching = items.into_iter().find(|item| id_of(item) == id);
+        matching.ok_or_else(|| self.absent(id))
     }
 
     pub fn absent(&self, id: &str) -> Fault {
-        let message = format!("The {} '{}' does not exist", self.name, shown(id));
+        let message = format!("The {} '{}' does not exist", self.name, shortened(id));
         Fault::new(self.absent, message)
     }
 }
 
-/// EC2's id for one of the API.
+/// Returns EC2's id for an id of the API.
 pub fn translated(id: &str) -> Option<String> {
-    let kind = KINDS.iter().find(|it| {
-        id.strip_prefix(it.native_prefix)
-            .is_some_and(|it| it.len() == 16)
+    let kind = KINDS.iter().find(|kind| {
+        id.strip_prefix(kind.native_prefix)
+            .is_some_and(|digits| digits.len() == ID_DIGITS)
     });
-    kind.map(|it| it.of(id))
+    kind.map(|kind| kind.ec2_id(id))
 }
 
-/// The error for a resource that the API did not find.
+/// Returns the error for a resource that the API did not find.
 pub fn absent(kind: &str, reference: &str) -> Option<Fault> {
     let kind = kind.replace(' ', "_");
-    let kind = KINDS.iter().find(|it| it.native == kind)?;
+    let kind = KINDS.iter().find(|candidate| candidate.native == kind)?;
     Some(match reference.starts_with(kind.native_prefix) {
-        true => kind.absent(&kind.of(reference)),
+        true => kind.absent(&kind.ec2_id(reference)),
         false => kind.absent(reference),
     })
 }
 
-/// A name for the API that stands for EC2's free text. Equal texts in one scope give equal names,
-/// so that the API refuses a duplicate.
+/// Returns a name for the API that stands for EC2's free text. Equal texts in one scope give equal
+/// names, so that the API refuses a duplicate.
 pub fn native_name(text: &str, scope: &str) -> String {
-    let looks_like_id = digits(text).len() == 16;
+    let looks_like_id = digits(text).len() == ID_DIGITS;
     if scope.is_empty() && !looks_like_id && nube_types::Name::general(text).is_ok() {
         return text.to_owned();
     }
-    let words = text.split(|it: char| !it.is_ascii_alphanumeric());
-    let words: Vec<_> = words.filter(|it| !it.is_empty()).collect();
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
     let stem = if words.is_empty() {
         "ec2".to_owned()
     } else {
@@ -143,10 +154,14 @@ mod test {
         let texts = ["web", "a b", "a-b ", "é", "key-0123456789abcdef", &long];
         let names = texts
             .iter()
-            .flat_map(|it| [native_name(it, ""), native_name(it, "net")]);
+            .flat_map(|text| [native_name(text, ""), native_name(text, "net")]);
         let names: std::collections::BTreeSet<_> = names.collect();
         assert_eq!(names.len(), texts.len() * 2);
         assert!(names.contains("web") && !names.contains("key-0123456789abcdef"));
-        assert!(names.iter().all(|it| nube_types::Name::general(it).is_ok()));
+        assert!(
+            names
+                .iter()
+                .all(|name| nube_types::Name::general(name).is_ok())
+        );
     }
 }

@@ -42,13 +42,15 @@ pub trait Keys: Send + Sync {
     fn find(&self, id: AccessKeyId) -> BoxFuture<'_, Result<Signer, Refused>>;
 }
 
+/// What an access key gives to a request that is signed with it.
 pub struct Signer {
     pub secret: String,
     pub project: ProjectId,
-    /// The API under this key. Only for a request whose signature is right.
+    /// The API under this key. It may be used only after the signature has been verified.
     pub services: InProcess,
 }
 
+/// Why an access key cannot be used.
 pub enum Refused {
     Unknown,
     TooFast,

@@ -3,14 +3,15 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 use crate::id::Kind;
 use crate::params::Params;
 use crate::xml::Xml;
 
 const VALUES_MAX: usize = 200;
-/// Limit on the comparisons of wildcards in one request: a fraction of a second.
+/// The most comparisons of wildcards in one request. They take a fraction of a second.
 const STEPS_MAX: u64 = 20_000_000;
+const PAGE_ITEMS_MAX: usize = 1_000;
 
 /// Describes a list. An item with `_omit: true` exists, but is not shown.
 pub struct Listing {
@@ -22,9 +23,11 @@ pub struct Listing {
     pub ids: Option<(&'static str, &'static Kind)>,
     /// The parameter that lists names, the field that has them, and the code for an unknown one.
     pub names: Option<(&'static str, &'static str, &'static str)>,
-    /// `NAME=PATH`, or only `NAME` if the path is the name in camel case. Separated by spaces.
+    /// The filters, separated by spaces. Each is `NAME=PATH`, or only `NAME` if the path is the
+    /// name in camel case.
     pub filters: &'static str,
     pub has_tags: bool,
+    /// The smallest `MaxResults` that EC2 accepts for this list.
     pub page_min: usize,
     /// Arranges the items of a page.
     pub arrange: fn(Vec<Xml>) -> Vec<Xml>,
@@ -64,25 +67,26 @@ impl Listing {
         self
     }
 
-    /// For resources with ids and tags.
-    pub const fn of(mut self, parameter: &'static str, kind: &'static Kind) -> Self {
+    /// Lets `parameter` select by id, and adds the filters for tags.
+    pub const fn with_ids_and_tags(mut self, parameter: &'static str, kind: &'static Kind) -> Self {
         self.has_tags = true;
         self.with_ids(parameter, kind)
     }
 
+    /// Returns the path of the field that a filter tests, or `None` for an unknown filter.
     fn path(&self, filter: &str) -> Option<Vec<String>> {
         let tags = if self.has_tags {
             "tag-key=tagSet.key tag-value=tagSet.value"
         } else {
             ""
         };
-        let mut all = self
+        let mut filters = self
             .filters
             .split_whitespace()
             .chain(tags.split_whitespace());
-        let path = all.find_map(|it| match it.split_once('=') {
+        let path = filters.find_map(|declared| match declared.split_once('=') {
             Some((name, path)) => (name == filter).then_some(path),
-            None => (it == filter).then_some(it),
+            None => (declared == filter).then_some(declared),
         })?;
         Some(path.split('.').map(camel_case).collect())
     }
@@ -91,17 +95,20 @@ impl Listing {
 fn camel_case(name: &str) -> String {
     let mut words = name.split('-');
     let first = words.next().unwrap_or_default().to_owned();
-    words.fold(first, |mut all, word| {
+    words.fold(first, |mut joined, word| {
         let mut letters = word.chars();
-        all.extend(letters.next().map(|it| it.to_ascii_uppercase()));
-        all + letters.as_str()
+        joined.extend(letters.next().map(|letter| letter.to_ascii_uppercase()));
+        joined + letters.as_str()
     })
 }
 
+/// A part of a filter's pattern.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Letter(char),
+    /// The wildcard `?`.
     One,
+    /// The wildcard `*`.
     Many,
 }
 
@@ -118,9 +125,11 @@ fn pattern(text: &str) -> Vec<Part> {
     std::iter::from_fn(next).collect()
 }
 
-/// After a mismatch, the last `*` takes one more letter. False once `steps` is used up.
+/// Returns whether the pattern matches the whole text, or false once `steps` is used up. After a
+/// mismatch, the last `*` takes one more letter.
 fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
-    let (mut parts, mut letters) = (pattern.iter(), text.chars());
+    let mut parts = pattern.iter();
+    let mut letters = text.chars();
     let mut retry = None;
     while *steps > 0 {
         *steps -= 1;
@@ -135,7 +144,8 @@ fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
             (Some(Part::Letter(own)), Some(letter), _) if *own == letter => {}
             (_, Some(_), Some((after, rest))) => {
                 rest.next();
-                (parts, letters) = (after.clone(), rest.clone());
+                parts = after.clone();
+                letters = rest.clone();
             }
             _ => break,
         }
@@ -143,58 +153,67 @@ fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
     false
 }
 
+/// What a filter tests.
 enum Subject<'a> {
     Path(Vec<String>),
     Tag(&'a str),
+}
+
+/// An item passes a filter if its subject matches any of the patterns.
+struct Filter<'a> {
+    subject: Subject<'a>,
+    patterns: Vec<Vec<Part>>,
 }
 
 pub struct Query<'a> {
     listing: &'a Listing,
     ids: Vec<&'a str>,
     names: Vec<&'a str>,
-    filters: Vec<(Subject<'a>, Vec<Vec<Part>>)>,
+    filters: Vec<Filter<'a>>,
     size: Option<usize>,
+    /// The key of the previous page's last item.
     after: Option<String>,
 }
 
-fn unknown(action: &str, name: &str) -> Fault {
+/// Returns the error for a filter that EC2 has and Nube lacks, or that neither has.
+fn unknown_filter(action: &str, name: &str) -> Fault {
     let wanted = if name.starts_with("tag:") {
         "tag"
     } else {
         name
     };
     let mut lacking = include_str!("omitted-filters.txt").lines();
-    match lacking.any(|it| it.split_once(' ') == Some((action, wanted))) {
+    match lacking.any(|line| line.split_once(' ') == Some((action, wanted))) {
         true => Fault::unsupported(format!(
             "Nube does not support the filter '{}'; its manual lists those that it does",
-            shown(name)
+            shortened(name)
         )),
         false => Fault::new(
             "InvalidParameterValue",
-            format!("The filter '{}' is invalid", shown(name)),
+            format!("The filter '{}' is invalid", shortened(name)),
         ),
     }
 }
 
-fn filters<'a>(
-    listing: &Listing,
-    params: &Params<'a>,
-) -> Result<Vec<(Subject<'a>, Vec<Vec<Part>>)>> {
-    let (mut filters, mut count) = (Vec::new(), 0);
-    for filter in params.each("Filter") {
-        let (name, values) = (filter.required("Name")?, filter.list("Value"));
+fn filters<'a>(listing: &Listing, params: &Params<'a>) -> Result<Vec<Filter<'a>>> {
+    let mut filters = Vec::new();
+    let mut count = 0;
+    for filter in params.structures("Filter") {
+        let name = filter.required("Name")?;
+        let values = filter.list("Value");
         let tag = name.strip_prefix("tag:").filter(|_| listing.has_tags);
         let subject = tag
             .map(Subject::Tag)
             .or_else(|| listing.path(name).map(Subject::Path));
-        let subject =
-            subject.ok_or_else(|| unknown(params.text("Action").unwrap_or_default(), name))?;
+        let subject = subject
+            .ok_or_else(|| unknown_filter(params.text("Action").unwrap_or_default(), name))?;
         count += values.len().max(1);
         if count > VALUES_MAX {
             let text = format!("A request has at most {VALUES_MAX} filter values");
             return Err(Fault::new("FilterLimitExceeded", text));
         }
-        filters.push((subject, values.into_iter().map(pattern).collect()));
+        let patterns = values.into_iter().map(pattern).collect();
+        filters.push(Filter { subject, patterns });
     }
     Ok(filters)
 }
@@ -207,7 +226,7 @@ impl<'a> Query<'a> {
             ids = params.list(name);
         }
         let size = params.number("MaxResults")?;
-        if size.is_some_and(|it| !(listing.page_min..=1_000).contains(&it)) {
+        if size.is_some_and(|size| !(listing.page_min..=PAGE_ITEMS_MAX).contains(&size)) {
             return Err(params.invalid("MaxResults", &format!("{} to 1000", listing.page_min)));
         }
         if size.is_some() && !ids.is_empty() {
@@ -218,8 +237,8 @@ impl<'a> Query<'a> {
             let text = URL_SAFE_NO_PAD
                 .decode(token)
                 .ok()
-                .and_then(|it| String::from_utf8(it).ok());
-            let key = text.and_then(|it| Some(it.strip_prefix(listing.set)?.to_owned()));
+                .and_then(|bytes| String::from_utf8(bytes).ok());
+            let key = text.and_then(|text| Some(text.strip_prefix(listing.set)?.to_owned()));
             let text = "NextToken must come from the previous page of this action";
             key.ok_or_else(|| Fault::new("InvalidPaginationToken", text))
         });
@@ -237,13 +256,14 @@ impl<'a> Query<'a> {
     }
 
     fn passes(&self, item: &Xml, steps: &mut u64) -> bool {
-        self.filters.iter().all(|(subject, patterns)| {
-            let mut test = |text: &str| patterns.iter().any(|it| matches(it, text, steps));
+        self.filters.iter().all(|Filter { subject, patterns }| {
+            let mut test =
+                |text: &str| patterns.iter().any(|pattern| matches(pattern, text, steps));
             match subject {
                 Subject::Path(path) => item.any(path, &mut test),
                 Subject::Tag(key) => {
                     let mut tags = item.get("tagSet").items().iter();
-                    tags.any(|it| it.get("key").text() == *key && test(it.get("value").text()))
+                    tags.any(|tag| tag.get("key").text() == *key && test(tag.get("value").text()))
                 }
             }
         })
@@ -251,18 +271,20 @@ impl<'a> Query<'a> {
 
     /// Keeps the items that were named. Each must exist.
     fn select(&self, items: &mut Vec<Xml>) -> Result<()> {
-        let (listing, field) = (self.listing, self.listing.names.map_or("", |it| it.1));
+        let listing = self.listing;
+        let field = listing.names.map_or("", |(_, field, _)| field);
         if self.ids.is_empty() && self.names.is_empty() {
             return Ok(());
         }
         let ids: std::collections::BTreeSet<_> = self.ids.iter().copied().collect();
-        items.retain(|it| {
-            ids.contains(it.get(listing.key).text()) || self.names.contains(&it.get(field).text())
+        items.retain(|item| {
+            ids.contains(item.get(listing.key).text())
+                || self.names.contains(&item.get(field).text())
         });
-        let lacks = |field, wanted: &str| items.iter().all(|it| it.get(field).text() != wanted);
+        let lacks = |field, wanted: &str| items.iter().all(|item| item.get(field).text() != wanted);
         if let Some((id, (_, kind))) = ids
             .iter()
-            .find(|it| lacks(listing.key, it))
+            .find(|id| lacks(listing.key, id))
             .zip(listing.ids)
         {
             return Err(kind.absent(id));
@@ -270,12 +292,12 @@ impl<'a> Query<'a> {
         match self
             .names
             .iter()
-            .find(|it| lacks(field, it))
+            .find(|name| lacks(field, name))
             .zip(listing.names)
         {
             Some((name, (.., code))) => Err(Fault::new(
                 code,
-                format!("'{}' does not exist", shown(name)),
+                format!("'{}' does not exist", shortened(name)),
             )),
             None => Ok(()),
         }
@@ -283,14 +305,15 @@ impl<'a> Query<'a> {
 
     pub fn answer(&self, mut items: Vec<Xml>) -> Result<Xml> {
         self.select(&mut items)?;
-        let (set, key, mut steps) = (self.listing.set, self.listing.key, STEPS_MAX);
-        items.retain(|it| {
-            it.get("_omit").text() != "true"
+        let Listing { set, key, .. } = *self.listing;
+        let mut steps = STEPS_MAX;
+        items.retain(|item| {
+            item.get("_omit").text() != "true"
                 && self
                     .after
                     .as_deref()
-                    .is_none_or(|after| it.get(key).text() > after)
-                && self.passes(it, &mut steps)
+                    .is_none_or(|after| item.get(key).text() > after)
+                && self.passes(item, &mut steps)
         });
         if steps == 0 {
             let text = "The filters need too many comparisons; use fewer values and wildcards";
@@ -302,7 +325,7 @@ impl<'a> Query<'a> {
             items.truncate(size);
             token = items
                 .last()
-                .map(|it| URL_SAFE_NO_PAD.encode([set, it.get(key).text()].concat()));
+                .map(|item| URL_SAFE_NO_PAD.encode([set, item.get(key).text()].concat()));
         }
         let page = Xml::List((self.listing.arrange)(items));
         Ok(Xml::Fields(vec![(set, page), ("nextToken", token.into())]))

@@ -10,15 +10,17 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use nube_types::net::{InvalidPrefix, IpPrefix};
 use serde_json::Value;
 
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 use crate::id::Kind;
 
 const COUNT_MAX: usize = 4_000;
 const INDEX_MAX: u32 = 1_000;
+const LINE_CHARS_MAX: usize = 255;
 
 /// Parameters by their full names.
 pub type Values = BTreeMap<String, String>;
 
+/// Maps each parameter's full name to its value, and to whether it has been read.
 pub struct Form(BTreeMap<String, (String, AtomicBool)>);
 
 /// The parameters below a prefix such as `Filter.1.`.
@@ -28,7 +30,7 @@ pub struct Params<'a> {
     prefix: String,
 }
 
-/// The decoded pairs of a query string or a form.
+/// Returns the decoded pairs of a query string or a form.
 pub fn pairs(encoded: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     let decode = |part: Option<&[u8]>| {
         let spaced = part
@@ -37,7 +39,9 @@ pub fn pairs(encoded: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
             .map(|b| if *b == b'+' { b' ' } else { *b });
         percent_encoding::percent_decode(&spaced.collect::<Vec<_>>()).collect()
     };
-    let pairs = encoded.split(|b| *b == b'&').filter(|it| !it.is_empty());
+    let pairs = encoded
+        .split(|b| *b == b'&')
+        .filter(|pair| !pair.is_empty());
     pairs.map(move |pair| {
         let mut parts = pair.splitn(2, |b| *b == b'=');
         (decode(parts.next()), decode(parts.next()))
@@ -46,35 +50,35 @@ pub fn pairs(encoded: &[u8]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
 
 impl Form {
     pub fn parse(query: &[u8], body: &[u8]) -> Result<Self> {
-        let mut all = BTreeMap::new();
+        let mut parameters = BTreeMap::new();
         let malformed = |text: String| Fault::new("MalformedQueryString", text);
         for (name, value) in pairs(query).chain(pairs(body)) {
             let (Ok(name), Ok(value)) = (String::from_utf8(name), String::from_utf8(value)) else {
                 return Err(malformed("Parameters must be UTF-8 text".to_owned()));
             };
-            let is_index = |it: &&str| it.starts_with(|first: char| first.is_ascii_digit());
-            let is_small = |it: &str| it.parse::<u32>().is_ok_and(|index| index <= INDEX_MAX);
+            let is_index = |part: &&str| part.starts_with(|first: char| first.is_ascii_digit());
+            let is_small = |part: &str| part.parse::<u32>().is_ok_and(|index| index <= INDEX_MAX);
             if !name.split('.').filter(is_index).all(is_small) {
                 let rule = format!("a list index is at most {INDEX_MAX}");
                 return Err(Fault::invalid(&name, &value, &rule));
             }
-            if all.len() == COUNT_MAX {
+            if parameters.len() == COUNT_MAX {
                 return Err(malformed(format!(
                     "A request has at most {COUNT_MAX} parameters"
                 )));
             }
-            if all.contains_key(&name) {
+            if parameters.contains_key(&name) {
                 return Err(malformed(format!(
                     "Parameter {} is given twice",
-                    shown(&name)
+                    shortened(&name)
                 )));
             }
-            all.insert(name, (value, AtomicBool::new(false)));
+            parameters.insert(name, (value, AtomicBool::new(false)));
         }
-        Ok(Self(all))
+        Ok(Self(parameters))
     }
 
-    pub fn of(values: Values) -> Self {
+    pub fn from_values(values: Values) -> Self {
         Self(
             values
                 .into_iter()
@@ -83,23 +87,26 @@ impl Form {
         )
     }
 
-    /// An object of scalars and of lists of them. `target` is `SERVICE.ACTION`.
+    /// Reads a JSON object of scalars and of lists of them. `target` is `SERVICE.ACTION`.
     pub fn from_json(target: &str, body: &[u8]) -> Result<Self> {
         let object: BTreeMap<String, Value> = serde_json::from_slice(body)
             .map_err(|error| Fault::new("SerializationException", error.to_string()))?;
-        let (mut values, text) = (Values::new(), |it: &Value| {
-            it.as_str().map_or_else(|| it.to_string(), str::to_owned)
-        });
+        let mut values = Values::new();
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+        };
         for (name, value) in &object {
             match value
                 .as_array()
-                .filter(|it| values.len() + it.len() <= COUNT_MAX)
+                .filter(|items| values.len() + items.len() <= COUNT_MAX)
             {
                 Some(items) => values.extend(
                     items
                         .iter()
                         .zip(1..)
-                        .map(|(it, at)| (format!("{name:.80}.{at}"), text(it))),
+                        .map(|(item, index)| (format!("{name:.80}.{index}"), text(item))),
                 ),
                 None => drop(values.insert(name.clone(), text(value))),
             }
@@ -108,7 +115,7 @@ impl Form {
             "Action".to_owned(),
             target.rsplit('.').next().unwrap_or_default().to_owned(),
         );
-        Ok(Self::of(values))
+        Ok(Self::from_values(values))
     }
 
     pub fn root(&self) -> Params<'_> {
@@ -116,13 +123,13 @@ impl Form {
         Params { form: self, prefix }
     }
 
-    /// Clients send empty values for what they leave out.
+    /// Refuses a parameter that was not read. An empty one passes: it stands for an omitted one.
     pub fn check_all_read(&self) -> Result<()> {
-        let mut all = self.0.iter();
-        let unread =
-            all.find(|(_, (value, read))| !value.is_empty() && !read.load(Ordering::Relaxed));
+        let mut parameters = self.0.iter();
+        let unread = parameters
+            .find(|(_, (value, read))| !value.is_empty() && !read.load(Ordering::Relaxed));
         unread.map_or(Ok(()), |(name, _)| {
-            let name = shown(name);
+            let name = shortened(name);
             let text = format!("Nube does not support the parameter {name} here; leave it out");
             Err(Fault::unsupported(text))
         })
@@ -134,20 +141,19 @@ impl<'a> Params<'a> {
         [&self.prefix, name].concat()
     }
 
-    /// Reads all that nothing has read yet. The names lose the prefix.
+    /// Reads all parameters below the prefix that are still unread. The names lose the prefix.
     pub fn rest(&self) -> Values {
-        let below = self
-            .form
-            .0
-            .iter()
-            .filter_map(|(name, it)| Some((name.strip_prefix(&self.prefix)?, it)));
+        let below =
+            self.form.0.iter().filter_map(|(name, parameter)| {
+                Some((name.strip_prefix(&self.prefix)?, parameter))
+            });
         let unread = below.filter(|(_, (_, read))| !read.swap(true, Ordering::Relaxed));
         unread
             .map(|(name, (value, _))| (name.to_owned(), value.clone()))
             .collect()
     }
 
-    /// A range of addresses. EC2 clears its host bits.
+    /// Reads a range of addresses. Like EC2, it clears the host bits.
     pub fn range(&self, name: &str) -> Result<Option<String>> {
         let parse = |text: &str| match text.parse::<IpPrefix>() {
             Ok(range) => Ok(range.to_string()),
@@ -157,26 +163,27 @@ impl<'a> Params<'a> {
         self.text(name).map(parse).transpose()
     }
 
-    /// Whether the value is the second of the only two that EC2 has.
+    /// Reads a parameter that has only two values, and returns whether it is `yes`.
     pub fn either(&self, name: &str, no: &str, yes: &str) -> Result<Option<bool>> {
         match self
             .text(name)
-            .map(|it| [no, yes].map(|word| it.eq_ignore_ascii_case(word)))
+            .map(|text| [no, yes].map(|word| text.eq_ignore_ascii_case(word)))
         {
             Some([false, false]) => Err(self.invalid(name, &format!("{no} or {yes}"))),
-            found => Ok(found.map(|[_, is_yes]| is_yes)),
+            matches => Ok(matches.map(|[_, is_yes]| is_yes)),
         }
     }
 
-    /// The value, even an empty one.
+    /// Returns the value, even an empty one.
     pub fn raw(&self, name: &str) -> Option<&'a str> {
         let (value, read) = self.form.0.get(&self.name(name))?;
         read.store(true, Ordering::Relaxed);
         Some(value)
     }
 
+    /// Returns the value, unless it is empty.
     pub fn text(&self, name: &str) -> Option<&'a str> {
-        self.raw(name).filter(|it| !it.is_empty())
+        self.raw(name).filter(|text| !text.is_empty())
     }
 
     pub fn required(&self, name: &str) -> Result<&'a str> {
@@ -191,29 +198,29 @@ impl<'a> Params<'a> {
         Fault::invalid(&self.name(name), self.raw(name).unwrap_or_default(), rule)
     }
 
-    /// The API's id for a required parameter.
+    /// Returns the API's id for a required parameter.
     pub fn id(&self, name: &str, kind: &Kind) -> Result<String> {
         kind.parse(self.required(name)?)
     }
 
     pub fn optional_id(&self, name: &str, kind: &Kind) -> Result<Option<String>> {
-        self.text(name).map(|it| kind.parse(it)).transpose()
+        self.text(name).map(|text| kind.parse(text)).transpose()
     }
 
     pub fn ids(&self, name: &str, kind: &Kind) -> Result<Vec<String>> {
         self.list(name)
             .into_iter()
-            .map(|it| kind.parse(it))
+            .map(|id| kind.parse(id))
             .collect()
     }
 
     pub fn flag(&self, name: &str) -> Result<Option<bool>> {
-        let parse = |it: &str| it.to_ascii_lowercase().parse();
+        let parse = |text: &str| text.to_ascii_lowercase().parse();
         let parsed = self.text(name).map(parse).transpose();
         parsed.map_err(|_| self.invalid(name, "true or false"))
     }
 
-    /// A flag that is false if it is absent.
+    /// Reads a flag that is false if it is absent.
     pub fn is_true(&self, name: &str) -> Result<bool> {
         Ok(self.flag(name)? == Some(true))
     }
@@ -227,7 +234,7 @@ impl<'a> Params<'a> {
         self.number(name)?.ok_or_else(|| self.missing(name))
     }
 
-    /// Base64, with or without padding and line breaks.
+    /// Decodes base64, with or without padding and line breaks.
     pub fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let decode = |text: &str| {
             let text: String = text.split_ascii_whitespace().collect();
@@ -237,10 +244,12 @@ impl<'a> Params<'a> {
         decoded.map_err(|_| Fault::invalid(&self.name(name), "…", "not base64"))
     }
 
-    /// Free text such as a name or a description.
+    /// Reads one line of free text, such as a name or a description.
     pub fn line(&self, name: &str) -> Result<Option<&'a str>> {
         match self.text(name) {
-            Some(text) if text.chars().count() > 255 || text.contains(char::is_control) => {
+            Some(text)
+                if text.chars().count() > LINE_CHARS_MAX || text.contains(char::is_control) =>
+            {
                 Err(self.invalid(name, "at most 255 characters, on one line"))
             }
             text => Ok(text),
@@ -256,12 +265,17 @@ impl<'a> Params<'a> {
     }
 
     /// Accepts each parameter only with the values, separated by `|`, that describe what Nube does.
-    pub fn only(&self, allowed: &[(&str, &str)]) -> Result<()> {
+    pub fn allow_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
         for (name, values) in allowed {
-            let is_known = |value: &str| values.split('|').any(|it| it.eq_ignore_ascii_case(value));
-            if let Some(value) = self.text(name).filter(|it| !is_known(it)) {
-                let (name, value, values) =
-                    (self.name(name), shown(value), values.replace('|', " or "));
+            let is_known = |value: &str| {
+                values
+                    .split('|')
+                    .any(|allowed| allowed.eq_ignore_ascii_case(value))
+            };
+            if let Some(value) = self.text(name).filter(|value| !is_known(value)) {
+                let name = self.name(name);
+                let value = shortened(value);
+                let values = values.replace('|', " or ");
                 let text =
                     format!("Nube cannot honor {name}={value}; use {values}, or leave it out");
                 return Err(Fault::unsupported(text));
@@ -270,17 +284,17 @@ impl<'a> Params<'a> {
         Ok(())
     }
 
-    /// Indices may start at 0 and have gaps.
+    /// Returns the indices of a list. They may start at 0 and have gaps.
     fn indices(&self, name: &str) -> BTreeSet<u32> {
         let prefix = format!("{}.", self.name(name));
         let names = self.form.0.range(prefix.clone()..).map(|(name, _)| name);
-        let rests = names.map_while(|it| it.strip_prefix(&prefix));
+        let rests = names.map_while(|name| name.strip_prefix(&prefix));
         rests
-            .filter_map(|it| it.split('.').next()?.parse().ok())
+            .filter_map(|rest| rest.split('.').next()?.parse().ok())
             .collect()
     }
 
-    /// A list of texts. Some clients send a single one without an index.
+    /// Reads a list of texts. Some clients send a single one without an index.
     pub fn list(&self, name: &str) -> Vec<&'a str> {
         let indexed = self.indices(name).into_iter();
         let indexed = indexed.filter_map(|index| self.raw(&format!("{name}.{index}")));
@@ -292,8 +306,8 @@ impl<'a> Params<'a> {
         Self { prefix, ..*self }
     }
 
-    /// A list of structures.
-    pub fn each(&self, name: &str) -> Vec<Self> {
+    /// Returns the items of a list of structures.
+    pub fn structures(&self, name: &str) -> Vec<Self> {
         let indices = self.indices(name).into_iter();
         indices
             .map(|index| self.below(&format!("{name}.{index}")))
@@ -315,7 +329,7 @@ mod test {
                 .message
                 .contains("C.1.D")
         );
-        assert_eq!(form.root().each("C")[0].text("D"), Some("1"));
+        assert_eq!(form.root().structures("C")[0].text("D"), Some("1"));
         assert!(form.check_all_read().is_ok());
         for bad in ["A.1001=x", "A.99999999999999999999=x", "A=1&A=2", "A=%ff"] {
             assert!(Form::parse(bad.as_bytes(), b"").is_err(), "{bad}");

@@ -23,11 +23,11 @@ fn tables() -> Result<String, std::fmt::Error> {
         let names = listing
             .filters
             .split_whitespace()
-            .filter_map(|it| it.split('=').next());
+            .filter_map(|filter| filter.split('=').next());
         let tags = ["tag:KEY", "tag-key", "tag-value"]
             .into_iter()
             .filter(|_| listing.has_tags);
-        let names: Vec<_> = names.chain(tags).map(|it| format!("`{it}`")).collect();
+        let names: Vec<_> = names.chain(tags).map(|name| format!("`{name}`")).collect();
         if !names.is_empty() {
             writeln!(text, "| `{}` | {} |", action.name, names.join(", "))?;
         }
@@ -39,12 +39,12 @@ fn tables() -> Result<String, std::fmt::Error> {
 fn the_reference_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/ec2.md");
     let page = std::fs::read_to_string(path).expect("the page");
-    let (head, known) = page.split_once(MARK).expect("the mark");
+    let (head, documented) = page.split_once(MARK).expect("the mark");
     let tables = tables().expect("text");
     match std::env::var_os("UPDATE_EXPECT") {
         Some(_) => std::fs::write(path, [head, MARK, &tables].concat()).expect("the page"),
         None => assert_eq!(
-            known, tables,
+            documented, tables,
             "run `UPDATE_EXPECT=1 cargo test -p nube-ec2`"
         ),
     }

@@ -12,27 +12,30 @@ use uuid::Uuid;
 
 use crate::call::Call;
 use crate::envelope::{Envelope, Protocol};
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 use crate::params::Form;
 use crate::signature::Signature;
 use crate::xml::Xml;
 use crate::{Keys, Refused, actions};
 
-/// Enough for the largest user-data and tags, percent-encoded.
+/// The limit leaves room for the largest user-data and tags, percent-encoded.
 const BODY_BYTES_MAX: usize = 256 << 10;
+/// A body up to this size is read without waiting for a slot.
 const SMALL_BODY_BYTES: u64 = 16 << 10;
 const BODY_WAIT: Duration = Duration::from_secs(10);
+const CLIENT_TOKEN_BYTES_MAX: usize = 64;
 /// Bounds the memory of bodies whose signature is not verified yet. The listener puts the address
 /// into each request.
 static LARGE_BODIES: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(48, 16));
 
-/// The console has no form at `/`, no parameter `Action`, and no signed requests.
+/// Returns whether a request is for this endpoint and not for the console, which has no form at
+/// `/`, no parameter `Action`, and no signed requests.
 pub fn is_for_endpoint<B>(request: &Request<B>) -> bool {
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let signature = request.headers().get(header::AUTHORIZATION);
-    signature.is_some_and(|it| it.as_bytes().starts_with(b"AWS4-"))
+    signature.is_some_and(|value| value.as_bytes().starts_with(b"AWS4-"))
         || request.uri().path() == "/"
-            && (request.method() == Method::POST || query.any(|it| it.starts_with("Action=")))
+            && (request.method() == Method::POST || query.any(|pair| pair.starts_with("Action=")))
 }
 
 pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
@@ -45,7 +48,8 @@ pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
     let (status, document) = match answer(keys, &request, body, &mut envelope).await {
         Ok(result) => (200, envelope.success(result)),
         Err(fault) => {
-            let (action, code) = (&envelope.action, fault.code);
+            let action = &envelope.action;
+            let code = fault.code;
             tracing::debug!(action, code, text = ?fault.message, "an EC2 request failed");
             (fault.status(), envelope.failure(&fault))
         }
@@ -70,7 +74,7 @@ async fn read(body: Body, address: Option<IpAddr>) -> Result<axum::body::Bytes> 
     let is_small = body
         .size_hint()
         .upper()
-        .is_some_and(|it| it <= SMALL_BODY_BYTES);
+        .is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
     let reading = async {
         let _turn = match is_small {
             true => None,
@@ -94,8 +98,8 @@ async fn read(body: Body, address: Option<IpAddr>) -> Result<axum::body::Bytes> 
     })
 }
 
-fn refused(why: &Refused) -> Fault {
-    match why {
+fn refused(refusal: &Refused) -> Fault {
+    match refusal {
         Refused::Unknown => {
             let text =
                 "The access key is unknown or deleted; `cloudctl aws env` prints a valid one";
@@ -112,12 +116,12 @@ async fn answer(
     body: Body,
     envelope: &mut Envelope,
 ) -> Result<Xml> {
-    // Read first: a response before the end of the body can reach the client as a reset.
+    // The body is read first: a response before its end can reach the client as a reset.
     let body = read(body, request.extensions.get().copied()).await?;
     let signature = Signature::read(request, jiff::Timestamp::now())?;
-    envelope.protocol = Protocol::of(signature.service, request);
-    if !actions::all().any(|it| it.service == signature.service) {
-        let service = shown(signature.service);
+    envelope.protocol = Protocol::for_request(signature.service, request);
+    if !actions::all().any(|action| action.service == signature.service) {
+        let service = shortened(signature.service);
         return Err(Fault::unsupported(format!(
             "Nube has no service {service}; `cloudctl aws env --per-service` redirects only those that it has"
         )));
@@ -126,12 +130,12 @@ async fn answer(
         .key
         .parse()
         .map_err(|_| refused(&Refused::Unknown))?;
-    let signer = keys.find(key).await.map_err(|why| refused(&why))?;
+    let signer = keys.find(key).await.map_err(|refusal| refused(&refusal))?;
     signature.verify(&signer.secret, request, &body)?;
     let target = request
         .headers
         .get("x-amz-target")
-        .and_then(|it| it.to_str().ok());
+        .and_then(|value| value.to_str().ok());
     let form = match envelope.protocol {
         Protocol::Json => Form::from_json(target.unwrap_or_default(), &body)?,
         _ => Form::parse(request.uri.query().unwrap_or_default().as_bytes(), &body)?,
@@ -141,9 +145,9 @@ async fn answer(
     let action = action.ok_or_else(|| Fault::new("MissingAction", "The request has no Action"))?;
     // Every version gets the answers of 2016-11-15.
     params.text("Version");
-    envelope.action = shown(action);
+    envelope.action = shortened(action);
     let token = params.text("ClientToken");
-    if token.is_some_and(|it| it.len() > 64 || !it.is_ascii()) {
+    if token.is_some_and(|token| token.len() > CLIENT_TOKEN_BYTES_MAX || !token.is_ascii()) {
         return Err(params.invalid("ClientToken", "at most 64 ASCII characters"));
     }
     // The SDKs send the same invocation id with each retry.
@@ -155,11 +159,14 @@ async fn answer(
         envelope.id = crate::call::derive_id(action.as_bytes(), token);
     }
     let mut call = Call::new(&form, signer, signature.region, envelope.id)?;
-    let host = request.headers.get("host").and_then(|it| it.to_str().ok());
+    let host = request
+        .headers
+        .get("host")
+        .and_then(|value| value.to_str().ok());
     call.host = request
         .uri
         .authority()
-        .map_or(host.unwrap_or_default(), |it| it.as_str());
+        .map_or(host.unwrap_or_default(), |authority| authority.as_str());
     actions::run(&call, signature.service).await
 }
 
@@ -171,12 +178,16 @@ mod test {
 
     #[tokio::test]
     async fn g12_unfinished_bodies_of_one_address_delay_no_other() {
-        let [flooder, other] = [1, 2].map(|it| Some(IpAddr::from([192, 0, 2, it])));
+        let [flooder, other] = [1, 2].map(|host| Some(IpAddr::from([192, 0, 2, host])));
         let endless = || Body::from_stream(futures::stream::pending::<std::io::Result<Vec<u8>>>());
         let mut flood: Vec<_> = (0..200)
             .map(|_| Box::pin(read(endless(), flooder)))
             .collect();
-        assert!(flood.iter_mut().all(|it| it.now_or_never().is_none()));
+        assert!(
+            flood
+                .iter_mut()
+                .all(|reading| reading.now_or_never().is_none())
+        );
         let is_read = |from| {
             read(vec![0; 100 << 10].into(), from)
                 .now_or_never()

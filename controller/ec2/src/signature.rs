@@ -10,6 +10,7 @@ use crate::params;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
+const REGION_BYTES_MAX: usize = 63;
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -35,13 +36,16 @@ fn mismatch(text: &str) -> Fault {
 }
 
 impl<'a> Signature<'a> {
-    /// Checks all that needs neither the key nor the body.
+    /// Parses the signature, and checks everything that needs neither the key nor the body.
     pub fn read(request: &'a Parts, now: jiff::Timestamp) -> Result<Self> {
         let Some(header) = request.headers.get(AUTHORIZATION) else {
             let text = "Sign the request with Signature Version 4, in the Authorization header";
             return Err(Fault::new("MissingAuthenticationToken", text));
         };
-        let parsed = header.to_str().ok().and_then(|it| Self::parse(it, request));
+        let parsed = header
+            .to_str()
+            .ok()
+            .and_then(|text| Self::parse(text, request));
         let signature = parsed.ok_or_else(|| {
             let text = "The request needs X-Amz-Date, and an Authorization header of Signature \
                         Version 4 that signs the Host header";
@@ -60,17 +64,17 @@ impl<'a> Signature<'a> {
 
     fn parse(header: &'a str, request: &'a Parts) -> Option<Self> {
         let fields = header.strip_prefix(ALGORITHM)?.split(',').map(str::trim);
-        let field = |name| fields.clone().find_map(|it| it.strip_prefix(name));
+        let field = |name| fields.clone().find_map(|field| field.strip_prefix(name));
         let scope: Vec<_> = field("Credential=")?.split('/').collect();
         let &[key, day, region, service, "aws4_request"] = scope.as_slice() else {
             return None;
         };
-        // Sorted and unique, so that a small header cannot make the signed text large.
+        // Names must be sorted and unique, so that a small header cannot inflate the signed text.
         let headers = field("SignedHeaders=")?;
         let is_valid = headers.split(';').is_sorted_by(|a, b| a < b)
-            && headers.split(';').any(|it| it == "host")
-            && !headers.contains(|it: char| it.is_ascii_uppercase())
-            && region.len() <= 63;
+            && headers.split(';').any(|name| name == "host")
+            && !headers.contains(|letter: char| letter.is_ascii_uppercase())
+            && region.len() <= REGION_BYTES_MAX;
         is_valid.then_some(Self {
             key,
             region,
@@ -82,8 +86,9 @@ impl<'a> Signature<'a> {
         })
     }
 
+    /// Returns the canonical request of Signature Version 4.
     fn canonical(&self, request: &Parts, body: &[u8]) -> String {
-        let encode = |it: Vec<u8>| percent_encode(&it, RESERVED).to_string();
+        let encode = |bytes: Vec<u8>| percent_encode(&bytes, RESERVED).to_string();
         let query = params::pairs(request.uri.query().unwrap_or_default().as_bytes());
         let mut query: Vec<_> = query
             .map(|(name, value)| (encode(name), encode(value)))

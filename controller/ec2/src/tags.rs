@@ -13,7 +13,7 @@ use crate::xml::{Xml, list};
 pub const NAME: &str = "aws:name";
 pub const DESCRIPTION: &str = "aws:description";
 
-/// Tags that only EC2 sets.
+/// The prefixes of tags that only EC2 sets. They are shown, although they start with `aws:`.
 const SYSTEM: [&str; 2] = ["aws:autoscaling:", "aws:ec2launchtemplate:"];
 
 pub fn is_tag(key: &str) -> bool {
@@ -23,19 +23,21 @@ pub fn is_tag(key: &str) -> bool {
 pub fn show(labels: &Labels) -> Xml {
     let tags = labels
         .iter()
-        .filter(|(key, _)| is_tag(key) || SYSTEM.iter().any(|it| key.starts_with(it)));
+        .filter(|(key, _)| is_tag(key) || SYSTEM.iter().any(|prefix| key.starts_with(prefix)));
     list(tags.map(|(key, value)| xml! { key: key, value: value }))
 }
 
 /// Reads the list `Tag`.
 pub fn read(params: &Params<'_>) -> Result<Labels> {
-    pairs(&params.each("Tag"))
+    pairs(&params.structures("Tag"))
 }
 
+/// Reads and checks structures with `Key` and `Value`.
 pub fn pairs(tags: &[Params<'_>]) -> Result<Labels> {
     let mut labels = Labels::new();
     for tag in tags {
-        let (key, value) = (tag.required("Key")?, tag.raw("Value").unwrap_or_default());
+        let key = tag.required("Key")?;
+        let value = tag.raw("Value").unwrap_or_default();
         if !is_tag(&key.to_ascii_lowercase()) {
             return Err(tag.invalid("Key", "keys that start with aws: are reserved"));
         }
@@ -52,8 +54,12 @@ pub fn pairs(tags: &[Params<'_>]) -> Result<Labels> {
     Ok(labels)
 }
 
-/// The labels of a new resource: the tags specified for its kind, and these attributes.
-pub fn of_new(call: &Call<'_>, kind: &Kind, attributes: &[(&str, Option<&str>)]) -> Result<Labels> {
+/// Returns the labels of a new resource: the tags specified for its kind, and these attributes.
+pub fn for_new(
+    call: &Call<'_>,
+    kind: &Kind,
+    attributes: &[(&str, Option<&str>)],
+) -> Result<Labels> {
     specified(&call.params, kind, attributes)
 }
 
@@ -63,7 +69,7 @@ pub fn specified(
     attributes: &[(&str, Option<&str>)],
 ) -> Result<Labels> {
     let mut labels = self::attributes(attributes);
-    for specification in params.each("TagSpecification") {
+    for specification in params.structures("TagSpecification") {
         if specification.required("ResourceType")? == kind.name {
             labels.extend(read(&specification)?);
         }
@@ -71,24 +77,25 @@ pub fn specified(
     Ok(labels)
 }
 
-pub fn attributes(all: &[(&str, Option<&str>)]) -> Labels {
-    let given = all
+/// Returns a label for each attribute that has a value.
+pub fn attributes(pairs: &[(&str, Option<&str>)]) -> Labels {
+    let given = pairs
         .iter()
         .filter_map(|(key, value)| Some(((*key).to_owned(), (*value)?.to_owned())));
     given.collect()
 }
 
-/// The attribute that keeps EC2's name, if the API's differs.
+/// Returns the attribute that keeps EC2's name. It has a value only if the API's name differs.
 pub fn given_name<'a>(given: &'a str, native: &str) -> (&'static str, Option<&'a str>) {
     (NAME, (given != native).then_some(given))
 }
 
-/// An attribute, or what stands in for it on a resource that was not made here.
+/// Returns an attribute, or `otherwise` for a resource that this endpoint did not create.
 pub fn attribute(labels: &Labels, key: &str, otherwise: &str) -> String {
     labels.get(key).map_or(otherwise, String::as_str).to_owned()
 }
 
-/// `None` also for other text, because tenants can edit these labels.
+/// Parses an attribute. Invalid text gives `None`, because tenants can edit these labels.
 pub fn parsed<T: std::str::FromStr>(labels: &Labels, key: &str) -> Option<T> {
     labels.get(key)?.parse().ok()
 }

@@ -15,9 +15,9 @@ pub enum Xml {
     Absent,
     Text(Cow<'static, str>),
     Fields(Vec<(&'static str, Xml)>),
-    /// Like fields, with names that are no constants.
+    /// Like `Fields`, for names that are known only at run time.
     Named(Vec<(String, Xml)>),
-    /// Written as `<item>` elements.
+    /// A list, which is written as `<item>` elements.
     List(Vec<Xml>),
 }
 
@@ -66,16 +66,22 @@ pub fn list<T: Into<Xml>>(items: impl IntoIterator<Item = T>) -> Xml {
     Xml::List(items.into_iter().map(Into::into).collect())
 }
 
-/// A list of Auto Scaling.
+/// Returns a list in Auto Scaling's form, whose elements are named `member`.
 pub fn members<T: Into<Xml>>(items: impl IntoIterator<Item = T>) -> Xml {
-    Xml::Fields(items.into_iter().map(|it| ("member", it.into())).collect())
+    Xml::Fields(
+        items
+            .into_iter()
+            .map(|item| ("member", item.into()))
+            .collect(),
+    )
 }
 
-/// The API's empty text means that there is no value.
-pub fn some(text: &str) -> Option<String> {
+/// Returns `None` for an empty text, by which the API means that there is no value.
+pub fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
+/// Formats milliseconds since the Unix epoch in ISO 8601.
 pub fn time(ms: u64) -> Xml {
     let at = i64::try_from(ms)
         .ok()
@@ -83,7 +89,7 @@ pub fn time(ms: u64) -> Xml {
     at.map(|at| format!("{at:.3}")).into()
 }
 
-/// The result of an action that has none.
+/// Returns the response of an action that has no result.
 pub fn done() -> Xml {
     xml! { return: true }
 }
@@ -95,8 +101,8 @@ impl Xml {
         let Self::Fields(fields) = self else {
             return &Self::Absent;
         };
-        let found = fields.iter().find(|(own, _)| *own == name);
-        found.map_or(&Self::Absent, |(_, value)| value)
+        let field = fields.iter().find(|(own, _)| *own == name);
+        field.map_or(&Self::Absent, |(_, value)| value)
     }
 
     pub fn text(&self) -> &str {
@@ -122,7 +128,7 @@ impl Xml {
         }
     }
 
-    /// These fields, followed by the other's.
+    /// Returns these fields, followed by those of `more`.
     pub fn and(mut self, more: Self) -> Self {
         if let (Self::Fields(own), Self::Fields(more)) = (&mut self, more) {
             own.extend(more);
@@ -130,14 +136,14 @@ impl Xml {
         self
     }
 
-    /// Whether a text at this path passes the test. A path leads through every item of a list.
+    /// Returns whether a text at this path passes the test. A path leads through all list items.
     pub fn any(&self, path: &[String], test: &mut dyn FnMut(&str) -> bool) -> bool {
         match (self, path.split_first()) {
-            (Self::List(items), _) => items.iter().any(|it| it.any(path, test)),
+            (Self::List(items), _) => items.iter().any(|item| item.any(path, test)),
             (Self::Text(text), None) => test(text),
-            // A filter names a list without its ending.
-            (Self::Fields(fields), Some((name, rest))) => fields.iter().any(|(own, it)| {
-                matches!(own.strip_prefix(name.as_str()), Some("" | "Set")) && it.any(rest, test)
+            // Filters name a list without its suffix `Set`.
+            (Self::Fields(fields), Some((name, rest))) => fields.iter().any(|(own, value)| {
+                matches!(own.strip_prefix(name.as_str()), Some("" | "Set")) && value.any(rest, test)
             }),
             _ => false,
         }
@@ -160,14 +166,18 @@ impl Xml {
         match self {
             Self::Absent => {}
             Self::Text(text) => escape(text, out),
-            Self::Fields(fields) => fields.iter().for_each(|(name, it)| it.write(name, out)),
-            Self::Named(fields) => fields.iter().for_each(|(name, it)| it.write(name, out)),
-            Self::List(items) => items.iter().for_each(|it| it.write("item", out)),
+            Self::Fields(fields) => fields
+                .iter()
+                .for_each(|(name, value)| value.write(name, out)),
+            Self::Named(fields) => fields
+                .iter()
+                .for_each(|(name, value)| value.write(name, out)),
+            Self::List(items) => items.iter().for_each(|item| item.write("item", out)),
         }
     }
 
     pub fn document(&self, root: &str, namespace: Option<&str>) -> String {
-        let namespace = namespace.map_or(String::new(), |it| format!(" xmlns=\"{it}\""));
+        let namespace = namespace.map_or(String::new(), |uri| format!(" xmlns=\"{uri}\""));
         let mut out = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{namespace}>");
         self.write_content(&mut out);
         out + "</" + root + ">"

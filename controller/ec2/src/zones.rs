@@ -7,24 +7,26 @@ use crate::call::Call;
 use crate::fault::{Fault, Result};
 use crate::xml::{Xml, list};
 
-/// The label that has that name.
+/// The label that holds the name by which the client chose the resource's zone.
 pub const GIVEN: &str = "aws:zone";
 
 #[derive(Default)]
 pub struct Zones {
+    /// The zones' own names.
     own: Vec<String>,
-    /// Each with its zone.
+    /// Pairs of an alias and the zone that it stands for.
     aliases: Vec<(String, String)>,
     pub settings: v1::AwsSettings,
 }
 
 impl Zones {
-    pub async fn of(call: &Call<'_>) -> Result<Self> {
+    pub async fn load(call: &Call<'_>) -> Result<Self> {
         let (offered, settings) = futures::try_join!(
             call.read(v1::ListInstanceTypesRequest::default()),
             call.read(v1::GetAwsSettingsRequest {})
         )?;
-        let full = |alias: &String| {
+        // An alias of one letter follows the name of the region, as in `us-east-1a`.
+        let full_name = |alias: &String| {
             if alias.len() == 1 {
                 format!("{}{alias}", call.region)
             } else {
@@ -32,11 +34,11 @@ impl Zones {
             }
         };
         // A full name wins over its letter.
-        let given = settings
-            .zones
-            .iter()
-            .filter(|it| it.0.len() > 1 || !settings.zones.contains_key(&full(it.0)));
-        let mut aliases = Vec::from_iter(given.map(|(alias, zone)| (full(alias), zone.clone())));
+        let effective = settings.zones.iter().filter(|(alias, _)| {
+            alias.len() > 1 || !settings.zones.contains_key(&full_name(alias))
+        });
+        let mut aliases =
+            Vec::from_iter(effective.map(|(alias, zone)| (full_name(alias), zone.clone())));
         aliases
             .retain(|(alias, zone)| offered.zones.contains(zone) && !offered.zones.contains(alias));
         Ok(Self {
@@ -46,25 +48,28 @@ impl Zones {
         })
     }
 
-    /// Every name, with its zone.
+    /// Returns every alias and every own name, each with its zone.
     pub fn all(&self) -> impl Iterator<Item = (&String, &String)> {
         self.aliases
             .iter()
-            .map(|it| (&it.0, &it.1))
+            .map(|(alias, zone)| (alias, zone))
             .chain(self.own.iter().zip(&self.own))
     }
 
+    /// Returns whether lists show the zone under this name. They show its aliases or its own name.
     pub fn is_listed(&self, name: &str, zone: &str) -> bool {
-        (name != zone)
-            == (self.settings.lists_zone_aliases() && self.aliases.iter().any(|it| it.1 == zone))
+        let is_alias = name != zone;
+        let has_alias = self.aliases.iter().any(|(_, target)| target == zone);
+        is_alias == (self.settings.lists_zone_aliases() && has_alias)
     }
 
     pub fn listed(&self) -> impl Iterator<Item = &String> {
         self.all()
-            .filter(|it| self.is_listed(it.0, it.1))
-            .map(|it| it.0)
+            .filter(|(name, zone)| self.is_listed(name, zone))
+            .map(|(name, _)| name)
     }
 
+    /// Returns the zone that has this name or alias. An error blames `parameter`.
     pub fn resolve(&self, parameter: &str, name: &str) -> Result<String> {
         let rule = || {
             format!(
@@ -73,29 +78,38 @@ impl Zones {
             )
         };
         self.all()
-            .find(|it| it.0 == name)
-            .map(|it| it.1.clone())
+            .find(|(candidate, _)| *candidate == name)
+            .map(|(_, zone)| zone.clone())
             .ok_or_else(|| Fault::invalid(parameter, name, &rule()))
     }
 
-    /// The name under which a resource shows its zone.
+    /// Returns the name under which a resource shows its zone.
     pub fn name(&self, labels: &Labels, zone: &str) -> String {
         let fields = self.show(labels, zone);
         fields.get("availabilityZone").text().to_owned()
     }
 
-    /// The fields of a resource. The first zone stands in for none.
+    /// Returns a resource's zone fields. A resource without a zone shows the first one.
     pub fn show(&self, labels: &Labels, zone: &str) -> Xml {
         let given = labels.get(GIVEN);
-        let meant = self.all().find(|it| Some(it.0) == given).map(|it| it.1);
-        let zone = meant
+        let given_zone = self
+            .all()
+            .find(|(name, _)| Some(*name) == given)
+            .map(|(_, zone)| zone);
+        let zone = given_zone
             .or(self.own.first().filter(|_| zone.is_empty()))
             .map_or(zone, String::as_str);
-        let names = || self.all().filter(|it| it.1 == zone).map(|it| it.0);
+        let names = || {
+            self.all()
+                .filter(|(_, target)| *target == zone)
+                .map(|(name, _)| name)
+        };
         let name = given
-            .or_else(|| names().find(|it| self.is_listed(it, zone)))
+            .or_else(|| names().find(|name| self.is_listed(name, zone)))
             .map_or(zone, String::as_str);
-        let matching = names().filter(|it| *it == zone || given.is_none_or(|given| given == zone));
+        // Filters do not find a resource that was given an alias under the zone's other aliases.
+        let matching =
+            names().filter(|name| *name == zone || given.is_none_or(|given| given == zone));
         xml! {
             availabilityZone: name.to_owned(),
             availabilityZoneId: zone.to_owned(),

@@ -4,7 +4,7 @@ use nube_proto::v1;
 
 use super::vpc;
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{ACL, VPC, digits};
 use crate::listing::Listing;
 use crate::tags;
@@ -18,27 +18,27 @@ pub const ACLS: Listing = Listing::new(
      entry.ipv6-cidr=entry.ipv6CidrBlock entry.egress entry.protocol entry.rule-action \
      entry.rule-number",
 )
-.of("NetworkAclId", &ACL);
+.with_ids_and_tags("NetworkAclId", &ACL);
 
-/// The number of the final denial for IPv4. That for IPv6 follows.
+/// The rule number of the final denial for IPv4. That for IPv6 is one higher.
 const DENIAL: u32 = 32_767;
 
 fn association_id(subnet: &v1::Subnet) -> String {
     format!("aclassoc-{}", digits(&subnet.id))
 }
 
-fn entry(it: v1::AclEntry) -> Xml {
+fn entry(entry: v1::AclEntry) -> Xml {
     xml! {
-        ruleNumber: it.number,
+        ruleNumber: entry.number,
         protocol: "-1",
-        ruleAction: if it.number < DENIAL { "allow" } else { "deny" },
-        egress: it.egress,
-        cidrBlock: (!it.ipv6).then_some("0.0.0.0/0"),
-        ipv6CidrBlock: it.ipv6.then_some("::/0"),
+        ruleAction: if entry.number < DENIAL { "allow" } else { "deny" },
+        egress: entry.egress,
+        cidrBlock: (!entry.ipv6).then_some("0.0.0.0/0"),
+        ipv6CidrBlock: entry.ipv6.then_some("::/0"),
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let denial = |egress| {
         [false, true].map(|ipv6| v1::AclEntry {
             egress,
@@ -47,12 +47,12 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
         })
     };
     let show = |network: v1::Network| {
-        let id = ACL.of(&network.id);
-        let associations = network.subnets.iter().map(|it| {
+        let id = ACL.ec2_id(&network.id);
+        let associations = network.subnets.iter().map(|subnet| {
             xml! {
-                networkAclAssociationId: association_id(it),
+                networkAclAssociationId: association_id(subnet),
                 networkAclId: &id,
-                subnetId: &it.id,
+                subnetId: &subnet.id,
             }
         });
         let entries = network
@@ -62,7 +62,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
             .chain(denial(true));
         xml! {
             networkAclId: &id,
-            vpcId: VPC.of(&network.id),
+            vpcId: VPC.ec2_id(&network.id),
             ownerId: &call.account,
             default: true,
             entrySet: list(entries.map(entry)),
@@ -73,14 +73,14 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(vpc::networks(call).await?.into_iter().map(show).collect())
 }
 
-async fn chosen(call: &Call<'_>) -> Result<v1::Network> {
+async fn requested(call: &Call<'_>) -> Result<v1::Network> {
     vpc::get(call, call.params.id("NetworkAclId", &ACL)?)
         .await
-        .on("NOT_FOUND", "InvalidNetworkAclID.NotFound")
+        .recode("NOT_FOUND", "InvalidNetworkAclID.NotFound")
 }
 
-/// Whether the request's entry is for IPv6.
-fn family(call: &Call<'_>) -> Result<bool> {
+/// Checks that the request's entry allows everything, and returns whether it is for IPv6.
+fn is_for_ipv6(call: &Call<'_>) -> Result<bool> {
     let params = &call.params;
     let everything = [
         ("RuleAction", "allow"),
@@ -95,7 +95,7 @@ fn family(call: &Call<'_>) -> Result<bool> {
     let why = "An ACL's entries in Nube allow all protocols for 0.0.0.0/0 or ::/0; restrict \
                traffic with security groups";
     params
-        .only(&everything)
+        .allow_only(&everything)
         .map_err(|_| Fault::unsupported(why))?;
     params.required("RuleAction")?;
     params.required("Protocol")?;
@@ -105,22 +105,21 @@ fn family(call: &Call<'_>) -> Result<bool> {
     }
 }
 
+/// Creates, replaces or deletes an entry, depending on the action.
 pub async fn set(call: &Call<'_>) -> Result<Xml> {
-    let (params, network, remove) = (
-        &call.params,
-        chosen(call).await?,
-        call.action.starts_with("Delete"),
-    );
+    let params = &call.params;
+    let network = requested(call).await?;
+    let remove = call.action.starts_with("Delete");
     let number = params.required_number("RuleNumber")?;
     let entry = v1::AclEntry {
         egress: params.is_true("Egress")?,
         number,
-        ipv6: !remove && family(call)?,
+        ipv6: !remove && is_for_ipv6(call)?,
     };
     let exists = network
         .acl
         .iter()
-        .any(|it| (it.egress, it.number) == (entry.egress, number));
+        .any(|other| (other.egress, other.number) == (entry.egress, number));
     if exists == call.action.starts_with("Create") {
         let (code, has) = if exists {
             ("NetworkAclEntryAlreadyExists", "an")
@@ -139,22 +138,22 @@ pub async fn set(call: &Call<'_>) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("LIMIT_REACHED", "NetworkAclEntryLimitExceeded")?;
+    .recode("LIMIT_REACHED", "NetworkAclEntryLimitExceeded")?;
     Ok(done())
 }
 
 pub async fn associate(call: &Call<'_>) -> Result<Xml> {
     let id = call.params.required("AssociationId")?;
-    match chosen(call)
-        .await?
+    let network = requested(call).await?;
+    match network
         .subnets
         .iter()
-        .any(|it| association_id(it) == id)
+        .any(|subnet| association_id(subnet) == id)
     {
         true => Ok(xml! { newAssociationId: id.to_owned() }),
         false => Err(Fault::new(
             "InvalidAssociationID.NotFound",
-            format!("This VPC has no association '{}'", shown(id)),
+            format!("This VPC has no association '{}'", shortened(id)),
         )),
     }
 }

@@ -9,21 +9,23 @@ use nube_proto::v1::InstanceState;
 use super::instance::{self, Related};
 use super::{catalog, group, option, volume};
 use crate::call::Call;
-use crate::fault::{Fault, Result, shown};
+use crate::fault::{Fault, Result, shortened};
 use crate::id::{GROUP, INSTANCE};
 use crate::tags;
-use crate::xml::{EMPTY, Xml, done, some};
+use crate::xml::{EMPTY, Xml, done, non_empty};
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
-    let found = instance::chosen(call).await?;
-    let related = || Related::of(call, std::slice::from_ref(&found));
+    let instance = instance::requested(call).await?;
+    let related = || Related::load(call, std::slice::from_ref(&instance));
     let value = |name, value: Xml| Xml::Fields(vec![(name, xml! { value: value })]);
     let attribute = match call.params.required("Attribute")? {
-        "instanceType" => value("instanceType", instance::type_name(&found).into()),
-        "disableApiTermination" => value("disableApiTermination", found.delete_protection.into()),
+        "instanceType" => value("instanceType", instance::type_name(&instance).into()),
+        "disableApiTermination" => {
+            value("disableApiTermination", instance.delete_protection.into())
+        }
         "disableApiStop" => value("disableApiStop", false.into()),
         "instanceInitiatedShutdownBehavior" => {
-            let deletes = found.behavior.unwrap_or_default().delete_on_shutdown();
+            let deletes = instance.behavior.unwrap_or_default().delete_on_shutdown();
             value(
                 "instanceInitiatedShutdownBehavior",
                 if deletes { "terminate" } else { "stop" }.into(),
@@ -32,26 +34,29 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
         "sourceDestCheck" => value("sourceDestCheck", true.into()),
         "ebsOptimized" => value(
             "ebsOptimized",
-            option::show(&found).get("ebsOptimized").clone(),
+            option::show(&instance).get("ebsOptimized").clone(),
         ),
         "enclaveOptions" => xml! { enclaveOptions: xml! { enabled: false } },
-        "rootDeviceName" => value("rootDeviceName", volume::root_device(&found).into()),
+        "rootDeviceName" => value("rootDeviceName", volume::root_device(&instance).into()),
         "kernel" => xml! { kernel: EMPTY },
         "ramdisk" => xml! { ramdisk: EMPTY },
         "sriovNetSupport" => xml! { sriovNetSupport: EMPTY },
         "enaSupport" => value("enaSupport", false.into()),
         "productCodes" => xml! { productCodes: EMPTY },
-        "groupSet" => xml! { groupSet: related().await?.groups_of(&found) },
-        "blockDeviceMapping" => xml! { blockDeviceMapping: related().await?.devices_of(&found) },
+        "groupSet" => xml! { groupSet: related().await?.groups_of(&instance) },
+        "blockDeviceMapping" => xml! { blockDeviceMapping: related().await?.devices_of(&instance) },
         "userData" => {
-            let instance = found.id.clone();
-            let read = call
+            let instance = instance.id.clone();
+            let user_data = call
                 .read(rpc::GetUserData(v1::GetInstanceRequest {
                     instance,
                     ..Default::default()
                 }))
                 .await?;
-            value("userData", some(&STANDARD.encode(read.data)).into())
+            value(
+                "userData",
+                non_empty(&STANDARD.encode(user_data.data)).into(),
+            )
         }
         _ => {
             return Err(call
@@ -59,10 +64,10 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
                 .invalid("Attribute", "not an attribute of an instance"));
         }
     };
-    Ok(xml! { instanceId: &found.id }.and(attribute))
+    Ok(xml! { instanceId: &instance.id }.and(attribute))
 }
 
-/// The parameter that has an attribute's new value: `Name.Value`, or `Value` after `Attribute`.
+/// Returns the parameter with an attribute's new value: `Name.Value`, or `Value` after `Attribute`.
 fn parameter(call: &Call<'_>, name: &str) -> String {
     match call.params.text("Attribute") {
         Some(named) if named.eq_ignore_ascii_case(name) => "Value".to_owned(),
@@ -83,27 +88,27 @@ async fn resize(call: &Call<'_>, instance: String, size: &str) -> Result<()> {
         labels: tags::attributes(&[(catalog::ALIAS, Some(&alias))]),
         ..Default::default()
     };
-    match call
-        .change(v1::ResizeInstanceRequest {
-            keep_disk: true,
-            ..request.clone()
-        })
-        .await
-    {
+    let keeping_disk = v1::ResizeInstanceRequest {
+        keep_disk: true,
+        ..request.clone()
+    };
+    match call.change(keeping_disk).await {
+        // Until its upgrade is finished, the cluster does not know `keep_disk`.
         Err(fault) if fault.is("UPGRADE_PENDING") => call.change(request).await,
         other => other,
     }
     .map(drop)
 }
 
-/// The changes of `DeleteOnTermination`.
-async fn mappings(call: &Call<'_>, instance: &str) -> Result<Vec<v1::UpdateVolumeRequest>> {
-    let (mappings, mut changes) = (call.params.each("BlockDeviceMapping"), Vec::new());
+/// Returns the changes of `DeleteOnTermination` that the request's device mappings ask for.
+async fn volume_updates(call: &Call<'_>, instance: &str) -> Result<Vec<v1::UpdateVolumeRequest>> {
+    let mappings = call.params.structures("BlockDeviceMapping");
+    let mut changes = Vec::new();
     if mappings.is_empty() {
         return Ok(changes);
     }
     let volumes = call
-        .all(v1::ListVolumesRequest {
+        .read_all(v1::ListVolumesRequest {
             instance: instance.to_owned(),
             ..Default::default()
         })
@@ -115,41 +120,43 @@ async fn mappings(call: &Call<'_>, instance: &str) -> Result<Vec<v1::UpdateVolum
                 "NoDevice is not supported here; use DetachVolume",
             ));
         }
-        let has_name = |it: &&v1::Volume| {
-            volume::attachment(it).is_some_and(|it| it.get("device").text() == device)
+        let has_name = |volume: &&v1::Volume| {
+            volume::attachment(volume)
+                .is_some_and(|attachment| attachment.get("device").text() == device)
         };
         let id = match volumes.iter().find(has_name) {
-            Some(it) => {
+            Some(volume) => {
                 let wanted = mapping
                     .flag("Ebs.DeleteOnTermination")?
-                    .filter(|wanted| *wanted != it.delete_with_instance);
+                    .filter(|wanted| *wanted != volume.delete_with_instance);
                 changes.extend(wanted.map(|_| v1::UpdateVolumeRequest {
-                    volume: it.id.clone(),
+                    volume: volume.id.clone(),
                     delete_with_instance: wanted,
                     ..Default::default()
                 }));
-                it.id.clone()
+                volume.id.clone()
             }
             None if volume::ROOT_DEVICES.contains(&device) => {
-                mapping.only(&[("Ebs.DeleteOnTermination", "true")])?;
-                crate::id::VOLUME.of(instance)
+                mapping.allow_only(&[("Ebs.DeleteOnTermination", "true")])?;
+                crate::id::VOLUME.ec2_id(instance)
             }
             None => return Err(mapping.invalid("DeviceName", "the instance has no such device")),
         };
-        mapping.only(&[("Ebs.VolumeId", &id)])?;
+        mapping.allow_only(&[("Ebs.VolumeId", &id)])?;
     }
     Ok(changes)
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
+    let params = &call.params;
+    let instance = params.id("InstanceId", &INSTANCE)?;
     for (name, fixed) in [("SourceDestCheck", "true"), ("DisableApiStop", "false")] {
-        params.only(&[(&parameter(call, name), fixed)])?;
+        params.allow_only(&[(&parameter(call, name), fixed)])?;
     }
-    let volumes = mappings(call, &instance).await?;
+    let volumes = volume_updates(call, &instance).await?;
     let optimized = params
         .flag(&parameter(call, "EbsOptimized"))?
-        .map(|it| it.to_string());
+        .map(|is_optimized| is_optimized.to_string());
     let delete_on_shutdown = params.either(
         &parameter(call, "InstanceInitiatedShutdownBehavior"),
         "stop",
@@ -166,18 +173,23 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     if let (Some(name), Err(_)) = (params.text("Attribute"), call.check_all_read()) {
         return Err(Fault::unsupported(format!(
             "Nube cannot change the attribute {}",
-            shown(name)
+            shortened(name)
         )));
     }
     let is_update = user_data.is_some() || delete_protection.is_some() || behavior.is_some();
-    let asked = [
+    let changes = [
         size.is_some(),
         is_update,
         !groups.is_empty(),
         optimized.is_some(),
         !volumes.is_empty(),
     ];
-    if asked.into_iter().filter(|it| *it).count() > 1 {
+    if changes
+        .into_iter()
+        .filter(|is_requested| *is_requested)
+        .count()
+        > 1
+    {
         return Err(Fault::combination("Change one attribute at a time"));
     }
     if let Some(size) = size {
@@ -197,7 +209,8 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         option::set(call, &instance, option::OPTIMIZED, optimized.as_deref()).await?;
     } else {
         instance::get(call, instance).await?;
-        call.for_all(&volumes, |it| call.change(it.clone())).await?;
+        call.change_each(&volumes, |update| call.change(update.clone()))
+            .await?;
     }
     Ok(done())
 }

@@ -44,20 +44,26 @@ pub async fn who_am_i(call: &Call<'_>) -> Result<v1::WhoAmIResponse> {
     call.read(v1::WhoAmIRequest {}).await
 }
 
-/// The value of [`ALIAS`] for a type or an alias.
+/// Returns the value of [`ALIAS`] for a type or an alias.
 pub async fn alias(call: &Call<'_>, name: &str) -> Result<String> {
     let types = offered(call).await?.instance_types;
-    let found = types.iter().find(|it| names(it).any(|own| own == name));
-    let found = found.ok_or_else(|| {
+    let size = types.iter().find(|size| names(size).any(|own| own == name));
+    let size = size.ok_or_else(|| {
         let rule = "DescribeInstanceTypes lists the types, and the operator can add an alias with \
                     `cloudctl type alias`";
         Fault::invalid("InstanceType", name, rule)
     })?;
-    Ok(format!("{name}={}", found.name))
+    Ok(format!("{name}={}", size.name))
 }
 
 fn names(size: &v1::InstanceType) -> impl Iterator<Item = &String> {
     std::iter::once(&size.name).chain(&size.aliases)
+}
+
+fn is_burstable(type_name: &str) -> bool {
+    ["t2.", "t3.", "t3a."]
+        .iter()
+        .any(|family| type_name.starts_with(family))
 }
 
 pub async fn types(call: &Call<'_>) -> Result<Vec<Xml>> {
@@ -67,7 +73,7 @@ pub async fn types(call: &Call<'_>) -> Result<Vec<Xml>> {
             currentGeneration: true,
             freeTierEligible: false,
             bareMetal: false,
-            burstablePerformanceSupported: ["t2.", "t3.", "t3a."].iter().any(|it| name.starts_with(it)),
+            burstablePerformanceSupported: is_burstable(name),
             dedicatedHostsSupported: false,
             autoRecoverySupported: false,
             supportedBootModes: list(["legacy-bios", "uefi"]),
@@ -109,24 +115,22 @@ pub async fn types(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 pub async fn offerings(call: &Call<'_>) -> Result<Vec<Xml>> {
-    call.params.only(&[(
+    call.params.allow_only(&[(
         "LocationType",
         "region|availability-zone|availability-zone-id",
     )])?;
-    let (kind, offered) = (
-        call.params.text("LocationType").unwrap_or("region"),
-        offered(call).await?,
-    );
+    let kind = call.params.text("LocationType").unwrap_or("region");
+    let offered = offered(call).await?;
     let places = if kind == "region" {
         vec![call.region.to_owned()]
     } else if kind == "availability-zone" {
-        Zones::of(call).await?.listed().cloned().collect()
+        Zones::load(call).await?.listed().cloned().collect()
     } else {
         offered.zones
     };
     let show = |name: &String, place: &String| {
-        let (key, kind) = (format!("{name} {place}"), kind.to_owned());
-        xml! { instanceType: name, locationType: kind, location: place, _key: key }
+        let key = format!("{name} {place}");
+        xml! { instanceType: name, locationType: kind.to_owned(), location: place, _key: key }
     };
     let names = offered.instance_types.iter().flat_map(names);
     Ok(names
@@ -146,15 +150,19 @@ pub async fn regions(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn zones(call: &Call<'_>) -> Result<Vec<Xml>> {
     call.params.flag("AllAvailabilityZones")?;
-    let (region, ids) = (call.region.to_owned(), call.params.list("ZoneId"));
-    let zones = Zones::of(call).await?;
+    let region = call.region.to_owned();
+    let ids = call.params.list("ZoneId");
+    let zones = Zones::load(call).await?;
     let by_name = !call.params.list("ZoneName").is_empty()
         || call
             .params
-            .each("Filter")
+            .structures("Filter")
             .iter()
-            .any(|it| it.text("Name") == Some("zone-name"));
+            .any(|filter| filter.text("Name") == Some("zone-name"));
     let show = |(name, zone): (&String, &String)| {
+        let has_wanted_id = ids.is_empty() || ids.contains(&zone.as_str());
+        // A name that is not listed is still found by a request for it.
+        let is_visible = by_name || zones.is_listed(name, zone);
         xml! {
             zoneName: name,
             messageSet: EMPTY,
@@ -165,14 +173,14 @@ pub async fn zones(call: &Call<'_>) -> Result<Vec<Xml>> {
             regionName: &region,
             groupName: &region,
             networkBorderGroup: &region,
-            _omit: !ids.is_empty() && !ids.contains(&zone.as_str()) || !by_name && !zones.is_listed(name, zone),
+            _omit: !has_wanted_id || !is_visible,
         }
     };
     Ok(zones.all().map(show).collect())
 }
 
 pub async fn account(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let default = VPC.of(&super::vpc::default(call).await?);
+    let default = VPC.ec2_id(&super::vpc::default(call).await?);
     let show = |(name, value): (&'static str, String)| {
         xml! { attributeName: name, attributeValueSet: list([xml! { attributeValue: value }]) }
     };

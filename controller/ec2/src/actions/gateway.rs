@@ -7,22 +7,22 @@ use crate::fault::{Fault, Recode, Result};
 use crate::id::{GATEWAY, VPC};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{Xml, done, list, some};
+use crate::xml::{Xml, done, list, non_empty};
 
 pub const GATEWAYS: Listing = Listing::new(
     "internetGatewaySet",
     "internetGatewayId",
     "internet-gateway-id owner-id attachment.vpc-id=attachmentSet.vpcId attachment.state=attachmentSet.state",
 )
-.of("InternetGatewayId", &GATEWAY);
+.with_ids_and_tags("InternetGatewayId", &GATEWAY);
 
 pub async fn gateways(call: &Call<'_>) -> Result<Vec<v1::Gateway>> {
-    call.all(v1::ListGatewaysRequest::default()).await
+    call.read_all(v1::ListGatewaysRequest::default()).await
 }
 
 fn show(call: &Call<'_>, gateway: &v1::Gateway) -> Xml {
-    let attachment =
-        some(&gateway.network_id).map(|id| xml! { vpcId: VPC.of(&id), state: "available" });
+    let attachment = non_empty(&gateway.network_id)
+        .map(|id| xml! { vpcId: VPC.ec2_id(&id), state: "available" });
     xml! {
         internetGatewayId: &gateway.id,
         ownerId: &call.account,
@@ -31,25 +31,26 @@ fn show(call: &Call<'_>, gateway: &v1::Gateway) -> Xml {
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(gateways(call)
         .await?
         .iter()
-        .map(|it| show(call, it))
+        .map(|gateway| show(call, gateway))
         .collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let made = call
+    let result = call
         .change(v1::CreateGatewayRequest {
-            labels: tags::of_new(call, &GATEWAY, &[])?,
+            labels: tags::for_new(call, &GATEWAY, &[])?,
             ..Default::default()
         })
         .await;
-    let made = made.on("LIMIT_REACHED", "InternetGatewayLimitExceeded")?;
-    Ok(xml! { internetGateway: show(call, &made) })
+    let gateway = result.recode("LIMIT_REACHED", "InternetGatewayLimitExceeded")?;
+    Ok(xml! { internetGateway: show(call, &gateway) })
 }
 
+/// Attaches the gateway to a network, or detaches it if `network` is empty.
 async fn set(call: &Call<'_>, gateway: String, network: String) -> Result<Xml> {
     call.change(v1::AttachGatewayRequest {
         gateway,
@@ -57,7 +58,7 @@ async fn set(call: &Call<'_>, gateway: String, network: String) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("CONFLICT", "Resource.AlreadyAssociated")?;
+    .recode("CONFLICT", "Resource.AlreadyAssociated")?;
     Ok(done())
 }
 
@@ -69,9 +70,9 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
 pub async fn detach(call: &Call<'_>) -> Result<Xml> {
     let gateway = call.params.id("InternetGatewayId", &GATEWAY)?;
     let network = call.params.id("VpcId", &VPC)?;
-    let found = GATEWAY.find(gateways(call).await?, &gateway, |it| &it.id)?;
-    if found.network_id != network {
-        let text = format!("{gateway} is not attached to {}", VPC.of(&network));
+    let current = GATEWAY.find(gateways(call).await?, &gateway, |gateway| &gateway.id)?;
+    if current.network_id != network {
+        let text = format!("{gateway} is not attached to {}", VPC.ec2_id(&network));
         return Err(Fault::new("Gateway.NotAttached", text));
     }
     set(call, gateway, String::new()).await
@@ -84,6 +85,6 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("CONFLICT", "DependencyViolation")?;
+    .recode("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }

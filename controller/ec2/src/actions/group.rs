@@ -8,7 +8,7 @@ use crate::fault::{Recode, Result};
 use crate::id::{GROUP, VPC, digits, native_name};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{Xml, done, some};
+use crate::xml::{Xml, done, non_empty};
 
 pub const GROUPS: Listing = Listing::new(
     "securityGroupInfo",
@@ -22,11 +22,12 @@ pub const GROUPS: Listing = Listing::new(
      egress.ip-permission.cidr=ipPermissionsEgress.ipRanges.cidrIp \
      egress.ip-permission.group-id=ipPermissionsEgress.groups.groupId",
 )
-.of("GroupId", &GROUP)
+.with_ids_and_tags("GroupId", &GROUP)
 .with_names("GroupName", "groupName", "InvalidGroup.NotFound");
 
 pub async fn groups(call: &Call<'_>) -> Result<Vec<v1::SecurityGroup>> {
-    call.all(v1::ListSecurityGroupsRequest::default()).await
+    call.read_all(v1::ListSecurityGroupsRequest::default())
+        .await
 }
 
 fn is_default(group: &v1::SecurityGroup) -> bool {
@@ -40,20 +41,20 @@ pub fn name(group: &v1::SecurityGroup) -> String {
     }
 }
 
-/// The group with this name in a network. An empty id stands for the default VPC.
+/// Returns the group with this name in a network. An empty id stands for the default VPC.
 pub fn named<'a>(
     groups: &'a [v1::SecurityGroup],
     network: &str,
     wanted: &str,
 ) -> Result<&'a v1::SecurityGroup> {
-    let found = groups
+    let group = groups
         .iter()
-        .find(|it| it.network_id == network && name(it) == wanted);
-    found.ok_or_else(|| GROUP.absent(wanted))
+        .find(|group| group.network_id == network && name(group) == wanted);
+    group.ok_or_else(|| GROUP.absent(wanted))
 }
 
-/// The group that the request names by `GroupId` or `GroupName`.
-pub fn chosen<'a>(
+/// Returns the group that the request names by `GroupId` or `GroupName`.
+pub fn requested<'a>(
     call: &Call<'_>,
     groups: &'a [v1::SecurityGroup],
 ) -> Result<&'a v1::SecurityGroup> {
@@ -61,16 +62,16 @@ pub fn chosen<'a>(
         call.params.optional_id("GroupId", &GROUP)?,
         call.params.text("GroupName"),
     ) {
-        (Some(id), _) => GROUP.find(groups, &id, |it| &it.id),
+        (Some(id), _) => GROUP.find(groups, &id, |group| &group.id),
         (None, Some(wanted)) => named(groups, "", wanted),
         (None, None) => Err(call.params.missing("GroupId")),
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let default = vpc::default(call).await?;
     let show = |group: &v1::SecurityGroup| {
-        let usual = if is_default(group) {
+        let fallback = if is_default(group) {
             "default VPC security group"
         } else {
             ""
@@ -78,20 +79,21 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
         xml! {
             groupId: &group.id,
             groupName: name(group),
-            groupDescription: some(&group.description).unwrap_or_else(|| usual.to_owned()),
+            groupDescription: non_empty(&group.description).unwrap_or_else(|| fallback.to_owned()),
             securityGroupArn: call.arn("security-group", &group.id),
             ownerId: &call.account,
-            vpcId: VPC.of(some(&group.network_id).as_ref().unwrap_or(&default)),
+            vpcId: VPC.ec2_id(non_empty(&group.network_id).as_ref().unwrap_or(&default)),
             ipPermissions: rule::permissions(call, group, v1::TrafficDirection::Ingress),
             ipPermissionsEgress: rule::permissions(call, group, v1::TrafficDirection::Egress),
             tagSet: tags::show(&group.labels).unless_empty(),
         }
     };
-    let (mut groups, ids) = (groups(call).await?, call.params.list("GroupId"));
+    let mut groups = groups(call).await?;
+    let ids = call.params.list("GroupId");
     // A name means a group of the default VPC.
     if !call.params.list("GroupName").is_empty() {
-        groups.retain(|it| {
-            ["", &default].contains(&it.network_id.as_str()) || ids.contains(&it.id.as_str())
+        groups.retain(|group| {
+            ["", &default].contains(&group.network_id.as_str()) || ids.contains(&group.id.as_str())
         });
     }
     Ok(groups.iter().map(show).collect())
@@ -99,22 +101,20 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    let text = params.required_line("GroupName")?;
-    if text == "default" || text.starts_with("sg-") {
+    let given_name = params.required_line("GroupName")?;
+    if given_name == "default" || given_name.starts_with("sg-") {
         return Err(params.invalid(
             "GroupName",
             "`default` and names that start with sg- are reserved",
         ));
     }
     let description = params.required("GroupDescription")?.to_owned();
-    let (network, default) = (
-        params.optional_id("VpcId", &VPC)?,
-        vpc::default(call).await?,
-    );
-    let network = network.filter(|it| *it != default).unwrap_or_default();
-    let name = native_name(text, &network);
-    let labels = tags::of_new(call, &GROUP, &[tags::given_name(text, &name)])?;
-    let made = call
+    let network = params.optional_id("VpcId", &VPC)?;
+    let default = vpc::default(call).await?;
+    let network = network.filter(|id| *id != default).unwrap_or_default();
+    let name = native_name(given_name, &network);
+    let labels = tags::for_new(call, &GROUP, &[tags::given_name(given_name, &name)])?;
+    let result = call
         .change(v1::CreateSecurityGroupRequest {
             name,
             network,
@@ -123,27 +123,27 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             ..Default::default()
         })
         .await;
-    let made = made
-        .on("NAME_TAKEN", "InvalidGroup.Duplicate")
-        .on("LIMIT_REACHED", "SecurityGroupLimitExceeded")?;
-    // In EC2, revoking the egress rule for 0.0.0.0/0 leaves none.
-    if let Some(rule) = made.rules.iter().find(|it| it.cidr == "::/0") {
-        rule::apply(call, &made, vec![rule.id.clone()], Vec::new(), Vec::new()).await?;
+    let group = result
+        .recode("NAME_TAKEN", "InvalidGroup.Duplicate")
+        .recode("LIMIT_REACHED", "SecurityGroupLimitExceeded")?;
+    // In EC2, revoking the egress rule for 0.0.0.0/0 leaves none, so the one for IPv6 is removed.
+    if let Some(rule) = group.rules.iter().find(|rule| rule.cidr == "::/0") {
+        rule::apply(call, &group, vec![rule.id.clone()], Vec::new(), Vec::new()).await?;
     }
-    let arn = call.arn("security-group", &made.id);
+    let arn = call.arn("security-group", &group.id);
     Ok(done()
-        .and(xml! { groupId: made.id, securityGroupArn: arn, tagSet: tags::show(&made.labels) }))
+        .and(xml! { groupId: group.id, securityGroupArn: arn, tagSet: tags::show(&group.labels) }))
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let id = chosen(call, &groups(call).await?)?.id.clone();
+    let id = requested(call, &groups(call).await?)?.id.clone();
     call.change(v1::DeleteSecurityGroupRequest {
         security_group: id.clone(),
         ..Default::default()
     })
     .await
-    .on("security_group", "CannotDelete")
-    .on("CONFLICT", "DependencyViolation")?;
+    .recode("security_group", "CannotDelete")
+    .recode("CONFLICT", "DependencyViolation")?;
     Ok(done().and(xml! { groupId: id }))
 }
 

@@ -11,7 +11,7 @@ use crate::fault::{Recode, Result};
 use crate::id::{IMAGE, INSTANCE, native_name};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{Xml, done, list, some, time};
+use crate::xml::{Xml, done, list, non_empty, time};
 
 pub const IMAGES: Listing = Listing::new(
     "imagesSet",
@@ -20,14 +20,14 @@ pub const IMAGES: Listing = Listing::new(
      root-device-name virtualization-type platform owner-alias=_owners owner-id=_owners hypervisor ena-support \
      state=imageState block-device-mapping.volume-type=blockDeviceMapping.ebs.volumeType",
 )
-.of("ImageId", &IMAGE);
+.with_ids_and_tags("ImageId", &IMAGE);
 
 const SOURCE: &str = "aws:source-instance";
-/// Limit on copying a disk.
+/// The time limit for copying a disk.
 const COPY_MAX: Duration = Duration::from_secs(6 * 3600);
 
 fn description(image: &v1::Image) -> Option<String> {
-    some(&tags::attribute(
+    non_empty(&tags::attribute(
         &image.labels,
         tags::DESCRIPTION,
         &image.version,
@@ -43,7 +43,7 @@ fn show(image: &v1::Image, owner: &String) -> Xml {
         encrypted: false,
     };
     xml! {
-        imageId: IMAGE.of(&image.id),
+        imageId: IMAGE.ec2_id(&image.id),
         imageLocation: format!("{owner}/{name}"),
         name: name,
         description: description(image),
@@ -62,13 +62,13 @@ fn show(image: &v1::Image, owner: &String) -> Xml {
     .and(platform(image.hardware))
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     call.params.flag("IncludeDeprecated")?;
     call.params.flag("IncludeDisabled")?;
     let (owners, users) = (call.params.list("Owner"), call.params.list("ExecutableBy"));
-    let is_caller = |it: &str| it == "self" || it == call.account;
+    let is_caller = |account: &str| account == "self" || account == call.account;
     let aliases = call.read(v1::GetAwsSettingsRequest {}).await?.owners;
-    let images = call.all(v1::ListImagesRequest::default()).await?;
+    let images = call.read_all(v1::ListImagesRequest::default()).await?;
     let show = |image: &v1::Image| {
         let owner = image
             .project_id
@@ -78,16 +78,17 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
         let is_own = image.offered_by.is_empty();
         let names = aliases
             .iter()
-            .filter(|it| image.public && *it.1 == image.project_id)
-            .map(|it| it.0)
+            .filter(|(_, project)| image.public && **project == image.project_id)
+            .map(|(alias, _)| alias)
             .chain([&owner]);
-        let alias = names.clone().find(|it| it.parse::<u64>().is_err());
-        let is_owner = |it: &&str| names.clone().any(|name| name == it) || is_own && is_caller(it);
-        let is_user = |it: &&str| {
-            if *it == "all" {
+        let alias = names.clone().find(|name| name.parse::<u64>().is_err());
+        let is_owner =
+            |wanted: &&str| names.clone().any(|name| name == wanted) || is_own && is_caller(wanted);
+        let is_user = |user: &&str| {
+            if *user == "all" {
                 image.public
             } else {
-                !is_own && is_caller(it)
+                !is_own && is_caller(user)
             }
         };
         let is_wanted = (owners.is_empty() || owners.iter().any(is_owner))
@@ -102,17 +103,18 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
+    let params = &call.params;
+    let instance = params.id("InstanceId", &INSTANCE)?;
     params.flag("NoReboot")?;
-    let text = params.required_line("Name")?;
-    let name = native_name(text, "");
+    let given_name = params.required_line("Name")?;
+    let name = native_name(given_name, "");
     let attributes = [
-        tags::given_name(text, &name),
+        tags::given_name(given_name, &name),
         (tags::DESCRIPTION, params.line("Description")?),
         (SOURCE, Some(instance.as_str())),
     ];
     let request = v1::CreateImageRequest {
-        labels: tags::of_new(call, &IMAGE, &attributes)?,
+        labels: tags::for_new(call, &IMAGE, &attributes)?,
         request_id: call.request_id()?,
         name,
         instance,
@@ -122,11 +124,11 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     // The copy goes on if the client gives up waiting, so that its retry can find the result.
     let copy =
         tokio::spawn(async move { client.slow(COPY_MAX).call("CreateImage", request).await });
-    let made = copy.await.map_err(nube_client::error::Error::failed)?;
-    let made = call
-        .finish(made)
-        .on("NAME_TAKEN", "InvalidAMIName.Duplicate")?;
-    Ok(xml! { imageId: IMAGE.of(&made.id) })
+    let result = copy.await.map_err(nube_client::error::Error::failed)?;
+    let image = call
+        .finish(result)
+        .recode("NAME_TAKEN", "InvalidAMIName.Duplicate")?;
+    Ok(xml! { imageId: IMAGE.ec2_id(&image.id) })
 }
 
 pub async fn deregister(call: &Call<'_>) -> Result<Xml> {
@@ -143,25 +145,26 @@ pub async fn deregister(call: &Call<'_>) -> Result<Xml> {
 pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
     let image = call.params.id("ImageId", &IMAGE)?;
     call.params
-        .only(&[("Attribute", "description|launchPermission")])?;
+        .allow_only(&[("Attribute", "description|launchPermission")])?;
     let image = call.read(v1::GetImageRequest { image }).await?;
     let attribute = match call.params.required("Attribute")? {
         "description" => xml! { description: xml! { value: description(&image) } },
         _ => xml! { launchPermission: list(image.public.then(|| xml! { group: "all" })) },
     };
-    Ok(xml! { imageId: IMAGE.of(&image.id) }.and(attribute))
+    Ok(xml! { imageId: IMAGE.ec2_id(&image.id) }.and(attribute))
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, image) = (&call.params, call.params.id("ImageId", &IMAGE)?);
-    params.only(&[("Attribute", "description")])?;
+    let params = &call.params;
+    let image = params.id("ImageId", &IMAGE)?;
+    params.allow_only(&[("Attribute", "description")])?;
     let given = params.line("Description.Value")?.or(params.line("Value")?);
     let text = given.or(Some(""));
     tag::set_attribute(call, (IMAGE.native, &image), tags::DESCRIPTION, text).await?;
     Ok(done())
 }
 
-/// The fields that an image shares with its instances.
+/// Returns the fields that an image shares with its instances.
 pub fn platform(hardware: Option<v1::Hardware>) -> Xml {
     let is_windows = hardware.unwrap_or_default().os() == v1::GuestOs::Windows;
     xml! {
@@ -169,7 +172,7 @@ pub fn platform(hardware: Option<v1::Hardware>) -> Xml {
         platformDetails: if is_windows { "Windows" } else { "Linux/UNIX" },
         usageOperation: if is_windows { "RunInstances:0002" } else { "RunInstances" },
         virtualizationType: "hvm",
-        // EC2 says so on KVM too.
+        // EC2 reports Xen on its KVM hosts too.
         hypervisor: "xen",
         enaSupport: false,
         rootDeviceType: "ebs",

@@ -13,7 +13,7 @@ use crate::fault::{Fault, Recode, Result};
 use crate::id::{IMAGE, INSTANCE, VPC, digits};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{EMPTY, Xml, done, list, some, time};
+use crate::xml::{EMPTY, Xml, done, list, non_empty, time};
 use crate::zones::Zones;
 
 pub const INSTANCES: Listing = Listing {
@@ -49,7 +49,7 @@ pub const INSTANCES: Listing = Listing {
          network-interface.ipv6-addresses.ipv6-address network-interface.owner-id \
          network-interface.private-dns-name network-interface.private-ip-address network-interface.status",
     )
-    .of("InstanceId", &INSTANCE)
+    .with_ids_and_tags("InstanceId", &INSTANCE)
 };
 pub const STATUSES: Listing = Listing::new(
     "instanceStatusSet",
@@ -62,6 +62,8 @@ pub const STATUSES: Listing = Listing::new(
 pub const RESERVATION: &str = "aws:reservation";
 pub const KEY_NAME: &str = "aws:key-name";
 pub const CLIENT_TOKEN: &str = "aws:client-token";
+/// Up to this many instances are read one by one. For more, the whole list is read.
+const SINGLE_READS_MAX: usize = 4;
 
 pub async fn get(call: &Call<'_>, instance: String) -> Result<v1::Instance> {
     call.read(v1::GetInstanceRequest {
@@ -71,47 +73,47 @@ pub async fn get(call: &Call<'_>, instance: String) -> Result<v1::Instance> {
     .await
 }
 
-/// The instance that the request names by `InstanceId`.
-pub async fn chosen(call: &Call<'_>) -> Result<v1::Instance> {
+/// Returns the instance that the request names by `InstanceId`.
+pub async fn requested(call: &Call<'_>) -> Result<v1::Instance> {
     get(call, call.params.id("InstanceId", &INSTANCE)?).await
 }
 
-/// At least those of these instances that exist. Without ids, all instances.
+/// Returns those of these instances that exist, and perhaps others. Without ids, it returns all.
 pub async fn including(call: &Call<'_>, mut ids: Vec<String>) -> Result<Vec<v1::Instance>> {
     ids.sort();
     ids.dedup();
-    if !(1..=4).contains(&ids.len()) {
+    if !(1..=SINGLE_READS_MAX).contains(&ids.len()) {
         return call
-            .all(v1::ListInstancesRequest {
+            .read_all(v1::ListInstancesRequest {
                 include_deleted: true,
                 ..Default::default()
             })
             .await;
     }
-    let mut found = Vec::new();
+    let mut instances = Vec::new();
     for id in ids {
         match get(call, id).await {
             Err(fault) if fault.is("NOT_FOUND") => {}
-            other => found.push(other?),
+            other => instances.push(other?),
         }
     }
-    Ok(found)
+    Ok(instances)
 }
 
 pub fn is_terminated(instance: &v1::Instance) -> bool {
     instance.state() == InstanceState::Deleted
 }
 
-/// An instance that wakes on traffic is running to its clients.
+/// Returns EC2's state code and name for a sleep. One that traffic ends counts as running.
 fn hibernation(instance: &v1::Instance) -> Option<(&'static str, &'static str)> {
-    let it = instance
+    let sleep = instance
         .sleep
         .as_ref()
         .filter(|_| instance.state() == InstanceState::Running)?;
-    match (it.until_woken, it.pending) {
+    match (sleep.until_woken, sleep.pending) {
         (true, true) => Some(("64", "stopping")),
         (true, false) => Some(("80", "stopped")),
-        (false, true) if it.asleep => Some(("0", "pending")),
+        (false, true) if sleep.asleep => Some(("0", "pending")),
         (false, _) => None,
     }
 }
@@ -133,26 +135,27 @@ pub fn state(instance: &v1::Instance) -> Xml {
     xml! { code: code, name: name }
 }
 
-/// The type of its next start, under the name that it was given here.
+/// Returns the type of the instance's next start, under the alias that the client chose.
 pub fn type_name(instance: &v1::Instance) -> String {
-    let next =
-        some(&instance.next_instance_type).filter(|_| instance.state() != InstanceState::Running);
+    let next = non_empty(&instance.next_instance_type)
+        .filter(|_| instance.state() != InstanceState::Running);
     let own = next.as_ref().unwrap_or(&instance.instance_type);
     let given = instance
         .labels
         .get(catalog::ALIAS)
-        .and_then(|it| it.split_once('='));
+        .and_then(|label| label.split_once('='));
     given
         .filter(|(_, name)| name == own)
         .map_or(own.as_str(), |(alias, _)| alias)
         .to_owned()
 }
 
-/// What instances refer to.
+/// The resources that the descriptions of instances refer to.
 #[derive(Default)]
 pub struct Related {
     /// The groups' names in EC2, by their ids.
     pub groups: BTreeMap<String, String>,
+    /// The key pairs' names in EC2, by their ids.
     keys: BTreeMap<String, String>,
     pub zones: Zones,
     volumes: BTreeMap<String, v1::Volume>,
@@ -160,38 +163,44 @@ pub struct Related {
 }
 
 impl Related {
-    pub async fn of(call: &Call<'_>, instances: &[v1::Instance]) -> Result<Self> {
-        let (zones, groups) = futures::try_join!(Zones::of(call), group::groups(call))?;
+    pub async fn load(call: &Call<'_>, instances: &[v1::Instance]) -> Result<Self> {
+        let (zones, groups) = futures::try_join!(Zones::load(call), group::groups(call))?;
         let mut related = Self {
             zones,
             ..Self::default()
         };
-        related
-            .groups
-            .extend(groups.iter().map(|it| (it.id.clone(), group::name(it))));
-        if instances
-            .iter()
-            .any(|it| !it.ssh_key_ids.is_empty() && !it.labels.contains_key(KEY_NAME))
-        {
+        related.groups.extend(
+            groups
+                .iter()
+                .map(|group| (group.id.clone(), group::name(group))),
+        );
+        if instances.iter().any(|instance| {
+            !instance.ssh_key_ids.is_empty() && !instance.labels.contains_key(KEY_NAME)
+        }) {
             let keys = key_pair::keys(call).await?;
             related
                 .keys
-                .extend(keys.iter().map(|it| (it.id.clone(), key_pair::name(it))));
+                .extend(keys.iter().map(|key| (key.id.clone(), key_pair::name(key))));
         }
-        if instances.iter().any(|it| !it.volume_ids.is_empty()) {
+        if instances
+            .iter()
+            .any(|instance| !instance.volume_ids.is_empty())
+        {
             let volumes = volume::volumes(call).await?;
-            related
-                .volumes
-                .extend(volumes.into_iter().map(|it| (it.id.clone(), it)));
+            related.volumes.extend(
+                volumes
+                    .into_iter()
+                    .map(|volume| (volume.id.clone(), volume)),
+            );
         }
         let images = call
-            .all(v1::ListImagesRequest::default())
+            .read_all(v1::ListImagesRequest::default())
             .await?
             .into_iter();
         related.uefi_images.extend(
             images
-                .filter(|it| it.firmware() == v1::Firmware::Uefi)
-                .map(|it| it.id),
+                .filter(|image| image.firmware() == v1::Firmware::Uefi)
+                .map(|image| image.id),
         );
         Ok(related)
     }
@@ -199,8 +208,9 @@ impl Related {
     fn boot_mode(&self, instance: &v1::Instance) -> &'static str {
         match instance.hardware.unwrap_or_default().firmware() {
             v1::HardwareFirmware::Uefi => "uefi",
-            it if it != v1::HardwareFirmware::Bios
-                && self.uefi_images.contains(&instance.image_id) =>
+            firmware
+                if firmware != v1::HardwareFirmware::Bios
+                    && self.uefi_images.contains(&instance.image_id) =>
             {
                 "uefi"
             }
@@ -229,13 +239,13 @@ impl Related {
             .volume_ids
             .iter()
             .filter_map(|id| self.volumes.get(id));
-        let has_own = !is_terminated(instance) && !volumes.clone().any(|it| it.is_root);
+        let has_own = !is_terminated(instance) && !volumes.clone().any(|volume| volume.is_root);
         let root = has_own.then(|| volume::root_attachment(instance));
-        let all = root
+        let attachments = root
             .into_iter()
             .chain(volumes.filter_map(volume::attachment));
-        list(all.map(|it| {
-            let field = |name| it.get(name).clone();
+        list(attachments.map(|attachment| {
+            let field = |name| attachment.get(name).clone();
             let ebs = xml! {
                 volumeId: field("volumeId"),
                 status: field("status"),
@@ -247,55 +257,58 @@ impl Related {
     }
 }
 
-/// Why an instance is not running. Tools read the date in the text.
-fn reasons(it: &v1::Instance) -> Xml {
-    let at = i64::try_from(it.state_changed_at_ms)
+/// Returns why an instance is not running. Tools read the date in the text.
+fn reasons(instance: &v1::Instance) -> Xml {
+    let at = i64::try_from(instance.state_changed_at_ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let at = at.unwrap_or_default().strftime("%Y-%m-%d %H:%M:%S GMT");
-    let (code, text, who) = match it.state() {
+    let (code, text, cause) = match instance.state() {
         InstanceState::Failed => {
-            let failure = xml! { code: "Server.InternalError", message: &it.reason };
-            return xml! { reason: &it.reason, stateReason: failure };
+            let failure = xml! { code: "Server.InternalError", message: &instance.reason };
+            return xml! { reason: &instance.reason, stateReason: failure };
         }
-        _ if it.sleep.as_ref().is_some_and(|it| it.until_woken) => (
-            "Client.UserInitiatedHibernate",
-            "User initiated hibernate",
-            "User initiated",
-        ),
-        _ if it.desired_state() == DesiredState::Running => return xml! { reason: &it.reason },
-        _ if it.reason_code() == v1::ReasonCode::PoweredOff => (
+        _ if instance
+            .sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.until_woken) =>
+        {
+            (
+                "Client.UserInitiatedHibernate",
+                "User initiated hibernate",
+                "User initiated",
+            )
+        }
+        _ if instance.desired_state() == DesiredState::Running => {
+            return xml! { reason: &instance.reason };
+        }
+        _ if instance.reason_code() == v1::ReasonCode::PoweredOff => (
             "Client.InstanceInitiatedShutdown",
             "Instance initiated shutdown",
             "User initiated",
         ),
-        _ if it.reason.is_empty() => (
+        _ if instance.reason.is_empty() => (
             "Client.UserInitiatedShutdown",
             "User initiated shutdown",
             "User initiated",
         ),
         _ => (
             "Server.ScheduledStop",
-            it.reason.as_str(),
-            it.reason.as_str(),
+            instance.reason.as_str(),
+            instance.reason.as_str(),
         ),
     };
     xml! {
-        reason: format!("{who} ({at})"),
+        reason: format!("{cause} ({at})"),
         stateReason: xml! { code: code, message: format!("{code}: {text}") },
     }
 }
 
 /// The instances of one launch are named `vm-DIGITS-1` and so on.
-fn launch_index(it: &v1::Instance) -> Option<u32> {
-    it.labels.get(RESERVATION)?;
-    it.name
-        .strip_prefix("vm-")?
-        .split_once('-')?
-        .1
-        .parse::<u32>()
-        .ok()?
-        .checked_sub(1)
+fn launch_index(instance: &v1::Instance) -> Option<u32> {
+    instance.labels.get(RESERVATION)?;
+    let (_, number) = instance.name.strip_prefix("vm-")?.split_once('-')?;
+    number.parse::<u32>().ok()?.checked_sub(1)
 }
 
 pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml {
@@ -309,7 +322,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         instanceId: &instance.id,
         _reservation: format!("r-{reservation}"),
         _owner: &call.account,
-        imageId: IMAGE.of(&instance.image_id),
+        imageId: IMAGE.ec2_id(&instance.image_id),
         instanceState: state(instance),
         keyName: instance.labels.get(KEY_NAME).or_else(key),
         amiLaunchIndex: launch_index(instance).unwrap_or(0),
@@ -334,12 +347,12 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         return own.and(xml! { privateDnsName: "", groupSet: EMPTY, networkInterfaceSet: EMPTY });
     }
     own.and(xml! {
-        vpcId: VPC.of(&instance.network_id),
+        vpcId: VPC.ec2_id(&instance.network_id),
         subnetId: &instance.subnet_id,
         privateIpAddress: &instance.private_ip,
         ipv6Address: option::has_primary_ipv6(instance).then_some(&instance.ipv6),
         privateDnsName: interface::dns_name(instance),
-        ipAddress: some(&instance.elastic_address),
+        ipAddress: non_empty(&instance.elastic_address),
         sourceDestCheck: true,
         groupSet: related.groups_of(instance),
         networkInterfaceSet: list([interface::show(call, instance, related, None)]),
@@ -350,7 +363,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
 pub fn reservations(instances: Vec<Xml>) -> Vec<Xml> {
     let mut joined: BTreeMap<_, Vec<Xml>> = BTreeMap::new();
     for instance in instances {
-        let key = ["_reservation", "_owner"].map(|it| instance.get(it).text().to_owned());
+        let key = ["_reservation", "_owner"].map(|field| instance.get(field).text().to_owned());
         joined.entry(key).or_default().push(instance);
     }
     let show = |([id, owner], instances): ([String; 2], Vec<Xml>)| {
@@ -359,17 +372,17 @@ pub fn reservations(instances: Vec<Xml>) -> Vec<Xml> {
     joined.into_iter().map(show).collect()
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let instances = including(call, call.params.ids("InstanceId", &INSTANCE)?).await?;
-    let related = Related::of(call, &instances).await?;
+    let related = Related::load(call, &instances).await?;
     Ok(instances
         .iter()
-        .map(|it| show(call, it, &related))
+        .map(|instance| show(call, instance, &related))
         .collect())
 }
 
 pub async fn statuses(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let zones = Zones::of(call).await?;
+    let zones = Zones::load(call).await?;
     let with_all = call.params.is_true("IncludeAllInstances")?;
     let show = |instance: &v1::Instance| {
         let is_running =
@@ -409,7 +422,7 @@ async fn power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
                 ..Default::default()
             })
             .await
-            .on("WRONG_STATE", "IncorrectInstanceState"),
+            .recode("WRONG_STATE", "IncorrectInstanceState"),
         "StopInstances" => call.change(rpc::StopInstance(request)).await,
         "RebootInstances" => call.change(rpc::RebootInstance(request)).await,
         _ => call.change(rpc::DeleteInstance(request)).await,
@@ -422,18 +435,20 @@ async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
     if ids.is_empty() {
         return Err(call.params.missing("InstanceId"));
     }
-    let (known, mut before) = (including(call, ids.clone()).await?, Vec::new());
+    let instances = including(call, ids.clone()).await?;
+    let mut before = Vec::new();
     for id in &ids {
-        let found = INSTANCE.find(&known, id, |it| &it.id)?;
-        if found.desired_state() == DesiredState::Deleted && call.action != "TerminateInstances" {
+        let instance = INSTANCE.find(&instances, id, |instance| &instance.id)?;
+        if instance.desired_state() == DesiredState::Deleted && call.action != "TerminateInstances"
+        {
             return Err(Fault::new(
                 "IncorrectInstanceState",
                 format!("{id} is terminated"),
             ));
         }
-        before.push(found);
+        before.push(instance);
     }
-    let after = call.for_all(&ids, |id| power(call, id, force)).await?;
+    let after = call.change_each(&ids, |id| power(call, id, force)).await?;
     let changes = before.iter().zip(&after).map(|(before, after)| {
         xml! { instanceId: &after.id, currentState: state(after), previousState: state(before) }
     });
@@ -457,7 +472,7 @@ pub async fn stop(call: &Call<'_>) -> Result<Xml> {
 pub async fn reboot(call: &Call<'_>) -> Result<Xml> {
     change_all(call, false)
         .await
-        .on("WRONG_STATE", "IncorrectState")?;
+        .recode("WRONG_STATE", "IncorrectState")?;
     Ok(done())
 }
 
@@ -467,14 +482,14 @@ pub async fn terminate(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn console_output(call: &Call<'_>) -> Result<Xml> {
     call.params.flag("Latest")?;
-    let found = chosen(call).await?;
+    let instance = requested(call).await?;
     let mut output = Vec::new();
     if matches!(
-        found.state(),
+        instance.state(),
         InstanceState::Running | InstanceState::Stopping | InstanceState::Stopped
     ) {
-        output = nube_client::instance::serial_log(&call.client, &found.id, 0).await?;
+        output = nube_client::instance::serial_log(&call.client, &instance.id, 0).await?;
     }
     let now = format!("{:.3}", jiff::Timestamp::now());
-    Ok(xml! { instanceId: found.id, timestamp: now, output: STANDARD.encode(output) })
+    Ok(xml! { instanceId: instance.id, timestamp: now, output: STANDARD.encode(output) })
 }

@@ -9,7 +9,7 @@ use crate::fault::{Recode, Result};
 use crate::id::{ADDRESS, GROUP, INTERFACE, VPC, digits};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{Xml, done, list, some, time};
+use crate::xml::{Xml, done, list, non_empty, time};
 
 pub const INTERFACES: Listing = Listing::new(
     "networkInterfaceSet",
@@ -20,25 +20,25 @@ pub const INTERFACES: Listing = Listing::new(
      association.allocation-id association.association-id attachment.attachment-id attachment.instance-id \
      attachment.instance-owner-id attachment.device-index attachment.status",
 )
-.of("NetworkInterfaceId", &INTERFACE);
+.with_ids_and_tags("NetworkInterfaceId", &INTERFACE);
 
 pub fn dns_name(instance: &v1::Instance) -> String {
     format!("{}.{}.internal", instance.name, instance.network_name)
 }
 
-/// The fields that an instance's description has too.
+/// Returns the fields of an interface that its instance's description has too.
 pub fn show(
     call: &Call<'_>,
     instance: &v1::Instance,
     related: &Related,
     elastic: Option<&v1::Address>,
 ) -> Xml {
-    let association = some(&instance.elastic_address).map(|ip| {
+    let association = non_empty(&instance.elastic_address).map(|ip| {
         xml! {
             publicIp: ip,
             publicDnsName: related.public_name(instance),
             ipOwnerId: &call.account,
-            allocationId: elastic.map(|it| ADDRESS.of(&it.id)),
+            allocationId: elastic.map(|address| ADDRESS.ec2_id(&address.id)),
             associationId: elastic.and_then(address::association_id),
         }
     });
@@ -48,9 +48,9 @@ pub fn show(
         association: association,
     };
     let own = xml! {
-        networkInterfaceId: INTERFACE.of(&instance.id),
+        networkInterfaceId: INTERFACE.ec2_id(&instance.id),
         subnetId: &instance.subnet_id,
-        vpcId: VPC.of(&instance.network_id),
+        vpcId: VPC.ec2_id(&instance.network_id),
         description: tags::attribute(&instance.port_labels, tags::DESCRIPTION, ""),
         ownerId: &call.account,
         status: "in-use",
@@ -74,16 +74,16 @@ pub fn show(
     own.and(address)
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let mut instances =
         instance::including(call, call.params.ids("NetworkInterfaceId", &INTERFACE)?).await?;
-    instances.retain(|it| !instance::is_terminated(it));
-    let (related, addresses) = (
-        Related::of(call, &instances).await?,
-        address::addresses(call).await?,
-    );
+    instances.retain(|instance| !instance::is_terminated(instance));
+    let related = Related::load(call, &instances).await?;
+    let addresses = address::addresses(call).await?;
     let show = |instance: &v1::Instance| {
-        let elastic = addresses.iter().find(|it| it.instance_id == instance.id);
+        let elastic = addresses
+            .iter()
+            .find(|address| address.instance_id == instance.id);
         show(call, instance, &related, elastic)
             .and(related.zones.show(&instance.labels, &instance.zone))
             .and(xml! {
@@ -95,20 +95,18 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, instance) = (
-        &call.params,
-        call.params.id("NetworkInterfaceId", &INTERFACE)?,
-    );
-    params.only(&[("SourceDestCheck.Value", "true")])?;
+    let params = &call.params;
+    let instance = params.id("NetworkInterfaceId", &INTERFACE)?;
+    params.allow_only(&[("SourceDestCheck.Value", "true")])?;
     let groups = params.ids("SecurityGroupId", &GROUP)?;
     let changed = match groups.is_empty() {
         true => instance::get(call, instance.clone()).await.map(drop),
         false => group::assign(call, instance.clone(), groups).await,
     };
     changed
-        .on("security_groups", "InvalidGroup.NotFound")
+        .recode("security_groups", "InvalidGroup.NotFound")
         .map_err(|fault| match fault.code {
-            "InvalidInstanceID.NotFound" => INTERFACE.absent(&INTERFACE.of(&instance)),
+            "InvalidInstanceID.NotFound" => INTERFACE.absent(&INTERFACE.ec2_id(&instance)),
             _ => fault,
         })?;
     Ok(done())

@@ -21,14 +21,15 @@ pub const KEY_PAIRS: Listing = Listing::new(
     "keyPairId",
     "key-name key-pair-id key-type fingerprint=keyFingerprint",
 )
-.of("KeyPairId", &KEY_PAIR)
+.with_ids_and_tags("KeyPairId", &KEY_PAIR)
 .with_names("KeyName", "keyName", "InvalidKeyPair.NotFound");
 
-/// An RSA key takes a core for a fraction of a second.
+/// RSA keys are generated one at a time, because each takes a core for a fraction of a second.
 static GENERATING: Semaphore = Semaphore::const_new(1);
+const RSA_KEY_BITS: usize = 2048;
 
 pub async fn keys(call: &Call<'_>) -> Result<Vec<v1::SshKey>> {
-    call.all(v1::ListSshKeysRequest::default()).await
+    call.read_all(v1::ListSshKeysRequest::default()).await
 }
 
 pub fn name(key: &v1::SshKey) -> String {
@@ -36,18 +37,21 @@ pub fn name(key: &v1::SshKey) -> String {
 }
 
 pub async fn named(call: &Call<'_>, wanted: &str) -> Result<Option<v1::SshKey>> {
-    Ok(keys(call).await?.into_iter().find(|it| name(it) == wanted))
+    Ok(keys(call)
+        .await?
+        .into_iter()
+        .find(|key| name(key) == wanted))
 }
 
-/// The label with the fingerprint of a created RSA key, which is of its private half.
+/// The label with the fingerprint of a created RSA key. EC2 computes that from the private half.
 const FINGERPRINT: &str = "aws:fingerprint";
 
 fn with_colons(digest: &[u8]) -> String {
-    Vec::from_iter(digest.iter().map(|it| format!("{it:02x}"))).join(":")
+    Vec::from_iter(digest.iter().map(|byte| format!("{byte:02x}"))).join(":")
 }
 
 fn fingerprint(key: &v1::SshKey) -> String {
-    match super::vm::rsa_key(&key.public_key).and_then(|it| it.to_public_key_der().ok()) {
+    match super::vm::rsa_key(&key.public_key).and_then(|key| key.to_public_key_der().ok()) {
         Some(der) => tags::attribute(
             &key.labels,
             FINGERPRINT,
@@ -68,24 +72,27 @@ fn show(key: &v1::SshKey) -> Xml {
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let with_keys = call.params.is_true("IncludePublicKey")?;
     let show =
-        |it: &v1::SshKey| show(it).and(xml! { publicKey: with_keys.then_some(&it.public_key) });
+        |key: &v1::SshKey| show(key).and(xml! { publicKey: with_keys.then_some(&key.public_key) });
     Ok(keys(call).await?.iter().map(show).collect())
 }
 
-/// Imports a key, or has the API generate one. Also returns the private half of that.
+/// Imports a key, or has the API generate one. Also returns a generated key's private half.
 async fn register(
     call: &Call<'_>,
     public_key: Option<String>,
     fingerprint: Option<&str>,
 ) -> Result<(v1::SshKey, String)> {
-    let text = call.params.required_line("KeyName")?;
-    let name = native_name(text, "");
-    let attributes = [tags::given_name(text, &name), (FINGERPRINT, fingerprint)];
-    let labels = tags::of_new(call, &KEY_PAIR, &attributes)?;
-    let made = match public_key {
+    let given_name = call.params.required_line("KeyName")?;
+    let name = native_name(given_name, "");
+    let attributes = [
+        tags::given_name(given_name, &name),
+        (FINGERPRINT, fingerprint),
+    ];
+    let labels = tags::for_new(call, &KEY_PAIR, &attributes)?;
+    let result = match public_key {
         Some(public_key) => call
             .change(v1::ImportSshKeyRequest {
                 name,
@@ -103,45 +110,54 @@ async fn register(
                 ..Default::default()
             })
             .await
-            .map(|it| (it.ssh_key.unwrap_or_default(), it.private_key)),
+            .map(|generated| (generated.ssh_key.unwrap_or_default(), generated.private_key)),
     };
-    made.on("NAME_TAKEN", "InvalidKeyPair.Duplicate")
-        .on("public_key", "InvalidKey.Format")
-        .on("QUOTA_EXCEEDED", "KeyPairLimitExceeded")
+    result
+        .recode("NAME_TAKEN", "InvalidKeyPair.Duplicate")
+        .recode("public_key", "InvalidKey.Format")
+        .recode("QUOTA_EXCEEDED", "KeyPairLimitExceeded")
 }
 
-/// The public half in OpenSSH's format, the private half in PEM, and the fingerprint.
-fn generate_rsa() -> Option<(String, String, String)> {
-    let key = rsa::RsaPrivateKey::new(&mut ssh_key::rand_core::OsRng, 2048).ok()?;
-    let number = |it: &rsa::BigUint| Mpint::from_positive_bytes(&it.to_bytes_be()).ok();
-    let (e, n) = (number(key.e())?, number(key.n())?);
-    let public = ssh_key::PublicKey::from(KeyData::Rsa(RsaPublicKey { e, n }));
-    Some((
-        public.to_openssh().ok()?,
-        key.to_pkcs1_pem(LineEnding::LF).ok()?.to_string(),
-        with_colons(
-            ring::digest::digest(
-                &ring::digest::SHA1_FOR_LEGACY_USE_ONLY,
-                key.to_pkcs8_der().ok()?.as_bytes(),
-            )
-            .as_ref(),
-        ),
-    ))
+struct RsaKeyPair {
+    public_openssh: String,
+    private_pem: String,
+    fingerprint: String,
+}
+
+fn generate_rsa() -> Option<RsaKeyPair> {
+    let key = rsa::RsaPrivateKey::new(&mut ssh_key::rand_core::OsRng, RSA_KEY_BITS).ok()?;
+    let to_mpint = |number: &rsa::BigUint| Mpint::from_positive_bytes(&number.to_bytes_be()).ok();
+    let public = ssh_key::PublicKey::from(KeyData::Rsa(RsaPublicKey {
+        e: to_mpint(key.e())?,
+        n: to_mpint(key.n())?,
+    }));
+    let public_openssh = public.to_openssh().ok()?;
+    let private_pem = key.to_pkcs1_pem(LineEnding::LF).ok()?.to_string();
+    let private_der = key.to_pkcs8_der().ok()?;
+    let digest = ring::digest::digest(
+        &ring::digest::SHA1_FOR_LEGACY_USE_ONLY,
+        private_der.as_bytes(),
+    );
+    Some(RsaKeyPair {
+        public_openssh,
+        private_pem,
+        fingerprint: with_colons(digest.as_ref()),
+    })
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     call.params
-        .only(&[("KeyType", "rsa|ed25519"), ("KeyFormat", "pem")])?;
+        .allow_only(&[("KeyType", "rsa|ed25519"), ("KeyFormat", "pem")])?;
     if call.is_dry_run
         || call
             .params
             .text("KeyType")
-            .is_some_and(|it| !it.eq_ignore_ascii_case("rsa"))
+            .is_some_and(|key_type| !key_type.eq_ignore_ascii_case("rsa"))
     {
         let (key, private) = register(call, None, None).await?;
         return Ok(show(&key).and(xml! { keyMaterial: private }));
     }
-    // Only a request that will succeed gets the processor.
+    // A dry run comes first, so that no key is generated for a request that will fail.
     call.rehearse(true);
     if let Err(fault) = register(call, None, None).await
         && !fault.is_dry_run()
@@ -150,13 +166,16 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     }
     call.rehearse(false);
     let turn = GENERATING.acquire().await;
-    let generating = tokio::task::spawn_blocking(move || (generate_rsa(), turn).0);
+    let generating = tokio::task::spawn_blocking(move || {
+        let pair = generate_rsa();
+        // The turn lasts until here, even if the request is abandoned.
+        drop(turn);
+        pair
+    });
     let failed = || Fault::new("InternalError", "The RSA key could not be generated");
-    let (public, private, fingerprint) = generating.await.ok().flatten().ok_or_else(failed)?;
-    Ok(
-        show(&register(call, Some(public), Some(&fingerprint)).await?.0)
-            .and(xml! { keyMaterial: private }),
-    )
+    let pair = generating.await.ok().flatten().ok_or_else(failed)?;
+    let (key, _) = register(call, Some(pair.public_openssh), Some(&pair.fingerprint)).await?;
+    Ok(show(&key).and(xml! { keyMaterial: pair.private_pem }))
 }
 
 pub async fn import(call: &Call<'_>) -> Result<Xml> {
@@ -164,9 +183,8 @@ pub async fn import(call: &Call<'_>) -> Result<Xml> {
     let bytes = bytes.ok_or_else(|| call.params.missing("PublicKeyMaterial"))?;
     let text = nube_types::text::decode(&bytes);
     let text = text.map_err(|error| Fault::new("InvalidKey.Format", error.to_string()))?;
-    Ok(show(
-        &register(call, Some(text.trim().to_owned()), None).await?.0,
-    ))
+    let (key, _) = register(call, Some(text.trim().to_owned()), None).await?;
+    Ok(show(&key))
 }
 
 /// As in EC2, deleting an unknown name succeeds.
@@ -176,7 +194,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         call.params.text("KeyName"),
     ) {
         (Some(id), _) => Some(id),
-        (None, Some(name)) => named(call, name).await?.map(|it| it.id),
+        (None, Some(name)) => named(call, name).await?.map(|key| key.id),
         (None, None) => return Err(call.params.missing("KeyName")),
     };
     if let Some(ssh_key) = id.clone() {

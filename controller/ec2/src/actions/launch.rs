@@ -33,8 +33,8 @@ const FIXED: &[(&str, &str)] = &[
 ];
 
 /// Reads the port's settings, which are at the top level or in a network interface.
-fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
-    let interfaces = params.each("NetworkInterface");
+fn read_port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
+    let interfaces = params.structures("NetworkInterface");
     if interfaces.len() > 1 {
         return Err(Fault::unsupported(
             "An instance has one network interface in Nube",
@@ -42,7 +42,7 @@ fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()>
     }
     let mut description = None;
     for interface in &interfaces {
-        interface.only(&[
+        interface.allow_only(&[
             ("DeviceIndex", "0"),
             ("NetworkCardIndex", "0"),
             ("DeleteOnTermination", "true"),
@@ -52,7 +52,7 @@ fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()>
         description = interface.line("Description")?;
     }
     for params in interfaces.iter().chain([params]) {
-        params.only(&[("Ipv6AddressCount", "0")])?;
+        params.allow_only(&[("Ipv6AddressCount", "0")])?;
         request.without_public_ipv6 |= params.text("Ipv6AddressCount").is_some();
         if let Some(subnet) = params.optional_id("SubnetId", &SUBNET)? {
             request.subnet = subnet;
@@ -72,12 +72,14 @@ fn port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()>
     Ok(())
 }
 
-/// A later mapping of a device replaces an earlier one, which is the template's.
-fn disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
-    let (mut further, common) = (BTreeMap::new(), tags::specified(params, &VOLUME, &[])?);
+/// Reads the device mappings. A later one for a device replaces an earlier one, the template's.
+fn read_disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
+    let mut further = BTreeMap::new();
+    let common = tags::specified(params, &VOLUME, &[])?;
     request.root_disk_labels.clone_from(&common);
-    for mapping in params.each("BlockDeviceMapping") {
-        let (device, ebs) = (mapping.required("DeviceName")?, mapping.below("Ebs"));
+    for mapping in params.structures("BlockDeviceMapping") {
+        let device = mapping.required("DeviceName")?;
+        let ebs = mapping.below("Ebs");
         if mapping.raw("NoDevice").is_some() {
             further.remove(device);
             continue;
@@ -87,22 +89,24 @@ fn disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()
                 "Nube has no instance store; map an EBS volume",
             ));
         }
-        let (mut labels, size_mib) = (common.clone(), volume::size_mib(&ebs, "VolumeSize")?);
+        let size_mib = volume::size_mib(&ebs, "VolumeSize")?;
+        let mut labels = common.clone();
         labels.extend(tags::attributes(&[
             (volume::KIND, volume::kind(&ebs)?),
             (volume::DEVICE, Some(device)),
         ]));
         if volume::ROOT_DEVICES.contains(&device) {
-            ebs.only(&[("DeleteOnTermination", "true")])?;
-            ebs.only(volume::ROOT_LIMITS)?;
-            (request.disk_mib, request.root_disk_labels) = (size_mib, labels);
+            ebs.allow_only(&[("DeleteOnTermination", "true")])?;
+            ebs.allow_only(volume::ROOT_LIMITS)?;
+            request.disk_mib = size_mib;
+            request.root_disk_labels = labels;
             continue;
         }
         labels.extend(tags::attributes(&[(
             volume::SOURCE,
             ebs.text("SnapshotId"),
         )]));
-        let new = v1::NewVolume {
+        let volume = v1::NewVolume {
             size_mib,
             labels,
             backup: ebs
@@ -112,7 +116,7 @@ fn disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()
             mib_per_second: ebs.number("Throughput")?.unwrap_or_default(),
             delete_with_instance: ebs.flag("DeleteOnTermination")? != Some(false),
         };
-        further.insert(device, new);
+        further.insert(device, volume);
         if further.len() > VOLUMES_PER_INSTANCE_MAX.into() {
             return Err(Fault::unsupported(format!(
                 "An instance has at most {VOLUMES_PER_INSTANCE_MAX} further disks in Nube"
@@ -123,10 +127,10 @@ fn disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()
     Ok(())
 }
 
-/// Checks all that needs no lookup. The image, the zone and the key are as they were named.
+/// Reads a launch and checks all that needs no lookup. The image, zone and key stay unresolved.
 pub fn read(form: &Form) -> Result<LaunchInstancesRequest> {
     let params = &form.root();
-    params.only(FIXED)?;
+    params.allow_only(FIXED)?;
     let text = |name| params.text(name).unwrap_or_default().to_owned();
     let mut request = LaunchInstancesRequest {
         image: text("ImageId"),
@@ -147,15 +151,16 @@ pub fn read(form: &Form) -> Result<LaunchInstancesRequest> {
         without_default_key: true,
         ..Default::default()
     };
-    port(params, &mut request)?;
-    disks(params, &mut request)?;
+    read_port(params, &mut request)?;
+    read_disks(params, &mut request)?;
     form.check_all_read()?;
     Ok(request)
 }
 
-async fn place(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
+/// Resolves the zone, and labels the instance and its volumes with the name that chose it.
+async fn resolve_zone(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
     let given = if !request.zone.is_empty() {
-        let own = Zones::of(call)
+        let own = Zones::load(call)
             .await?
             .resolve("Placement.AvailabilityZone", &request.zone)?;
         Some(std::mem::replace(&mut request.zone, own))
@@ -169,7 +174,7 @@ async fn place(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<
     for labels in request
         .new_volumes
         .iter_mut()
-        .map(|it| &mut it.labels)
+        .map(|volume| &mut volume.labels)
         .chain([&mut request.labels])
     {
         labels.extend(tags::attributes(&[(zones::GIVEN, given.as_deref())]));
@@ -177,9 +182,11 @@ async fn place(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<
     Ok(())
 }
 
+/// Reads a launch, and resolves its type, key pair, groups, zone and image.
 pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesRequest> {
-    let form = Form::of(values);
-    let (mut request, names) = (read(&form)?, form.root().list("SecurityGroup"));
+    let form = Form::from_values(values);
+    let mut request = read(&form)?;
+    let names = form.root().list("SecurityGroup");
     if !request.instance_type.is_empty() {
         request.labels.insert(
             catalog::ALIAS.to_owned(),
@@ -187,12 +194,12 @@ pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesR
         );
     }
     for key in &mut request.ssh_keys {
-        let found = key_pair::named(call, key)
+        let pair = key_pair::named(call, key)
             .await?
             .ok_or_else(|| KEY_PAIR.absent(key))?;
         request.labels.insert(
             instance::KEY_NAME.to_owned(),
-            std::mem::replace(key, found.id),
+            std::mem::replace(key, pair.id),
         );
     }
     if !names.is_empty() {
@@ -203,7 +210,7 @@ pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesR
                 .push(group::named(&groups, "", name)?.id.clone());
         }
     }
-    place(call, &mut request).await?;
+    resolve_zone(call, &mut request).await?;
     request.image = match request.image.strip_prefix("resolve:ssm:") {
         Some(name) => parameter::image(call, name).await?.id,
         None => form.root().id("ImageId", &IMAGE)?,
@@ -211,6 +218,7 @@ pub async fn request(call: &Call<'_>, values: Values) -> Result<LaunchInstancesR
     Ok(request)
 }
 
+/// Returns the smallest and the largest number of instances to launch.
 fn counts(call: &Call<'_>) -> Result<(u32, u32)> {
     let min = call.params.required_number("MinCount")?;
     let max = call.params.required_number("MaxCount")?;
@@ -221,41 +229,27 @@ fn counts(call: &Call<'_>) -> Result<(u32, u32)> {
     Ok((min, max.min(INSTANCES_PER_LAUNCH_MAX)))
 }
 
-/// Launches as many as fit.
-pub async fn run(call: &Call<'_>) -> Result<Xml> {
-    let ((min, mut count), params) = (counts(call)?, &call.params);
-    let (stored, labels) = match template::named(call, &params.below("LaunchTemplate")).await? {
-        Some(it) => template::data(call, &it, params.text("LaunchTemplate.Version")).await?,
-        None => Default::default(),
-    };
-    let mut request = request(
-        call,
-        template::merged(
-            stored,
-            params.rest(),
-            &["TagSpecification", "BlockDeviceMapping"],
-        ),
-    )
-    .await?;
-    request.labels.extend(labels);
-    request.labels.extend(tags::attributes(&[
-        (instance::CLIENT_TOKEN, params.text("ClientToken")),
-        (instance::RESERVATION, Some(&call.digits())),
-    ]));
-    request.one_zone = true;
-    let launched: Result<v1::LaunchInstancesResponse> = loop {
+/// Launches as many instances as fit, from `count` down to `min`.
+async fn launch_as_many_as_fit(
+    call: &Call<'_>,
+    mut request: LaunchInstancesRequest,
+    min: u32,
+    mut count: u32,
+) -> Result<v1::LaunchInstancesResponse> {
+    // A retry counts down to what its first attempt launched, hence `REQUEST_ID_REUSED`.
+    let causes = [
+        "NO_CAPACITY",
+        "QUOTA_EXCEEDED",
+        "NO_ADDRESS",
+        "NO_ELASTIC_ADDRESS",
+        "REQUEST_ID_REUSED",
+    ];
+    loop {
         request.count = count;
-        // The first attempt of a retried request may have launched fewer.
-        let causes = [
-            "NO_CAPACITY",
-            "QUOTA_EXCEEDED",
-            "NO_ADDRESS",
-            "NO_ELASTIC_ADDRESS",
-            "REQUEST_ID_REUSED",
-        ];
         match call.change(request.clone()).await {
-            Err(fault) if count > min && causes.iter().any(|it| fault.is(it)) => count -= 1,
-            // Packer sends `optional` by default, which 0.2.0 accepts without an effect.
+            Err(fault) if count > min && causes.iter().any(|cause| fault.is(cause)) => count -= 1,
+            // Packer sends `HttpTokens=optional` by default. While an upgrade is pending, the
+            // launch is repeated without it.
             Err(fault)
                 if fault.is("UPGRADE_PENDING")
                     && request
@@ -264,19 +258,43 @@ pub async fn run(call: &Call<'_>) -> Result<Xml> {
                         .metadata_without_token
                         .take()
                         .is_some() => {}
-            other => break other,
+            other => return other,
         }
+    }
+}
+
+pub async fn run(call: &Call<'_>) -> Result<Xml> {
+    let (min, max) = counts(call)?;
+    let params = &call.params;
+    let (stored, labels) = match template::named(call, &params.below("LaunchTemplate")).await? {
+        Some(source) => {
+            template::data(call, &source, params.text("LaunchTemplate.Version")).await?
+        }
+        None => Default::default(),
     };
-    let instances = launched
-        .on("QUOTA_EXCEEDED", "InstanceLimitExceeded")
-        .on("disk_mib", "InvalidBlockDeviceMapping")
-        .on("new_volumes.size_mib", "InvalidBlockDeviceMapping")?
+    let values = template::merged(
+        stored,
+        params.rest(),
+        &["TagSpecification", "BlockDeviceMapping"],
+    );
+    let mut request = request(call, values).await?;
+    request.labels.extend(labels);
+    request.labels.extend(tags::attributes(&[
+        (instance::CLIENT_TOKEN, params.text("ClientToken")),
+        (instance::RESERVATION, Some(&call.digits())),
+    ]));
+    request.one_zone = true;
+    let instances = launch_as_many_as_fit(call, request, min, max)
+        .await
+        .recode("QUOTA_EXCEEDED", "InstanceLimitExceeded")
+        .recode("disk_mib", "InvalidBlockDeviceMapping")
+        .recode("new_volumes.size_mib", "InvalidBlockDeviceMapping")?
         .instances;
-    let related = Related::of(call, &instances).await?;
-    let shown = instances
+    let related = Related::load(call, &instances).await?;
+    let descriptions = instances
         .iter()
-        .map(|it| instance::show(call, it, &related));
-    Ok(instance::reservations(shown.collect())
+        .map(|instance| instance::show(call, instance, &related));
+    Ok(instance::reservations(descriptions.collect())
         .pop()
         .unwrap_or(Xml::Absent))
 }
@@ -301,7 +319,9 @@ mod test {
             ("EnablePrimaryIpv6=false", Some(false)),
             ("EnablePrimaryIpv6=true", None),
         ] {
-            let declines = parsed(query).ok().map(|it| it.without_public_ipv6);
+            let declines = parsed(query)
+                .ok()
+                .map(|request| request.without_public_ipv6);
             assert_eq!(declines, expected, "{query}");
         }
     }

@@ -15,31 +15,31 @@ pub const NATS: Listing = Listing::new(
     "natGatewayId",
     "nat-gateway-id state subnet-id vpc-id",
 )
-.of("NatGatewayId", &NAT);
+.with_ids_and_tags("NatGatewayId", &NAT);
 
-fn show(it: &v1::NatGateway) -> Xml {
+fn show(gateway: &v1::NatGateway) -> Xml {
     xml! {
-        natGatewayId: &it.id,
-        subnetId: &it.subnet_id,
-        vpcId: VPC.of(&it.network_id),
+        natGatewayId: &gateway.id,
+        subnetId: &gateway.subnet_id,
+        vpcId: VPC.ec2_id(&gateway.network_id),
         state: "available",
         connectivityType: "public",
         availabilityMode: "zonal",
-        createTime: time(it.created_at_ms),
+        createTime: time(gateway.created_at_ms),
         natGatewayAddressSet: list([xml! {
-            allocationId: ADDRESS.of(&it.address_id),
-            associationId: address::association(&it.address_id, &it.id),
-            publicIp: &it.address,
+            allocationId: ADDRESS.ec2_id(&gateway.address_id),
+            associationId: address::association(&gateway.address_id, &gateway.id),
+            publicIp: &gateway.address,
             isPrimary: true,
             status: "succeeded",
         }]),
-        tagSet: tags::show(&it.labels),
+        tagSet: tags::show(&gateway.labels),
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(call
-        .all(v1::ListNatGatewaysRequest::default())
+        .read_all(v1::ListNatGatewaysRequest::default())
         .await?
         .iter()
         .map(show)
@@ -48,7 +48,7 @@ pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    params.only(&[
+    params.allow_only(&[
         ("ConnectivityType", "public"),
         ("AvailabilityMode", "zonal"),
     ])?;
@@ -56,15 +56,17 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         name: call.name("nat"),
         subnet: params.id("SubnetId", &SUBNET)?,
         address: params.id("AllocationId", &ADDRESS)?,
-        labels: tags::of_new(call, &NAT, &[])?,
+        labels: tags::for_new(call, &NAT, &[])?,
         ..Default::default()
     };
-    let made = call
+    let gateway = call
         .change(request)
         .await
-        .on("ADDRESS_IN_USE", "Resource.AlreadyAssociated")
-        .on("LIMIT_REACHED", "NatGatewayLimitExceeded")?;
-    Ok(xml! { natGateway: show(&made), clientToken: params.text("ClientToken").map(str::to_owned) })
+        .recode("ADDRESS_IN_USE", "Resource.AlreadyAssociated")
+        .recode("LIMIT_REACHED", "NatGatewayLimitExceeded")?;
+    Ok(
+        xml! { natGateway: show(&gateway), clientToken: params.text("ClientToken").map(str::to_owned) },
+    )
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {

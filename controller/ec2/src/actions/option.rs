@@ -33,23 +33,23 @@ fn credit<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
 
 fn preference<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
     let name = "CapacityReservationSpecification.CapacityReservationPreference";
-    params.only(&[(name, "none|open")])?;
+    params.allow_only(&[(name, "none|open")])?;
     Ok(params.text(name))
 }
 
 fn primary_ipv6(params: &Params<'_>) -> Result<Option<&'static str>> {
-    params.only(&[("EnablePrimaryIpv6", "false")])?;
+    params.allow_only(&[("EnablePrimaryIpv6", "false")])?;
     Ok(params.text("EnablePrimaryIpv6").map(|_| "false"))
 }
 
 /// In EC2, an instance's own `Ipv6Address` is its primary one.
-pub fn has_primary_ipv6(it: &v1::Instance) -> bool {
-    it.public_ipv6 && tags::parsed(&it.labels, PRIMARY_IPV6) != Some(false)
+pub fn has_primary_ipv6(instance: &v1::Instance) -> bool {
+    instance.public_ipv6 && tags::parsed(&instance.labels, PRIMARY_IPV6) != Some(false)
 }
 
-/// The attributes of a launch.
+/// Reads the options of a launch that are kept as attributes.
 pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>); 6]> {
-    let flag = |name| params.is_true(name).map(|it| it.then_some("true"));
+    let flag = |name| params.is_true(name).map(|is_set| is_set.then_some("true"));
     Ok([
         (OPTIMIZED, flag("EbsOptimized")?),
         (MONITORED, flag("Monitoring.Enabled")?),
@@ -61,7 +61,7 @@ pub fn read<'a>(params: &Params<'a>) -> Result<[(&'static str, Option<&'a str>);
 }
 
 pub fn read_metadata(params: &Params<'_>) -> Result<v1::InstanceBehavior> {
-    params.only(&[
+    params.allow_only(&[
         ("HttpEndpoint", "enabled"),
         ("HttpProtocolIpv6", "disabled"),
         ("InstanceMetadataTags", "disabled"),
@@ -74,12 +74,12 @@ pub fn read_metadata(params: &Params<'_>) -> Result<v1::InstanceBehavior> {
 }
 
 fn metadata(instance: &v1::Instance) -> Xml {
-    let it = instance.behavior.unwrap_or_default();
+    let behavior = instance.behavior.unwrap_or_default();
     xml! {
         state: "applied",
         httpEndpoint: "enabled",
-        httpTokens: if it.metadata_without_token() { "optional" } else { "required" },
-        httpPutResponseHopLimit: it.metadata_hop_limit.unwrap_or(1),
+        httpTokens: if behavior.metadata_without_token() { "optional" } else { "required" },
+        httpPutResponseHopLimit: behavior.metadata_hop_limit.unwrap_or(1),
         httpProtocolIpv6: "disabled",
         instanceMetadataTags: "disabled",
     }
@@ -90,17 +90,17 @@ fn monitoring(is_on: bool) -> Xml {
 }
 
 /// Terraform replaces an instance that does not show what its launch asked for.
-pub fn show(it: &v1::Instance) -> Xml {
+pub fn show(instance: &v1::Instance) -> Xml {
     xml! {
-        monitoring: monitoring(tags::parsed(&it.labels, MONITORED) == Some(true)),
-        ebsOptimized: tags::parsed(&it.labels, OPTIMIZED) == Some(true),
+        monitoring: monitoring(tags::parsed(&instance.labels, MONITORED) == Some(true)),
+        ebsOptimized: tags::parsed(&instance.labels, OPTIMIZED) == Some(true),
         enclaveOptions: xml! { enabled: false },
-        hibernationOptions: xml! { configured: tags::parsed(&it.labels, HIBERNATES) == Some(true) },
+        hibernationOptions: xml! { configured: tags::parsed(&instance.labels, HIBERNATES) == Some(true) },
         capacityReservationSpecification: xml! {
-            capacityReservationPreference: tags::attribute(&it.labels, PREFERENCE, "open"),
+            capacityReservationPreference: tags::attribute(&instance.labels, PREFERENCE, "open"),
         },
-        cpuOptions: xml! { coreCount: it.vcpus, threadsPerCore: "1" },
-        metadataOptions: metadata(it),
+        cpuOptions: xml! { coreCount: instance.vcpus, threadsPerCore: "1" },
+        metadataOptions: metadata(instance),
         maintenanceOptions: xml! { autoRecovery: "default", rebootMigration: "default" },
         privateDnsNameOptions: dns_names(),
         networkPerformanceOptions: xml! { bandwidthWeighting: "default" },
@@ -121,20 +121,18 @@ pub async fn set(call: &Call<'_>, id: &String, key: &str, value: Option<&str>) -
 }
 
 pub async fn monitor(call: &Call<'_>) -> Result<Xml> {
-    let (ids, is_on) = (
-        call.params.ids("InstanceId", &INSTANCE)?,
-        call.action == "MonitorInstances",
-    );
+    let ids = call.params.ids("InstanceId", &INSTANCE)?;
+    let is_on = call.action == "MonitorInstances";
     if ids.is_empty() {
         return Err(call.params.missing("InstanceId"));
     }
     let value = is_on.to_string();
-    call.for_all(&ids, |id| set(call, id, MONITORED, Some(&value)))
+    call.change_each(&ids, |id| set(call, id, MONITORED, Some(&value)))
         .await?;
-    let each = ids
+    let states = ids
         .iter()
         .map(|id| xml! { instanceId: id, monitoring: monitoring(is_on) });
-    Ok(xml! { instancesSet: list(each) })
+    Ok(xml! { instancesSet: list(states) })
 }
 
 pub async fn modify_metadata(call: &Call<'_>) -> Result<Xml> {
@@ -143,30 +141,33 @@ pub async fn modify_metadata(call: &Call<'_>) -> Result<Xml> {
         behavior: Some(read_metadata(&call.params)?),
         ..Default::default()
     };
-    let now = call.change(request).await?;
-    Ok(xml! { instanceId: &now.id, instanceMetadataOptions: metadata(&now) })
+    let instance = call.change(request).await?;
+    Ok(xml! { instanceId: &instance.id, instanceMetadataOptions: metadata(&instance) })
 }
 
 pub async fn credits(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let all = instance::including(call, call.params.ids("InstanceId", &INSTANCE)?).await?;
-    let show = |it: &v1::Instance| {
-        let credits = tags::attribute(&it.labels, CREDIT, "unlimited");
-        xml! { instanceId: &it.id, cpuCredits: credits }
+    let instances = instance::including(call, call.params.ids("InstanceId", &INSTANCE)?).await?;
+    let show = |instance: &v1::Instance| {
+        let credits = tags::attribute(&instance.labels, CREDIT, "unlimited");
+        xml! { instanceId: &instance.id, cpuCredits: credits }
     };
-    Ok(all.iter().map(show).collect())
+    Ok(instances.iter().map(show).collect())
 }
 
 pub async fn modify_credits(call: &Call<'_>) -> Result<Xml> {
-    let mut asked = Vec::new();
-    for it in call.params.each("InstanceCreditSpecification") {
-        asked.push((it.id("InstanceId", &INSTANCE)?, credit(&it)?));
+    let mut changes = Vec::new();
+    for specification in call.params.structures("InstanceCreditSpecification") {
+        changes.push((
+            specification.id("InstanceId", &INSTANCE)?,
+            credit(&specification)?,
+        ));
     }
-    if asked.is_empty() {
+    if changes.is_empty() {
         return Err(call.params.missing("InstanceCreditSpecification"));
     }
-    call.for_all(&asked, |(id, value)| set(call, id, CREDIT, *value))
+    call.change_each(&changes, |(id, value)| set(call, id, CREDIT, *value))
         .await?;
-    let changed = asked.iter().map(|it| xml! { instanceId: &it.0 });
+    let changed = changes.iter().map(|(id, _)| xml! { instanceId: id });
     Ok(xml! {
         successfulInstanceCreditSpecificationSet: list(changed),
         unsuccessfulInstanceCreditSpecificationSet: EMPTY,
@@ -174,12 +175,7 @@ pub async fn modify_credits(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn modify_preference(call: &Call<'_>) -> Result<Xml> {
-    set(
-        call,
-        &call.params.id("InstanceId", &INSTANCE)?,
-        PREFERENCE,
-        preference(&call.params)?,
-    )
-    .await?;
+    let id = call.params.id("InstanceId", &INSTANCE)?;
+    set(call, &id, PREFERENCE, preference(&call.params)?).await?;
     Ok(done())
 }

@@ -10,14 +10,14 @@ use crate::id::{PREFIX_LIST, native_name};
 use crate::listing::Listing;
 use crate::params::Values;
 use crate::tags;
-use crate::xml::{Xml, some};
+use crate::xml::{Xml, non_empty};
 
 pub const LISTS: Listing = Listing::new(
     "prefixListSet",
     "prefixListId",
     "owner-id prefix-list-id prefix-list-name",
 )
-.of("PrefixListId", &PREFIX_LIST)
+.with_ids_and_tags("PrefixListId", &PREFIX_LIST)
 .with_small_pages();
 pub const ENTRIES: Listing = Listing::new("entrySet", "cidr", "").with_small_pages();
 
@@ -25,63 +25,64 @@ const MAX: &str = "aws:max-entries";
 const STATE: &str = "aws:state";
 
 pub async fn lists(call: &Call<'_>) -> Result<Vec<v1::PrefixList>> {
-    call.all(v1::ListPrefixListsRequest::default()).await
+    call.read_all(v1::ListPrefixListsRequest::default()).await
 }
 
-async fn chosen(call: &Call<'_>) -> Result<v1::PrefixList> {
+async fn requested(call: &Call<'_>) -> Result<v1::PrefixList> {
     let id = call.params.id("PrefixListId", &PREFIX_LIST)?;
-    PREFIX_LIST.find(lists(call).await?, &id, |it| &it.id)
+    PREFIX_LIST.find(lists(call).await?, &id, |list| &list.id)
 }
 
 fn max(labels: &Labels) -> usize {
     tags::parsed(labels, MAX).unwrap_or(RULES_PER_SECURITY_GROUP_MAX)
 }
 
-fn show(call: &Call<'_>, it: &v1::PrefixList) -> Xml {
+fn show(call: &Call<'_>, list: &v1::PrefixList) -> Xml {
     xml! {
-        prefixListId: &it.id,
-        prefixListArn: call.arn("prefix-list", &it.id),
-        prefixListName: tags::attribute(&it.labels, tags::NAME, &it.name),
-        addressFamily: if it.ipv6 { "IPv6" } else { "IPv4" },
-        state: tags::attribute(&it.labels, STATE, "create-complete"),
-        maxEntries: max(&it.labels).to_string(),
-        version: it.version,
+        prefixListId: &list.id,
+        prefixListArn: call.arn("prefix-list", &list.id),
+        prefixListName: tags::attribute(&list.labels, tags::NAME, &list.name),
+        addressFamily: if list.ipv6 { "IPv6" } else { "IPv4" },
+        state: tags::attribute(&list.labels, STATE, "create-complete"),
+        maxEntries: max(&list.labels).to_string(),
+        version: list.version,
         ownerId: &call.account,
-        tagSet: tags::show(&it.labels),
+        tagSet: tags::show(&list.labels),
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    Ok(lists(call).await?.iter().map(|it| show(call, it)).collect())
-}
-
-pub async fn entries(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let list = chosen(call).await?;
-    call.params
-        .only(&[("TargetVersion", &list.version.to_string())])?;
-    Ok(list
-        .entries
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    Ok(lists(call)
+        .await?
         .iter()
-        .map(|(range, text)| xml! { cidr: range, description: some(text) })
+        .map(|list| show(call, list))
         .collect())
 }
 
-fn asked(call: &Call<'_>, name: &str) -> Result<Values> {
-    let each = call.params.each(name).into_iter().map(|it| {
-        Ok((
-            it.range("Cidr")?.ok_or_else(|| it.missing("Cidr"))?,
-            it.line_or_empty("Description")?,
-        ))
-    });
-    each.collect()
+pub async fn entries(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let list = requested(call).await?;
+    call.params
+        .allow_only(&[("TargetVersion", &list.version.to_string())])?;
+    Ok(list
+        .entries
+        .iter()
+        .map(|(range, text)| xml! { cidr: range, description: non_empty(text) })
+        .collect())
 }
 
+/// Reads a list of entries, and returns their descriptions by their ranges.
+fn read_entries(call: &Call<'_>, name: &str) -> Result<Values> {
+    let entries = call.params.structures(name).into_iter().map(|entry| {
+        let range = entry.range("Cidr")?.ok_or_else(|| entry.missing("Cidr"))?;
+        Ok((range, entry.line_or_empty("Description")?))
+    });
+    entries.collect()
+}
+
+/// Checks the number of entries against the request's `MaxEntries`, or else against `max`.
 fn check_size(call: &Call<'_>, count: usize, max: usize) -> Result<()> {
-    match call
-        .params
-        .number::<std::num::NonZeroU16>("MaxEntries")?
-        .map_or(max, |it| it.get().into())
-    {
+    let new_max = call.params.number::<std::num::NonZeroU16>("MaxEntries")?;
+    match new_max.map_or(max, |new_max| new_max.get().into()) {
         max if count > max => Err(Fault::new(
             "PrefixListMaxEntriesExceeded",
             format!("{count} entries are more than {max}; raise MaxEntries"),
@@ -91,19 +92,18 @@ fn check_size(call: &Call<'_>, count: usize, max: usize) -> Result<()> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let (params, entries) = (&call.params, asked(call, "Entry")?);
-    let (name, max) = (
-        params.required("PrefixListName")?,
-        params.required("MaxEntries")?,
-    );
+    let params = &call.params;
+    let entries = read_entries(call, "Entry")?;
+    let name = params.required("PrefixListName")?;
+    let max = params.required("MaxEntries")?;
     let ipv6 = params
         .either("AddressFamily", "IPv4", "IPv6")?
         .ok_or_else(|| params.missing("AddressFamily"))?;
-    if entries.keys().any(|it| it.contains(':') != ipv6) {
+    if entries.keys().any(|range| range.contains(':') != ipv6) {
         return Err(params.invalid("AddressFamily", "an entry has the other one"));
     }
     check_size(call, entries.len(), 0)?;
-    let labels = tags::of_new(
+    let labels = tags::for_new(
         call,
         &PREFIX_LIST,
         &[
@@ -113,7 +113,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     )?;
     // EC2's names need not be unique.
     let name = native_name(name, &call.digits());
-    let made = call
+    let list = call
         .change(v1::CreatePrefixListRequest {
             name,
             ipv6,
@@ -122,12 +122,14 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             ..Default::default()
         })
         .await?;
-    Ok(xml! { prefixList: show(call, &made) })
+    Ok(xml! { prefixList: show(call, &list) })
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, mut list) = (&call.params, chosen(call).await?);
-    let (add, remove) = (asked(call, "AddEntry")?, asked(call, "RemoveEntry")?);
+    let params = &call.params;
+    let mut list = requested(call).await?;
+    let add = read_entries(call, "AddEntry")?;
+    let remove = read_entries(call, "RemoveEntry")?;
     list.entries
         .retain(|range, _| !remove.contains_key(range) && !add.contains_key(range));
     check_size(call, list.entries.len() + add.len(), max(&list.labels))?;
@@ -144,15 +146,15 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         labels,
         ..Default::default()
     };
-    let now = call
+    let updated = call
         .change(request)
         .await
-        .on("RESOURCE_CHANGED", "PrefixListVersionMismatch")?;
-    Ok(xml! { prefixList: show(call, &now) })
+        .recode("RESOURCE_CHANGED", "PrefixListVersionMismatch")?;
+    Ok(xml! { prefixList: show(call, &updated) })
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let mut list = chosen(call).await?;
+    let mut list = requested(call).await?;
     call.change(v1::DeletePrefixListRequest {
         prefix_list: list.id.clone(),
         ..Default::default()

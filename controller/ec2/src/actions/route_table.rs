@@ -5,11 +5,11 @@ use nube_proto::v1;
 
 use super::vpc;
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{GATEWAY, NAT, ROUTE_TABLE, SUBNET, VPC, digits};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{EMPTY, Xml, done, list, some};
+use crate::xml::{EMPTY, Xml, done, list, non_empty};
 
 pub const ROUTE_TABLES: Listing = Listing::new(
     "routeTableSet",
@@ -21,12 +21,12 @@ pub const ROUTE_TABLES: Listing = Listing::new(
      route.destination-cidr-block=routeSet.destinationCidrBlock route.gateway-id=routeSet.gatewayId \
      route.state=routeSet.state route.origin=routeSet.origin route.nat-gateway-id",
 )
-.of("RouteTableId", &ROUTE_TABLE);
+.with_ids_and_tags("RouteTableId", &ROUTE_TABLE);
 
 const EVERYWHERE: &str = "0.0.0.0/0";
 
 async fn tables(call: &Call<'_>) -> Result<Vec<v1::RouteTable>> {
-    call.all(v1::ListRouteTablesRequest::default()).await
+    call.read_all(v1::ListRouteTablesRequest::default()).await
 }
 
 fn association_id(subnet: &str) -> String {
@@ -65,8 +65,8 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
     let default = has_route(table).then(|| {
         xml! {
             destinationCidrBlock: EVERYWHERE,
-            gatewayId: some(&table.gateway_id),
-            natGatewayId: some(&table.nat_gateway_id),
+            gatewayId: non_empty(&table.gateway_id),
+            natGatewayId: non_empty(&table.nat_gateway_id),
             state: if table.has_internet || table.has_nat { "active" } else { "blackhole" },
             origin: "CreateRoute",
         }
@@ -75,7 +75,7 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
     let subnets = table
         .subnet_ids
         .iter()
-        .map(|it| (association_id(it), Some(it)));
+        .map(|subnet| (association_id(subnet), Some(subnet)));
     let association = |(id, subnet): (String, Option<&String>)| {
         let own = xml! {
             routeTableAssociationId: id, routeTableId: &table.id, subnetId: subnet,
@@ -85,7 +85,7 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
     };
     xml! {
         routeTableId: &table.id,
-        vpcId: VPC.of(&table.network_id),
+        vpcId: VPC.ec2_id(&table.network_id),
         ownerId: &call.account,
         routeSet: list(local.chain(default)),
         associationSet: list(main.into_iter().chain(subnets).map(association)),
@@ -94,31 +94,31 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let (tables, networks) = (tables(call).await?, vpc::networks(call).await?);
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let tables = tables(call).await?;
+    let networks = vpc::networks(call).await?;
     let show = |table: &v1::RouteTable| {
-        Some(show(
-            call,
-            table,
-            networks.iter().find(|it| it.id == table.network_id)?,
-        ))
+        let network = networks
+            .iter()
+            .find(|network| network.id == table.network_id)?;
+        Some(show(call, table, network))
     };
     Ok(tables.iter().filter_map(show).collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let network = call.params.id("VpcId", &VPC)?;
-    let made = call
+    let result = call
         .change(v1::CreateRouteTableRequest {
             network,
-            labels: tags::of_new(call, &ROUTE_TABLE, &[])?,
+            labels: tags::for_new(call, &ROUTE_TABLE, &[])?,
             ..Default::default()
         })
         .await;
-    let made = made.on("LIMIT_REACHED", "RouteTableLimitExceeded")?;
-    let network = vpc::get(call, made.network_id.clone()).await?;
+    let table = result.recode("LIMIT_REACHED", "RouteTableLimitExceeded")?;
+    let network = vpc::get(call, table.network_id.clone()).await?;
     let token = call.params.text("ClientToken").map(str::to_owned);
-    Ok(xml! { routeTable: show(call, &made, &network), clientToken: token })
+    Ok(xml! { routeTable: show(call, &table, &network), clientToken: token })
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
@@ -128,20 +128,22 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("CONFLICT", "DependencyViolation")?;
+    .recode("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }
 
-/// Changes the default route of a table that has one already, or else of one that has none.
+/// Sets a table's default route, or removes it if the gateway is empty. `exists` is whether the
+/// action expects the table to have that route already.
 async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Result<Xml> {
-    let (params, route_table) = (&call.params, call.params.id("RouteTableId", &ROUTE_TABLE)?);
-    params.only(&[("DestinationCidrBlock", EVERYWHERE)])?;
+    let params = &call.params;
+    let route_table = params.id("RouteTableId", &ROUTE_TABLE)?;
+    params.allow_only(&[("DestinationCidrBlock", EVERYWHERE)])?;
     // Other kinds of destinations and targets are unsupported, not missing.
     call.check_all_read()?;
     params.required("DestinationCidrBlock")?;
     let gateway = gateway.ok_or_else(|| params.missing("GatewayId"))?;
-    let found = ROUTE_TABLE.find(tables(call).await?, &route_table, |it| &it.id)?;
-    if has_route(&found) != exists {
+    let table = ROUTE_TABLE.find(tables(call).await?, &route_table, |table| &table.id)?;
+    if has_route(&table) != exists {
         let (code, has) = if exists {
             ("InvalidRoute.NotFound", "no")
         } else {
@@ -191,7 +193,7 @@ pub async fn associate(call: &Call<'_>) -> Result<Xml> {
     let tables = tables(call).await?;
     if let Some(other) = tables
         .iter()
-        .find(|it| it.id != table && it.subnet_ids.contains(&subnet))
+        .find(|other| other.id != table && other.subnet_ids.contains(&subnet))
     {
         let text = format!("{subnet} is associated with {}", other.id);
         return Err(Fault::new("Resource.AlreadyAssociated", text));
@@ -199,18 +201,19 @@ pub async fn associate(call: &Call<'_>) -> Result<Xml> {
     Ok(xml! { associationId: set_table(call, &subnet, table).await? }.and(associated()))
 }
 
-/// The subnet of the request's association.
+/// Returns the subnet of the request's association.
 async fn subnet(call: &Call<'_>) -> Result<String> {
-    let (id, tables) = (call.params.required("AssociationId")?, tables(call).await?);
+    let id = call.params.required("AssociationId")?;
+    let tables = tables(call).await?;
     let mut main_ids = tables.iter().filter_map(main_association_id);
-    if main_ids.any(|it| it == id) {
+    if main_ids.any(|main_id| main_id == id) {
         let text = "A VPC keeps its main route table; change that table's routes instead";
         return Err(Fault::unsupported(text));
     }
-    let mut subnets = tables.into_iter().flat_map(|it| it.subnet_ids);
-    let absent = || format!("The association ID '{}' does not exist", shown(id));
-    let found = subnets.find(|it| association_id(it) == id);
-    found.ok_or_else(|| Fault::new("InvalidAssociationID.NotFound", absent()))
+    let mut subnets = tables.into_iter().flat_map(|table| table.subnet_ids);
+    let absent = || format!("The association ID '{}' does not exist", shortened(id));
+    let subnet = subnets.find(|subnet| association_id(subnet) == id);
+    subnet.ok_or_else(|| Fault::new("InvalidAssociationID.NotFound", absent()))
 }
 
 pub async fn replace_association(call: &Call<'_>) -> Result<Xml> {

@@ -12,22 +12,22 @@ use crate::id::{GROUP, PREFIX_LIST, RULE};
 use crate::listing::Listing;
 use crate::params::Params;
 use crate::tags;
-use crate::xml::{Xml, done, list, some};
+use crate::xml::{Xml, done, list, non_empty};
 
 pub const RULES: Listing = Listing::new(
     "securityGroupRuleSet",
     "securityGroupRuleId",
     "group-id security-group-rule-id",
 )
-.of("SecurityGroupRuleId", &RULE);
+.with_ids_and_tags("SecurityGroupRuleId", &RULE);
 
 fn is_v6(rule: &SecurityRule) -> bool {
     rule.cidr.contains(':') || rule.prefix_list_ipv6
 }
 
-/// EC2's protocol, and its two numbers: ports, or an ICMP type and code.
+/// Returns EC2's protocol, and its two numbers: ports, or an ICMP type and code.
 fn traffic(rule: &SecurityRule) -> (String, Option<(i64, i64)>) {
-    let icmp = [rule.icmp_type, rule.icmp_code].map(|it| it.map_or(-1, i64::from));
+    let icmp = [rule.icmp_type, rule.icmp_code].map(|number| number.map_or(-1, i64::from));
     let (protocol, numbers) = match rule.protocol.as_str() {
         "any" => ("-1", None),
         "icmpv4" => ("icmp", Some(icmp.into())),
@@ -42,7 +42,8 @@ fn traffic(rule: &SecurityRule) -> (String, Option<(i64, i64)>) {
     (protocol.to_owned(), numbers)
 }
 
-fn is_like(a: &SecurityRule, b: &SecurityRule) -> bool {
+/// Returns whether two rules allow the same traffic, whatever their ids and descriptions are.
+fn is_equivalent(a: &SecurityRule, b: &SecurityRule) -> bool {
     (a.direction, &a.cidr, &a.group) == (b.direction, &b.cidr, &b.group)
         && a.prefix_list == b.prefix_list
         && traffic(a) == traffic(b)
@@ -50,7 +51,11 @@ fn is_like(a: &SecurityRule, b: &SecurityRule) -> bool {
 
 pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDirection) -> Xml {
     let mut joined: BTreeMap<_, Vec<&SecurityRule>> = BTreeMap::new();
-    for rule in group.rules.iter().filter(|it| it.direction() == direction) {
+    for rule in group
+        .rules
+        .iter()
+        .filter(|rule| rule.direction() == direction)
+    {
         joined.entry(traffic(rule)).or_default().push(rule);
     }
     list(joined.into_iter().map(|((protocol, numbers), rules)| {
@@ -67,12 +72,12 @@ pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDir
                 _ if is_v6(rule) => (&mut v6, xml! { cidrIpv6: &rule.cidr }),
                 _ => (&mut v4, xml! { cidrIp: &rule.cidr }),
             };
-            peers.push(peer.and(xml! { description: some(&rule.description) }));
+            peers.push(peer.and(xml! { description: non_empty(&rule.description) }));
         }
         xml! {
             ipProtocol: protocol,
-            fromPort: numbers.map(|it| it.0),
-            toPort: numbers.map(|it| it.1),
+            fromPort: numbers.map(|(from, _)| from),
+            toPort: numbers.map(|(_, to)| to),
             groups: list(groups),
             ipRanges: list(v4),
             ipv6Ranges: list(v6),
@@ -82,7 +87,7 @@ pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDir
 }
 
 fn show(call: &Call<'_>, group: &SecurityGroup, rule: &SecurityRule) -> Xml {
-    let peer = some(&rule.group).map(|id| xml! { groupId: id, userId: &call.account });
+    let peer = non_empty(&rule.group).map(|id| xml! { groupId: id, userId: &call.account });
     brief(group, rule).and(xml! {
         securityGroupRuleArn: call.arn("security-group-rule", &rule.id),
         groupOwnerId: &call.account,
@@ -101,27 +106,25 @@ fn brief(group: &SecurityGroup, rule: &SecurityRule) -> Xml {
         ipProtocol: protocol,
         fromPort: from,
         toPort: to,
-        cidrIpv4: some(&rule.cidr).filter(|_| !is_v6(rule)),
-        cidrIpv6: some(&rule.cidr).filter(|_| is_v6(rule)),
-        prefixListId: some(&rule.prefix_list),
-        description: some(&rule.description),
+        cidrIpv4: non_empty(&rule.cidr).filter(|_| !is_v6(rule)),
+        cidrIpv6: non_empty(&rule.cidr).filter(|_| is_v6(rule)),
+        prefixListId: non_empty(&rule.prefix_list),
+        description: non_empty(&rule.description),
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let groups = group::groups(call).await?;
     Ok(groups
         .iter()
-        .flat_map(|group| group.rules.iter().map(|it| show(call, group, it)))
+        .flat_map(|group| group.rules.iter().map(|rule| show(call, group, rule)))
         .collect())
 }
 
 /// Completes a rule that has its peer with `IpProtocol`, `FromPort` and `ToPort`.
 fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityRule> {
-    let (from, to) = (
-        params.number::<i64>("FromPort")?,
-        params.number::<i64>("ToPort")?,
-    );
+    let from = params.number::<i64>("FromPort")?;
+    let to = params.number::<i64>("ToPort")?;
     let protocol = params.required("IpProtocol")?.to_ascii_lowercase();
     rule.protocol = match protocol.as_str() {
         "-1" | "all" => "any".to_owned(),
@@ -134,7 +137,10 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
         _ => protocol,
     };
     let number = |name, value: Option<i64>| {
-        let value = value.filter(|it| *it != -1).map(u32::try_from).transpose();
+        let value = value
+            .filter(|number| *number != -1)
+            .map(u32::try_from)
+            .transpose();
         value.map_err(|_| params.invalid(name, "-1 or more"))
     };
     let numbers = (number("FromPort", from)?, number("ToPort", to)?);
@@ -146,7 +152,10 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
                 "Nube has port 0 only in the range 0 to 65535; start at 1",
             ));
         }
-        ("tcp" | "udp", (Some(from), Some(to))) => (rule.port_min, rule.port_max) = (from, to),
+        ("tcp" | "udp", (Some(from), Some(to))) => {
+            rule.port_min = from;
+            rule.port_max = to;
+        }
         ("tcp" | "udp", _) => {
             return Err(params.invalid("FromPort", "tcp and udp need both ports, 0 to 65535"));
         }
@@ -155,19 +164,16 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
     Ok(rule)
 }
 
-/// A rule with its peer and description. `None` if the parameter is absent.
+/// Returns a rule that has only the range in `name` and a description, if the range is given.
 fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
     let Some(range) = params.range(name)? else {
         return Ok(None);
     };
-    described(
-        params,
-        v1::SecurityRule {
-            cidr: range,
-            ..Default::default()
-        },
-    )
-    .map(Some)
+    let rule = SecurityRule {
+        cidr: range,
+        ..Default::default()
+    };
+    described(params, rule).map(Some)
 }
 
 /// Like [`range`], for `PrefixListId`.
@@ -175,16 +181,13 @@ fn listed(params: &Params<'_>, lists: &[v1::PrefixList]) -> Result<Option<Securi
     let Some(prefix_list) = params.optional_id("PrefixListId", &PREFIX_LIST)? else {
         return Ok(None);
     };
-    let prefix_list_ipv6 = lists.iter().any(|it| it.id == prefix_list && it.ipv6);
-    described(
-        params,
-        SecurityRule {
-            prefix_list,
-            prefix_list_ipv6,
-            ..Default::default()
-        },
-    )
-    .map(Some)
+    let prefix_list_ipv6 = lists.iter().any(|list| list.id == prefix_list && list.ipv6);
+    let rule = SecurityRule {
+        prefix_list,
+        prefix_list_ipv6,
+        ..Default::default()
+    };
+    described(params, rule).map(Some)
 }
 
 fn for_group(group: String) -> SecurityRule {
@@ -202,35 +205,36 @@ fn described(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
     })
 }
 
-/// The rules of the request's permissions, in the direction of its action.
-async fn asked(
+/// Returns the rules of the request's permissions, in the direction of its action.
+async fn requested_rules(
     call: &Call<'_>,
     groups: &[SecurityGroup],
     own: &SecurityGroup,
 ) -> Result<Vec<SecurityRule>> {
     let by_name = |name| Ok::<_, Fault>(group::named(groups, &own.network_id, name)?.id.clone());
-    let (mut rules, lists) = (Vec::new(), prefix_list::lists(call).await?);
+    let lists = prefix_list::lists(call).await?;
+    let mut rules = Vec::new();
     // The oldest form has one permission at the top level.
     for params in call
         .params
-        .each("IpPermissions")
+        .structures("IpPermissions")
         .into_iter()
         .chain([call.params.clone()])
     {
         let mut peers = Vec::from_iter(range(&params, "CidrIp")?);
         for (set, name) in [("IpRanges", "CidrIp"), ("Ipv6Ranges", "CidrIpv6")] {
-            for peer in params.each(set) {
+            for peer in params.structures(set) {
                 peers.push(range(&peer, name)?.ok_or_else(|| peer.missing(name))?);
             }
         }
-        for peer in params.each("PrefixListIds") {
+        for peer in params.structures("PrefixListIds") {
             peers.push(listed(&peer, &lists)?.ok_or_else(|| peer.missing("PrefixListId"))?);
         }
         if let Some(name) = params.text("SourceSecurityGroupName") {
             peers.push(for_group(by_name(name)?));
         }
-        for peer in params.each("Groups") {
-            peer.only(&[("UserId", &call.account)])?;
+        for peer in params.structures("Groups") {
+            peer.allow_only(&[("UserId", &call.account)])?;
             let group = match (peer.optional_id("GroupId", &GROUP)?, peer.text("GroupName")) {
                 (Some(id), _) => id,
                 (None, name) => by_name(name.ok_or_else(|| peer.missing("GroupId"))?)?,
@@ -268,55 +272,61 @@ pub async fn apply(
         ..Default::default()
     })
     .await
-    .on("LIMIT_REACHED", "RulesPerSecurityGroupLimitExceeded")
+    .recode("LIMIT_REACHED", "RulesPerSecurityGroupLimitExceeded")
 }
 
-fn like<'a>(group: &'a SecurityGroup, rule: &SecurityRule) -> Result<&'a SecurityRule> {
-    let found = group.rules.iter().find(|it| is_like(it, rule));
+fn find_equivalent<'a>(group: &'a SecurityGroup, rule: &SecurityRule) -> Result<&'a SecurityRule> {
+    let existing = group.rules.iter().find(|other| is_equivalent(other, rule));
     let text = "The specified rule does not exist in this security group.";
-    found.ok_or_else(|| Fault::new("InvalidPermission.NotFound", text))
+    existing.ok_or_else(|| Fault::new("InvalidPermission.NotFound", text))
 }
 
 fn with_id<'a>(group: &'a SecurityGroup, params: &Params<'_>) -> Result<&'a SecurityRule> {
     let id = params.id("SecurityGroupRuleId", &RULE)?;
-    RULE.find(&group.rules, &id, |it| &it.id)
+    RULE.find(&group.rules, &id, |rule| &rule.id)
 }
 
 pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let (own, labels) = (
-        group::chosen(call, &groups)?,
-        tags::of_new(call, &RULE, &[])?,
-    );
-    let mut add = asked(call, &groups, own).await?;
-    add.iter_mut().for_each(|it| it.labels.clone_from(&labels));
+    let own = group::requested(call, &groups)?;
+    let labels = tags::for_new(call, &RULE, &[])?;
+    let mut add = requested_rules(call, &groups, own).await?;
+    add.iter_mut()
+        .for_each(|rule| rule.labels.clone_from(&labels));
     let group = apply(call, own, Vec::new(), Vec::new(), add.clone()).await?;
-    let added = add.iter().filter_map(|it| like(&group, it).ok());
-    Ok(done().and(xml! { securityGroupRuleSet: list(added.map(|it| show(call, &group, it))) }))
+    let added = add
+        .iter()
+        .filter_map(|rule| find_equivalent(&group, rule).ok());
+    let added = list(added.map(|rule| show(call, &group, rule)));
+    Ok(done().and(xml! { securityGroupRuleSet: added }))
 }
 
 pub async fn revoke(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let own = group::chosen(call, &groups)?;
+    let own = group::requested(call, &groups)?;
     let mut remove = call.params.ids("SecurityGroupRuleId", &RULE)?;
-    for rule in asked(call, &groups, own).await? {
-        remove.push(like(own, &rule)?.id.clone());
+    for rule in requested_rules(call, &groups, own).await? {
+        remove.push(find_equivalent(own, &rule)?.id.clone());
     }
-    let revoked = own.rules.iter().filter(|it| remove.contains(&it.id));
-    let revoked =
-        list(revoked.map(|it| brief(own, it).and(xml! { referencedGroupId: some(&it.group) })));
+    let revoked = own.rules.iter().filter(|rule| remove.contains(&rule.id));
+    let revoked = list(
+        revoked
+            .map(|rule| brief(own, rule).and(xml! { referencedGroupId: non_empty(&rule.group) })),
+    );
     apply(call, own, remove, Vec::new(), Vec::new()).await?;
     Ok(done().and(xml! { revokedSecurityGroupRuleSet: revoked }))
 }
 
+/// Changes the descriptions of rules.
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let (own, mut replace) = (group::chosen(call, &groups)?, Vec::new());
-    for rule in asked(call, &groups, own).await? {
-        let id = like(own, &rule)?.id.clone();
+    let own = group::requested(call, &groups)?;
+    let mut replace = Vec::new();
+    for rule in requested_rules(call, &groups, own).await? {
+        let id = find_equivalent(own, &rule)?.id.clone();
         replace.push(SecurityRule { id, ..rule });
     }
-    for params in call.params.each("SecurityGroupRuleDescription") {
+    for params in call.params.structures("SecurityGroupRuleDescription") {
         replace.push(described(&params, with_id(own, &params)?.clone())?);
     }
     apply(call, own, Vec::new(), replace, Vec::new()).await?;
@@ -325,10 +335,12 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let (own, mut replace) = (group::chosen(call, &groups)?, Vec::new());
+    let own = group::requested(call, &groups)?;
+    let mut replace = Vec::new();
     let lists = prefix_list::lists(call).await?;
-    for update in call.params.each("SecurityGroupRule") {
-        let (before, params) = (with_id(own, &update)?, update.below("SecurityGroupRule"));
+    for update in call.params.structures("SecurityGroupRule") {
+        let before = with_id(own, &update)?;
+        let params = update.below("SecurityGroupRule");
         let group = params.optional_id("ReferencedGroupId", &GROUP)?;
         let group = group
             .map(|id| described(&params, for_group(id)))
@@ -344,15 +356,12 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         let (Some(rule), None) = (peers.next(), peers.next()) else {
             return Err(params.invalid("CidrIpv4", "a rule has one range, group or prefix list"));
         };
-        let (id, direction) = (before.id.clone(), before.direction);
-        replace.push(with_traffic(
-            &params,
-            SecurityRule {
-                id,
-                direction,
-                ..rule
-            },
-        )?);
+        let rule = SecurityRule {
+            id: before.id.clone(),
+            direction: before.direction,
+            ..rule
+        };
+        replace.push(with_traffic(&params, rule)?);
     }
     apply(call, own, Vec::new(), replace, Vec::new()).await?;
     Ok(done())

@@ -11,7 +11,7 @@ pub use self::describe::{activities, describe, page};
 pub use self::table::ACTIONS;
 use super::{launch, tag, template};
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{SUBNET, digits, native_name};
 use crate::params::Params;
 use crate::tags;
@@ -21,13 +21,18 @@ use crate::zones::Zones;
 const TEMPLATE: &str = "aws:launch-template";
 const TEMPLATE_NAME: &str = "aws:launch-template-name";
 const VERSION: &str = "aws:launch-template-version";
-/// As they were named. Empty for a group that was given subnets.
+/// The label with the zones as the client named them. It is empty for a group with subnets.
 const ZONES: &str = "aws:zones";
 const GRACE: &str = "aws:grace-period";
-/// Why the group's template is not the version that it should follow.
+/// The label that says why the group does not use the template version that it should follow.
 const STALE: &str = "aws:stale";
 const NAME_BYTES_MAX: usize = 54;
+/// EC2's grace period starts after the boot and Nube's at the launch, so this time is added.
+const BOOT_SECONDS: u32 = 300;
+const GRACE_SECONDS_MAX: u32 = 7_200;
+const DEFAULT_COOLDOWN_SECONDS: u32 = 300;
 
+/// The values of AWS's options that describe every group here.
 const FIXED: &[(&str, &str)] = &[
     ("HealthCheckType", "EC2"),
     ("NewInstancesProtectedFromScaleIn", "false"),
@@ -42,11 +47,11 @@ const FIXED: &[(&str, &str)] = &[
 ];
 
 async fn groups(call: &Call<'_>) -> Result<Vec<ScalingGroup>> {
-    call.all(v1::ListScalingGroupsRequest::default()).await
+    call.read_all(v1::ListScalingGroupsRequest::default()).await
 }
 
-pub fn name(it: &ScalingGroup) -> String {
-    tags::attribute(&it.labels, tags::NAME, &it.name)
+pub fn name(group: &ScalingGroup) -> String {
+    tags::attribute(&group.labels, tags::NAME, &group.name)
 }
 
 pub fn arn(call: &Call<'_>, kind: &str, group: &ScalingGroup) -> String {
@@ -56,23 +61,24 @@ pub fn arn(call: &Call<'_>, kind: &str, group: &ScalingGroup) -> String {
 }
 
 pub fn not_found(kind: &str, name: &str) -> Fault {
-    let text = format!("{kind} '{}' not found", shown(name));
+    let text = format!("{kind} '{}' not found", shortened(name));
     Fault::new("ValidationError", text)
 }
 
 async fn named(call: &Call<'_>, wanted: &str) -> Result<ScalingGroup> {
-    let found = groups(call)
+    let group = groups(call)
         .await?
         .into_iter()
-        .find(|it| name(it) == wanted);
-    found.ok_or_else(|| not_found("Group", wanted))
+        .find(|group| name(group) == wanted);
+    group.ok_or_else(|| not_found("Group", wanted))
 }
 
-pub async fn chosen(call: &Call<'_>) -> Result<ScalingGroup> {
+pub async fn requested(call: &Call<'_>) -> Result<ScalingGroup> {
     named(call, call.params.required("AutoScalingGroupName")?).await
 }
 
-/// The label that keeps a tag from the members. A key may be too long for a prefix.
+/// Returns the label that keeps a tag from the members. It has a hash of the key, because the key
+/// itself may be too long for a prefix.
 fn unpropagated(key: &str) -> String {
     format!(
         "aws:unpropagated:{:.16}",
@@ -80,15 +86,15 @@ fn unpropagated(key: &str) -> String {
     )
 }
 
-fn set_tags(all: &[Params<'_>], group: &str, labels: &mut Labels) -> Result<()> {
-    labels.extend(tags::pairs(all)?);
-    for it in all {
-        it.only(&[("ResourceType", "auto-scaling-group")])?;
-        if it.text("ResourceId").is_some_and(|it| it != group) {
+fn set_tags(tags: &[Params<'_>], group: &str, labels: &mut Labels) -> Result<()> {
+    labels.extend(tags::pairs(tags)?);
+    for tag in tags {
+        tag.allow_only(&[("ResourceType", "auto-scaling-group")])?;
+        if tag.text("ResourceId").is_some_and(|id| id != group) {
             return Err(Fault::unsupported("Nube tags one group in a request"));
         }
-        let mark = unpropagated(it.required("Key")?);
-        match it.flag("PropagateAtLaunch")? {
+        let mark = unpropagated(tag.required("Key")?);
+        match tag.flag("PropagateAtLaunch")? {
             Some(false) => labels.insert(mark, String::new()),
             _ => labels.remove(&mark),
         };
@@ -96,32 +102,34 @@ fn set_tags(all: &[Params<'_>], group: &str, labels: &mut Labels) -> Result<()> 
     Ok(())
 }
 
-fn subnets(it: &ScalingGroup) -> Vec<String> {
-    let all = it.template.iter().flat_map(|it| {
-        it.places
+fn subnets(group: &ScalingGroup) -> Vec<String> {
+    let ids = group.template.iter().flat_map(|template| {
+        template
+            .places
             .iter()
-            .map(|it| &it.subnet_id)
-            .chain([&it.subnet_id])
+            .map(|place| &place.subnet_id)
+            .chain([&template.subnet_id])
     });
-    all.filter(|it| !it.is_empty()).cloned().collect()
+    ids.filter(|id| !id.is_empty()).cloned().collect()
 }
 
-async fn members(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::LaunchInstancesRequest> {
+/// Builds the launch request of the group's members from its launch template and its tags.
+async fn member_launch(
+    call: &Call<'_>,
+    group: &ScalingGroup,
+) -> Result<v1::LaunchInstancesRequest> {
     let labels = &group.labels;
     let id = labels
         .get(TEMPLATE)
         .ok_or_else(|| Fault::unsupported("The group needs a LaunchTemplate for this"))?;
-    let (mut values, own) = template::data(
-        call,
-        &template::get(call, id).await?,
-        labels.get(VERSION).map(String::as_str),
-    )
-    .await?;
+    let source = template::get(call, id).await?;
+    let version = labels.get(VERSION).map(String::as_str);
+    let (mut values, template_tags) = template::data(call, &source, version).await?;
     // The group places its members, and must be able to delete them.
     values.retain(|name, _| {
         !["SubnetId", "AvailabilityZone", "DisableApiTermination"]
             .iter()
-            .any(|it| name.ends_with(it))
+            .any(|suffix| name.ends_with(suffix))
     });
     let mut request = launch::request(call, values).await?;
     let tags = labels
@@ -129,56 +137,59 @@ async fn members(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::LaunchInst
         .into_iter()
         .filter(|(key, _)| tags::is_tag(key) && !labels.contains_key(&unpropagated(key)));
     request.labels.extend(
-        tags.chain(own)
+        tags.chain(template_tags)
             .chain([("aws:autoscaling:groupName".to_owned(), name(group))]),
     );
     Ok(request)
 }
 
-/// What a creation and an update share. It has a template if that changes.
-async fn read(call: &Call<'_>, group: &mut ScalingGroup) -> Result<v1::UpdateScalingGroupRequest> {
+/// Reads the settings that a creation and an update share, and adds their labels to `group`. The
+/// result has a template only if the launch template or the places are given.
+async fn read_settings(
+    call: &Call<'_>,
+    group: &mut ScalingGroup,
+) -> Result<v1::UpdateScalingGroupRequest> {
     let params = &call.params;
-    params.only(FIXED)?;
+    params.allow_only(FIXED)?;
     let grace = params.number::<u32>("HealthCheckGracePeriod")?;
-    let mut labels = tags::attributes(&[(GRACE, grace.map(|it| it.to_string()).as_deref())]);
+    let mut labels =
+        tags::attributes(&[(GRACE, grace.map(|seconds| seconds.to_string()).as_deref())]);
     let source = template::named(call, &params.below("LaunchTemplate")).await?;
-    if let Some(it) = &source {
+    if let Some(source) = &source {
         let version = params.text("LaunchTemplate.Version").or(Some("$Default"));
         labels.extend(tags::attributes(&[
-            (TEMPLATE, Some(&it.id)),
-            (TEMPLATE_NAME, Some(&template::name(it))),
+            (TEMPLATE, Some(&source.id)),
+            (TEMPLATE_NAME, Some(&template::name(source))),
             (VERSION, version),
             (STALE, Some("")),
         ]));
     }
-    let (zones, names) = (
-        Zones::of(call).await?,
-        params.list("AvailabilityZones.member"),
-    );
-    let (places, given): (Result<Vec<_>>, _) = match params.text("VPCZoneIdentifier") {
-        Some(ids) => (
-            ids.split(',').map(|it| SUBNET.parse(it.trim())).collect(),
-            String::new(),
-        ),
-        None => (
-            names
-                .iter()
-                .map(|it| zones.resolve("AvailabilityZones", it))
-                .collect(),
-            names.join(","),
-        ),
+    let zones = Zones::load(call).await?;
+    let zone_names = params.list("AvailabilityZones.member");
+    let subnet_ids = params.text("VPCZoneIdentifier");
+    let places: Result<Vec<_>> = match subnet_ids {
+        Some(ids) => ids.split(',').map(|id| SUBNET.parse(id.trim())).collect(),
+        None => zone_names
+            .iter()
+            .map(|name| zones.resolve("AvailabilityZones", name))
+            .collect(),
+    };
+    let given_zones = match subnet_ids {
+        Some(_) => String::new(),
+        None => zone_names.join(","),
     };
     let policy = v1::ScalingPolicy {
         min: params.number("MinSize")?,
         max: params.number("MaxSize")?,
         cooldown_seconds: params.number("DefaultCooldown")?,
-        // Nube's also covers the boot.
-        grace_seconds: grace.map(|it| it.saturating_add(300).min(7_200)),
+        grace_seconds: grace
+            .map(|seconds| seconds.saturating_add(BOOT_SECONDS).min(GRACE_SECONDS_MAX)),
         ..Default::default()
     };
-    let (places, desired) = (places?, params.number("DesiredCapacity")?);
+    let places = places?;
+    let desired = params.number("DesiredCapacity")?;
     call.check_all_read()?;
-    labels.extend((!places.is_empty()).then(|| (ZONES.to_owned(), given)));
+    labels.extend((!places.is_empty()).then(|| (ZONES.to_owned(), given_zones)));
     group.labels.extend(labels.clone());
     let mut request = v1::UpdateScalingGroupRequest::default();
     if source.is_some() || !places.is_empty() {
@@ -196,19 +207,24 @@ async fn read(call: &Call<'_>, group: &mut ScalingGroup) -> Result<v1::UpdateSca
     })
 }
 
+/// Returns the update that builds the group's template again, and keeps its places.
 async fn rebuilt(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::UpdateScalingGroupRequest> {
-    let places = match group.labels.get(ZONES).is_some_and(|it| !it.is_empty()) {
+    let places = match group
+        .labels
+        .get(ZONES)
+        .is_some_and(|names| !names.is_empty())
+    {
         true => group
             .template
             .iter()
-            .flat_map(|it| &it.places)
-            .map(|it| it.zone.clone())
+            .flat_map(|template| &template.places)
+            .map(|place| place.zone.clone())
             .collect(),
         false => subnets(group),
     };
     Ok(v1::UpdateScalingGroupRequest {
         scaling_group: group.id.clone(),
-        template: Some(members(call, group).await?),
+        template: Some(member_launch(call, group).await?),
         places,
         ..Default::default()
     })
@@ -216,59 +232,72 @@ async fn rebuilt(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::UpdateScal
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    let text = params.required_line("AutoScalingGroupName")?;
+    let given_name = params.required_line("AutoScalingGroupName")?;
     let mut group = ScalingGroup {
-        name: text.to_owned(),
+        name: given_name.to_owned(),
         ..Default::default()
     };
-    if Name::new(text).is_err() || text.len() > NAME_BYTES_MAX || digits(text).len() == 16 {
-        let general = native_name(text, "group").to_ascii_lowercase();
+    if Name::new(given_name).is_err()
+        || given_name.len() > NAME_BYTES_MAX
+        || digits(given_name).len() == crate::id::ID_DIGITS
+    {
+        let general = native_name(given_name, "group").to_ascii_lowercase();
         let (stem, hash) = general.split_once('.').unwrap_or_default();
         group.name = format!("g-{stem:.40}-{hash}");
-        group.labels.insert(tags::NAME.to_owned(), text.to_owned());
+        group
+            .labels
+            .insert(tags::NAME.to_owned(), given_name.to_owned());
     }
-    set_tags(&params.each("Tags.member"), text, &mut group.labels)?;
-    let asked = read(call, &mut group).await?;
-    let mut policy = asked.policy.unwrap_or_default();
+    set_tags(
+        &params.structures("Tags.member"),
+        given_name,
+        &mut group.labels,
+    )?;
+    let settings = read_settings(call, &mut group).await?;
+    let mut policy = settings.policy.unwrap_or_default();
     for (name, is_given) in [
         ("MinSize", policy.min.is_some()),
         ("MaxSize", policy.max.is_some()),
-        ("LaunchTemplate", asked.template.is_some()),
-        ("VPCZoneIdentifier", !asked.places.is_empty()),
+        ("LaunchTemplate", settings.template.is_some()),
+        ("VPCZoneIdentifier", !settings.places.is_empty()),
     ] {
         if !is_given {
             return Err(params.missing(name));
         }
     }
-    policy.cooldown_seconds.get_or_insert(300);
-    (policy.drain_seconds, policy.warmup_seconds) = (Some(0), Some(0));
+    policy
+        .cooldown_seconds
+        .get_or_insert(DEFAULT_COOLDOWN_SECONDS);
+    policy.drain_seconds = Some(0);
+    policy.warmup_seconds = Some(0);
     let request = v1::CreateScalingGroupRequest {
         name: group.name,
-        template: asked.template,
-        desired: asked.desired.or(policy.min),
+        template: settings.template,
+        desired: settings.desired.or(policy.min),
         policy: Some(policy),
         labels: group.labels,
-        places: asked.places,
+        places: settings.places,
         ..Default::default()
     };
     call.change(request)
         .await
-        .on("NAME_TAKEN", "AlreadyExists")
-        .on("LIMIT_REACHED", "LimitExceeded")?;
+        .recode("NAME_TAKEN", "AlreadyExists")
+        .recode("LIMIT_REACHED", "LimitExceeded")?;
     Ok(Xml::Absent)
 }
 
 pub async fn update(call: &Call<'_>) -> Result<Xml> {
-    call.change(read(call, &mut chosen(call).await?).await?)
-        .await?;
+    let mut group = requested(call).await?;
+    let request = read_settings(call, &mut group).await?;
+    call.change(request).await?;
     Ok(Xml::Absent)
 }
 
 /// Updates the groups that use `$Latest` or `$Default`, and returns why some keep their version.
-pub async fn follow(call: &Call<'_>, of: &v1::LaunchTemplate) -> Result<Vec<Fault>> {
+pub async fn follow(call: &Call<'_>, template: &v1::LaunchTemplate) -> Result<Vec<Fault>> {
     let mut faults = Vec::new();
     for group in groups(call).await? {
-        if group.labels.get(TEMPLATE) != Some(&of.id)
+        if group.labels.get(TEMPLATE) != Some(&template.id)
             || tags::parsed::<u32>(&group.labels, VERSION).is_some()
         {
             continue;
@@ -298,20 +327,21 @@ pub async fn follow(call: &Call<'_>, of: &v1::LaunchTemplate) -> Result<Vec<Faul
     Ok(faults)
 }
 
+/// Sets or deletes tags of one group, depending on the action.
 pub async fn tag(call: &Call<'_>) -> Result<Xml> {
-    let asked = call.params.each("Tags.member");
-    let text = asked
+    let tags = call.params.structures("Tags.member");
+    let group_name = tags
         .first()
         .ok_or_else(|| call.params.missing("Tags"))?
         .required("ResourceId")?;
-    let mut group = named(call, text).await?;
+    let mut group = named(call, group_name).await?;
     let before = group.labels.clone();
-    set_tags(&asked, text, &mut group.labels)?;
+    set_tags(&tags, group_name, &mut group.labels)?;
     if call.action == "DeleteTags" {
-        for key in tags::pairs(&asked)?.keys() {
+        for key in tags::pairs(&tags)?.keys() {
             group
                 .labels
-                .retain(|it, _| it != key && *it != unpropagated(key));
+                .retain(|label, _| label != key && *label != unpropagated(key));
         }
     }
     if group.labels.contains_key(TEMPLATE) {
@@ -319,7 +349,7 @@ pub async fn tag(call: &Call<'_>) -> Result<Xml> {
     }
     let remove = before
         .keys()
-        .filter(|it| !group.labels.contains_key(*it))
+        .filter(|label| !group.labels.contains_key(*label))
         .cloned()
         .collect();
     group
@@ -330,17 +360,16 @@ pub async fn tag(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let it = chosen(call).await?;
-    if !call.params.is_true("ForceDelete")?
-        && it.starting + it.healthy + it.unhealthy + it.leaving > 0
-    {
+    let group = requested(call).await?;
+    let members = group.starting + group.healthy + group.unhealthy + group.leaving;
+    if !call.params.is_true("ForceDelete")? && members > 0 {
         return Err(Fault::new(
             "ResourceInUse",
             "The group has instances; set its capacity to 0, or use ForceDelete",
         ));
     }
     call.change(v1::DeleteScalingGroupRequest {
-        scaling_group: it.id,
+        scaling_group: group.id,
         ..Default::default()
     })
     .await?;

@@ -12,18 +12,18 @@ const NAME: &str = "aws:policy";
 const KIND: &str = "TargetTrackingScaling";
 const METRIC: &str = "ASGAverageCPUUtilization";
 
-/// `None` if the group has no policy.
-fn name(it: &ScalingGroup) -> Option<String> {
-    (it.policy?.cpu_target_percent() > 0).then(|| tags::attribute(&it.labels, NAME, "cpu"))
+/// Returns the name of the group's policy, or `None` if it has no policy.
+fn name(group: &ScalingGroup) -> Option<String> {
+    (group.policy?.cpu_target_percent() > 0).then(|| tags::attribute(&group.labels, NAME, "cpu"))
 }
 
-fn arn(call: &Call<'_>, it: &ScalingGroup) -> Option<String> {
-    let group = scaling::arn(call, "scalingPolicy", it);
-    Some(format!("{group}:policyName/{}", name(it)?))
+fn arn(call: &Call<'_>, group: &ScalingGroup) -> Option<String> {
+    let prefix = scaling::arn(call, "scalingPolicy", group);
+    Some(format!("{prefix}:policyName/{}", name(group)?))
 }
 
-fn is_named(call: &Call<'_>, it: &ScalingGroup, text: &str) -> bool {
-    [name(it), arn(call, it)].contains(&Some(text.to_owned()))
+fn is_named(call: &Call<'_>, group: &ScalingGroup, text: &str) -> bool {
+    [name(group), arn(call, group)].contains(&Some(text.to_owned()))
 }
 
 async fn set(
@@ -48,50 +48,49 @@ async fn set(
 }
 
 pub async fn put(call: &Call<'_>) -> Result<Xml> {
-    let (params, group) = (&call.params, scaling::chosen(call).await?);
-    let (wanted, target) = (
-        params.required("PolicyName")?,
-        params.below("TargetTrackingConfiguration"),
-    );
-    params.only(&[("Enabled", "true"), ("Cooldown", "0")])?;
-    target.only(&[("DisableScaleIn", "false")])?;
+    let params = &call.params;
+    let group = scaling::requested(call).await?;
+    let wanted = params.required("PolicyName")?;
+    let target = params.below("TargetTrackingConfiguration");
+    params.allow_only(&[("Enabled", "true"), ("Cooldown", "0")])?;
+    target.allow_only(&[("DisableScaleIn", "false")])?;
     let kinds = (
         params.text("PolicyType"),
         target.text("PredefinedMetricSpecification.PredefinedMetricType"),
     );
     let percent = target
         .text("TargetValue")
-        .and_then(|it| it.strip_suffix(".0").unwrap_or(it).parse().ok());
+        .and_then(|text| text.strip_suffix(".0").unwrap_or(text).parse().ok());
     let ((Some(KIND), Some(METRIC)), Some(percent @ 1..=90)) = (kinds, percent) else {
         return Err(Fault::unsupported(format!(
             "Nube has only {KIND} of {METRIC}, at a whole number from 1 to 90"
         )));
     };
-    if let Some(other) = name(&group).filter(|it| it != wanted) {
+    if let Some(other) = name(&group).filter(|name| name != wanted) {
         return Err(Fault::unsupported(format!(
             "A group has one policy in Nube; delete '{other}' first"
         )));
     }
     let warmup = params.number("EstimatedInstanceWarmup")?.or(Some(0));
-    let now = set(call, group, Some(wanted), percent, warmup).await?;
-    Ok(xml! { PolicyARN: arn(call, &now), Alarms: EMPTY })
+    let updated = set(call, group, Some(wanted), percent, warmup).await?;
+    Ok(xml! { PolicyARN: arn(call, &updated), Alarms: EMPTY })
 }
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let [names, kinds] =
-        ["PolicyNames.member", "PolicyTypes.member"].map(|it| call.params.list(it));
-    let is_wanted = |it: &ScalingGroup| {
-        name(it).is_some()
+        ["PolicyNames.member", "PolicyTypes.member"].map(|name| call.params.list(name));
+    let is_wanted = |group: &ScalingGroup| {
+        name(group).is_some()
             && (kinds.is_empty() || kinds.contains(&KIND))
-            && (names.is_empty() || names.iter().any(|text| is_named(call, it, text)))
+            && (names.is_empty() || names.iter().any(|text| is_named(call, group, text)))
     };
     let (groups, next) = scaling::page(call, is_wanted).await?;
-    let show = |it: &ScalingGroup| {
-        let policy = it.policy.unwrap_or_default();
+    let show = |group: &ScalingGroup| {
+        let policy = group.policy.unwrap_or_default();
         xml! {
-            AutoScalingGroupName: scaling::name(it),
-            PolicyName: name(it),
-            PolicyARN: arn(call, it),
+            AutoScalingGroupName: scaling::name(group),
+            PolicyName: name(group),
+            PolicyARN: arn(call, group),
             PolicyType: KIND,
             Enabled: true,
             EstimatedInstanceWarmup: policy.warmup_seconds,
@@ -112,11 +111,10 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     if !text.starts_with("arn:") {
         call.params.required("AutoScalingGroupName")?;
     }
-    let found = scaling::page(call, |it| is_named(call, it, text))
-        .await?
-        .0
-        .pop();
-    let group = found.ok_or_else(|| scaling::not_found("Policy", text))?;
+    let (mut groups, _) = scaling::page(call, |group| is_named(call, group, text)).await?;
+    let group = groups
+        .pop()
+        .ok_or_else(|| scaling::not_found("Policy", text))?;
     set(call, group, None, 0, None).await?;
     Ok(Xml::Absent)
 }

@@ -10,19 +10,19 @@ use crate::fault::{Recode, Result};
 use crate::id::{SNAPSHOT, VOLUME, digits};
 use crate::listing::Listing;
 use crate::tags;
-use crate::xml::{Xml, done, some, time};
+use crate::xml::{Xml, done, non_empty, time};
 
 pub const SNAPSHOTS: Listing = Listing::new(
     "snapshotSet",
     "snapshotId",
     "snapshot-id volume-id volume-size status description owner-id progress encrypted start-time storage-tier",
 )
-.of("SnapshotId", &SNAPSHOT);
+.with_ids_and_tags("SnapshotId", &SNAPSHOT);
 
 fn common(call: &Call<'_>, id: &str, source: &str, labels: &Labels) -> Xml {
     xml! {
-        snapshotId: SNAPSHOT.of(id),
-        volumeId: VOLUME.of(source),
+        snapshotId: SNAPSHOT.ec2_id(id),
+        volumeId: VOLUME.ec2_id(source),
         ownerId: &call.account,
         description: tags::attribute(labels, tags::DESCRIPTION, ""),
         encrypted: false,
@@ -35,57 +35,63 @@ fn unfinished(call: &Call<'_>, operation: &v1::Operation, labels: &Labels) -> Xm
     let percent = operation.done_bytes.saturating_mul(99) / operation.total_bytes.max(1);
     common(call, &operation.id, &operation.resource_id, labels).and(xml! {
         status: if operation.state() == OperationState::Failed { "error" } else { "pending" },
-        statusMessage: some(&operation.problem),
+        statusMessage: non_empty(&operation.problem),
         progress: format!("{percent}%"),
         startTime: time(operation.created_at_ms),
     })
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let is_caller = |it: &&str| *it == "self" || *it == call.account;
-    let lists = ["Owner", "RestorableBy"].map(|it| call.params.list(it));
-    let omit = xml! { _omit: lists.iter().any(|it| !it.is_empty() && !it.iter().any(is_caller)) };
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let is_caller = |account: &&str| *account == "self" || *account == call.account;
+    let lists = ["Owner", "RestorableBy"].map(|name| call.params.list(name));
+    let excludes_caller =
+        |accounts: &Vec<&str>| !accounts.is_empty() && !accounts.iter().any(is_caller);
+    let omit = xml! { _omit: lists.iter().any(excludes_caller) };
     // In this order, a backup that finishes meanwhile is in at least one of the lists.
-    let operations = call.all(v1::ListOperationsRequest::default()).await?;
-    let backups = call.all(v1::ListBackupsRequest::default()).await?;
-    let (mut items, is_named) = (Vec::new(), !call.params.list("SnapshotId").is_empty());
+    let operations = call.read_all(v1::ListOperationsRequest::default()).await?;
+    let backups = call.read_all(v1::ListBackupsRequest::default()).await?;
+    let is_named = !call.params.list("SnapshotId").is_empty();
+    let mut items = Vec::new();
     for operation in operations
         .iter()
-        .filter(|it| it.kind() == OperationKind::Backup)
+        .filter(|operation| operation.kind() == OperationKind::Backup)
     {
         let labels = match operation.state() {
             _ if backups
                 .iter()
-                .any(|it| digits(&it.id) == digits(&operation.id)) =>
+                .any(|backup| digits(&backup.id) == digits(&operation.id)) =>
             {
                 continue;
             }
             OperationState::Running => {
-                let id = SNAPSHOT.parse(&SNAPSHOT.of(&operation.id))?;
+                let id = SNAPSHOT.parse(&SNAPSHOT.ec2_id(&operation.id))?;
                 match tag::get(call, (SNAPSHOT.native, &id)).await {
                     Err(fault) if fault.is("NOT_FOUND") => Labels::new(),
                     labels => labels?,
                 }
             }
-            // A failed one cannot be deleted, so only its waiter gets to see it.
+            // A failed snapshot cannot be deleted, so it is shown only to requests by id.
             OperationState::Failed if is_named => Labels::new(),
             _ => continue,
         };
-        let size_gib = match volume::find(call, &VOLUME.of(&operation.resource_id)).await {
+        let size_gib = match volume::find(call, &VOLUME.ec2_id(&operation.resource_id)).await {
             Err(fault) if fault.is("NOT_FOUND") => 0,
-            found => found?.size_gib(),
+            disk => disk?.size_gib(),
         };
         items.push(unfinished(call, operation, &labels).and(xml! { volumeSize: size_gib }));
     }
-    items.extend(backups.iter().map(|it| {
-        common(call, &it.id, &it.source_id, &it.labels).and(xml! {
+    items.extend(backups.iter().map(|backup| {
+        common(call, &backup.id, &backup.source_id, &backup.labels).and(xml! {
             status: "completed",
             progress: "100%",
-            volumeSize: it.size_mib.div_ceil(1024),
-            startTime: time(it.created_at_ms),
+            volumeSize: backup.size_mib.div_ceil(1024),
+            startTime: time(backup.created_at_ms),
         })
     }));
-    Ok(items.into_iter().map(|it| it.and(omit.clone())).collect())
+    Ok(items
+        .into_iter()
+        .map(|item| item.and(omit.clone()))
+        .collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
@@ -93,10 +99,10 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let size_gib = disk.size_gib();
     let mut source = v1::BackupSource::default();
     match disk {
-        Disk::Volume(it) => source.volume = it.id,
-        Disk::Root(it) => source.instance = it.id,
+        Disk::Volume(volume) => source.volume = volume.id,
+        Disk::Root(instance) => source.instance = instance.id,
     }
-    let labels = tags::of_new(
+    let labels = tags::for_new(
         call,
         &SNAPSHOT,
         &[(tags::DESCRIPTION, call.params.line("Description")?)],
@@ -108,7 +114,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             ..Default::default()
         })
         .await;
-    let started = started.on("LIMIT_REACHED", "SnapshotLimitExceeded")?;
+    let started = started.recode("LIMIT_REACHED", "SnapshotLimitExceeded")?;
     Ok(unfinished(call, &started, &labels).and(xml! { volumeSize: size_gib }))
 }
 
@@ -120,11 +126,11 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
             operation: operation.clone(),
         })
         .await;
-    let is_running = |it: &v1::Operation| {
-        (it.kind(), it.state()) == (OperationKind::Backup, OperationState::Running)
+    let is_running = |operation: &v1::Operation| {
+        (operation.kind(), operation.state()) == (OperationKind::Backup, OperationState::Running)
     };
-    // Any error of that read is repeated by the deletion.
-    if running.is_ok_and(|it| is_running(&it)) {
+    // An error of the read is ignored, because the deletion would fail in the same way.
+    if running.is_ok_and(|operation| is_running(&operation)) {
         let ended = call
             .change(v1::CancelOperationRequest {
                 operation,

@@ -19,13 +19,13 @@ pub const SUBNETS: Listing = Listing::new(
      availabilityZone=_zones availability-zone-id default-for-az defaultForAz map-public-ip-on-launch \
      available-ip-address-count",
 )
-.of("SubnetId", &SUBNET);
+.with_ids_and_tags("SubnetId", &SUBNET);
 
 fn show(call: &Call<'_>, subnet: &v1::Subnet, zones: &Zones, is_default: bool) -> Xml {
     zones.show(&subnet.labels, &subnet.zone).and(xml! {
         subnetId: &subnet.id,
         subnetArn: call.arn("subnet", &subnet.id),
-        vpcId: VPC.of(&subnet.network_id),
+        vpcId: VPC.ec2_id(&subnet.network_id),
         ownerId: &call.account,
         state: "available",
         cidrBlock: &subnet.cidr,
@@ -42,34 +42,39 @@ fn show(call: &Call<'_>, subnet: &v1::Subnet, zones: &Zones, is_default: bool) -
     })
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let (networks, zone) = (vpc::networks(call).await?, Zones::of(call).await?);
-    let subnets = networks
-        .iter()
-        .flat_map(|it| it.subnets.iter().zip(std::iter::repeat(it.is_default)));
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let networks = vpc::networks(call).await?;
+    let zones = Zones::load(call).await?;
+    let subnets = networks.iter().flat_map(|network| {
+        network
+            .subnets
+            .iter()
+            .zip(std::iter::repeat(network.is_default))
+    });
     Ok(subnets
-        .map(|(it, is_default)| show(call, it, &zone, is_default))
+        .map(|(subnet, is_default)| show(call, subnet, &zones, is_default))
         .collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    params.only(&[("Ipv6Native", "false")])?;
-    let (network, cidr) = (params.id("VpcId", &VPC)?, &vpc::range(call)?);
-    let zones = Zones::of(call).await?;
+    params.allow_only(&[("Ipv6Native", "false")])?;
+    let network = params.id("VpcId", &VPC)?;
+    let cidr = &vpc::range(call)?;
+    let zones = Zones::load(call).await?;
     let zone = params
         .text("AvailabilityZone")
         .or(params.text("AvailabilityZoneId"));
-    let mut made = call
+    let mut result = call
         .change(v1::CreateSubnetRequest {
             network: network.clone(),
             name: call.name("subnet"),
             cidr: cidr.to_owned(),
             zone: zone
-                .map(|it| zones.resolve("AvailabilityZone", it))
+                .map(|name| zones.resolve("AvailabilityZone", name))
                 .transpose()?
                 .unwrap_or_default(),
-            labels: tags::of_new(
+            labels: tags::for_new(
                 call,
                 &SUBNET,
                 &[(zones::GIVEN, params.text("AvailabilityZone"))],
@@ -77,25 +82,26 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             ..Default::default()
         })
         .await;
-    if made.as_ref().is_err_and(|it| it.is("cidr")) {
+    if result.as_ref().is_err_and(|fault| fault.is("cidr")) {
         let range = |text: &str| text.parse::<Ipv4Prefix>().ok();
-        let overlaps = |it: &v1::Subnet| {
+        let overlaps = |subnet: &v1::Subnet| {
             range(cidr)
-                .zip(range(&it.cidr))
+                .zip(range(&subnet.cidr))
                 .is_some_and(|(a, b)| a.overlaps(b))
         };
-        made = match vpc::get(call, network).await?.subnets.iter().any(overlaps) {
-            true => made.on("cidr", "InvalidSubnet.Conflict"),
-            false => made.on("cidr", "InvalidSubnet.Range"),
+        result = match vpc::get(call, network).await?.subnets.iter().any(overlaps) {
+            true => result.recode("cidr", "InvalidSubnet.Conflict"),
+            false => result.recode("cidr", "InvalidSubnet.Range"),
         };
     }
-    let made = made.on("LIMIT_REACHED", "SubnetLimitExceeded")?;
-    Ok(xml! { subnet: show(call, &made, &zones, false) })
+    let subnet = result.recode("LIMIT_REACHED", "SubnetLimitExceeded")?;
+    Ok(xml! { subnet: show(call, &subnet, &zones, false) })
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, subnet) = (&call.params, call.params.id("SubnetId", &SUBNET)?);
-    params.only(&[
+    let params = &call.params;
+    let subnet = params.id("SubnetId", &SUBNET)?;
+    params.allow_only(&[
         ("EnableDns64.Value", "false"),
         ("PrivateDnsHostnameTypeOnLaunch", "ip-name"),
         ("EnableResourceNameDnsARecordOnLaunch.Value", "false"),
@@ -103,9 +109,9 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     ])?;
     let ipv6 = params.flag("AssignIpv6AddressOnCreation.Value")?;
     let addresses = params.flag("MapPublicIpOnLaunch.Value")?;
-    // Like EC2, a call changes one attribute.
+    // As in EC2, a call changes one attribute.
     if addresses.is_some() {
-        params.only(&[("AssignIpv6AddressOnCreation.Value", "false")])?;
+        params.allow_only(&[("AssignIpv6AddressOnCreation.Value", "false")])?;
     }
     match addresses {
         None if let Some(public_ipv6) = ipv6 => {
@@ -142,7 +148,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("subnet", "OperationNotPermitted")
-    .on("CONFLICT", "DependencyViolation")?;
+    .recode("subnet", "OperationNotPermitted")
+    .recode("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }

@@ -6,7 +6,7 @@ use nube_types::Labels;
 use super::volume::{self, Disk};
 use super::{ACTIONS, Work};
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{KINDS, Kind, VOLUME};
 use crate::listing::Listing;
 use crate::tags;
@@ -18,11 +18,11 @@ pub const TAGS: Listing = Listing::new("tagSet", "_key", "key value resource-id 
 type Target<'a> = (&'static str, &'a String);
 
 pub async fn get(call: &Call<'_>, (kind, id): Target<'_>) -> Result<Labels> {
-    let (kind, resource) = (kind.to_owned(), id.clone());
-    Ok(call
-        .read(v1::GetLabelsRequest { kind, resource })
-        .await?
-        .labels)
+    let request = v1::GetLabelsRequest {
+        kind: kind.to_owned(),
+        resource: id.clone(),
+    };
+    Ok(call.read(request).await?.labels)
 }
 
 pub async fn set(
@@ -31,16 +31,15 @@ pub async fn set(
     labels: Labels,
     remove: Vec<String>,
 ) -> Result<()> {
-    let (kind, resource) = (kind.to_owned(), id.clone());
     call.change(v1::SetLabelsRequest {
-        kind,
-        resource,
+        kind: kind.to_owned(),
+        resource: id.clone(),
         labels,
         remove,
         ..Default::default()
     })
     .await
-    .on("labels", "TagLimitExceeded")?;
+    .recode("labels", "TagLimitExceeded")?;
     Ok(())
 }
 
@@ -56,8 +55,13 @@ pub async fn set_attribute(
 async fn targets(call: &Call<'_>) -> Result<Vec<(&'static str, String)>> {
     let mut targets = Vec::new();
     for id in call.params.list("ResourceId") {
-        let kind = KINDS.iter().find(|it| id.starts_with(it.prefix));
-        let unknown = || Fault::new("InvalidID", format!("The ID '{}' is not valid", shown(id)));
+        let kind = KINDS.iter().find(|kind| id.starts_with(kind.prefix));
+        let unknown = || {
+            Fault::new(
+                "InvalidID",
+                format!("The ID '{}' is not valid", shortened(id)),
+            )
+        };
         let kind = kind.ok_or_else(unknown)?;
         let id = kind.parse(id)?;
         targets.push(match *kind == VOLUME {
@@ -74,11 +78,12 @@ async fn targets(call: &Call<'_>) -> Result<Vec<(&'static str, String)>> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let (labels, targets) = (tags::read(&call.params)?, targets(call).await?);
+    let labels = tags::read(&call.params)?;
+    let targets = targets(call).await?;
     if labels.is_empty() {
         return Err(call.params.missing("Tag"));
     }
-    call.for_all(&targets, |(kind, id)| {
+    call.change_each(&targets, |(kind, id)| {
         set(call, (kind, id), labels.clone(), Vec::new())
     })
     .await?;
@@ -87,41 +92,44 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 /// A tag with a value is removed only if it has that value. Without any tags, all are removed.
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let (mut asked, mut changes) = (Vec::new(), Vec::new());
-    for tag in call.params.each("Tag") {
-        asked.push((tag.required("Key")?, tag.raw("Value")));
+    let mut selectors = Vec::new();
+    for tag in call.params.structures("Tag") {
+        selectors.push((tag.required("Key")?, tag.raw("Value")));
     }
+    let mut changes = Vec::new();
     for (kind, id) in targets(call).await? {
         let mut labels = get(call, (kind, &id)).await?;
         labels.retain(|key, value| {
-            let is_meant = |(wanted, only): &(&str, Option<&str>)| {
-                wanted == key && only.is_none_or(|it| it == value)
+            let selects = |(wanted_key, wanted_value): &(&str, Option<&str>)| {
+                wanted_key == key && wanted_value.is_none_or(|wanted| wanted == value)
             };
-            tags::is_tag(key) && (asked.is_empty() || asked.iter().any(is_meant))
+            tags::is_tag(key) && (selectors.is_empty() || selectors.iter().any(selects))
         });
         changes.push((kind, id, labels.into_keys().collect::<Vec<_>>()));
     }
-    call.for_all(&changes, |(kind, id, keys)| {
+    call.change_each(&changes, |(kind, id, keys)| {
         set(call, (kind, id), Labels::new(), keys.clone())
     })
     .await?;
     Ok(done())
 }
 
-/// Whether the filters may select resources of this kind.
+/// Returns whether the filters may select resources of this kind.
 fn is_wanted(call: &Call<'_>, kind: &Kind) -> bool {
-    call.params.each("Filter").iter().all(|filter| {
+    call.params.structures("Filter").iter().all(|filter| {
         let mut values = filter.list("Value").into_iter();
-        let is_pattern = |it: &str| it.contains(['*', '?', '\\']);
+        let is_pattern = |value: &str| value.contains(['*', '?', '\\']);
         match filter.text("Name") {
-            Some("resource-id") => values.any(|it| is_pattern(it) || it.starts_with(kind.prefix)),
-            Some("resource-type") => values.any(|it| is_pattern(it) || it == kind.name),
+            Some("resource-id") => {
+                values.any(|value| is_pattern(value) || value.starts_with(kind.prefix))
+            }
+            Some("resource-type") => values.any(|value| is_pattern(value) || value == kind.name),
             _ => true,
         }
     })
 }
 
-pub async fn all<'a>(call: &'a Call<'a>) -> Result<Vec<Xml>> {
+pub async fn describe_all<'a>(call: &'a Call<'a>) -> Result<Vec<Xml>> {
     // The other lists must not see parameters that are meant for them.
     call.check_all_read()?;
     let mut tags = Vec::new();

@@ -7,12 +7,12 @@ use nube_types::Labels;
 
 use super::{launch, scaling};
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{TEMPLATE, native_name};
 use crate::listing::Listing;
 use crate::params::{Form, Params, Values};
 use crate::tags;
-use crate::xml::{EMPTY, Xml, list, some, time};
+use crate::xml::{EMPTY, Xml, list, non_empty, time};
 
 const NO_NAME: &str = "InvalidLaunchTemplateName.NotFoundException";
 pub const TEMPLATES: Listing = Listing::new(
@@ -20,7 +20,7 @@ pub const TEMPLATES: Listing = Listing::new(
     "launchTemplateId",
     "create-time launch-template-name",
 )
-.of("LaunchTemplateId", &TEMPLATE)
+.with_ids_and_tags("LaunchTemplateId", &TEMPLATE)
 .with_small_pages()
 .with_names("LaunchTemplateName", "launchTemplateName", NO_NAME);
 pub const VERSIONS: Listing = Listing::new(
@@ -30,19 +30,20 @@ pub const VERSIONS: Listing = Listing::new(
 )
 .with_small_pages();
 
-/// No parameter has more parts. The API stores any names.
+/// No real parameter has more parts. The API stores any names, so the recursion needs a limit.
 const DEPTH_MAX: usize = 8;
 
 async fn templates(call: &Call<'_>) -> Result<Vec<LaunchTemplate>> {
-    call.all(v1::ListLaunchTemplatesRequest::default()).await
+    call.read_all(v1::ListLaunchTemplatesRequest::default())
+        .await
 }
 
-pub fn name(it: &LaunchTemplate) -> String {
-    tags::attribute(&it.labels, tags::NAME, &it.name)
+pub fn name(template: &LaunchTemplate) -> String {
+    tags::attribute(&template.labels, tags::NAME, &template.name)
 }
 
 pub async fn get(call: &Call<'_>, id: &str) -> Result<LaunchTemplate> {
-    TEMPLATE.find(templates(call).await?, id, |it| &it.id)
+    TEMPLATE.find(templates(call).await?, id, |template| &template.id)
 }
 
 pub async fn named(call: &Call<'_>, params: &Params<'_>) -> Result<Option<LaunchTemplate>> {
@@ -53,21 +54,21 @@ pub async fn named(call: &Call<'_>, params: &Params<'_>) -> Result<Option<Launch
         (Some(id), _) => get(call, &id).await.map(Some),
         (None, None) => Ok(None),
         (None, Some(wanted)) => {
-            let found = templates(call)
+            let template = templates(call)
                 .await?
                 .into_iter()
-                .find(|it| name(it) == wanted);
-            found.map(Some).ok_or_else(|| {
+                .find(|template| name(template) == wanted);
+            template.map(Some).ok_or_else(|| {
                 Fault::new(
                     NO_NAME,
-                    format!("The launch template '{}' does not exist", shown(wanted)),
+                    format!("The launch template '{}' does not exist", shortened(wanted)),
                 )
             })
         }
     }
 }
 
-async fn chosen(call: &Call<'_>) -> Result<LaunchTemplate> {
+async fn requested(call: &Call<'_>) -> Result<LaunchTemplate> {
     named(call, &call.params)
         .await?
         .ok_or_else(|| call.params.missing("LaunchTemplateId"))
@@ -76,29 +77,30 @@ async fn chosen(call: &Call<'_>) -> Result<LaunchTemplate> {
 fn no_version(text: &str) -> Fault {
     Fault::new(
         "InvalidLaunchTemplateId.VersionNotFound",
-        format!("The template has no version '{}'", shown(text)),
+        format!("The template has no version '{}'", shortened(text)),
     )
 }
 
-fn number(it: &LaunchTemplate, text: &str) -> Result<u32> {
+fn number(template: &LaunchTemplate, text: &str) -> Result<u32> {
     match text {
-        "$Default" => Ok(it.default_version),
-        "$Latest" => Ok(it.latest_version),
+        "$Default" => Ok(template.default_version),
+        "$Latest" => Ok(template.latest_version),
         _ => text
             .parse()
             .ok()
-            .filter(|it| *it > 0)
+            .filter(|number| *number > 0)
             .ok_or_else(|| no_version(text)),
     }
 }
 
+/// Returns the version with this number, or all versions if it is 0.
 async fn stored(
     call: &Call<'_>,
-    it: &LaunchTemplate,
+    template: &LaunchTemplate,
     number: u32,
 ) -> Result<Vec<v1::LaunchTemplateVersion>> {
-    call.all(v1::ListLaunchTemplateVersionsRequest {
-        launch_template: it.id.clone(),
+    call.read_all(v1::ListLaunchTemplateVersionsRequest {
+        launch_template: template.id.clone(),
         number,
         ..Default::default()
     })
@@ -107,34 +109,35 @@ async fn stored(
 
 async fn version(
     call: &Call<'_>,
-    it: &LaunchTemplate,
+    template: &LaunchTemplate,
     text: Option<&str>,
 ) -> Result<v1::LaunchTemplateVersion> {
     let text = text.unwrap_or("$Default");
-    stored(call, it, number(it, text)?)
+    stored(call, template, number(template, text)?)
         .await?
         .pop()
         .ok_or_else(|| no_version(text))
 }
 
-/// A version's parameters, and the tags by which instances name it.
+/// Returns a version's parameters, and the tags by which instances name it.
 pub async fn data(
     call: &Call<'_>,
-    it: &LaunchTemplate,
+    template: &LaunchTemplate,
     text: Option<&str>,
 ) -> Result<(Values, Labels)> {
-    let found = version(call, it, text).await?;
+    let version = version(call, template, text).await?;
     let labels = tags::attributes(&[
-        ("aws:ec2launchtemplate:id", Some(&it.id)),
+        ("aws:ec2launchtemplate:id", Some(&template.id)),
         (
             "aws:ec2launchtemplate:version",
-            Some(&found.number.to_string()),
+            Some(&version.number.to_string()),
         ),
     ]);
-    Ok((found.parameters, labels))
+    Ok((version.parameters, labels))
 }
 
-/// A list of `over` replaces the whole one of `base`, or follows it if it is one of `joined`.
+/// Returns `base` with the parameters of `over`. A list of `over` replaces the whole list of
+/// `base`, or is appended to it if its name is in `joined`.
 pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
     if base.is_empty() {
         return over;
@@ -144,18 +147,17 @@ pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
     let same_device = |base: &Values, head: &str, index: u16| {
         let device = over.get(&format!("{head}.{index}.DeviceName"))?;
         base.iter()
-            .filter(|it| it.1 == device)
-            .find_map(|it| it.0.strip_suffix(".DeviceName"))
+            .filter(|(_, value)| *value == device)
+            .find_map(|(name, _)| name.strip_suffix(".DeviceName"))
             .map(str::to_owned)
     };
     for (name, value) in over.clone() {
         let mut parts = name.splitn(3, '.');
-        let (head, index) = (
-            parts.next().unwrap_or_default(),
-            parts.next().and_then(|it| it.parse::<u16>().ok()),
-        );
+        let head = parts.next().unwrap_or_default();
+        let index = parts.next().and_then(|part| part.parse::<u16>().ok());
         match index {
             Some(index) if joined.contains(&head) => {
+                // A new item gets an index above any that a request can have.
                 let item = same_device(&base, head, index)
                     .unwrap_or_else(|| format!("{head}.1{index:05}"));
                 new.insert(
@@ -164,7 +166,7 @@ pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
                 );
                 continue;
             }
-            Some(_) => base.retain(|it, _| it.split('.').next() != Some(head)),
+            Some(_) => base.retain(|name, _| name.split('.').next() != Some(head)),
             None if value.is_empty() => continue,
             None => {}
         }
@@ -174,9 +176,10 @@ pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
     base
 }
 
-/// The response's form of these parameters.
+/// Nests parameters by the parts of their names, as the response has them.
 fn tree(values: Vec<(&str, &String)>, depth: usize) -> Xml {
-    let (mut children, mut own) = (BTreeMap::<_, Vec<_>>::new(), Xml::Absent);
+    let mut children = BTreeMap::<_, Vec<_>>::new();
+    let mut own = Xml::Absent;
     for (name, value) in values {
         let (head, rest) = name.split_once('.').unwrap_or((name, ""));
         if name.is_empty() {
@@ -191,18 +194,18 @@ fn tree(values: Vec<(&str, &String)>, depth: usize) -> Xml {
     if children.is_empty() {
         return own;
     }
-    if children.keys().all(|it| it.0.is_some()) {
-        return list(children.into_values().map(|it| tree(it, depth + 1)));
+    if children.keys().all(|(index, _)| index.is_some()) {
+        return list(children.into_values().map(|item| tree(item, depth + 1)));
     }
     let field = |((_, name), below): ((_, &str), _)| {
         let (first, rest) = name.split_at_checked(1)?;
-        let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric())
-            && first.bytes().all(|it| it.is_ascii_uppercase());
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+            && first.bytes().all(|byte| byte.is_ascii_uppercase());
         let own = first.to_ascii_lowercase() + rest;
         is_plain.then(|| match tree(below, depth + 1) {
             Xml::List(ids) if depth > 0 && name == "SecurityGroupId" => (
                 "groupSet".to_owned(),
-                Xml::Fields(ids.into_iter().map(|it| ("groupId", it)).collect()),
+                Xml::Fields(ids.into_iter().map(|id| ("groupId", id)).collect()),
             ),
             items @ Xml::List(_) => (own + "Set", items),
             other => (own, other),
@@ -211,76 +214,79 @@ fn tree(values: Vec<(&str, &String)>, depth: usize) -> Xml {
     Xml::Named(children.into_iter().filter_map(field).collect())
 }
 
-fn common(call: &Call<'_>, it: &LaunchTemplate, created_at_ms: u64) -> Xml {
+fn common(call: &Call<'_>, template: &LaunchTemplate, created_at_ms: u64) -> Xml {
     xml! {
-        launchTemplateId: &it.id,
-        launchTemplateName: name(it),
+        launchTemplateId: &template.id,
+        launchTemplateName: name(template),
         createTime: time(created_at_ms),
         createdBy: format!("arn:aws:iam::{}:root", call.account),
     }
 }
 
-fn show(call: &Call<'_>, it: &LaunchTemplate) -> Xml {
-    common(call, it, it.created_at_ms).and(xml! {
-        defaultVersionNumber: it.default_version,
-        latestVersionNumber: it.latest_version,
-        tagSet: tags::show(&it.labels).unless_empty(),
+fn show(call: &Call<'_>, template: &LaunchTemplate) -> Xml {
+    common(call, template, template.created_at_ms).and(xml! {
+        defaultVersionNumber: template.default_version,
+        latestVersionNumber: template.latest_version,
+        tagSet: tags::show(&template.labels).unless_empty(),
     })
 }
 
-fn show_version(call: &Call<'_>, of: &LaunchTemplate, it: &v1::LaunchTemplateVersion) -> Xml {
+fn show_version(
+    call: &Call<'_>,
+    template: &LaunchTemplate,
+    version: &v1::LaunchTemplateVersion,
+) -> Xml {
     let data = tree(
-        it.parameters
+        version
+            .parameters
             .iter()
             .map(|(name, value)| (name.as_str(), value))
             .collect(),
         0,
     );
-    common(call, of, it.created_at_ms).and(xml! {
-        versionNumber: it.number,
-        versionDescription: some(&it.description),
-        defaultVersion: it.number == of.default_version,
+    common(call, template, version.created_at_ms).and(xml! {
+        versionNumber: version.number,
+        versionDescription: non_empty(&version.description),
+        defaultVersion: version.number == template.default_version,
         launchTemplateData: if data == Xml::Absent { EMPTY } else { data },
-        // Newest first.
-        _key: format!("{:08x}", !it.number),
-        _image: it.parameters.get("ImageId"),
-        _type: it.parameters.get("InstanceType"),
+        // The inverted number sorts the newest version first.
+        _key: format!("{:08x}", !version.number),
+        _image: version.parameters.get("ImageId"),
+        _type: version.parameters.get("InstanceType"),
     })
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(templates(call)
         .await?
         .iter()
-        .map(|it| show(call, it))
+        .map(|template| show(call, template))
         .collect())
 }
 
-/// The versions that the request lists, or else all.
-async fn listed(call: &Call<'_>, it: &LaunchTemplate) -> Result<Vec<v1::LaunchTemplateVersion>> {
+/// Returns the versions that the request lists, or all if it lists none.
+async fn listed(
+    call: &Call<'_>,
+    template: &LaunchTemplate,
+) -> Result<Vec<v1::LaunchTemplateVersion>> {
     let wanted = call
         .params
         .list("LaunchTemplateVersion")
         .into_iter()
-        .map(|text| number(it, text))
+        .map(|text| number(template, text))
         .collect::<Result<Vec<_>>>()?;
-    let mut all = stored(
-        call,
-        it,
-        if let &[only] = wanted.as_slice() {
-            only
-        } else {
-            0
-        },
-    )
-    .await?;
-    all.retain(|it| wanted.is_empty() || wanted.contains(&it.number));
+    let only_number = match wanted.as_slice() {
+        &[only] => only,
+        _ => 0,
+    };
+    let mut versions = stored(call, template, only_number).await?;
+    versions.retain(|version| wanted.is_empty() || wanted.contains(&version.number));
     match wanted
         .iter()
-        .find(|number| all.iter().all(|it| it.number != **number))
+        .find(|number| versions.iter().all(|version| version.number != **number))
     {
         Some(absent) => Err(no_version(&absent.to_string())),
-        None => Ok(all),
+        None => Ok(versions),
     }
 }
 
@@ -295,21 +301,22 @@ pub async fn versions(call: &Call<'_>) -> Result<Vec<Xml>> {
             "Nube lists the versions of one template; give its id or name",
         ));
     }
-    let (params, template) = (&call.params, chosen(call).await?);
-    params.only(&[("ResolveAlias", "false")])?;
+    let params = &call.params;
+    let template = requested(call).await?;
+    params.allow_only(&[("ResolveAlias", "false")])?;
     let range = params.number("MinVersion")?.unwrap_or(0)
         ..=params.number("MaxVersion")?.unwrap_or(u32::MAX);
     Ok(listed(call, &template)
         .await?
         .iter()
-        .filter(|it| range.contains(&it.number))
-        .map(|it| show_version(call, &template, it))
+        .filter(|version| range.contains(&version.number))
+        .map(|version| show_version(call, &template, version))
         .collect())
 }
 
 fn new_version(call: &Call<'_>, base: Values) -> Result<Option<v1::LaunchTemplateVersion>> {
     let parameters = merged(base, call.params.below("LaunchTemplateData").rest(), &[]);
-    launch::read(&Form::of(parameters.clone()))?;
+    launch::read(&Form::from_values(parameters.clone()))?;
     Ok(Some(v1::LaunchTemplateVersion {
         description: call.params.line_or_empty("VersionDescription")?,
         parameters,
@@ -318,86 +325,91 @@ fn new_version(call: &Call<'_>, base: Values) -> Result<Option<v1::LaunchTemplat
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    let text = call.params.required_line("LaunchTemplateName")?;
-    let name = native_name(text, "");
-    let labels = tags::of_new(call, &TEMPLATE, &[tags::given_name(text, &name)])?;
+    let given_name = call.params.required_line("LaunchTemplateName")?;
+    let name = native_name(given_name, "");
+    let labels = tags::for_new(call, &TEMPLATE, &[tags::given_name(given_name, &name)])?;
     let request = v1::CreateLaunchTemplateRequest {
         name,
         version: new_version(call, Values::new())?,
         labels,
         ..Default::default()
     };
-    let made = call.change(request).await.on(
+    let template = call.change(request).await.recode(
         "NAME_TAKEN",
         "InvalidLaunchTemplateName.AlreadyExistsException",
     )?;
-    Ok(xml! { launchTemplate: show(call, &made) })
+    Ok(xml! { launchTemplate: show(call, &template) })
 }
 
-/// Also returns a warning for each group that cannot follow.
+/// Updates a template and its groups. Also returns a warning for each group that cannot follow.
 async fn update(
     call: &Call<'_>,
     request: v1::UpdateLaunchTemplateRequest,
 ) -> Result<(LaunchTemplate, Xml)> {
-    let now = call.change(request).await?;
-    let faults = scaling::follow(call, &now).await?;
+    let template = call.change(request).await?;
+    let faults = scaling::follow(call, &template).await?;
     let errors = list(
         faults
             .iter()
-            .map(|it| xml! { code: it.code, message: &it.message }),
+            .map(|fault| xml! { code: fault.code, message: &fault.message }),
     );
-    Ok((
-        now,
-        (!faults.is_empty())
-            .then(|| xml! { errorSet: errors })
-            .into(),
-    ))
+    let warning = (!faults.is_empty()).then(|| xml! { errorSet: errors });
+    Ok((template, warning.into()))
 }
 
 pub async fn create_version(call: &Call<'_>) -> Result<Xml> {
-    let it = chosen(call).await?;
-    call.params.only(&[("ResolveAlias", "false")])?;
+    let template = requested(call).await?;
+    call.params.allow_only(&[("ResolveAlias", "false")])?;
     let base = match call.params.text("SourceVersion") {
-        Some(text) => version(call, &it, Some(text)).await?.parameters,
+        Some(text) => version(call, &template, Some(text)).await?.parameters,
         None => Values::new(),
     };
     let request = v1::UpdateLaunchTemplateRequest {
-        launch_template: it.id,
+        launch_template: template.id,
         add: new_version(call, base)?,
         ..Default::default()
     };
-    let (now, warning) = update(call, request).await?;
-    let made = show_version(call, &now, &version(call, &now, Some("$Latest")).await?);
-    Ok(xml! { launchTemplateVersion: made, warning: warning })
+    let (updated, warning) = update(call, request).await?;
+    let description = show_version(
+        call,
+        &updated,
+        &version(call, &updated, Some("$Latest")).await?,
+    );
+    Ok(xml! { launchTemplateVersion: description, warning: warning })
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let it = chosen(call).await?;
+    let template = requested(call).await?;
     let wanted = call.params.text("SetDefaultVersion");
-    let default_version = version(call, &it, wanted).await?.number;
+    let default_version = version(call, &template, wanted).await?.number;
     let request = v1::UpdateLaunchTemplateRequest {
-        launch_template: it.id,
+        launch_template: template.id,
         default_version,
         ..Default::default()
     };
-    let (now, _) = update(call, request).await?;
-    Ok(xml! { launchTemplate: show(call, &now) })
+    let (updated, _) = update(call, request).await?;
+    Ok(xml! { launchTemplate: show(call, &updated) })
 }
 
 pub async fn delete_versions(call: &Call<'_>) -> Result<Xml> {
-    let it = chosen(call).await?;
+    let template = requested(call).await?;
     if call.params.list("LaunchTemplateVersion").is_empty() {
         return Err(call.params.missing("LaunchTemplateVersion"));
     }
-    let remove = Vec::from_iter(listed(call, &it).await?.iter().map(|it| it.number));
-    let own = xml! { launchTemplateId: &it.id, launchTemplateName: name(&it) };
+    let remove = Vec::from_iter(
+        listed(call, &template)
+            .await?
+            .iter()
+            .map(|version| version.number),
+    );
+    let own = xml! { launchTemplateId: &template.id, launchTemplateName: name(&template) };
     let gone = list(
         remove
             .iter()
             .map(|number| own.clone().and(xml! { versionNumber: *number })),
     );
     let request = v1::UpdateLaunchTemplateRequest {
-        launch_template: it.id,
+        launch_template: template.id,
         remove,
         ..Default::default()
     };
@@ -409,11 +421,11 @@ pub async fn delete_versions(call: &Call<'_>) -> Result<Xml> {
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let it = chosen(call).await?;
+    let template = requested(call).await?;
     call.change(v1::DeleteLaunchTemplateRequest {
-        launch_template: it.id.clone(),
+        launch_template: template.id.clone(),
         ..Default::default()
     })
     .await?;
-    Ok(xml! { launchTemplate: show(call, &it) })
+    Ok(xml! { launchTemplate: show(call, &template) })
 }

@@ -5,7 +5,7 @@ use nube_types::limits::{VOLUME_IOPS, VOLUME_MIB_PER_S};
 
 use super::{instance, tag};
 use crate::call::Call;
-use crate::fault::{Fault, Recode, Result, shown};
+use crate::fault::{Fault, Recode, Result, shortened};
 use crate::id::{INSTANCE, SNAPSHOT, VOLUME};
 use crate::listing::Listing;
 use crate::params::Params;
@@ -20,7 +20,7 @@ pub const VOLUMES: Listing = Listing::new(
      multi-attach-enabled attachment.instance-id=attachmentSet.instanceId attachment.device=attachmentSet.device \
      attachment.status=attachmentSet.status attachment.delete-on-termination=attachmentSet.deleteOnTermination",
 )
-.of("VolumeId", &VOLUME);
+.with_ids_and_tags("VolumeId", &VOLUME);
 pub const MODIFICATIONS: Listing = Listing::new(
     "volumeModificationSet",
     "volumeId",
@@ -35,6 +35,7 @@ pub const ROOT_DEVICES: [&str; 2] = [ROOT_DEVICE, "/dev/sda1"];
 pub const DEVICE: &str = "aws:device";
 pub const SOURCE: &str = "aws:snapshot";
 
+/// What EC2 shows as a volume: a volume of the API, or the own disk of an instance.
 pub enum Disk {
     Volume(Box<v1::Volume>),
     Root(Box<v1::Instance>),
@@ -43,15 +44,15 @@ pub enum Disk {
 impl Disk {
     pub fn size_gib(&self) -> u64 {
         let mib = match self {
-            Self::Volume(it) => it.size_mib,
-            Self::Root(it) => it.disk_mib,
+            Self::Volume(volume) => volume.size_mib,
+            Self::Root(instance) => instance.disk_mib,
         };
         mib.div_ceil(1024)
     }
 }
 
 pub async fn volumes(call: &Call<'_>) -> Result<Vec<v1::Volume>> {
-    call.all(v1::ListVolumesRequest::default()).await
+    call.read_all(v1::ListVolumesRequest::default()).await
 }
 
 pub async fn find(call: &Call<'_>, id: &str) -> Result<Disk> {
@@ -62,23 +63,26 @@ pub async fn find(call: &Call<'_>, id: &str) -> Result<Disk> {
         .await
     {
         Err(fault) if fault.is("NOT_FOUND") => {
-            let found = instance::including(call, vec![INSTANCE.of(id)])
+            let instance = instance::including(call, vec![INSTANCE.ec2_id(id)])
                 .await?
                 .pop();
-            let found = found.filter(|it| !instance::is_terminated(it));
-            Ok(Disk::Root(Box::new(found.ok_or(fault)?)))
+            let instance = instance.filter(|instance| !instance::is_terminated(instance));
+            Ok(Disk::Root(Box::new(instance.ok_or(fault)?)))
         }
-        found => Ok(Disk::Volume(Box::new(found?))),
+        volume => Ok(Disk::Volume(Box::new(volume?))),
     }
 }
 
-/// The request's volume, for an action that a root disk does not allow.
-async fn chosen(call: &Call<'_>, code: &'static str) -> Result<v1::Volume> {
+/// Returns the request's volume. An instance's own disk is refused with the error `code`.
+async fn requested(call: &Call<'_>, code: &'static str) -> Result<v1::Volume> {
     match find(call, &call.params.id("VolumeId", &VOLUME)?).await? {
         Disk::Volume(volume) => Ok(*volume),
-        Disk::Root(it) => Err(Fault::new(
+        Disk::Root(instance) => Err(Fault::new(
             code,
-            format!("This is the root disk of {}, and stays with it", it.id),
+            format!(
+                "This is the root disk of {}, and stays with it",
+                instance.id
+            ),
         )),
     }
 }
@@ -89,14 +93,14 @@ pub fn kind<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
             "Nube does not encrypt volumes, so it refuses Encrypted=true; encrypt them in the guest",
         ));
     }
-    params.only(&[("VolumeType", "gp3|gp2|standard")])?;
+    params.allow_only(&[("VolumeType", "gp3|gp2|standard")])?;
     Ok(params.text("VolumeType"))
 }
 
-/// 0 if the parameter is absent.
+/// Reads a size in GiB and returns it in MiB, or 0 if the parameter is absent.
 pub fn size_mib(params: &Params<'_>, name: &str) -> Result<u64> {
     let gib = params.number::<std::num::NonZeroU32>(name)?;
-    Ok(gib.map_or(0, |it| u64::from(it.get()) * 1024))
+    Ok(gib.map_or(0, |gib| u64::from(gib.get()) * 1024))
 }
 
 pub fn root_device(instance: &v1::Instance) -> String {
@@ -105,7 +109,7 @@ pub fn root_device(instance: &v1::Instance) -> String {
 
 pub fn root_attachment(instance: &v1::Instance) -> Xml {
     xml! {
-        volumeId: VOLUME.of(&instance.id),
+        volumeId: VOLUME.ec2_id(&instance.id),
         instanceId: &instance.id,
         device: root_device(instance),
         status: "attached",
@@ -138,39 +142,39 @@ pub fn attachment(volume: &v1::Volume) -> Option<Xml> {
 
 fn show(disk: &Disk, zones: &Zones) -> Xml {
     let zone = match disk {
-        Disk::Root(it) => zones.show(&it.labels, &it.zone),
-        Disk::Volume(it) => zones.show(&it.labels, &it.zone),
+        Disk::Root(instance) => zones.show(&instance.labels, &instance.zone),
+        Disk::Volume(volume) => zones.show(&volume.labels, &volume.zone),
     };
     let (labels, own) = match disk {
-        Disk::Root(it) => (
-            &it.root_disk_labels,
+        Disk::Root(instance) => (
+            &instance.root_disk_labels,
             xml! {
-                volumeId: VOLUME.of(&it.id),
+                volumeId: VOLUME.ec2_id(&instance.id),
                 size: disk.size_gib(),
                 status: "in-use",
-                createTime: time(it.created_at_ms),
-                attachmentSet: list([root_attachment(it)]),
+                createTime: time(instance.created_at_ms),
+                attachmentSet: list([root_attachment(instance)]),
                 iops: VOLUME_IOPS,
                 throughput: VOLUME_MIB_PER_S,
                 _settled: true,
             },
         ),
-        Disk::Volume(it) => (
-            &it.labels,
+        Disk::Volume(volume) => (
+            &volume.labels,
             xml! {
-                volumeId: &it.id,
+                volumeId: &volume.id,
                 size: disk.size_gib(),
-                status: match it.state() {
-                    _ if it.deleting => "deleting",
+                status: match volume.state() {
+                    _ if volume.deleting => "deleting",
                     VolumeState::Available => "available",
                     VolumeState::Lost => "error",
                     _ => "in-use",
                 },
-                createTime: time(it.created_at_ms),
-                attachmentSet: list(attachment(it)),
-                iops: it.iops,
-                throughput: it.mib_per_second,
-                _settled: it.settled,
+                createTime: time(volume.created_at_ms),
+                attachmentSet: list(attachment(volume)),
+                iops: volume.iops,
+                throughput: volume.mib_per_second,
+                _settled: volume.settled,
             },
         ),
     };
@@ -183,30 +187,32 @@ fn show(disk: &Disk, zones: &Zones) -> Xml {
     })
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
-    let (volumes, zone) = (volumes(call).await?, Zones::of(call).await?);
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
+    let volumes = volumes(call).await?;
+    let zones = Zones::load(call).await?;
     let ids = call.params.ids("VolumeId", &VOLUME)?;
     let mut instances =
-        instance::including(call, ids.iter().map(|it| INSTANCE.of(it)).collect()).await?;
+        instance::including(call, ids.iter().map(|id| INSTANCE.ec2_id(id)).collect()).await?;
     let booted: Vec<_> = volumes
         .iter()
-        .filter(|it| it.is_root)
-        .map(|it| &it.instance_id)
+        .filter(|volume| volume.is_root)
+        .map(|volume| &volume.instance_id)
         .collect();
-    instances.retain(|it| !instance::is_terminated(it) && !booted.contains(&&it.id));
-    let roots = instances.into_iter().map(|it| Disk::Root(Box::new(it)));
+    instances
+        .retain(|instance| !instance::is_terminated(instance) && !booted.contains(&&instance.id));
+    let roots = instances
+        .into_iter()
+        .map(|instance| Disk::Root(Box::new(instance)));
     let disks = volumes
         .into_iter()
-        .map(|it| Disk::Volume(Box::new(it)))
+        .map(|volume| Disk::Volume(Box::new(volume)))
         .chain(roots);
-    Ok(disks.map(|it| show(&it, &zone)).collect())
+    Ok(disks.map(|disk| show(&disk, &zones)).collect())
 }
 
 fn modification(volume: &Xml) -> Xml {
-    let (field, is_done) = (
-        |name| volume.get(name).clone(),
-        volume.get("_settled").text() == "true",
-    );
+    let field = |name| volume.get(name).clone();
+    let is_done = volume.get("_settled").text() == "true";
     xml! {
         volumeId: field("volumeId"),
         modificationState: if is_done { "completed" } else { "modifying" },
@@ -220,22 +226,20 @@ fn modification(volume: &Xml) -> Xml {
 }
 
 pub async fn modifications(call: &Call<'_>) -> Result<Vec<Xml>> {
-    Ok(all(call).await?.iter().map(modification).collect())
+    Ok(describe_all(call).await?.iter().map(modification).collect())
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
-    params.only(&[("MultiAttachEnabled", "false")])?;
+    params.allow_only(&[("MultiAttachEnabled", "false")])?;
     let zone = params
         .text("AvailabilityZone")
         .or(params.text("AvailabilityZoneId"));
-    let (zone, zones) = (
-        zone.ok_or_else(|| params.missing("AvailabilityZone"))?,
-        Zones::of(call).await?,
-    );
+    let zone = zone.ok_or_else(|| params.missing("AvailabilityZone"))?;
+    let zones = Zones::load(call).await?;
     zones
         .resolve("AvailabilityZone", zone)
-        .map_err(|it| Fault::new("InvalidZone.NotFound", it.message))?;
+        .map_err(|fault| Fault::new("InvalidZone.NotFound", fault.message))?;
     let backup = params
         .optional_id("SnapshotId", &SNAPSHOT)?
         .unwrap_or_default();
@@ -244,15 +248,13 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         (zones::GIVEN, Some(zone)),
         (SOURCE, params.text("SnapshotId")),
     ];
-    let (size_mib, iops, throughput) = (
-        size_mib(params, "Size")?,
-        params.number("Iops")?,
-        params.number("Throughput")?,
-    );
+    let size_mib = size_mib(params, "Size")?;
+    let iops = params.number("Iops")?;
+    let throughput = params.number("Throughput")?;
     if size_mib == 0 && backup.is_empty() {
         return Err(params.missing("Size"));
     }
-    let made = call
+    let result = call
         .change(v1::CreateVolumeRequest {
             name: call.name("vol"),
             size_mib,
@@ -260,26 +262,29 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             data_only: true,
             iops: iops.unwrap_or_default(),
             mib_per_second: throughput.unwrap_or_default(),
-            labels: tags::of_new(call, &VOLUME, &attributes)?,
+            labels: tags::for_new(call, &VOLUME, &attributes)?,
             ..Default::default()
         })
         .await;
-    let made = made
-        .on("QUOTA_EXCEEDED", "VolumeLimitExceeded")
-        .on("LIMIT_REACHED", "VolumeLimitExceeded")?;
-    Ok(show(&Disk::Volume(Box::new(made)), &zones))
+    let volume = result
+        .recode("QUOTA_EXCEEDED", "VolumeLimitExceeded")
+        .recode("LIMIT_REACHED", "VolumeLimitExceeded")?;
+    Ok(show(&Disk::Volume(Box::new(volume)), &zones))
 }
 
 pub async fn attach(call: &Call<'_>) -> Result<Xml> {
-    let (params, instance) = (&call.params, call.params.id("InstanceId", &INSTANCE)?);
+    let params = &call.params;
+    let instance = params.id("InstanceId", &INSTANCE)?;
     let device = params.required_line("Device")?;
-    let volume = chosen(call, "VolumeInUse").await?.id;
+    let volume = requested(call, "VolumeInUse").await?.id;
     let mut others = volumes(call)
         .await?
         .into_iter()
-        .filter(|it| it.instance_id == instance && it.id != volume);
+        .filter(|other| other.instance_id == instance && other.id != volume);
     let root = root_device(&instance::get(call, instance.clone()).await?);
-    if device == root || others.any(|it| it.labels.get(DEVICE).is_some_and(|it| it == device)) {
+    if device == root
+        || others.any(|other| other.labels.get(DEVICE).is_some_and(|name| name == device))
+    {
         return Err(params.invalid("Device", "the instance has a volume of this name"));
     }
     let attached = call
@@ -291,51 +296,52 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
         })
         .await;
     let attached = attached
-        .on("CONFLICT", "VolumeInUse")
-        .on("LIMIT_REACHED", "AttachmentLimitExceeded")?;
+        .recode("CONFLICT", "VolumeInUse")
+        .recode("LIMIT_REACHED", "AttachmentLimitExceeded")?;
     Ok(attachment(&attached).into())
 }
 
 pub async fn detach(call: &Call<'_>) -> Result<Xml> {
-    let (params, found) = (&call.params, chosen(call, "OperationNotPermitted").await?);
+    let params = &call.params;
+    let volume = requested(call, "OperationNotPermitted").await?;
     let force = params.is_true("Force")?;
-    let Some(known) = attachment(&found) else {
+    let Some(current) = attachment(&volume) else {
         return Err(Fault::new(
             "IncorrectState",
-            format!("Volume '{}' is not attached", found.id),
+            format!("Volume '{}' is not attached", volume.id),
         ));
     };
     for (name, field) in [("InstanceId", "instanceId"), ("Device", "device")] {
         if let Some(other) = params
             .text(name)
-            .filter(|it| *it != known.get(field).text())
+            .filter(|given| *given != current.get(field).text())
         {
             let text = format!(
                 "Volume '{}' is not attached to '{}'",
-                found.id,
-                shown(other)
+                volume.id,
+                shortened(other)
             );
             return Err(Fault::new("InvalidAttachment.NotFound", text));
         }
     }
     let detached = call
         .change(v1::DetachVolumeRequest {
-            volume: found.id.clone(),
+            volume: volume.id.clone(),
             force,
             ..Default::default()
         })
         .await?;
-    Ok(attachment(&detached).unwrap_or_else(|| xml! { volumeId: found.id, status: "detached" }))
+    Ok(attachment(&detached).unwrap_or_else(|| xml! { volumeId: volume.id, status: "detached" }))
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, id) = (&call.params, call.params.id("VolumeId", &VOLUME)?);
-    params.only(&[("MultiAttachEnabled", "false")])?;
-    let (size_mib, labels) = (
-        size_mib(params, "Size")?,
-        tags::attributes(&[(KIND, kind(params)?)]),
-    );
-    let (iops, throughput) = (params.number("Iops")?, params.number("Throughput")?);
+    let params = &call.params;
+    let id = params.id("VolumeId", &VOLUME)?;
+    params.allow_only(&[("MultiAttachEnabled", "false")])?;
+    let size_mib = size_mib(params, "Size")?;
+    let labels = tags::attributes(&[(KIND, kind(params)?)]);
+    let iops = params.number("Iops")?;
+    let throughput = params.number("Throughput")?;
     match find(call, &id).await? {
         Disk::Volume(_) => drop(
             call.change(v1::UpdateVolumeRequest {
@@ -349,7 +355,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
             .await?,
         ),
         Disk::Root(instance) => {
-            params.only(ROOT_LIMITS)?;
+            params.allow_only(ROOT_LIMITS)?;
             match size_mib {
                 0 => tag::set(call, ("root_disk", &instance.id), labels, Vec::new()).await?,
                 disk_mib => drop(
@@ -364,16 +370,17 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
             }
         }
     }
-    Ok(xml! { volumeModification: modification(&show(&find(call, &id).await?, &Zones::default())) })
+    let description = show(&find(call, &id).await?, &Zones::default());
+    Ok(xml! { volumeModification: modification(&description) })
 }
 
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
-    let volume = chosen(call, "VolumeInUse").await?.id;
+    let volume = requested(call, "VolumeInUse").await?.id;
     call.change(v1::DeleteVolumeRequest {
         volume,
         ..Default::default()
     })
     .await
-    .on("CONFLICT", "VolumeInUse")?;
+    .recode("CONFLICT", "VolumeInUse")?;
     Ok(done())
 }

@@ -16,7 +16,7 @@ pub const VPCS: Listing = Listing::new(
     "vpc-id state owner-id is-default isDefault cidr=cidrBlock cidr-block cidrBlock dhcp-options-id \
      cidr-block-association.cidr-block=cidrBlockAssociationSet.cidrBlock",
 )
-.of("VpcId", &VPC);
+.with_ids_and_tags("VpcId", &VPC);
 
 pub const ENDPOINTS: Listing = Listing {
     has_tags: true,
@@ -41,10 +41,10 @@ pub async fn get(call: &Call<'_>, network: String) -> Result<v1::Network> {
 }
 
 pub async fn networks(call: &Call<'_>) -> Result<Vec<v1::Network>> {
-    call.all(v1::ListNetworksRequest::default()).await
+    call.read_all(v1::ListNetworksRequest::default()).await
 }
 
-/// The API's id of the default network.
+/// Returns the API's id of the default network.
 pub async fn default(call: &Call<'_>) -> Result<String> {
     Ok(get(call, "default".to_owned()).await?.id)
 }
@@ -52,7 +52,7 @@ pub async fn default(call: &Call<'_>) -> Result<String> {
 /// A network with a first subnet has no range of its own, so each subnet counts as one.
 pub fn ranges(network: &v1::Network) -> Vec<&String> {
     match network.cidr.as_str() {
-        "" => network.subnets.iter().map(|it| &it.cidr).collect(),
+        "" => network.subnets.iter().map(|subnet| &subnet.cidr).collect(),
         _ => vec![&network.cidr],
     }
 }
@@ -67,7 +67,7 @@ fn show(call: &Call<'_>, network: &v1::Network) -> Xml {
         }
     };
     xml! {
-        vpcId: VPC.of(&network.id),
+        vpcId: VPC.ec2_id(&network.id),
         ownerId: &call.account,
         state: "available",
         cidrBlock: ranges.first().copied(),
@@ -79,15 +79,15 @@ fn show(call: &Call<'_>, network: &v1::Network) -> Xml {
     }
 }
 
-pub async fn all(call: &Call<'_>) -> Result<Vec<Xml>> {
+pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(networks(call)
         .await?
         .iter()
-        .map(|it| show(call, it))
+        .map(|network| show(call, network))
         .collect())
 }
 
-/// The request's IPv4 range.
+/// Returns the request's IPv4 range.
 pub fn range(call: &Call<'_>) -> Result<String> {
     let params = &call.params;
     match params.range("CidrBlock")? {
@@ -101,45 +101,46 @@ pub fn range(call: &Call<'_>) -> Result<String> {
 }
 
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
-    call.params.only(&[
+    call.params.allow_only(&[
         ("InstanceTenancy", "default"),
         ("AmazonProvidedIpv6CidrBlock", "false"),
     ])?;
-    let (name, cidr) = (call.name("vpc"), range(call)?);
+    let name = call.name("vpc");
+    let cidr = range(call)?;
     if cidr
         .parse::<nube_types::net::Ipv4Prefix>()
-        .is_ok_and(|it| !it.address().is_private() && (16..=28).contains(&it.length()))
+        .is_ok_and(|range| !range.address().is_private() && (16..=28).contains(&range.length()))
     {
         return Err(Fault::unsupported(format!(
             "{cidr} is not private; use a part of 10.0.0.0/8, 172.16.0.0/12 or 192.168.0.0/16"
         )));
     }
-    let made = call
+    let result = call
         .change(v1::CreateNetworkRequest {
             name,
             cidr,
             isolated: true,
             without_subnet: true,
-            labels: tags::of_new(call, &VPC, &[])?,
+            labels: tags::for_new(call, &VPC, &[])?,
             ..Default::default()
         })
         .await;
-    let made = made
-        .on("cidr", "InvalidVpc.Range")
-        .on("LIMIT_REACHED", "VpcLimitExceeded")?;
-    Ok(xml! { vpc: show(call, &made) })
+    let network = result
+        .recode("cidr", "InvalidVpc.Range")
+        .recode("LIMIT_REACHED", "VpcLimitExceeded")?;
+    Ok(xml! { vpc: show(call, &network) })
 }
 
 pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
     let network = get(call, call.params.id("VpcId", &VPC)?).await?;
-    let names = tags::attribute(
+    let hostnames = tags::attribute(
         &network.labels,
         HOSTNAMES,
         &network.cidr.is_empty().to_string(),
     );
     let value = match call.params.required("Attribute")? {
         "enableDnsSupport" => xml! { enableDnsSupport: xml! { value: true } },
-        "enableDnsHostnames" => xml! { enableDnsHostnames: xml! { value: names == "true" } },
+        "enableDnsHostnames" => xml! { enableDnsHostnames: xml! { value: hostnames == "true" } },
         "enableNetworkAddressUsageMetrics" => {
             xml! { enableNetworkAddressUsageMetrics: xml! { value: false } }
         }
@@ -149,19 +150,26 @@ pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
                 .invalid("Attribute", "not an attribute of a VPC"));
         }
     };
-    Ok(xml! { vpcId: VPC.of(&network.id) }.and(value))
+    Ok(xml! { vpcId: VPC.ec2_id(&network.id) }.and(value))
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
-    let (params, network) = (&call.params, call.params.id("VpcId", &VPC)?);
-    params.only(&[
+    let params = &call.params;
+    let network = params.id("VpcId", &VPC)?;
+    params.allow_only(&[
         ("EnableDnsSupport.Value", "true"),
         ("EnableNetworkAddressUsageMetrics.Value", "false"),
     ])?;
-    let names = params
+    let hostnames = params
         .flag("EnableDnsHostnames.Value")?
-        .map(|it| it.to_string());
-    tag::set_attribute(call, (VPC.native, &network), HOSTNAMES, names.as_deref()).await?;
+        .map(|is_on| is_on.to_string());
+    tag::set_attribute(
+        call,
+        (VPC.native, &network),
+        HOSTNAMES,
+        hostnames.as_deref(),
+    )
+    .await?;
     Ok(done())
 }
 
@@ -169,8 +177,9 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let network = call.params.id("VpcId", &VPC)?;
     let gateways = gateway::gateways(call).await?;
     // A network's own gateway is deleted with it.
-    let is_attached =
-        |it: &&v1::Gateway| it.network_id == network && digits(&it.id) != digits(&network);
+    let is_attached = |gateway: &&v1::Gateway| {
+        gateway.network_id == network && digits(&gateway.id) != digits(&network)
+    };
     if let Some(gateway) = gateways.iter().find(is_attached) {
         let text = format!("The VPC has the gateway {}; detach it first", gateway.id);
         return Err(Fault::new("DependencyViolation", text));
@@ -180,7 +189,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
         ..Default::default()
     })
     .await
-    .on("network", "OperationNotPermitted")
-    .on("CONFLICT", "DependencyViolation")?;
+    .recode("network", "OperationNotPermitted")
+    .recode("CONFLICT", "DependencyViolation")?;
     Ok(done())
 }

@@ -12,34 +12,34 @@ use crate::call::Call;
 use crate::fault::Result;
 use crate::id::digits;
 use crate::tags;
-use crate::xml::{EMPTY, Xml, members, some, time};
+use crate::xml::{EMPTY, Xml, members, non_empty, time};
 use crate::zones::Zones;
 
-/// One page of the groups that pass a test, and the next token.
+/// Returns one page of the groups that pass a test, and the token of the next page.
 pub async fn page(
     call: &Call<'_>,
     is_wanted: impl Fn(&ScalingGroup) -> bool,
 ) -> Result<(Vec<ScalingGroup>, Option<String>)> {
     let params = &call.params;
-    let mut all = match params.text("AutoScalingGroupName") {
+    let mut groups = match params.text("AutoScalingGroupName") {
         Some(only) => vec![super::named(call, only).await?],
         None => groups(call).await?,
     };
     let from = params.text("NextToken").unwrap_or_default();
-    all.retain(|it| it.id.as_str() >= from && is_wanted(it));
+    groups.retain(|group| group.id.as_str() >= from && is_wanted(group));
     let size = params
         .number("MaxRecords")?
         .map_or(usize::MAX, std::num::NonZeroUsize::get);
-    let next = all.get(size).map(|it| it.id.clone());
-    all.truncate(size);
-    Ok((all, next))
+    let next = groups.get(size).map(|group| group.id.clone());
+    groups.truncate(size);
+    Ok((groups, next))
 }
 
-fn member(state: ScalingMemberState, it: &v1::Instance, zones: &Zones) -> Xml {
+fn member(state: ScalingMemberState, instance: &v1::Instance, zones: &Zones) -> Xml {
     xml! {
-        InstanceId: &it.id,
-        InstanceType: instance::type_name(it),
-        AvailabilityZone: zones.name(&it.labels, &it.zone),
+        InstanceId: &instance.id,
+        InstanceType: instance::type_name(instance),
+        AvailabilityZone: zones.name(&instance.labels, &instance.zone),
         LifecycleState: match state {
             ScalingMemberState::Starting => "Pending",
             ScalingMemberState::Leaving => "Terminating",
@@ -47,56 +47,59 @@ fn member(state: ScalingMemberState, it: &v1::Instance, zones: &Zones) -> Xml {
         },
         HealthStatus: if state == ScalingMemberState::Unhealthy { "Unhealthy" } else { "Healthy" },
         ProtectedFromScaleIn: false,
-        LaunchTemplate: it.labels.get("aws:ec2launchtemplate:id").map(|id| xml! {
+        LaunchTemplate: instance.labels.get("aws:ec2launchtemplate:id").map(|id| xml! {
             LaunchTemplateId: id,
-            Version: it.labels.get("aws:ec2launchtemplate:version"),
+            Version: instance.labels.get("aws:ec2launchtemplate:version"),
         }),
     }
 }
 
+/// Describes the group's members. `instances` must be sorted by id.
 async fn instances(
     call: &Call<'_>,
     group: &ScalingGroup,
     zones: &Zones,
-    all: &[v1::Instance],
+    instances: &[v1::Instance],
 ) -> Result<Xml> {
-    let found = call
-        .all(v1::ListScalingGroupMembersRequest {
+    let group_members = call
+        .read_all(v1::ListScalingGroupMembersRequest {
             scaling_group: group.id.clone(),
             ..Default::default()
         })
         .await?;
-    Ok(members(found.iter().filter_map(|own| {
-        let it = all.get(
-            all.binary_search_by(|it| it.id.cmp(&own.instance_id))
-                .ok()?,
-        )?;
-        Some(member(own.state(), it, zones))
+    Ok(members(group_members.iter().filter_map(|group_member| {
+        let index = instances
+            .binary_search_by(|instance| instance.id.cmp(&group_member.instance_id))
+            .ok()?;
+        Some(member(group_member.state(), instances.get(index)?, zones))
     })))
 }
 
-fn places(it: &ScalingGroup, zones: &Zones, networks: &[v1::Network]) -> Xml {
-    if let Some(given) = it.labels.get(ZONES).filter(|it| !it.is_empty()) {
+fn places(group: &ScalingGroup, zones: &Zones, networks: &[v1::Network]) -> Xml {
+    if let Some(given) = group.labels.get(ZONES).filter(|names| !names.is_empty()) {
         let names = given.split(',').map(str::to_owned);
         return xml! { AvailabilityZones: members(names), VPCZoneIdentifier: "" };
     }
-    let ids = subnets(it);
-    let own = networks
+    let ids = subnets(group);
+    let subnets = networks
         .iter()
-        .flat_map(|it| &it.subnets)
-        .filter(|it| ids.contains(&it.id));
-    let mut names = BTreeSet::from_iter(own.map(|it| zones.name(&it.labels, &it.zone)));
+        .flat_map(|network| &network.subnets)
+        .filter(|subnet| ids.contains(&subnet.id));
+    let mut names =
+        BTreeSet::from_iter(subnets.map(|subnet| zones.name(&subnet.labels, &subnet.zone)));
     if names.is_empty() {
         names.extend(zones.listed().cloned());
     }
     xml! { AvailabilityZones: members(names), VPCZoneIdentifier: ids.join(",") }
 }
 
-fn show(call: &Call<'_>, it: &ScalingGroup) -> Xml {
-    let (policy, name, labels) = (it.policy.unwrap_or_default(), name(it), &it.labels);
+fn show(call: &Call<'_>, group: &ScalingGroup) -> Xml {
+    let policy = group.policy.unwrap_or_default();
+    let name = name(group);
+    let labels = &group.labels;
     let tags = labels
         .iter()
-        .filter(|it| tags::is_tag(it.0))
+        .filter(|(key, _)| tags::is_tag(key))
         .map(|(key, value)| {
             let propagates =
                 labels.contains_key(TEMPLATE) && !labels.contains_key(&unpropagated(key));
@@ -110,7 +113,7 @@ fn show(call: &Call<'_>, it: &ScalingGroup) -> Xml {
         });
     xml! {
         AutoScalingGroupName: &name,
-        AutoScalingGroupARN: super::arn(call, "autoScalingGroup", it),
+        AutoScalingGroupARN: super::arn(call, "autoScalingGroup", group),
         LaunchTemplate: labels.get(TEMPLATE).map(|id| xml! {
             LaunchTemplateId: id,
             LaunchTemplateName: labels.get(TEMPLATE_NAME),
@@ -118,11 +121,11 @@ fn show(call: &Call<'_>, it: &ScalingGroup) -> Xml {
         }),
         MinSize: policy.min,
         MaxSize: policy.max,
-        DesiredCapacity: it.desired,
+        DesiredCapacity: group.desired,
         DefaultCooldown: policy.cooldown_seconds,
         HealthCheckType: "EC2",
         HealthCheckGracePeriod: tags::parsed(labels, GRACE).unwrap_or(0),
-        CreatedTime: time(it.created_at_ms),
+        CreatedTime: time(group.created_at_ms),
         Tags: members(tags),
         TerminationPolicies: members(["Default"]),
         AvailabilityZoneDistribution: xml! { CapacityDistributionStrategy: "balanced-best-effort" },
@@ -139,47 +142,47 @@ fn show(call: &Call<'_>, it: &ScalingGroup) -> Xml {
 
 pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let names = call.params.list("AutoScalingGroupNames.member");
-    let (groups, next) = page(call, |it| {
-        names.is_empty() || names.contains(&name(it).as_str())
+    let (groups, next) = page(call, |group| {
+        names.is_empty() || names.contains(&name(group).as_str())
     })
     .await?;
-    let (zones, networks, all) = futures::try_join!(
-        Zones::of(call),
+    let (zones, networks, all_instances) = futures::try_join!(
+        Zones::load(call),
         vpc::networks(call),
         instance::including(call, Vec::new())
     )?;
-    let mut shown = Vec::new();
-    for it in &groups {
-        match instances(call, it, &zones, &all).await {
+    let mut descriptions = Vec::new();
+    for group in &groups {
+        match instances(call, group, &zones, &all_instances).await {
             Err(fault) if fault.is("NOT_FOUND") => {}
-            found => shown.push(
-                show(call, it)
-                    .and(places(it, &zones, &networks))
-                    .and(xml! { Instances: found? }),
+            result => descriptions.push(
+                show(call, group)
+                    .and(places(group, &zones, &networks))
+                    .and(xml! { Instances: result? }),
             ),
         }
     }
-    Ok(xml! { AutoScalingGroups: members(shown), NextToken: next })
+    Ok(xml! { AutoScalingGroups: members(descriptions), NextToken: next })
 }
 
-fn problem(it: &ScalingGroup) -> Option<String> {
-    match it.state() {
-        ScalingGroupState::Blocked | ScalingGroupState::GaveUp => some(&it.problem),
-        _ => some(it.labels.get(STALE)?),
+fn problem(group: &ScalingGroup) -> Option<String> {
+    match group.state() {
+        ScalingGroupState::Blocked | ScalingGroupState::GaveUp => non_empty(&group.problem),
+        _ => non_empty(group.labels.get(STALE)?),
     }
 }
 
 pub async fn activities(call: &Call<'_>) -> Result<Xml> {
-    let (groups, next) = page(call, |it| problem(it).is_some()).await?;
-    let show = |it: &ScalingGroup| {
+    let (groups, next) = page(call, |group| problem(group).is_some()).await?;
+    let show = |group: &ScalingGroup| {
         xml! {
-            ActivityId: format!("{}-{}", digits(&it.id), it.revision),
-            AutoScalingGroupName: name(it),
-            Cause: format!("The desired capacity is {}", it.desired),
+            ActivityId: format!("{}-{}", digits(&group.id), group.revision),
+            AutoScalingGroupName: name(group),
+            Cause: format!("The desired capacity is {}", group.desired),
             StartTime: format!("{:.3}", jiff::Timestamp::now()),
             Description: "Launching a new instance",
             StatusCode: "Failed",
-            StatusMessage: problem(it),
+            StatusMessage: problem(group),
             Progress: 100,
         }
     };
