@@ -20,7 +20,7 @@ pub fn signal(text: &str) -> Option<i32> {
     if let Ok(number) = name.parse() {
         return (1..=*REAL_TIME.end()).contains(&number).then_some(number);
     }
-    if let Some(at) = SIGNALS.iter().position(|known| *known == name) {
+    if let Some(at) = SIGNALS.iter().position(|signal| *signal == name) {
         return i32::try_from(at + 1).ok();
     }
     let distance = |rest: &str| match rest {

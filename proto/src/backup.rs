@@ -62,7 +62,8 @@ impl<W: Write> Writer<W> {
             .filter(|length| *length as usize <= HEADER_BYTES_MAX)
             .ok_or_else(|| Error::Mismatch("the header is too long".to_owned()))?;
         let mut all = Sha256::new();
-        let (version, length) = (VERSION.to_le_bytes(), length.to_le_bytes());
+        let version = VERSION.to_le_bytes();
+        let length = length.to_le_bytes();
         for part in [MAGIC.as_slice(), &version, &length, &encoded] {
             all.update(part);
             out.write_all(part)?;
@@ -92,14 +93,16 @@ impl<W: Write> Writer<W> {
 
     /// Checks size and digest against the header, and writes the end of the file.
     pub fn finish(mut self) -> Result<W, Error> {
-        let (found, wanted) = (self.size_bytes, self.header.size_bytes);
-        if found != wanted {
-            let text = format!("{found} bytes instead of {wanted}");
+        let actual = self.size_bytes;
+        let expected = self.header.size_bytes;
+        if actual != expected {
+            let text = format!("{actual} bytes instead of {expected}");
             return Err(Error::Mismatch(text));
         }
-        let (found, wanted) = (hex(&self.data.finalize()), &self.header.sha256);
-        if found != *wanted {
-            let text = format!("SHA-256 {found} instead of {wanted}");
+        let actual = hex(&self.data.finalize());
+        let expected = &self.header.sha256;
+        if actual != *expected {
+            let text = format!("SHA-256 {actual} instead of {expected}");
             return Err(Error::Mismatch(text));
         }
         self.out.write_all(&self.all.finalize())?;
@@ -132,10 +135,11 @@ pub fn read(source: impl Read) -> Result<(BackupHeader, Vec<u8>), Error> {
     }
     let header = source.header()?;
     let data = source.data(header.size_bytes)?;
-    let (found, mut wanted) = (source.all.finalize(), [0; 32]);
+    let actual = source.all.finalize();
+    let mut expected = [0; 32];
     let mut rest = source.source;
-    rest.read_exact(&mut wanted).map_err(cut("checksum"))?;
-    if found.as_slice() != wanted {
+    rest.read_exact(&mut expected).map_err(cut("checksum"))?;
+    if actual.as_slice() != expected {
         let text = "its bytes do not match the checksum at its end".to_owned();
         return Err(Error::Damaged(text));
     }

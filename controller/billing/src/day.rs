@@ -65,20 +65,22 @@ impl UtcDay {
         }
         // Years start in March here, so that the leap day is a year's last day.
         let shifted = if month <= 2 { year - 1 } else { year };
-        let (era, year_of_era) = (shifted / 400, shifted % 400);
+        let era = shifted / 400;
+        let year_of_era = shifted % 400;
         let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
         let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
         let days = (era * DAYS_PER_ERA + day_of_era).checked_sub(EPOCH_SHIFT)?;
         // 31 April and 29 February of a common year come back as another date, which is
         // how they are refused.
-        let found = Self(days);
-        (days <= DAY_MAX && found.date() == (year, month, day)).then_some(found)
+        let date = Self(days);
+        (days <= DAY_MAX && date.date() == (year, month, day)).then_some(date)
     }
 
     /// Year, month (1-12) and day of the month (1-31).
     pub fn date(self) -> (u64, u64, u64) {
         let shifted = self.0.min(DAY_MAX) + EPOCH_SHIFT;
-        let (era, day_of_era) = (shifted / DAYS_PER_ERA, shifted % DAYS_PER_ERA);
+        let era = shifted / DAYS_PER_ERA;
+        let day_of_era = shifted % DAYS_PER_ERA;
         let year_of_era =
             (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
@@ -118,10 +120,12 @@ impl FromStr for UtcDay {
         };
         let mut numbers = text.splitn(3, '-').map(str::parse::<u64>);
         let mut next = || numbers.next().and_then(Result::ok).ok_or_else(refuse);
-        let (year, month, day) = (next()?, next()?, next()?);
-        let found = Self::from_date(year, month, day).ok_or_else(refuse)?;
-        if found.to_string() == text {
-            Ok(found)
+        let year = next()?;
+        let month = next()?;
+        let day = next()?;
+        let date = Self::from_date(year, month, day).ok_or_else(refuse)?;
+        if date.to_string() == text {
+            Ok(date)
         } else {
             Err(refuse())
         }
@@ -130,8 +134,10 @@ impl FromStr for UtcDay {
 
 /// In whole seconds, as `2026-11-30T23:59:59Z`.
 pub fn rfc3339(time: TimestampMs) -> String {
-    let (day, second) = (UtcDay::from(time), time.seconds() % 86_400);
-    let (hour, minute) = (second / 3600, second / 60 % 60);
+    let day = UtcDay::from(time);
+    let second = time.seconds() % 86_400;
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
     format!("{day}T{hour:02}:{minute:02}:{:02}Z", second % 60)
 }
 

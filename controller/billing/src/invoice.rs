@@ -153,7 +153,8 @@ impl Document {
         self.lines = rounded(items, &self.currency);
         let granted = credit.granted.min(self.net());
         if granted.0 > 0 {
-            let (charge, exact) = (Charge::GrantedCredit, Nanos(-granted.0));
+            let charge = Charge::GrantedCredit;
+            let exact = Nanos(-granted.0);
             self.lines.push(Line {
                 item: Item { charge, exact },
                 amount: exact,
@@ -288,7 +289,8 @@ pub fn is_billable(items: &[Item], currency: &str) -> bool {
 
 fn rounded(items: &[Item], currency: &str) -> Vec<Line> {
     let unit = code::minor_unit(currency);
-    let (mut exact, mut sum) = (Nanos(0), Nanos(0));
+    let mut exact = Nanos(0);
+    let mut sum = Nanos(0);
     let line = |item: &Item| {
         exact = exact.saturating_add(item.exact);
         let amount = match item.exact.0 {

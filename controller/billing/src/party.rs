@@ -107,7 +107,8 @@ impl Party {
         for (field, text) in texts {
             check_text(field, text)?;
         }
-        let (country, id) = (&self.country, &self.vat_id);
+        let country = &self.country;
+        let id = &self.vat_id;
         if self.name.is_empty() {
             return Err(("name", "required: the legal name".to_owned()));
         }

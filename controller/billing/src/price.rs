@@ -289,10 +289,10 @@ impl PriceBook {
 
     /// The versions that are in force at some time in a month.
     pub fn during(&self, month: UtcMonth) -> &[PriceVersion] {
-        let all = &self.versions;
-        let started = all.partition_point(|version| version.effective_from <= month.start());
-        let end = all.partition_point(|version| version.effective_from < month.end());
-        &all[started.saturating_sub(1).min(end)..end]
+        let versions = &self.versions;
+        let started = versions.partition_point(|version| version.effective_from <= month.start());
+        let end = versions.partition_point(|version| version.effective_from < month.end());
+        &versions[started.saturating_sub(1).min(end)..end]
     }
 
     /// Number of the price version, and nano-units per hour of the resource, at an

@@ -31,7 +31,7 @@ impl Quote<'_> {
         scale(amount, BASIS_POINTS - discount, BASIS_POINTS)
     }
 
-    /// Returns the cost of an hour. `size` is MiB of storage, or a number of instances or addresses.
+    /// Returns the cost of an hour. `size` is MiB of storage, or counts instances or addresses.
     pub fn hourly(self, resource: &str, size: u64) -> Nanos {
         let quantity = size.saturating_mul(SECONDS_PER_HOUR);
         self.discounted(price_of(quantity, self.price(resource), Unit::of(resource)).amount)

@@ -101,7 +101,8 @@ pub fn price_of(quantity: u64, price: u64, unit: Unit) -> Rounded {
 
 pub(crate) fn divide(numerator: u128, per: u64) -> Rounded {
     let denominator = u128::from(per);
-    let (quotient, remainder) = (numerator / denominator, numerator % denominator);
+    let quotient = numerator / denominator;
+    let remainder = numerator % denominator;
     let rounding = match (remainder * 2).cmp(&denominator) {
         _ if remainder == 0 => Rounding::Exact,
         std::cmp::Ordering::Less => Rounding::Down,

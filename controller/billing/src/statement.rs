@@ -81,7 +81,8 @@ pub struct Windows<'a>(Vec<Window<'a>>);
 
 impl<'a> Windows<'a> {
     pub fn of(book: &'a PriceBook, month: UtcMonth) -> Self {
-        let (from, mut to) = (month.start().seconds(), month.end().seconds());
+        let from = month.start().seconds();
+        let mut to = month.end().seconds();
         let mut windows = Vec::new();
         for version in book.during(month).iter().rev() {
             let from = version.effective_from.0.div_ceil(1000).clamp(from, to);
@@ -102,7 +103,8 @@ impl<'a> Windows<'a> {
         interval: &UsageInterval,
         as_of: TimestampMs,
     ) -> impl Iterator<Item = u64> {
-        let (start, end) = (interval.start_second(), interval.end_second(as_of));
+        let start = interval.start_second();
+        let end = interval.end_second(as_of);
         self.0.iter().map(move |window| {
             let mut seconds = end.min(window.to).saturating_sub(start.max(window.from));
             if (window.from..window.to).contains(&start) {
@@ -225,8 +227,11 @@ impl<'a> Meter<'a> {
     }
 
     fn resource(&mut self, name: &'a str) -> usize {
-        let known = self.resources.iter().position(|known| known.name == name);
-        known.unwrap_or_else(|| {
+        let position = self
+            .resources
+            .iter()
+            .position(|resource| resource.name == name);
+        position.unwrap_or_else(|| {
             let has_cap = |window: &Window<'_>| window.version.terms(name).monthly_cap > 0;
             self.resources.push(Resource {
                 name,
@@ -259,7 +264,8 @@ impl<'a> Meter<'a> {
     pub fn finish(mut self) -> Vec<Item> {
         self.apply_caps();
         self.resources.sort_by_key(|resource| resource.name);
-        let (mut items, mut reductions) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut reductions = Vec::new();
         let mut bases = BTreeMap::new();
         for resource in &self.resources {
             items.extend(self.usage(resource, &mut bases));

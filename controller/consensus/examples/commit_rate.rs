@@ -84,9 +84,9 @@ async fn main() {
         let handle = start(config, Counter::default(), transport).expect("starts");
         handles.lock().expect("sound").insert(id, handle);
     }
-    let all: Vec<Handle<()>> = handles.lock().expect("sound").values().cloned().collect();
+    let members: Vec<Handle<()>> = handles.lock().expect("sound").values().cloned().collect();
     let leader = loop {
-        if let Some(leader) = all.iter().find(|handle| handle.status().leader_ready) {
+        if let Some(leader) = members.iter().find(|handle| handle.status().leader_ready) {
             break leader.clone();
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -101,7 +101,7 @@ async fn main() {
             read_rate(&leader, outstanding).await
         );
     }
-    for handle in all {
+    for handle in members {
         handle.shutdown().await;
     }
 }
@@ -111,7 +111,8 @@ async fn commit_rate(leader: &Handle<()>, outstanding: usize) -> (f64, Duration)
     let began = Instant::now();
     let tasks: Vec<_> = (0..outstanding)
         .map(|_| {
-            let (leader, data) = (leader.clone(), data.clone());
+            let leader = leader.clone();
+            let data = data.clone();
             tokio::spawn(async move {
                 let mut times = Vec::new();
                 while began.elapsed() < RUN {
@@ -160,7 +161,8 @@ fn sync_rate(dir: &Path) -> f64 {
     let file = std::fs::File::create(dir.join("floor")).expect("create");
     file.write_all_at(&vec![0; 16 << 20], 0).expect("fill");
     file.sync_all().expect("sync");
-    let (began, mut count) = (Instant::now(), 0_u64);
+    let began = Instant::now();
+    let mut count = 0_u64;
     while began.elapsed() < Duration::from_secs(2) {
         file.write_all_at(&[1; ENTRY_BYTES], (count * ENTRY_BYTES as u64) % (16 << 20))
             .expect("write");

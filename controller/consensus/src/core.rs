@@ -117,7 +117,8 @@ impl Core {
         seed: u64,
     ) -> Result<Self, Error> {
         config.validate()?;
-        let (snapshot_index, last_index) = (recovered.snapshot.index, recovered.last_index());
+        let snapshot_index = recovered.snapshot.index;
+        let last_index = recovered.last_index();
         if applied > last_index {
             return Err(Error::Amnesia {
                 reason: format!("state is at index {applied}, but the log ends at {last_index}"),
@@ -351,7 +352,8 @@ impl Core {
         if let Some(error) = refusal {
             return self.fail_proposals(unsent.into_iter().map(|(ticket, _)| ticket), error);
         }
-        let (term, last) = (raft.term, raft.raft_log.last_index());
+        let term = raft.term;
+        let last = raft.raft_log.last_index();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.config.id;

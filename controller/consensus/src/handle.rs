@@ -243,15 +243,15 @@ impl<R: Send + 'static> Handle<R> {
             .peers
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let known = peers.entry(hello.from).or_insert(hello.incarnation);
-        if hello.incarnation < *known {
+        let incarnation = peers.entry(hello.from).or_insert(hello.incarnation);
+        if hello.incarnation < *incarnation {
             return Err(PeerRefused::OldIncarnation {
                 from: hello.from,
                 found: hello.incarnation,
-                known: *known,
+                known: *incarnation,
             });
         }
-        *known = hello.incarnation;
+        *incarnation = hello.incarnation;
         Ok(())
     }
 

@@ -62,7 +62,7 @@ impl<R: Send + 'static> Outside for Outbox<R> {
 impl<R: Send + 'static> Outbox<R> {
     fn send_snapshot(&self, to: u64, meta: SnapshotMeta, preamble: Bytes) {
         let path = self.snapshots.believed_path(&meta);
-        let Ok(found) = std::fs::metadata(&path) else {
+        let Ok(metadata) = std::fs::metadata(&path) else {
             tracing::warn!(to, index = meta.index, "the snapshot to send is gone");
             return self.send_control(Control::SnapshotReport {
                 to,
@@ -72,7 +72,7 @@ impl<R: Send + 'static> Outbox<R> {
         let file = SnapshotFile {
             meta,
             path,
-            len_bytes: found.len(),
+            len_bytes: metadata.len(),
         };
         let inbox = Arc::clone(&self.inbox);
         let report = Arc::new(move |delivered| {

@@ -29,7 +29,8 @@ pub fn rewrite(
     mut data: BTreeMap<u64, Vec<u8>>,
 ) -> Result<(), Error> {
     let (_, log) = read_live(from)?;
-    let (mut snapshot, mut hard_state) = (log.snapshot, log.hard_state);
+    let mut snapshot = log.snapshot;
+    let mut hard_state = log.hard_state;
     let mut entries = Vec::new();
     for mut entry in log.entries {
         if entry.index > index.max(snapshot.index) {

@@ -23,9 +23,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Message> {
     let mut message = Message::default();
     message.merge_from_bytes(bytes).ok()?;
     let known_entry = |entry: &Entry| EntryType::from_i32(entry.entry_type).is_some();
-    let known = MessageType::from_i32(message.msg_type).is_some()
+    let is_known = MessageType::from_i32(message.msg_type).is_some()
         && message.entries.iter().all(known_entry);
-    known.then_some(message)
+    is_known.then_some(message)
 }
 
 /// The position of the snapshot that a preamble announces. `None` if it is not from `from` to `to`.

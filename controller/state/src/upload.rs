@@ -61,8 +61,8 @@ pub fn bytes(state: &State, project: &Project) -> u64 {
 
 /// The file, if this project uploaded it. Knowing a digest alone gives no access.
 pub fn owned(state: &State, project: ProjectId, sha256: &[u8; 32]) -> Option<Blob> {
-    let known = state.projects.get(&project)?;
-    let uploads = waiting(known, state.time).filter(|upload| upload.stored);
+    let owner = state.projects.get(&project)?;
+    let uploads = waiting(owner, state.time).filter(|upload| upload.stored);
     let images = image::of_project(state, project).flat_map(image::Image::blobs);
     let mut files = images.chain(uploads.map(|upload| &upload.file));
     files.find(|file| file.sha256 == *sha256).cloned()
@@ -131,14 +131,14 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
     check_size(state, &project, &command.file)?;
     let same = |upload: &Upload| upload.file.sha256 == command.file.sha256;
     let at = project.uploads.iter().position(same);
-    let known = at.map(|at| project.uploads.remove(at));
+    let earlier = at.map(|at| project.uploads.remove(at));
     // A file that an image already has needs no more space.
     let is_counted = image::of_project(state, project.id)
         .flat_map(image::Image::blobs)
         .any(|file| *file == command.file);
-    let is_reserved = known
+    let is_reserved = earlier
         .as_ref()
-        .is_some_and(|known| known.file == command.file);
+        .is_some_and(|earlier| earlier.file == command.file);
     if command.stored && !is_counted && !is_reserved {
         return Err(Refusal::Invalid {
             field: "blob".to_owned(),
@@ -163,7 +163,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
     }
     project.uploads.push(Upload {
         file: command.file.clone(),
-        stored: command.stored || known.is_some_and(|known| known.stored),
+        stored: command.stored || earlier.is_some_and(|earlier| earlier.stored),
         until: TimestampMs(now.0.saturating_add(UPLOAD_KEPT_MS)),
     });
     project.revision = state.index;

@@ -149,7 +149,8 @@ pub(crate) fn meter_storage(state: &mut State) {
     let is_unmetered = |subject| newest(&before, subject).is_none();
     for image in before.images.iter() {
         if image.is_billed() && is_unmetered(image.id.into()) {
-            let (project, size) = (image.spec.project, image.stored().0);
+            let project = image.spec.project;
+            let size = image.stored().0;
             hold(state, image.id, project, nube_billing::IMAGE, size);
         }
     }

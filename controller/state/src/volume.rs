@@ -226,7 +226,7 @@ impl Volume {
         !is_moving && (self.node.is_none() || self.applied_generation == self.generation)
     }
 
-    /// Returns since when its instance could start, or `None` during the fill, which has a deadline.
+    /// Returns since when its instance could start. The fill has its own deadline and gives `None`.
     pub(crate) fn ready_since(&self) -> Option<TimestampMs> {
         match &self.attachment {
             Some(attachment) if attachment.phase == Phase::Attached => Some(attachment.deadline),

@@ -211,7 +211,8 @@ pub(crate) fn create(state: &mut State, command: &CreateWebhook) -> Result<Outco
         project::find(state, project)?;
     }
     if of_owner(state, owner).any(|other| other.spec.name == command.name) {
-        let (kind, name) = (Kind::Webhook, command.name.clone());
+        let kind = Kind::Webhook;
+        let name = command.name.clone();
         return Err(Refusal::NameTaken { kind, name });
     }
     let count = of_owner(state, owner).count();
@@ -228,9 +229,10 @@ pub(crate) fn create(state: &mut State, command: &CreateWebhook) -> Result<Outco
 }
 
 fn find(state: &State, key: WebhookKey) -> Result<&Webhook, Refusal> {
+    let (_, id) = key;
     state.webhooks.get(&key).ok_or(Refusal::NotFound {
         kind: Kind::Webhook,
-        reference: key.1.to_string(),
+        reference: id.to_string(),
     })
 }
 

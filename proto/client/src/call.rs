@@ -1,4 +1,4 @@
-//! Typed calls of the API's unary methods. `what` names the action in error texts, such as `launch`.
+//! Typed calls of the API's unary methods. Error texts begin with `action`, such as `launch`.
 
 use futures::future::BoxFuture;
 use nube_proto::rpc::{self, Paged, Rpc};
@@ -12,23 +12,24 @@ use crate::{Client, added};
 
 impl Client {
     /// Repeats a call until it is answered or the deadline has passed.
-    pub async fn call<R: Rpc>(&self, what: &str, mut request: R) -> Result<R::Response> {
+    pub async fn call<R: Rpc>(&self, action: &str, mut request: R) -> Result<R::Response> {
         let encoded = request.message().encode_to_vec().into();
-        let response = Message::decode(self.exchange(what, R::PATH, encoded).await?);
-        response.map_err(|error| Error::from_status(what, &Status::internal(error.to_string())))
+        let response = Message::decode(self.exchange(action, R::PATH, encoded).await?);
+        response.map_err(|error| Error::from_status(action, &Status::internal(error.to_string())))
     }
 
-    /// The last page of a list, with the items of all pages.
-    pub async fn all<R: Paged>(&self, what: &str, mut request: R) -> Result<R::Response> {
-        let (mut all, mut token) = (Vec::new(), String::new());
+    /// Returns the last page of a list, with the items of all pages.
+    pub async fn all<R: Paged>(&self, action: &str, mut request: R) -> Result<R::Response> {
+        let mut collected = Vec::new();
+        let mut token = String::new();
         loop {
             request.set_page(PAGE_SIZE_MAX, token);
-            let mut response = self.call(what, request.clone()).await?;
+            let mut response = self.call(action, request.clone()).await?;
             let (items, next) = R::page(&mut response);
-            all.append(items);
+            collected.append(items);
             token = std::mem::take(next);
             if token.is_empty() {
-                *items = all;
+                *items = collected;
                 return Ok(response);
             }
         }
@@ -37,12 +38,12 @@ impl Client {
     /// Not generic, so that the retries are compiled once instead of once per method.
     fn exchange<'a>(
         &'a self,
-        what: &'a str,
+        action: &'a str,
         path: &'static str,
         request: Bytes,
     ) -> BoxFuture<'a, Result<Bytes>> {
         let added = added::field(path, &request).filter(|_| self.is_remote());
-        Box::pin(self.retry(what, move |link| {
+        Box::pin(self.retry(action, move |link| {
             let request = request.clone();
             async move {
                 // Each attempt may go to another controller.

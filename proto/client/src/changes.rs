@@ -108,9 +108,9 @@ impl<'a> Changes<'a> {
         if !message.initial {
             // If a listing broke off before this message, its parts are worthless.
             self.listing = None;
-            let known = message.revision <= self.request.after_revision;
+            let is_seen = message.revision <= self.request.after_revision;
             self.request.after_revision = self.request.after_revision.max(message.revision);
-            return Ok((!known).then_some(message));
+            return Ok((!is_seen).then_some(message));
         }
         let mut listing = self.listing.take().unwrap_or_else(|| WatchResponse {
             changes: Vec::new(),

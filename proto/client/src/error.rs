@@ -111,12 +111,12 @@ impl Error {
         self
     }
 
-    /// Converts a controller's error. `what` names the action, such as `launch`.
-    pub fn from_status(what: &str, status: &Status) -> Self {
+    /// Converts a controller's error. The message begins with `action`, such as `launch`.
+    pub fn from_status(action: &str, status: &Status) -> Self {
         let exit = exit_of(status.code());
         let message = match status.message() {
-            "" => format!("{what}: {}", status.code()),
-            text => format!("{what}: {text}"),
+            "" => format!("{action}: {}", status.code()),
+            text => format!("{action}: {text}"),
         };
         let details = status.get_error_details();
         let mut lines = Vec::new();

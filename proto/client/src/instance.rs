@@ -61,12 +61,12 @@ pub async fn ask(
     action: PowerAction,
     request: ChangeInstanceRequest,
 ) -> Result<Instance> {
-    let what = action.verb();
+    let verb = action.verb();
     match action {
-        PowerAction::Start => client.call(what, rpc::StartInstance(request)).await,
-        PowerAction::Stop => client.call(what, rpc::StopInstance(request)).await,
-        PowerAction::Reboot => client.call(what, rpc::RebootInstance(request)).await,
-        PowerAction::Delete => client.call(what, rpc::DeleteInstance(request)).await,
+        PowerAction::Start => client.call(verb, rpc::StartInstance(request)).await,
+        PowerAction::Stop => client.call(verb, rpc::StopInstance(request)).await,
+        PowerAction::Reboot => client.call(verb, rpc::RebootInstance(request)).await,
+        PowerAction::Delete => client.call(verb, rpc::DeleteInstance(request)).await,
     }
 }
 

@@ -209,7 +209,7 @@ impl Client {
 
     /// Repeats an attempt until it is answered or the deadline has passed. For streams, which
     /// [`Self::call`] does not cover.
-    pub async fn retry<T, F>(&self, what: &str, mut attempt: impl FnMut(Link) -> F) -> Result<T>
+    pub async fn retry<T, F>(&self, action: &str, mut attempt: impl FnMut(Link) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
@@ -228,7 +228,7 @@ impl Client {
                 Ok(Err(status)) => status,
                 Err(_) => Status::new(Code::DeadlineExceeded, SILENT),
             };
-            tries.failed(what, &target.address, &status)?;
+            tries.failed(action, &target.address, &status)?;
             let wait = retry::asked_to_wait(&status);
             if wait.is_none() {
                 self.skip(&target.address);
@@ -312,40 +312,40 @@ impl<'a> Tries<'a> {
     }
 
     /// Decides what follows a failed attempt. An error ends the call.
-    fn failed(&mut self, what: &str, address: &str, status: &Status) -> Result<()> {
+    fn failed(&mut self, action: &str, address: &str, status: &Status) -> Result<()> {
         let verdict = retry::verdict(status);
         self.failures = self.failures.saturating_add(1);
         self.all_refused &= verdict == Verdict::RetryRefused;
         let reason = retry::reason(status);
         if verdict == Verdict::Final {
             return Err(match by_controller(status) {
-                true => Error::from_status(what, status),
-                false => Error::new(Exit::Unavailable, format!("{what}: {address}: {reason}"))
+                true => Error::from_status(action, status),
+                false => Error::new(Exit::Unavailable, format!("{action}: {address}: {reason}"))
                     .hint("check `ca`, `cert` and `key`: `cloudctl context show` names the files"),
             });
         }
         if self.started.elapsed() >= self.deadline() {
-            return Err(self.gave_up(what, address, status, &reason));
+            return Err(self.gave_up(action, address, status, &reason));
         }
         if !self.noticed && self.started.elapsed() >= retry::NOTICE_AFTER {
             self.noticed = true;
             (self.client.notify)(&match by_controller(status) {
-                true => format!("{what}: {reason}; still trying"),
-                false => format!("{what}: no answer from {address} yet ({reason}); still trying"),
+                true => format!("{action}: {reason}; still trying"),
+                false => format!("{action}: no answer from {address} yet ({reason}); still trying"),
             });
         }
         Ok(())
     }
 
-    fn gave_up(&self, what: &str, address: &str, status: &Status, reason: &str) -> Error {
+    fn gave_up(&self, action: &str, address: &str, status: &Status, reason: &str) -> Error {
         // If a controller answered with a reason, that reason is better than ours.
         if by_controller(status) {
-            return Error::from_status(what, status);
+            return Error::from_status(action, status);
         }
         let seconds = self.started.elapsed().as_secs();
         let endpoints = self.client.targets.iter().map(|t| t.address.as_str());
         let endpoints = endpoints.collect::<Vec<_>>().join(", ");
-        let message = format!("{what}: no controller answered in {seconds} s");
+        let message = format!("{action}: no controller answered in {seconds} s");
         let error = Error::new(Exit::Unavailable, message)
             .detail(format!("asked: {endpoints}"))
             .detail(format!("last answer, from {address}: {reason}"));

@@ -11,7 +11,7 @@ pub fn is_supported(name: &str) -> bool {
     let names = [
         "x86_64", "amd64", "x64", "x86", "i386", "i686", "unknown", "",
     ];
-    names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    names.iter().any(|alias| alias.eq_ignore_ascii_case(name))
 }
 
 pub fn of_elf(head: &[u8]) -> Option<&'static str> {
@@ -70,7 +70,7 @@ pub fn of_esp(start: &[u8]) -> Option<&'static str> {
 pub fn in_text(text: &str) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let found = words.filter_map(|word| match word {
+    let architectures = words.filter_map(|word| match word {
         "amd64" | "x86" => Some(X86),
         "arm" | "arm64" | "aarch64" => Some("arm64"),
         "ppc64el" | "ppc64le" => Some("ppc64"),
@@ -78,5 +78,5 @@ pub fn in_text(text: &str) -> Option<&'static str> {
         "s390x" => Some("s390x"),
         _ => None,
     });
-    found.min_by_key(|name| *name != X86)
+    architectures.min_by_key(|name| *name != X86)
 }

@@ -88,7 +88,8 @@ pub fn check_ext4_size(start: &[u8], len: u64) -> Result<(), Refused> {
 fn gpt(start: &[u8]) -> Vec<Partition> {
     let entry = |number| {
         let entry = slice(start, 2 * SECTOR + 128 * number, 128)?;
-        let (first, last) = (u64_le(entry, 32)?, u64_le(entry, 40)?);
+        let first = u64_le(entry, 32)?;
+        let last = u64_le(entry, 40)?;
         let kind = match &entry[..16] {
             id if id.iter().all(|byte| *byte == 0) => return None,
             id if id == ESP => Kind::Esp,
@@ -110,7 +111,8 @@ fn mbr(start: &[u8]) -> Vec<Partition> {
     }
     let entry = |number| {
         let entry = slice(start, 446 + 16 * number, 16)?;
-        let (first, sectors) = (u64::from(u32_le(entry, 8)?), u64::from(u32_le(entry, 12)?));
+        let first = u64::from(u32_le(entry, 8)?);
+        let sectors = u64::from(u32_le(entry, 12)?);
         let kind = match entry[4] {
             0 | MBR_PROTECTIVE => return None,
             MBR_ESP => Kind::Esp,

@@ -40,7 +40,7 @@ const NODES_MAX: u32 = 500_000;
 
 /// Rejects DTDs and entities, which could expand a small file without limit.
 pub(crate) fn xml<'a>(kind: &'static str, text: &'a [u8]) -> Result<Document<'a>, Refused> {
-    let wrong = |what: String| Refused::Description(kind, what);
+    let wrong = |problem: String| Refused::Description(kind, problem);
     let text = std::str::from_utf8(text).map_err(|_| wrong("is not UTF-8".to_owned()))?;
     let options = ParsingOptions {
         allow_dtd: false,
@@ -53,8 +53,8 @@ pub(crate) fn xml<'a>(kind: &'static str, text: &'a [u8]) -> Result<Document<'a>
 
 /// The elements of a name below `node`, whatever their namespace.
 pub(crate) fn all<'a, 'b>(node: Node<'a, 'b>, name: &str) -> impl Iterator<Item = Node<'a, 'b>> {
-    let all = node.descendants();
-    all.filter(move |node| node.tag_name().name() == name)
+    let nodes = node.descendants();
+    nodes.filter(move |node| node.tag_name().name() == name)
 }
 
 pub(crate) fn child<'a, 'b>(node: Node<'a, 'b>, name: &str) -> Option<Node<'a, 'b>> {
@@ -65,7 +65,11 @@ pub(crate) fn child<'a, 'b>(node: Node<'a, 'b>, name: &str) -> Option<Node<'a, '
 /// The value of an attribute, whatever its namespace.
 pub(crate) fn attribute<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     let mut attributes = node.attributes();
-    Some(attributes.find(|found| found.name() == name)?.value())
+    Some(
+        attributes
+            .find(|attribute| attribute.name() == name)?
+            .value(),
+    )
 }
 
 /// `efi`, `EFI64`, `uefi` or `bios`.

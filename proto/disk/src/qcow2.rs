@@ -23,10 +23,10 @@ pub fn is_qcow2(head: &[u8]) -> bool {
     head.starts_with(MAGIC)
 }
 
-fn damaged(what: &'static str) -> Refused {
+fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
         format: Format::Qcow2,
-        what,
+        what: problem,
     }
 }
 

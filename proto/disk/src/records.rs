@@ -94,7 +94,8 @@ impl<R: Read> Read for Stream<R> {
             && range.start == shared.records.len()
             && range.end <= RECORDS_BYTES_MAX as usize
         {
-            let (mut body, len) = (Vec::new(), range.len() as u64);
+            let mut body = Vec::new();
+            let len = range.len() as u64;
             (&mut self.inner).take(len).read_to_end(&mut body)?;
             shared.records.extend_from_slice(&body);
             mask_line_breaks(&mut body);
@@ -197,9 +198,10 @@ fn record(body: &[u8], at: usize) -> Option<(&[u8], Range<usize>)> {
 fn pax(headers: &[u8]) -> Vec<Record> {
     let body = pax_range(headers).and_then(|range| headers.get(range));
     let body = body.unwrap_or_default();
-    let all = std::iter::successors(record(body, 0), |(_, value)| record(body, value.end + 1));
-    let all = all.map(|(key, value)| (String::from_utf8_lossy(key).into(), body[value].to_vec()));
-    all.take(PAX_RECORDS_MAX).collect()
+    let records = std::iter::successors(record(body, 0), |(_, value)| record(body, value.end + 1));
+    let records =
+        records.map(|(key, value)| (String::from_utf8_lossy(key).into(), body[value].to_vec()));
+    records.take(PAX_RECORDS_MAX).collect()
 }
 
 /// The library would stop at a line break in an attribute and miss the path, size and owner

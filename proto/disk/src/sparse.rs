@@ -29,7 +29,8 @@ impl Map {
             let digits = std::str::from_utf8(line.strip_suffix(b"\n")?).ok()?;
             digits.parse::<u64>().ok()
         };
-        let (mut ranges, mut end) = (Vec::new(), 0);
+        let mut ranges = Vec::new();
+        let mut end = 0;
         for _ in 0..number()? {
             let start = number().filter(|start| *start >= end)?;
             end = start.checked_add(number()?).filter(|end| *end <= len)?;

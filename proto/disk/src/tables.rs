@@ -63,15 +63,18 @@ impl<'a> Tables<'a> {
         }
     }
 
-    fn damaged(&self, what: &'static str) -> Refused {
+    fn damaged(&self, problem: &'static str) -> Refused {
         let format = self.format;
-        Refused::Damaged { format, what }
+        Refused::Damaged {
+            format,
+            what: problem,
+        }
     }
 
-    fn require(&self, at: u64, len: u64, what: &'static str) -> Result<(), Refused> {
+    fn require(&self, at: u64, len: u64, problem: &'static str) -> Result<(), Refused> {
         match at.checked_add(len) {
             Some(end) if end <= self.file.len() => Ok(()),
-            _ => Err(Refused::Cut(what)),
+            _ => Err(Refused::Cut(problem)),
         }
     }
 
@@ -96,7 +99,8 @@ fn qcow2(file: &dyn ReadAt) -> Result<(), Refused> {
     let word = |at| u64::from(u32_be(&header, at).unwrap_or(0));
     let long = |at| u64_be(&header, at).unwrap_or(0);
     let bits = word(20).clamp(9, 21);
-    let (cluster, size) = (1 << bits, long(24));
+    let cluster = 1 << bits;
+    let size = long(24);
     let is_extended = word(4) == 3 && long(72) & (1 << 4) != 0;
     let entry_bytes = if is_extended { 16 } else { 8 };
     let first = tables.read(long(40), word(36) * 8)?;

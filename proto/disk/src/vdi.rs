@@ -5,10 +5,10 @@ use crate::{Format, Pieces, Refused};
 
 const SIGNATURE: u32 = 0xbeda_107f;
 
-fn damaged(what: &'static str) -> Refused {
+fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
         format: Format::Vdi,
-        what,
+        what: problem,
     }
 }
 
@@ -35,7 +35,8 @@ pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
         return Err(damaged("blocks have 1 MiB"));
     }
     let size = u64_le(head, 0x170).ok_or(damaged("it ends early"))?;
-    let (blocks, allocated) = (u64::from(word(0x180)?), u64::from(word(0x184)?));
+    let blocks = u64::from(word(0x180)?);
+    let allocated = u64::from(word(0x184)?);
     if blocks < size.div_ceil(block) || allocated > blocks {
         return Err(damaged("its number of blocks does not fit the disk"));
     }

@@ -4,10 +4,10 @@
 use crate::bytes::{slice, u32_be, u64_be};
 use crate::{Format, Pieces, Refused};
 
-fn damaged(what: &'static str) -> Refused {
+fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
         format: Format::Vhd,
-        what,
+        what: problem,
     }
 }
 

@@ -19,22 +19,20 @@ type Id = [u8; 16];
 /// A GUID in the byte order of the file: three little-endian numbers, and the rest as
 /// written.
 const fn id(a: u32, b: u16, c: u16, d: u64) -> Id {
-    let (a, b, c, d) = (
-        a.to_le_bytes(),
-        b.to_le_bytes(),
-        c.to_le_bytes(),
-        d.to_be_bytes(),
-    );
+    let a = a.to_le_bytes();
+    let b = b.to_le_bytes();
+    let c = c.to_le_bytes();
+    let d = d.to_be_bytes();
     [
         a[0], a[1], a[2], a[3], b[0], b[1], c[0], c[1], d[0], d[1], d[2], d[3], d[4], d[5], d[6],
         d[7],
     ]
 }
 
-fn damaged(what: &'static str) -> Refused {
+fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
         format: Format::Vhdx,
-        what,
+        what: problem,
     }
 }
 
@@ -53,7 +51,8 @@ pub(crate) fn sizes(head: &[u8]) -> Result<(u64, u64), Refused> {
     let entries = u16_le(metadata, 10).map(u64::from);
     let entries = entries.filter(|entries| *entries <= ENTRIES_MAX);
     let entries = entries.ok_or(damaged("its metadata has more than 2047 entries"))?;
-    let (mut size, mut block) = (None, 0);
+    let mut size = None;
+    let mut block = 0;
     for number in 0..entries {
         let entry =
             slice(metadata, 32 + 32 * number, 32).ok_or(damaged("its metadata ends early"))?;
@@ -77,10 +76,10 @@ pub(crate) fn sizes(head: &[u8]) -> Result<(u64, u64), Refused> {
 
 /// Rejects a disk whose log was not replayed, because its VM is still running or lost power.
 fn clean_log(head: &[u8]) -> Result<(), Refused> {
-    let of = |at| slice(head, at, 80).filter(|header| header.starts_with(b"head"));
+    let header_at = |at| slice(head, at, 80).filter(|header| header.starts_with(b"head"));
     let newest = HEADERS_AT
         .into_iter()
-        .filter_map(of)
+        .filter_map(header_at)
         .max_by_key(|header| u64_le(header, 8));
     let newest = newest.ok_or(damaged("its two headers are both invalid"))?;
     match slice(newest, 48, 16) {

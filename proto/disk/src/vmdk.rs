@@ -16,10 +16,10 @@ pub(crate) const AT_END: u64 = u64::MAX;
 /// marker.
 const FOOTER_BYTES: usize = 3 * SECTOR as usize;
 
-fn damaged(what: &'static str) -> Refused {
+fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
         format: Format::Vmdk,
-        what,
+        what: problem,
     }
 }
 

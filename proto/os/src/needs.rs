@@ -71,7 +71,8 @@ fn parse(line: &'static str) -> Option<Need> {
         "lint" => Use::Lint,
         _ => return None,
     };
-    let (package, proofs) = (word()?, word()?.split(',').collect());
+    let package = word()?;
+    let proofs = word()?.split(',').collect();
     Some(Need {
         needed_for,
         package,

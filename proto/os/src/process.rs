@@ -38,12 +38,12 @@ pub fn capture_text(command: &mut Command) -> Result<String> {
 
 fn expect_success(command: &Command, output: Output) -> Result<Vec<u8>> {
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         bail!(
             "`{}` ended with {}: {}",
             name(command),
             output.status,
-            said.trim()
+            stderr.trim()
         );
     }
     Ok(output.stdout)

@@ -103,12 +103,14 @@ pub fn compared(v: &BillVerification) -> Vec<(&'static str, String)> {
     if v.invoices > 0 {
         add("invoices", v.invoices.to_string());
     }
-    let (ledger, again) = (v.seconds_ledger, v.seconds_recomputed);
+    let ledger = v.seconds_ledger;
+    let again = v.seconds_recomputed;
     add(
         "seconds",
         format!("{ledger} in the ledger, {again} recomputed"),
     );
-    let (ledger, again) = (v.bytes_ledger, v.bytes_recomputed);
+    let ledger = v.bytes_ledger;
+    let again = v.bytes_recomputed;
     add(
         "bytes out",
         format!("{ledger} in the ledger, {again} as hosts counted"),
@@ -129,7 +131,8 @@ pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static st
         (_, InstanceKind::Container) => "container",
         _ => "instance",
     };
-    let (version, since) = (line.price_version, time(price_effective_from_ms));
+    let version = line.price_version;
+    let since = time(price_effective_from_ms);
     let price = format!("{}, version {version} in effect since {since}", price(line));
     [
         ("line", line.id.clone()),

@@ -7,18 +7,19 @@ use crate::text::{amount, enum_word, escape, plural};
 
 /// One sentence, without a full stop.
 pub fn runway(runway: &Runway) -> String {
-    let (left, currency) = (amount(runway.left_nanos), escape(&runway.currency));
-    let of = if runway.is_credit { "credit" } else { "budget" };
+    let left = amount(runway.left_nanos);
+    let currency = escape(&runway.currency);
+    let source = if runway.is_credit { "credit" } else { "budget" };
     let then = match runway.action() {
         BudgetAction::Stop => ", then instances stop",
         BudgetAction::Refuse => ", then new resources are refused",
         BudgetAction::Warn | BudgetAction::Unspecified => "",
     };
     match runway.seconds {
-        _ if runway.left_nanos == 0 => format!("the {of} is used up"),
+        _ if runway.left_nanos == 0 => format!("the {source} is used up"),
         Some(seconds) => {
             let time = roughly(seconds);
-            format!("{left} {currency} of {of} lasts about {time}{then}")
+            format!("{left} {currency} of {source} lasts about {time}{then}")
         }
         None if runway.is_credit => format!("{left} {currency} of credit is left"),
         None => format!("{left} {currency} of budget lasts until the month ends"),

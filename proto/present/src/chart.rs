@@ -37,10 +37,11 @@ fn days(report: &Report) -> Vec<Column> {
             .filter_map(|row| Some((row.key.parse::<Date>().ok()?, row.amount_nanos.max(0))))
             .collect()
     };
-    let (actual, forecast) = (by_day(&report.days), by_day(&report.forecast_days));
-    let known = || actual.keys().chain(forecast.keys()).copied();
-    let last = known().max();
-    std::iter::successors(known().min(), |day| day.tomorrow().ok())
+    let actual = by_day(&report.days);
+    let forecast = by_day(&report.forecast_days);
+    let reported_days = || actual.keys().chain(forecast.keys()).copied();
+    let last = reported_days().max();
+    std::iter::successors(reported_days().min(), |day| day.tomorrow().ok())
         .take_while(|day| Some(*day) <= last)
         .take(DAYS_MAX)
         .map(|day| Column {
@@ -98,7 +99,8 @@ pub fn bar(value: i64, max: i64, width: usize) -> String {
 /// The character of a column in `row`, counted from the bottom. The shade has no partial heights.
 fn block(column: &Column, max: i64, row: usize) -> char {
     let fill = |value: i64| eighths(value, max, ROWS).saturating_sub(row * 8).min(8);
-    let (actual, total) = (fill(column.actual), fill(column.total()));
+    let actual = fill(column.actual);
+    let total = fill(column.total());
     match (actual, total) {
         (4.., 8) => '█',
         (0..4, 4..) if column.forecast > 0 => '░',

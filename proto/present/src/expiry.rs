@@ -18,7 +18,8 @@ pub struct Expiry {
 
 impl Expiry {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let (text, never) = (text.trim(), Self::default());
+        let text = text.trim();
+        let never = Self::default();
         let span = parse_span(&text.to_ascii_lowercase().replace(' ', ""));
         let at = text
             .parse::<jiff::Timestamp>()

@@ -156,7 +156,8 @@ fn charge(base: &Row, category: &str, description: &str, nanos: i64) -> Option<R
 
 /// `listed` is the sum of the usage rows, if they belong to this document.
 fn adjustments(document: &Invoice, listed: Option<i64>) -> Vec<Row> {
-    let (id, name) = (&document.project_id, &document.project_name);
+    let id = &document.project_id;
+    let name = &document.project_name;
     let mut base = account(id, name, &document.first_day, &document.number);
     let credit = document.kind() == InvoiceKind::CreditNote;
     if credit || !document.corrects.is_empty() {

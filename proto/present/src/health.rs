@@ -105,18 +105,18 @@ impl Check {
     }
 }
 
-pub fn links(found: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
+pub fn links(report: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
     let mut checks = Vec::from_iter(
-        found
+        report
             .problems
             .iter()
             .map(|problem| Check::problem("load", &problem.check, problem)),
     );
-    if found.path_mtu > 0 && checks.iter().all(|check| check.name != "path MTU") {
+    if report.path_mtu > 0 && checks.iter().all(|check| check.name != "path MTU") {
         checks.push(Check::ok(
             "load",
             "path MTU",
-            format!("{} bytes between hosts", found.path_mtu),
+            format!("{} bytes between hosts", report.path_mtu),
         ));
     }
     checks

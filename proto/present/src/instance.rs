@@ -128,7 +128,8 @@ pub fn render(timeline: &Timeline) -> String {
 }
 
 fn heading(timeline: &Timeline) -> Vec<String> {
-    let (name, id) = (&timeline.name, &timeline.id);
+    let name = &timeline.name;
+    let id = &timeline.id;
     let Some(instance) = &timeline.instance else {
         return vec![format!("{name} ({id}) is gone")];
     };

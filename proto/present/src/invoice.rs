@@ -130,10 +130,12 @@ fn quantity_with(line: &InvoiceLine, decimals_min: u32) -> (String, &'static str
 
 /// Prints a quotient, rounded with ties upward. A 64-bit dividend allows up to 18 decimals.
 fn decimal(dividend: i128, divisor: i64, decimals: u32) -> String {
-    let (scale, divisor) = (10_i128.pow(decimals), i128::from(divisor));
+    let scale = 10_i128.pow(decimals);
+    let divisor = i128::from(divisor);
     let scaled = (dividend * scale + divisor / 2).div_euclid(divisor);
     let sign = if scaled < 0 { "-" } else { "" };
-    let (whole, fraction) = (scaled.abs() / scale, scaled.abs() % scale);
+    let whole = scaled.abs() / scale;
+    let fraction = scaled.abs() % scale;
     match decimals as usize {
         0 => format!("{sign}{whole}"),
         width => format!("{sign}{whole}.{fraction:0width$}"),

@@ -6,7 +6,8 @@ use crate::text::plural;
 
 /// As `2 of 3 hosts fit, the emptiest wins`.
 pub fn fitting(placement: &PlacementExplanation) -> String {
-    let (fit, total) = (placement.hosts_fitting, placement.hosts_total);
+    let fit = placement.hosts_fitting;
+    let total = placement.hosts_total;
     if fit == 0 {
         return format!("none of {} fits", plural(total as usize, "host"));
     }

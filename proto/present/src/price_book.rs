@@ -222,13 +222,13 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn new(prefix: String, table: &'a Table, known: &[&str]) -> Result<Self, String> {
+    fn new(prefix: String, table: &'a Table, allowed_keys: &[&str]) -> Result<Self, String> {
         match table
             .iter()
-            .find(|(name, _)| !known.contains(&name.as_str()))
+            .find(|(name, _)| !allowed_keys.contains(&name.as_str()))
         {
             Some((name, value)) => {
-                let rule = format!("unknown key; use one of {}", known.join(", "));
+                let rule = format!("unknown key; use one of {}", allowed_keys.join(", "));
                 Err(invalid(&format!("{prefix}{}", key(name)), value, &rule))
             }
             None => Ok(Self { prefix, table }),
@@ -263,14 +263,14 @@ impl<'a> Fields<'a> {
 }
 
 fn read_book(table: &Table) -> Result<(String, PriceVersion), String> {
-    let known = [
+    let allowed_keys = [
         "currency",
         "minimum_seconds",
         "effective",
         "prices",
         "discounts",
     ];
-    let fields = Fields::new(String::new(), table, &known)?;
+    let fields = Fields::new(String::new(), table, &allowed_keys)?;
     let mut version = PriceVersion::default();
     for (name, value) in section(table, "prices")? {
         version.prices.push(read_price(&name, value)?);

@@ -59,15 +59,15 @@ impl Scale {
 
 /// Draws one or two series. The value axis ends at `top_min`, doubled until every value fits, and
 /// `format` labels it.
-pub fn svg(all: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> String {
-    let scale = Scale::of(all, top_min);
+pub fn svg(series: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> String {
+    let scale = Scale::of(series, top_min);
     let mut picture = Document::new()
         .set("viewBox", (0, 0, WIDTH, HEIGHT))
         .set("font-family", "sans-serif")
         .set("font-size", 12)
         .add(area((0.0, 0.0, WIDTH, HEIGHT), "background", "#ffffff"))
         .add(axes(&scale, format));
-    for ((number, series), color) in (0_u8..).zip(all).zip(COLORS) {
+    for ((number, series), color) in (0_u8..).zip(series).zip(COLORS) {
         let x = LEFT + f64::from(number) * 96.0;
         let line = Path::new()
             .set("d", outline(&scale, &series.points))
@@ -129,7 +129,8 @@ fn outline(scale: &Scale, points: &[(u64, u64)]) -> String {
     let mut path = String::new();
     let mut previous_ms = None;
     for &(time_ms, value) in points {
-        let (x, y) = (scale.x(time_ms), scale.y(value));
+        let x = scale.x(time_ms);
+        let y = scale.y(value);
         path += &match previous_ms.replace(time_ms) {
             Some(ms) if time_ms.abs_diff(ms) <= GAP_MS_MAX => format!("L{x} {y}"),
             _ => format!("M{x} {y}h0"),

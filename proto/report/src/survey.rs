@@ -51,8 +51,11 @@ pub async fn ask_all(client: &Client) -> Vec<Answer> {
     for (address, link) in client.each() {
         let address = address.to_owned();
         calls.push(async move {
-            let said = ask(link).await;
-            Answer { address, said }
+            let reply = ask(link).await;
+            Answer {
+                address,
+                said: reply,
+            }
         });
     }
     futures::future::join_all(calls).await
@@ -60,20 +63,20 @@ pub async fn ask_all(client: &Client) -> Vec<Answer> {
 
 /// Whether all responding controllers were observed at a common log index.
 fn have_met(answers: &[Answer]) -> bool {
-    let said: Vec<&Reply> = answers
+    let replies: Vec<&Reply> = answers
         .iter()
         .filter_map(|answer| answer.said.as_ref().ok())
         .collect();
-    let Some(first) = said.first() else {
+    let Some(first) = replies.first() else {
         return true;
     };
-    let common = |index: &u64| said.iter().all(|said| said.hashes.contains_key(index));
+    let common = |index: &u64| replies.iter().all(|reply| reply.hashes.contains_key(index));
     first.hashes.keys().any(common)
 }
 
 /// Keeps the newer view and adds the older one's hashes.
 fn merge((older, newer): (Answer, Answer)) -> Answer {
-    let said = match (older.said, newer.said) {
+    let reply = match (older.said, newer.said) {
         (Ok(older), Ok(mut newer)) => {
             newer.hashes.extend(older.hashes);
             newer.took_ms = newer.took_ms.min(older.took_ms);
@@ -83,7 +86,7 @@ fn merge((older, newer): (Answer, Answer)) -> Answer {
     };
     Answer {
         address: newer.address,
-        said,
+        said: reply,
     }
 }
 

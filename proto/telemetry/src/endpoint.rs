@@ -65,22 +65,22 @@ impl Source {
 
     async fn metrics(self: &Arc<Self>) -> Option<Bytes> {
         let mut page = self.page.lock().await;
-        if let Some((made, bytes)) = page.as_ref()
-            && made.elapsed() < FRESH
+        if let Some((rendered_at, bytes)) = page.as_ref()
+            && rendered_at.elapsed() < FRESH
         {
             return Some(bytes.clone());
         }
         let source = Arc::clone(self);
         // Counting the records of a large cluster takes a while.
-        let made = tokio::task::spawn_blocking(move || source.page().map(Bytes::from));
-        let bytes = made.await.ok()??;
+        let rendering = tokio::task::spawn_blocking(move || source.page().map(Bytes::from));
+        let bytes = rendering.await.ok()??;
         *page = Some((Instant::now(), bytes.clone()));
         Some(bytes)
     }
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let known = matches!(request.uri().path(), "/metrics" | "/healthz");
-        if !known {
+        let is_known_path = matches!(request.uri().path(), "/metrics" | "/healthz");
+        if !is_known_path {
             return plain(StatusCode::NOT_FOUND, "not found\n");
         }
         if request.method() != Method::GET {

@@ -60,11 +60,11 @@ impl Identity {
     /// Replaces certificate and key, first on disk and then for new connections. After
     /// a crash at any step, certificate and key on disk belong together.
     pub fn replace(&self, certificate_pem: &str, key_pem: &str) -> Result<(), Error> {
-        let what = "the new identity";
+        let subject = "the new identity";
         let current = Current::new(
-            first_certificate(certificate_pem.as_bytes(), what)?,
+            first_certificate(certificate_pem.as_bytes(), subject)?,
             self.ca.clone(),
-            private_key(key_pem.as_bytes(), what)?,
+            private_key(key_pem.as_bytes(), subject)?,
         )?;
         let files = &self.files;
         let next = files.key.with_added_extension(NEXT);
@@ -143,23 +143,27 @@ fn stored(files: &Files, ca: &CertificateDer<'static>) -> Result<Current, Error>
     }
 }
 
-fn first_certificate(pem: &[u8], what: &str) -> Result<CertificateDer<'static>, Error> {
+fn first_certificate(pem: &[u8], subject: &str) -> Result<CertificateDer<'static>, Error> {
     CertificateDer::from_pem_slice(pem).map_err(|_| Error::Pem {
-        what: what.to_owned(),
+        what: subject.to_owned(),
         wanted: "certificate",
     })
 }
 
-fn private_key(pem: &[u8], what: &str) -> Result<PrivateKeyDer<'static>, Error> {
+fn private_key(pem: &[u8], subject: &str) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::Pem {
-        what: what.to_owned(),
+        what: subject.to_owned(),
         wanted: "private key",
     })
 }
 
-fn fault(what: &'static str, path: &Path, source: std::io::Error) -> Error {
+fn fault(subject: &'static str, path: &Path, source: std::io::Error) -> Error {
     let path = path.to_owned();
-    Error::File { what, path, source }
+    Error::File {
+        what: subject,
+        path,
+        source,
+    }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {

@@ -69,10 +69,8 @@ pub(super) fn runs(
         if transition.kind.starts_a_run() {
             let ordinal = ordinals.entry(transition.subject).or_default();
             *ordinal = ordinal.saturating_add(1);
-            let (mut run, earlier) = (
-                begin(transition, *ordinal),
-                asleep.remove(&transition.subject).unwrap_or(0),
-            );
+            let mut run = begin(transition, *ordinal);
+            let earlier = asleep.remove(&transition.subject).unwrap_or(0);
             match transition.kind {
                 TransitionKind::StartedAt(start) => {
                     (run.start, run.earlier_seconds) = (start.min(transition.at), earlier)

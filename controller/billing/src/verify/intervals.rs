@@ -50,7 +50,9 @@ fn without_doubles<'a>(
     let mut seen_starts = BTreeSet::new();
     let mut single = Vec::new();
     for interval in ledger {
-        let (subject, run, start_index) = (interval.subject, interval.run, interval.start_index);
+        let subject = interval.subject;
+        let run = interval.run;
+        let start_index = interval.start_index;
         let new_run = seen_runs.insert((subject, run));
         let new_start = seen_starts.insert((subject, start_index));
         if new_run && new_start {
@@ -116,8 +118,10 @@ fn compare_one(
     as_of: TimestampMs,
     findings: &mut Vec<Finding>,
 ) {
-    let (subject, ordinal) = (run.subject, interval.run);
-    let (from, to) = (interval.start_second(), interval.end_second(as_of));
+    let subject = run.subject;
+    let ordinal = interval.run;
+    let from = interval.start_second();
+    let to = interval.end_second(as_of);
     let mut edges = |billed_from: u64, proven_from: u64, billed_to: u64, proven_to: u64| {
         if billed_from > proven_from {
             findings.push(Finding::Gap {
@@ -128,7 +132,8 @@ fn compare_one(
             });
         }
         if billed_from < proven_from {
-            let (from, to) = (billed_from, proven_from);
+            let from = billed_from;
+            let to = proven_from;
             findings.push(Finding::Excess {
                 subject,
                 run: ordinal,
@@ -145,7 +150,8 @@ fn compare_one(
             });
         }
         if billed_to > proven_to {
-            let (from, to) = (proven_to, billed_to);
+            let from = proven_to;
+            let to = billed_to;
             findings.push(Finding::Excess {
                 subject,
                 run: ordinal,

@@ -109,7 +109,8 @@ pub fn amount_again(quantity: u64, price: u64, unit: Unit) -> Nanos {
         Unit::Byte => 1_024 * 1_024 * 1_024,
     };
     let doubled = 2 * u128::from(quantity) * u128::from(price) + per;
-    let (mut nanos, rest) = (doubled / (2 * per), doubled % (2 * per));
+    let mut nanos = doubled / (2 * per);
+    let rest = doubled % (2 * per);
     if rest == 0 && nanos % 2 == 1 {
         nanos -= 1;
     }

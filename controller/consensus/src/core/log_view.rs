@@ -155,17 +155,17 @@ impl Storage for LogView {
         let limit = max_size.into().unwrap_or(u64::MAX);
         let range = (low - self.first()) as usize..(high - self.first()) as usize;
         let mut bytes = 0_u64;
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for entry in self.entries.range(range) {
             bytes = bytes.saturating_add(entry.data.len() as u64 + 24);
             // The first entry is always taken, or an entry above the limit would never be
             // replicated.
-            if bytes > limit && !found.is_empty() {
+            if bytes > limit && !entries.is_empty() {
                 break;
             }
-            found.push(entry.clone());
+            entries.push(entry.clone());
         }
-        Ok(found)
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> Result<u64> {

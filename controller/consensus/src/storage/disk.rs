@@ -67,7 +67,8 @@ impl DiskStorage {
         config.validate()?;
         files.create_dir(&config.dir)?;
         let lock = files.lock_dir(&config.dir)?;
-        let (wal_dir, snapshot_dir) = (config.dir.join("wal"), config.dir.join("snapshots"));
+        let wal_dir = config.dir.join("wal");
+        let snapshot_dir = config.dir.join("snapshots");
         let owner = Owner {
             cluster_id: config.cluster_id,
             id: config.id,
@@ -134,7 +135,8 @@ impl DiskStorage {
             let dir = config.dir.display();
             return Err(Error::Config(format!("`{dir}` holds a member already")));
         }
-        let (wal_dir, snapshot_dir) = (config.dir.join("wal"), config.dir.join("snapshots"));
+        let wal_dir = config.dir.join("wal");
+        let snapshot_dir = config.dir.join("snapshots");
         refuse_without_superblock(&files, &wal_dir, &snapshot_dir)?;
         let owner = Owner {
             cluster_id: config.cluster_id,
@@ -146,17 +148,21 @@ impl DiskStorage {
 
     /// Creates a member that recovers as `member`, in a new directory.
     pub(crate) fn recreate(config: &Config, member: &Recovered, body: &[u8]) -> Result<(), Error> {
-        let (files, dir) = (Files::real(), &config.dir);
+        let files = Files::real();
+        let dir = &config.dir;
         let owner = Owner {
             cluster_id: config.cluster_id,
             id: config.id,
         };
         files.create_dir(dir)?;
         let mut superblock = Superblock::create(&files, &dir.join("superblock"), unformed(owner))?;
-        let (snapshot, hard_state) = (&member.snapshot, member.hard_state);
+        let snapshot = &member.snapshot;
+        let hard_state = member.hard_state;
         SnapshotStore::open_with(&files, &dir.join("snapshots"), config.cluster_id)?
             .write(snapshot, body)?;
-        let (wal, bytes, space) = (dir.join("wal"), config.segment_bytes, Space::default());
+        let wal = dir.join("wal");
+        let bytes = config.segment_bytes;
+        let space = Space::default();
         // A full disk is an error here, not a reason to wait.
         space.stopping.store(true, Ordering::Relaxed);
         let mut wal = Wal::create(&files, &wal, owner, bytes, space, snapshot, hard_state)?;
@@ -309,7 +315,8 @@ fn form(
     superblock: &mut Superblock,
     first: impl FnOnce() -> First,
 ) -> Result<(), Error> {
-    let (wal_dir, snapshot_dir) = (config.dir.join("wal"), config.dir.join("snapshots"));
+    let wal_dir = config.dir.join("wal");
+    let snapshot_dir = config.dir.join("snapshots");
     for dir in [&wal_dir, &snapshot_dir] {
         if files.exists(dir) {
             files.remove_dir_all(dir)?;
@@ -394,7 +401,7 @@ fn check_snapshot(
         }
     }
     let believed = snapshots.list()?;
-    for newer in believed.iter().take_while(|found| **found > path) {
+    for newer in believed.iter().take_while(|other| **other > path) {
         files.remove(newer)?;
     }
     Ok(())

@@ -123,7 +123,7 @@ impl Disk for OsDisk {
     }
 
     fn len_bytes(&self, path: &Path) -> io::Result<u64> {
-        std::fs::metadata(path).map(|found| found.len())
+        std::fs::metadata(path).map(|metadata| metadata.len())
     }
 
     fn exists(&self, path: &Path) -> bool {

@@ -108,7 +108,8 @@ impl SimulatedDisk {
 
     /// A new disk with the files that are on the platter of this one.
     pub fn copy(&self) -> Self {
-        let (copy, inner) = (Self::new(), self.inner());
+        let copy = Self::new();
+        let inner = self.inner();
         for (path, id) in inner.names.files() {
             copy.put(&path, inner.files[id].platter());
         }

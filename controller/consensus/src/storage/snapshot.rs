@@ -199,7 +199,7 @@ impl SnapshotStore {
         let taken = files::write_at(&*file, &path, bytes, 0)
             .and_then(|()| files::sync_all(&*file, &path))
             .and_then(|()| self.verify(&path))
-            .and_then(|found| match found.meta == *expected {
+            .and_then(|snapshot| match snapshot.meta == *expected {
                 true => self.accept(&path),
                 false => Err(files::damaged(&path, "has another log position")),
             });
@@ -231,7 +231,8 @@ impl SnapshotStore {
     /// raft accepted the received snapshot, so it gets its final name. The log records it
     /// afterwards. After a crash in between, no log names the file, and recovery ignores it.
     pub fn promote(&self, meta: &SnapshotMeta) -> Result<(), Error> {
-        let (from, to) = (self.incoming_path(meta), self.believed_path(meta));
+        let from = self.incoming_path(meta);
+        let to = self.believed_path(meta);
         if self.files.exists(&from) {
             self.files.rename(&from, &to)?;
             self.files.sync_dir(&self.dir)?;
@@ -247,7 +248,7 @@ impl SnapshotStore {
     pub(crate) fn prune(&self, named: &SnapshotMeta) -> Result<(), Error> {
         let believed = self.list()?;
         let path = self.believed_path(named);
-        for older in believed.iter().filter(|found| **found <= path).skip(KEPT) {
+        for older in believed.iter().filter(|other| **other <= path).skip(KEPT) {
             self.files.remove(older)?;
         }
         for name in self.files.list(&self.dir, "incoming-", ".snap")? {
@@ -315,7 +316,8 @@ pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> 
             known: FORMAT,
         });
     }
-    let (voters, learners) = (u32_at(88) as usize, u32_at(92) as usize);
+    let voters = u32_at(88) as usize;
+    let learners = u32_at(92) as usize;
     if voters > STORED_IDS_MAX
         || learners > STORED_IDS_MAX
         || header_bytes != FIXED_BYTES + 8 * (voters + learners) + 4

@@ -315,7 +315,8 @@ impl Wal {
         self.end.offset = RECORDS_AT;
         // These records are repeated in each segment, so that all earlier segments can be removed
         // once their entries are compacted.
-        let (snapshot, hard_state) = (self.snapshot.clone(), self.hard_state);
+        let snapshot = self.snapshot.clone();
+        let hard_state = self.hard_state;
         self.put(&Body::SnapshotMark(snapshot))?;
         self.put(&Body::HardState(hard_state))
     }

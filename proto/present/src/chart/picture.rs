@@ -112,7 +112,8 @@ fn heading(x: f64, y: f64, anchor: &str, text: &str, size: u32) -> Text {
 
 fn header(report: &Report, period: &str, has_totals: bool) -> Group {
     let currency = &report.currency;
-    let (from, to) = (&report.from_day, &report.to_day);
+    let from = &report.from_day;
+    let to = &report.to_day;
     let dates = format!("{from} to {to} (UTC), without VAT");
     let unit = format!("{currency} per {period}");
     let mut group = Group::new()

@@ -50,7 +50,7 @@ pub fn check(answers: &[Answer]) -> Vec<Check> {
 
 /// Whether reads that need a leader can be tried.
 pub fn can_read(answers: &[Answer]) -> bool {
-    replies(answers).any(|said| said.cluster.leader_id != 0)
+    replies(answers).any(|reply| reply.cluster.leader_id != 0)
 }
 
 fn replies(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
@@ -60,21 +60,21 @@ fn replies(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
 }
 
 fn controller(answer: &Answer) -> Check {
-    let said = match &answer.said {
-        Ok(said) => said,
+    let reply = match &answer.said {
+        Ok(reply) => reply,
         Err(reason) => {
             let name = format!("controller {}", answer.address);
             let todo = "start it, or check its log; `cloudctl up` starts this host's cluster";
             return Check::fail(AREA, name, reason.as_str(), todo);
         }
     };
-    let cluster = &said.cluster;
+    let cluster = &reply.cluster;
     let name = format!("controller {}", cluster.answered_by);
     let own = env!("CARGO_PKG_VERSION");
-    let skew = said.skew_ms.unwrap_or_default();
+    let skew = reply.skew_ms.unwrap_or_default();
     let found = format!(
         "{} ms, version {}, term {}, entry {}, clock {:+.0} s",
-        said.took_ms,
+        reply.took_ms,
         cluster.version,
         cluster.term,
         cluster.applied_index,
@@ -92,7 +92,7 @@ fn controller(answer: &Answer) -> Check {
         let todo = format!("finish the upgrade: this cloudctl is {own}");
         return Check::warn(AREA, name, found, todo);
     }
-    if said.took_ms > ANSWER_MS_MAX {
+    if reply.took_ms > ANSWER_MS_MAX {
         return Check::warn(AREA, name, found, "check its load and the network");
     }
     Check::ok(AREA, name, found)
@@ -101,7 +101,7 @@ fn controller(answer: &Answer) -> Check {
 fn leader(answers: &[Answer]) -> Check {
     let name = "leader";
     let seen: BTreeSet<(u64, u64)> = replies(answers)
-        .map(|said| (said.cluster.leader_id, said.cluster.term))
+        .map(|reply| (reply.cluster.leader_id, reply.cluster.term))
         .collect();
     let text = seen.iter().map(|(leader, term)| match leader {
         0 => format!("none in term {term}"),
@@ -133,11 +133,11 @@ fn leader(answers: &[Answer]) -> Check {
 fn hashes(answers: &[Answer]) -> Check {
     let name = "state hash";
     let mut at: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
-    for said in replies(answers) {
-        for (index, hash) in &said.hashes {
+    for reply in replies(answers) {
+        for (index, hash) in &reply.hashes {
             let members = at.entry(*index).or_default();
             let members = members.entry(hash).or_default();
-            members.push(said.cluster.answered_by);
+            members.push(reply.cluster.answered_by);
         }
     }
     if let Some((index, split)) = at.iter().find(|(_, hashes)| hashes.len() > 1) {
@@ -149,14 +149,14 @@ fn hashes(answers: &[Answer]) -> Check {
                     replace the member";
         return Check::fail(AREA, name, format!("entry {index}: {parts}"), todo);
     }
-    let asked = replies(answers).count();
+    let reply_count = replies(answers).count();
     let all = at.iter().rev().find(|(_, hashes)| {
         let members: usize = hashes.values().map(Vec::len).sum();
-        members == asked && asked > 0
+        members == reply_count && reply_count > 0
     });
     match all {
         Some((index, _)) => {
-            let controllers = plural(asked, "controller");
+            let controllers = plural(reply_count, "controller");
             Check::ok(
                 AREA,
                 name,
@@ -166,7 +166,7 @@ fn hashes(answers: &[Answer]) -> Check {
         None => {
             let found = format!(
                 "{} not observed at a common entry",
-                plural(asked, "controller")
+                plural(reply_count, "controller")
             );
             let todo = "run this again; a member that stays behind is listed above";
             Check::warn(AREA, name, found, todo)
@@ -176,7 +176,7 @@ fn hashes(answers: &[Answer]) -> Check {
 
 /// The leader's view if it answered, because it knows the newest membership.
 pub fn best_view(answers: &[Answer]) -> Option<&Cluster> {
-    let views = replies(answers).map(|said| &said.cluster);
+    let views = replies(answers).map(|reply| &reply.cluster);
     views.max_by_key(|view| (view.answered_by == view.leader_id, view.applied_index))
 }
 
@@ -199,7 +199,7 @@ pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing
     let was_asked = answers
         .iter()
         .any(|answer| answer.address == member.address);
-    match replies(answers).find(|said| said.cluster.answered_by == member.id) {
+    match replies(answers).find(|reply| reply.cluster.answered_by == member.id) {
         Some(own) => behind(own.cluster.applied_index),
         None if is_leaders && member.reachable => behind(member.matched_index),
         None if is_leaders || was_asked => Standing::Silent,
@@ -238,7 +238,8 @@ pub fn check_inside(answers: &[Answer]) -> Vec<Check> {
 /// `None` if cluster time is right. It stands still without a leader, and 0.2.0 sends no clock.
 fn cluster_time(view: &Cluster) -> Option<Check> {
     const NAME: &str = "cluster time";
-    let (now, clock) = (time(view.time_ms), time(view.clock_ms));
+    let now = time(view.time_ms);
+    let clock = time(view.clock_ms);
     let is_off = view.time_ms.abs_diff(view.clock_ms) > SKEW_MS_BAD.unsigned_abs();
     if is_off && view.leader_id != 0 && view.clock_ms != 0 {
         let todo = match view.time_ms > view.clock_ms {
@@ -264,13 +265,15 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
         return Vec::new();
     };
     let voters: Vec<&Member> = view.members.iter().filter(|member| votes(member)).collect();
-    let newest = replies(answers).map(|said| said.cluster.commit_index).max();
+    let newest = replies(answers)
+        .map(|reply| reply.cluster.commit_index)
+        .max();
     let newest = newest.unwrap_or_default();
     let mut checks = Vec::new();
     let mut good = 0_usize;
     for voter in &voters {
-        let own = replies(answers).find(|said| said.cluster.answered_by == voter.id);
-        let behind = own.map(|said| newest.saturating_sub(said.cluster.applied_index));
+        let own = replies(answers).find(|reply| reply.cluster.answered_by == voter.id);
+        let behind = own.map(|reply| newest.saturating_sub(reply.cluster.applied_index));
         match behind {
             Some(behind) if behind <= LAG_MAX => good += 1,
             Some(behind) => {

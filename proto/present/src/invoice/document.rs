@@ -86,14 +86,13 @@ impl Document {
 }
 
 fn national_vat(invoice: &Invoice) -> String {
-    let (own, national) = (&invoice.currency, &invoice.tax_currency);
+    let own = &invoice.currency;
+    let national = &invoice.tax_currency;
     if national.is_empty() {
         return String::new();
     }
-    let (vat, rate) = (
-        money(invoice.national_vat_nanos, 2),
-        money(invoice.exchange_rate_nanos, 2),
-    );
+    let vat = money(invoice.national_vat_nanos, 2);
+    let rate = money(invoice.exchange_rate_nanos, 2);
     format!("VAT in {national}: {vat}, at 1 {own} = {rate} {national}.")
 }
 

@@ -321,7 +321,8 @@ fn in_currency(invoice: &Invoice, name: &str, number: &str) -> String {
 
 /// An element with one attribute.
 fn qualified(name: &str, (attribute, value): (&str, &str), text: &str) -> String {
-    let (value, text) = (xml_text(value), xml_text(text));
+    let value = xml_text(value);
+    let text = xml_text(text);
     format!("<cbc:{name} {attribute}=\"{value}\">{text}</cbc:{name}>\n")
 }
 

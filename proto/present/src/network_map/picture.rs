@@ -17,7 +17,11 @@ const TOP: usize = 110;
 /// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
 pub fn svg(map: &NetworkMap) -> String {
     let columns = map.networks.len().max(1);
-    let rows = map.networks.iter().map(|one| lines(one).len()).max();
+    let rows = map
+        .networks
+        .iter()
+        .map(|network| lines(network).len())
+        .max();
     let width = MARGIN + columns * (COLUMN + MARGIN);
     let height = TOP + (rows.unwrap_or(0) + 2) * LINE + MARGIN;
     let background = Rectangle::new()
@@ -77,11 +81,16 @@ fn lines(mapped: &MappedNetwork) -> Vec<(usize, String)> {
     }
     for balancer in &mapped.load_balancers {
         lines.push((0, format!("load balancer {}", balancer.name)));
-        lines.extend(balancer.listeners.iter().map(|one| (1, one.clone())));
+        lines.extend(
+            balancer
+                .listeners
+                .iter()
+                .map(|listener| (1, listener.clone())),
+        );
         for target in &balancer.targets {
             let mut ports = mapped.ports.iter();
-            let known = ports.find(|port| port.instance_id == *target);
-            let name = known.map_or(target, |port| &port.instance_name);
+            let target_port = ports.find(|port| port.instance_id == *target);
+            let name = target_port.map_or(target, |port| &port.instance_name);
             lines.push((1, format!("to {name}")));
         }
     }

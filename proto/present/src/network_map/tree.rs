@@ -54,8 +54,8 @@ fn balancer_lines(out: &mut String, mapped: &MappedNetwork, balancer: &MappedLoa
     }
     for target in &balancer.targets {
         let mut ports = mapped.ports.iter();
-        let known = ports.find(|port| port.instance_id == *target);
-        let name = known.map_or(target, |port| &port.instance_name);
+        let target_port = ports.find(|port| port.instance_id == *target);
+        let name = target_port.map_or(target, |port| &port.instance_name);
         let _ = writeln!(out, "│   │   └─► {}", escape(name));
     }
 }

@@ -106,10 +106,10 @@ mod test {
         };
         let ended = run("here@3");
         assert_eq!(ended.status.signal(), Some(6), "aborted");
-        let said = String::from_utf8_lossy(&ended.stdout);
+        let stdout = String::from_utf8_lossy(&ended.stdout);
         assert!(
-            said.contains("passed 2") && !said.contains("passed 3"),
-            "{said}"
+            stdout.contains("passed 2") && !stdout.contains("passed 3"),
+            "{stdout}"
         );
         assert!(run("nowhere@1").status.success());
     }

@@ -47,7 +47,8 @@ impl Bytes {
         if bytes.is_empty() {
             return;
         }
-        let (from, to) = (offset as usize, offset as usize + bytes.len());
+        let from = offset as usize;
+        let to = offset as usize + bytes.len();
         if self.cache.len() < to {
             self.cache.resize(to, 0);
             self.meant.resize(to, 0);

@@ -136,7 +136,8 @@ pub(super) fn decode(segment: u64, bytes: &[u8]) -> Option<CheckedRecord> {
     if checksum(segment, header, payload) != crc || padding.iter().any(|b| *b != 0) {
         return None;
     }
-    let (term, index) = (u64_at(header, 24), u64_at(header, 32));
+    let term = u64_at(header, 24);
+    let index = u64_at(header, 32);
     let body = match header[12] {
         1 => Body::Entry(entry(index, term, EntryKind::Normal, payload)),
         2 => Body::Entry(entry(index, term, EntryKind::Membership, payload)),
@@ -188,7 +189,9 @@ pub(crate) fn probe(bytes: &[u8]) {
         let Some(read) = decode(SEGMENT, bytes) else {
             continue;
         };
-        let (segment, previous_crc, group) = (SEGMENT, read.previous_crc, read.group);
+        let segment = SEGMENT;
+        let previous_crc = read.previous_crc;
+        let group = read.group;
         let place = Place {
             segment,
             previous_crc,
@@ -228,7 +231,9 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
         Body::SyncPoint,
     ];
     let encoded = |body: &Body| {
-        let (segment, previous_crc, group) = (3, 0x1234_5678, 11);
+        let segment = 3;
+        let previous_crc = 0x1234_5678;
+        let group = 11;
         let place = Place {
             segment,
             previous_crc,

@@ -202,8 +202,8 @@ impl Walk {
         self.state
             .apply(read.body)
             .map_err(|reason| files::damaged(path, format!("at {}: {reason}", self.end.offset)))?;
-        if let Some(found) = self.segments.last_mut() {
-            found.max_index = found.max_index.max(index);
+        if let Some(last) = self.segments.last_mut() {
+            last.max_index = last.max_index.max(index);
         }
         self.end.offset += read.size_bytes as u64;
         self.end.chain = read.crc;

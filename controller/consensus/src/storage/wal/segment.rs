@@ -198,7 +198,9 @@ impl Spares {
         if !self.ready.is_empty() || self.filling.is_some() || !self.files.is_real() {
             return;
         }
-        let (files, path, bytes) = (self.files.clone(), self.name(), self.segment_bytes);
+        let files = self.files.clone();
+        let path = self.name();
+        let bytes = self.segment_bytes;
         // If no thread can be started, `take` fills the file itself.
         self.filling = std::thread::Builder::new()
             .name("log-spare".to_owned())
