@@ -1,5 +1,5 @@
-//! Writes and reads the files of archived usage, invoices and events. They are blobs, so they are replicated,
-//! collected and copied to new controllers like image files.
+//! Writes and reads the files of archived usage, invoices and events. They are blobs, so they are
+//! replicated, collected and copied to new controllers like image files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,7 +107,8 @@ pub async fn with_reader<T: Send + 'static>(
     work: impl FnOnce(&mut Reader<'_>) -> Result<T, Status> + Send + 'static,
 ) -> Reply<T> {
     let turn = context.reading.take(caller.actor.clone()).await;
-    let (context, runtime) = (Arc::clone(context), Handle::current());
+    let context = Arc::clone(context);
+    let runtime = Handle::current();
     let done = tokio::task::spawn_blocking(move || {
         // The work goes on if the caller gives up, so it holds the turn.
         let _turn = turn;
@@ -148,10 +149,10 @@ impl Reader<'_> {
         };
         let archived = files.flat_map(move |(file, _)| match self.contents(file) {
             Ok(contents) => {
-                let all = contents.usage.into_values().flat_map(|rows| rows.invoices);
-                let mut all: Vec<_> = all.filter(is_wanted).collect();
-                all.sort_by_key(|it| it.document.number);
-                all.into_iter().map(Ok).collect()
+                let invoices = contents.usage.into_values().flat_map(|rows| rows.invoices);
+                let mut invoices: Vec<_> = invoices.filter(is_wanted).collect();
+                invoices.sort_by_key(|invoice| invoice.document.number);
+                invoices.into_iter().map(Ok).collect()
             }
             Err(status) => vec![Err(status)],
         });
@@ -159,15 +160,19 @@ impl Reader<'_> {
             Some(project) => Box::new(invoice::of_project(self.state, project)),
             None => Box::new(self.state.invoices.range_from(first)),
         };
-        archived.chain(live.filter(move |it| is_wanted(it)).cloned().map(Ok))
+        archived.chain(
+            live.filter(move |invoice| is_wanted(invoice))
+                .cloned()
+                .map(Ok),
+        )
     }
 
-    /// `only`, or else every project that may have usage from `since` on.
+    /// Returns `only`, or else every project that may have usage from `since` on.
     pub fn projects(&self, only: Option<ProjectId>, since: TimestampMs) -> BTreeSet<ProjectId> {
         if let Some(only) = only {
             return [only].into();
         }
-        let archived = archive::usage_since(self.state, since).flat_map(|it| &it.projects);
+        let archived = archive::usage_since(self.state, since).flat_map(|file| &file.projects);
         let live = ledger::projects(self.state, ProjectId(0));
         live.chain(archived.copied()).collect()
     }
@@ -179,8 +184,8 @@ impl Reader<'_> {
         since: TimestampMs,
         look: impl FnOnce(Ledger<'_>) -> T,
     ) -> Result<T, Status> {
-        let files = archive::usage_since(self.state, since).filter(|it| it.has(project));
-        let files: BTreeMap<_, _> = files.map(|it| (it.number, it)).collect();
+        let files = archive::usage_since(self.state, since).filter(|file| file.has(project));
+        let files: BTreeMap<_, _> = files.map(|file| (file.number, file)).collect();
         if self.cache.len() > CACHED_FILES {
             self.cache.retain(|number, _| files.contains_key(number));
         }

@@ -85,7 +85,10 @@ impl Caller {
             let is_valid = |number| nube_state::operator::is_valid(state, number);
             return self.certificate.is_none_or(is_valid);
         };
-        if self.session.is_some_and(|it| !it.is_open(state, id)) {
+        if self
+            .session
+            .is_some_and(|session| !session.is_open(state, id))
+        {
             return false;
         }
         let key = state.access_keys.get(&id);
@@ -151,9 +154,9 @@ pub fn hash(secret: &str) -> [u8; 32] {
     Sha256::digest(secret.as_bytes()).into()
 }
 
-/// In constant time.
-pub fn is_same(one: &str, other: &str) -> bool {
-    blake3::hash(one.as_bytes()) == blake3::hash(other.as_bytes())
+/// Compares two texts in constant time.
+pub fn is_same(left: &str, right: &str) -> bool {
+    blake3::hash(left.as_bytes()) == blake3::hash(right.as_bytes())
 }
 
 /// The IP address of a caller that needs no credentials, attached to its request.
@@ -244,7 +247,7 @@ pub fn check(
             None
         }
         Credentials::Login(id, login) => {
-            person::identify(state, (*id, *login), (rule, wanted), &mut caller)?;
+            person::identify(state, *id, *login, rule, wanted, &mut caller)?;
             return rule.allows(&caller).map(|()| caller);
         }
         Credentials::Token(id, secret_hash) => {
@@ -294,7 +297,8 @@ fn key_holder(
         PrincipalKind::Service => "service",
     };
     caller.actor = format!("{kind}/{}", principal.name);
-    (caller.access_key, caller.principal) = (Some(id), Some(principal.id));
+    caller.access_key = Some(id);
+    caller.principal = Some(principal.id);
     match key.project {
         Some(_) => caller.project_role = Some(permissions),
         None => caller.cell_role = Some(permissions),

@@ -115,8 +115,11 @@ impl Config {
     /// The console's URL, under a name that the server certificate has.
     pub fn console_url(&self) -> Option<String> {
         let (bound, port) = self.console_listen.first()?.rsplit_once(':')?;
-        let named = self.api_names.iter().find(|it| !it.contains(['*', ':']));
-        let own = self.members.iter().find(|it| it.id == self.id);
+        let named = self
+            .api_names
+            .iter()
+            .find(|name| !name.contains(['*', ':']));
+        let own = self.members.iter().find(|member| member.id == self.id);
         let host = match (named, bound) {
             (Some(name), _) => name,
             (None, "0.0.0.0" | "[::]") => own?.address.rsplit_once(':')?.0,
@@ -144,7 +147,8 @@ impl Config {
             *file = base.join(&*file);
         }
         if let Some(own) = &mut config.api_certificate {
-            (own.chain, own.key) = (base.join(&own.chain), base.join(&own.key));
+            own.chain = base.join(&own.chain);
+            own.key = base.join(&own.key);
         }
         for name in &config.api_names {
             let host = name.strip_prefix("*.").unwrap_or(name);

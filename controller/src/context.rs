@@ -87,7 +87,7 @@ impl Context {
     /// The console's address. It never comes from a request, whose sender could redirect a link.
     pub fn site_url(&self, state: &State) -> Option<String> {
         Some(site::of(state).url.clone())
-            .filter(|it| !it.is_empty())
+            .filter(|url| !url.is_empty())
             .or_else(|| self.config.console_url())
     }
 
@@ -103,10 +103,8 @@ impl Context {
     /// Shows the cause to the operator, in the log and at a limited rate as an event.
     pub async fn report_refused_login(&self, source: Option<String>, cause: String) {
         tracing::warn!(source, "a login was refused: {}", cause.escape_debug());
-        let (by, command) = (
-            ("anonymous".to_owned(), source),
-            Command::RefuseLogin(cause),
-        );
+        let by = ("anonymous".to_owned(), source);
+        let command = Command::RefuseLogin(cause);
         if self.attempts.may_report()
             && let Err(error) = self.proposer.submit(by, None, command).await
         {
@@ -132,7 +130,8 @@ impl Context {
     /// (a linearizable read by ReadIndex). Fails if no majority answers.
     pub fn read(&self) -> BoxFuture<'_, Result<View, Status>> {
         Box::pin(async {
-            let (begun, events) = (Instant::now(), metrics::events());
+            let begun = Instant::now();
+            let events = metrics::events();
             self.raft.read_index().await.map_err(|error| {
                 events.read_index_failures.inc();
                 status::unavailable(&error)

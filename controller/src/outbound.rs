@@ -8,7 +8,7 @@ use nube_types::limits::WEBHOOK_URL_BYTES_MAX;
 use nube_types::net::{IpPrefix, is_public};
 use reqwest::{Client, Url};
 
-/// The error is the rule.
+/// Parses an HTTP or HTTPS URL. The error is the rule that the text breaks.
 pub fn parse_url(text: &str) -> Result<Url, String> {
     let is_http = |url: &Url| ["http", "https"].contains(&url.scheme());
     let is_short = |url: &Url| url.as_str().len() <= WEBHOOK_URL_BYTES_MAX;
@@ -24,8 +24,8 @@ pub fn literal(url: &Url) -> Option<IpAddr> {
     url.host_str()?.trim_matches(['[', ']']).parse().ok()
 }
 
-/// Where a tenant's URL may lead: public addresses other than the cluster's own, and what the operator
-/// has allowed.
+/// The addresses that a tenant's URL may lead to: public ones other than the cluster's own, and
+/// those that the operator has allowed.
 pub struct Targets {
     allowed: Vec<IpPrefix>,
     own: BTreeSet<IpAddr>,
@@ -35,13 +35,15 @@ pub struct Targets {
 
 impl Targets {
     pub fn of(state: &State) -> Self {
-        let hosts = state.hosts().filter_map(|it| it.facts.overlay_address);
-        let mut own: BTreeSet<_> = hosts.map(|it| IpAddr::V4(it.into())).collect();
+        let hosts = state.hosts().filter_map(|host| host.facts.overlay_address);
+        let mut own: BTreeSet<_> = hosts.map(|bits| IpAddr::V4(bits.into())).collect();
         let survey = &nube_state::uplink::of(state).survey;
         own.extend(survey.hosts.values().flat_map(|links| &links.addresses));
         own.extend(&survey.controllers);
         let mut names = BTreeSet::new();
-        for address in member::present(state).flat_map(|it| [&*it.address, it.for_agents()]) {
+        for address in
+            member::present(state).flat_map(|member| [&*member.address, member.for_agents()])
+        {
             match address.parse::<SocketAddr>() {
                 Ok(address) => own.insert(address.ip().to_canonical()),
                 Err(_) => names.insert(address.to_owned()),
@@ -58,8 +60,9 @@ impl Targets {
     async fn resolve_names(&mut self) {
         for name in &self.names {
             // A controller whose name does not resolve is unreachable for the cluster too.
-            let found = tokio::net::lookup_host(name).await.into_iter().flatten();
-            self.own.extend(found.map(|it| it.ip().to_canonical()));
+            let resolved = tokio::net::lookup_host(name).await.into_iter().flatten();
+            self.own
+                .extend(resolved.map(|address| address.ip().to_canonical()));
         }
     }
 
@@ -88,30 +91,35 @@ fn is_local(address: IpAddr) -> bool {
         socket.connect((address, 9))?;
         socket.local_addr()
     };
-    source().is_ok_and(|it| it.ip() == address)
+    source().is_ok_and(|local| local.ip() == address)
 }
 
+/// Returns the allowed addresses of the URL's host. Fails if it has only forbidden ones.
 async fn resolve(url: &Url, mut targets: Targets) -> Result<Vec<SocketAddr>, String> {
     targets.resolve_names().await;
-    let (host, port) = (url.host_str(), url.port_or_known_default());
-    let (host, port) = (host.unwrap_or_default(), port.unwrap_or_default());
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port_or_known_default().unwrap_or_default();
     let addresses = match literal(url) {
         Some(address) => vec![SocketAddr::new(address, port)],
         None => {
-            let found = tokio::net::lookup_host((host, port)).await;
-            let found = found.map_err(|error| format!("resolving {host}: {error}"))?;
-            found.collect()
+            let resolved = tokio::net::lookup_host((host, port)).await;
+            let resolved = resolved.map_err(|error| format!("resolving {host}: {error}"))?;
+            resolved.collect()
         }
     };
-    let checked = |it: SocketAddr| targets.check(it.ip()).map(|()| it);
-    let (good, bad): (Vec<_>, Vec<_>) = addresses.into_iter().map(checked).partition(Result::is_ok);
-    if good.is_empty() { bad } else { good }
-        .into_iter()
-        .collect()
+    let checked = |address: SocketAddr| targets.check(address.ip()).map(|()| address);
+    let (allowed, forbidden): (Vec<_>, Vec<_>) =
+        addresses.into_iter().map(checked).partition(Result::is_ok);
+    let results = if allowed.is_empty() {
+        forbidden
+    } else {
+        allowed
+    };
+    results.into_iter().collect()
 }
 
-/// A client that follows no redirects. With `targets`, it is for this URL's host alone, and connects to
-/// the addresses that were checked, so that DNS cannot change them later.
+/// Returns a client that follows no redirects. With `targets`, it is for this URL's host alone, and
+/// connects to the addresses that were checked, so that DNS cannot change them later.
 pub async fn client(url: &Url, targets: Option<Targets>) -> Result<Client, String> {
     let mut builder = match url.scheme() {
         // A host without CA certificates can still call these.
@@ -143,11 +151,11 @@ pub async fn body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
     Ok(body)
 }
 
-/// Whether secrets may be sent there.
+/// Returns whether secrets may be sent to this URL.
 pub fn is_private(url: &Url) -> bool {
     url.scheme() == "https"
         || url.host_str() == Some("localhost")
-        || literal(url).is_some_and(|it| it.is_loopback())
+        || literal(url).is_some_and(|address| address.is_loopback())
 }
 
 /// The innermost cause, which does not repeat the URL.

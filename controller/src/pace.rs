@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep_until};
 
 /// The hosts are behind if they have not reported so many of this controller's launches.
 pub const UNREPORTED_MAX: usize = 500;
-/// The pace then. Launches never stop, because the instances may be on hosts that are down.
+/// The pace while hosts are behind. Launches never stop, because those hosts may be down.
 pub const PACED_MS_PER_INSTANCE: u32 = 3;
 
 pub struct Pace {
-    /// Launched here, and not known to be reported. Oldest first.
+    /// The instances that were launched here and are not known to be reported, oldest first.
     launched: Mutex<VecDeque<InstanceId>>,
     queue: Queue<ProjectId>,
 }
@@ -43,13 +43,13 @@ impl Pace {
     fn is_behind(&self, state: &State) -> bool {
         let mut launched = self.launched();
         if launched.len() > UNREPORTED_MAX {
-            let found = |id: &InstanceId| state.instances.get(id).map(|it| it.state);
-            launched.retain(|id| found(id) == Some(InstanceState::Pending));
+            let state_of = |id: &InstanceId| state.instances.get(id).map(|instance| instance.state);
+            launched.retain(|id| state_of(id) == Some(InstanceState::Pending));
         }
         launched.len() > UNREPORTED_MAX
     }
 
-    /// Projects take turns.
+    /// Waits until a launch may go on. While the hosts are behind, projects take turns.
     pub fn admit(
         &self,
         state: &State,
@@ -67,14 +67,15 @@ impl Pace {
 }
 
 impl Admitted<'_> {
+    /// Records the new instances. A paced launch keeps its turn in proportion to their number.
     pub fn launched(self, instances: &[InstanceId]) {
         let mut launched = self.pace.launched();
         launched.extend(instances);
         let surplus = launched.len().saturating_sub(4 * UNREPORTED_MAX);
         launched.drain(..surplus);
         if let Some((turn, begun)) = self.turn {
-            let each = Duration::from_millis(PACED_MS_PER_INSTANCE.into());
-            let end = begun + instances.iter().map(|_| each).sum::<Duration>();
+            let per_instance = Duration::from_millis(PACED_MS_PER_INSTANCE.into());
+            let end = begun + instances.iter().map(|_| per_instance).sum::<Duration>();
             tokio::spawn(async move {
                 sleep_until(end).await;
                 drop(turn);
@@ -104,7 +105,7 @@ mod test {
         let id = state.instances.iter().next().expect("launched").id;
         state
             .instances
-            .update(&id, |it| it.state = InstanceState::Pending);
+            .update(&id, |instance| instance.state = InstanceState::Pending);
         let mut delays = Vec::new();
         for _ in 0..8 {
             delays.push(delay_ms(&pace, &state, id).await);
@@ -112,7 +113,7 @@ mod test {
         assert_eq!(delays, [0, 0, 0, 0, 0, 0, 300, 300]);
         state
             .instances
-            .update(&id, |it| it.state = InstanceState::Starting);
+            .update(&id, |instance| instance.state = InstanceState::Starting);
         assert_eq!(delay_ms(&pace, &state, id).await, 0);
     }
 }

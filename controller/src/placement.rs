@@ -16,7 +16,8 @@ use nube_types::{ImageId, Mib, NodeId};
 
 /// A host as the scheduler knows it.
 pub fn host(state: &State, node: &nube_state::Node) -> Host {
-    let (facts, used) = (&node.facts, state.node_use(node.facts.id));
+    let facts = &node.facts;
+    let used = state.node_use(node.facts.id);
     let mut drivers: Vec<Driver> = facts
         .drivers
         .iter()
@@ -76,7 +77,7 @@ pub fn isolation(isolation: nube_state::Isolation) -> Isolation {
 /// The image alone decides between VM and container. Without `hardware`, the oldest that has the
 /// image's devices will do.
 pub fn driver(image: Option<&Image>, hardware: Option<Hardware>) -> Driver {
-    let oldest = image.map(|it| nube_state::hardware::oldest(it.devices()));
+    let oldest = image.map(|image| nube_state::hardware::oldest(image.devices()));
     if image.is_some_and(Image::is_for_containers) {
         return Driver::Container;
     }
@@ -111,12 +112,10 @@ pub fn needs(request: &Request) -> HostNeeds {
 
 /// Reconstructs an instance's scheduling request.
 pub fn asked(state: &State, instance: &Instance) -> Request {
-    let (kept, image) = (
-        instance.reserved(),
-        nube_state::instance::pinned::total(instance),
-    );
-    let disk = Mib(kept.disk.0.saturating_add(image.0));
-    of_instance(state, instance, (kept.vcpus, kept.memory, disk))
+    let reserved = instance.reserved();
+    let image = nube_state::instance::pinned::total(instance);
+    let disk = Mib(reserved.disk.0.saturating_add(image.0));
+    of_instance(state, instance, (reserved.vcpus, reserved.memory, disk))
 }
 
 /// The disk space of a new instance with its image, which the chosen host may not have yet.
@@ -138,10 +137,11 @@ pub fn of_instance(state: &State, instance: &Instance, size: (u32, Mib, Mib)) ->
 
 /// `size` is vCPUs, memory and disk.
 pub fn request(state: &State, image: ImageId, size: (u32, Mib, Mib), needs: &HostNeeds) -> Request {
+    let (vcpus, memory, disk) = size;
     Request {
-        vcpus: size.0,
-        memory: size.1,
-        disk: size.2,
+        vcpus,
+        memory,
+        disk,
         accelerator: needs.accelerator.map(|accelerator| match accelerator {
             nube_state::Accelerator::Kvm => Accelerator::Kvm,
             nube_state::Accelerator::Tcg => Accelerator::Tcg,
@@ -188,14 +188,14 @@ pub fn choose_many(
     let mut chosen = Vec::new();
     let mut fill = |fleet: &mut Fleet| {
         while chosen.len() < count
-            && let Some(best) = best(fleet)
+            && let Some((node, explanation)) = best(fleet)
         {
-            fleet.reserve(best.0, request);
-            chosen.push(best);
+            fleet.reserve(node, request);
+            chosen.push((node, explanation));
         }
     };
-    // Once for all instances, because an upgrade can put every host in `avoid`.
-    let unfit = nube_state::uplink::unfit(state).filter(|it| !avoid.contains(it));
+    // Hosts are excluded once for all instances, because an upgrade can put every host in `avoid`.
+    let unfit = nube_state::uplink::unfit(state).filter(|node| !avoid.contains(node));
     fleet.without(
         &Vec::from_iter(unfit.chain(avoid.iter().copied())),
         &mut fill,
@@ -278,7 +278,7 @@ pub fn shown(
     let verdict = |host: &HostVerdict| {
         let node = state.nodes.get(&host.node);
         let zone = node.map(|node| node.facts.zone.clone()).unwrap_or_default();
-        let known = node.map(|node| node.facts.name.to_string());
+        let stored_name = node.map(|node| node.facts.name.to_string());
         let number = numbers.get(&host.node).copied().unwrap_or_default();
         let redacted = match host.refused_for.as_str() {
             "" => String::new(),
@@ -288,7 +288,7 @@ pub fn shown(
         v1::HostVerdict {
             node_id: own(host.node.to_string(), String::new()),
             node_name: own(
-                known.unwrap_or_else(|| host.node.to_string()),
+                stored_name.unwrap_or_else(|| host.node.to_string()),
                 format!("host-{number}"),
             ),
             zone,
@@ -350,7 +350,7 @@ mod test {
         let request = asked(state, state.instances.iter().next().expect("one"));
         let (fleet, mut fitting) = (&mut hosts.at(state).fleet, 0);
         let before = fleet.hosts().to_vec();
-        let all = choose_many(
+        let chosen = choose_many(
             state,
             fleet,
             (&request, usize::MAX),
@@ -358,7 +358,7 @@ mod test {
             false,
             |_, count| fitting = count,
         );
-        let is_avoided: Vec<_> = all.iter().map(|it| it.0 == NodeId(1)).collect();
+        let is_avoided: Vec<_> = chosen.iter().map(|(node, _)| *node == NodeId(1)).collect();
         assert!(is_avoided.is_sorted() && !is_avoided[0] && is_avoided[fitting - 1]);
         assert_eq!(fleet.hosts(), before);
     }

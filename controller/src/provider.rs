@@ -18,12 +18,12 @@ use crate::outbound;
 use crate::wire::convert;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Asked for if the provider knows them; some providers refuse others.
+/// These scopes are requested only if the provider lists them, because some refuse others.
 const SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It says nothing about the person.
+    /// The provider has failed, which says nothing about the person.
     #[error("the identity provider cannot be used: {0}")]
     Unusable(String),
     #[error("{0}")]
@@ -45,7 +45,8 @@ async fn json(request: RequestBuilder) -> Result<Value, Error> {
         .send()
         .await;
     let response = sent.map_err(outbound::cause).map_err(Error::Unusable)?;
-    let (status, path) = (response.status(), response.url().path().to_owned());
+    let status = response.status();
+    let path = response.url().path().to_owned();
     let body = outbound::body(response).await.map_err(Error::Unusable)?;
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     match body["error"].as_str() {
@@ -60,11 +61,12 @@ async fn json(request: RequestBuilder) -> Result<Value, Error> {
     }
 }
 
+/// Returns whether a JSON value is `item`, or an array that contains it.
 fn has(list: &Value, item: &str) -> bool {
     list == item
         || list
             .as_array()
-            .is_some_and(|all| all.iter().any(|it| it == item))
+            .is_some_and(|elements| elements.iter().any(|element| element == item))
 }
 
 /// The parameters with which this provider issues a refresh token.
@@ -89,6 +91,7 @@ fn encoded(pairs: &[(&str, &str)]) -> String {
 }
 
 impl<'a> Provider<'a> {
+    /// Fetches the metadata of the site's provider, and checks that it names the configured issuer.
     pub async fn discover(context: &'a Context) -> Result<Self, Error> {
         let state = context.views.now();
         let settings = site::of(&state)
@@ -107,7 +110,7 @@ impl<'a> Provider<'a> {
         // People differ in whether they type the last slash.
         if metadata["issuer"]
             .as_str()
-            .map(|it| it.trim_end_matches('/'))
+            .map(|issuer| issuer.trim_end_matches('/'))
             != Some(&settings.issuer)
         {
             return Err(Error::Unusable(format!(
@@ -127,17 +130,19 @@ impl<'a> Provider<'a> {
     fn endpoint(&self, name: &str) -> Result<Url, Error> {
         let url = self.metadata[name]
             .as_str()
-            .and_then(|it| outbound::parse_url(it).ok());
+            .and_then(|text| outbound::parse_url(text).ok());
         url.filter(outbound::is_private)
             .ok_or_else(|| Error::Unusable(format!("its `{name}` is not an https URL")))
     }
 
     /// The state, the nonce and the PKCE verifier are all derived from `attempt`.
     pub fn authorization_url(&self, attempt: &str) -> Result<Url, Error> {
-        let known = SCOPES
+        let supported = SCOPES
             .into_iter()
-            .filter(|it| has(&self.metadata["scopes_supported"], it));
-        let scope = known.fold("openid".to_owned(), |all, it| format!("{all} {it}"));
+            .filter(|scope| has(&self.metadata["scopes_supported"], scope));
+        let scope = supported.fold("openid".to_owned(), |scopes, scope| {
+            format!("{scopes} {scope}")
+        });
         let challenge =
             URL_SAFE_NO_PAD.encode(crate::auth::hash(&self.secret.digest("pkce", attempt)));
         let mut url = self.endpoint("authorization_endpoint")?;
@@ -156,6 +161,7 @@ impl<'a> Provider<'a> {
         Ok(url)
     }
 
+    /// Exchanges an authorization code for the person's verified claims.
     pub async fn redeem(&self, attempt: &str, code: &str) -> Result<Claims, Error> {
         let verifier = self.secret.digest("pkce", attempt);
         let tokens = self
@@ -172,16 +178,21 @@ impl<'a> Provider<'a> {
         self.complete(&tokens, claims).await
     }
 
-    /// `identity` gets the new refresh token, even if a later step fails.
+    /// Fetches current claims. `identity` gets the new refresh token, even if a later step fails.
     pub async fn refresh(&self, identity: &mut Identity) -> Result<Claims, Error> {
         let token = self
             .secret
-            .open_text(identity.refresh_sealed.as_ref().map_or(&[], |it| it))
+            .open_text(
+                identity
+                    .refresh_sealed
+                    .as_ref()
+                    .map_or(&[], |sealed| sealed),
+            )
             .map_err(Error::Unusable)?;
         let tokens = self
             .tokens(&[("grant_type", "refresh_token"), ("refresh_token", &token)])
             .await?;
-        if let Some(new) = tokens["refresh_token"].as_str().filter(|it| *it != token) {
+        if let Some(new) = tokens["refresh_token"].as_str().filter(|new| *new != token) {
             identity.refresh_sealed = Some(self.secret.seal_text(new));
         }
         let claims = match tokens["id_token"].is_null() {
@@ -198,23 +209,21 @@ impl<'a> Provider<'a> {
         Ok(claims)
     }
 
+    /// Calls the token endpoint with this grant, authenticated as the provider expects.
     async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Value, Error> {
-        let (id, secret) = (
-            self.settings.client_id.as_str(),
-            self.secret
-                .open_text(&self.settings.secret_sealed)
-                .map_err(Error::Unusable)?,
-        );
-        let (mut request, mut form) = (
-            self.client.post(self.endpoint("token_endpoint")?),
-            grant.to_vec(),
-        );
+        let id = self.settings.client_id.as_str();
+        let secret = self
+            .secret
+            .open_text(&self.settings.secret_sealed)
+            .map_err(Error::Unusable)?;
+        let mut request = self.client.post(self.endpoint("token_endpoint")?);
+        let mut form = grant.to_vec();
         let methods = &self.metadata["token_endpoint_auth_methods_supported"];
         if secret.is_empty() {
             form.push(("client_id", id));
         } else if methods.is_null() || has(methods, "client_secret_basic") {
             let escaped =
-                |it: &str| String::from_iter(form_urlencoded::byte_serialize(it.as_bytes()));
+                |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
             request = request.basic_auth(escaped(id), Some(escaped(&secret)));
         } else {
             form.extend([("client_id", id), ("client_secret", &secret)]);
@@ -240,43 +249,48 @@ impl<'a> Provider<'a> {
             &keys,
             &expected,
         );
-        verified.map_err(|why| Error::Refused(format!("the ID token {why}")))
+        verified.map_err(|reason| Error::Refused(format!("the ID token {reason}")))
     }
 
     /// Adds what only the UserInfo endpoint has, and maps the groups.
     async fn complete(&self, tokens: &Value, claims: Value) -> Result<Claims, Error> {
-        let mut more = Value::Null;
+        let mut user_info = Value::Null;
         if !self.metadata["userinfo_endpoint"].is_null() {
             let token = tokens["access_token"].as_str().unwrap_or_default();
-            more = json(
+            user_info = json(
                 self.client
                     .get(self.endpoint("userinfo_endpoint")?)
                     .bearer_auth(token),
             )
             .await?;
         }
-        let subject = claims["sub"]
-            .as_str()
-            .filter(|it| (1..=255).contains(&it.len()) && (more.is_null() || more["sub"] == *it));
+        let subject = claims["sub"].as_str().filter(|subject| {
+            (1..=255).contains(&subject.len())
+                && (user_info.is_null() || user_info["sub"] == *subject)
+        });
         let subject = subject
             .ok_or_else(|| Error::Refused("the provider names no single subject".to_owned()))?;
         let holder = |name: &str| {
             if claims[name].is_null() {
-                &more
+                &user_info
             } else {
                 &claims
             }
         };
         let groups = &holder(&self.settings.groups_claim)[&self.settings.groups_claim];
-        let roles = self.settings.roles.iter().filter(|it| has(groups, &it.0));
+        let roles = self
+            .settings
+            .roles
+            .iter()
+            .filter(|(group, _)| has(groups, group));
         Ok(Claims {
             issuer: self.settings.issuer.clone(),
             subject: subject.to_owned(),
-            email: id_token::email(&claims, &more),
-            roles: roles.map(|it| it.1).collect(),
+            email: id_token::email(&claims, &user_info),
+            roles: roles.map(|(_, binding)| *binding).collect(),
             refresh_sealed: tokens["refresh_token"]
                 .as_str()
-                .map(|it| self.secret.seal_text(it)),
+                .map(|token| self.secret.seal_text(token)),
         })
     }
 }

@@ -14,36 +14,41 @@ use prost::Message;
 
 use super::{desired, networks};
 
-/// About 100 MB. The snapshot that passes this number is still sent.
+/// This many records are about 100 MB. The snapshot that passes the limit is still sent.
 const SNAPSHOT_RECORDS_PER_SECOND: usize = 500_000;
 
 #[derive(Default)]
 pub struct Cache {
     networks: Mutex<Option<Networks>>,
-    /// With the digest of the images table that it was built from.
+    /// The digest of the images table, and the list that was built from it.
     warm: Mutex<([u64; 4], WarmImages)>,
 }
 
 pub(super) struct Networks {
-    /// The newest that a session has brought. Sessions with older views use it too, because the
-    /// records cannot go back.
+    /// The newest state that a session has brought. Sessions with older views use it too, because
+    /// the records cannot go back.
     pub state: State,
     pub encoded: Encoded,
     pub recent: Recent,
-    /// A second of cluster time, and the records of the snapshots in it.
-    paced: (u64, usize),
+    /// The second of cluster time in which the last snapshot was requested.
+    paced_second: u64,
+    /// The number of records in the snapshots that were requested in that second.
+    paced_records: usize,
 }
 
 /// Spares a session a search of the change log for each of its host's networks.
 pub(super) struct Recent {
-    /// No earlier than the last change of each network.
+    /// For each network, a log index that is no earlier than its last change.
     changed_at: BTreeMap<NetworkId, u64>,
-    /// The same for those that are not listed.
+    /// The same bound for the networks that are not listed.
     begun: u64,
 }
 
+/// The encoded records of each network.
 #[derive(Default)]
-pub(super) struct Encoded(BTreeMap<NetworkId, Network>);
+pub(super) struct Encoded {
+    networks: BTreeMap<NetworkId, Network>,
+}
 
 #[derive(Default)]
 pub(super) struct Network {
@@ -61,41 +66,44 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Cache {
     /// Runs `work` on this state or a newer one. It blocks the other sessions.
     pub(super) fn networks<T>(&self, state: &State, work: impl FnOnce(&mut Networks) -> T) -> T {
-        let mut kept = lock(&self.networks);
-        let kept = kept.get_or_insert_with(|| Networks {
+        let mut shared = lock(&self.networks);
+        let shared = shared.get_or_insert_with(|| Networks {
             state: state.clone(),
             encoded: Encoded::default(),
             recent: Recent::at(state.index),
-            paced: (0, 0),
+            paced_second: 0,
+            paced_records: 0,
         });
-        if kept.state.index < state.index {
+        if shared.state.index < state.index {
             let log = &state.derived.changes;
             let is_new_period =
-                kept.state.time.0 / DIGEST_EVERY_MS != state.time.0 / DIGEST_EVERY_MS;
+                shared.state.time.0 / DIGEST_EVERY_MS != state.time.0 / DIGEST_EVERY_MS;
             if is_new_period {
                 // Digests then come from the tables, and reveal a change that the log has missed.
-                kept.encoded = Encoded::default();
+                shared.encoded = Encoded::default();
             }
-            if is_new_period || !log.reaches(kept.state.index) {
-                kept.recent = Recent::at(state.index);
+            if is_new_period || !log.reaches(shared.state.index) {
+                shared.recent = Recent::at(state.index);
             } else {
-                for scope in log.scopes(kept.state.index) {
+                for scope in log.scopes(shared.state.index) {
                     if let Scope::Network(id) = scope {
-                        kept.recent.changed_at.insert(id, state.index);
+                        shared.recent.changed_at.insert(id, state.index);
                     }
                 }
             }
-            kept.state = state.clone();
+            shared.state = state.clone();
         }
-        work(kept)
+        work(shared)
     }
 
     pub(super) fn warm_images(&self, state: &State) -> WarmImages {
         let mut warm = lock(&self.warm);
-        if warm.0 != state.images.digest() {
-            *warm = (state.images.digest(), desired::warm_images(state));
+        let (digest, list) = &mut *warm;
+        if *digest != state.images.digest() {
+            *list = desired::warm_images(state);
+            *digest = state.images.digest();
         }
-        warm.1.clone()
+        list.clone()
     }
 
     /// Frees the memory on a controller that does not lead.
@@ -105,15 +113,16 @@ impl Cache {
 }
 
 impl Networks {
-    /// Whether a snapshot of this size may be sent now.
+    /// Counts a snapshot of this size, and returns whether it may be sent now.
     pub fn admits(&mut self, records: usize) -> bool {
         let second = self.state.time.seconds();
-        let sent = if self.paced.0 == second {
-            self.paced.1
+        let sent = if self.paced_second == second {
+            self.paced_records
         } else {
             0
         };
-        self.paced = (second, sent.saturating_add(records));
+        self.paced_second = second;
+        self.paced_records = sent.saturating_add(records);
         sent < SNAPSHOT_RECORDS_PER_SECOND
     }
 }
@@ -130,8 +139,10 @@ impl Recent {
 }
 
 impl Encoded {
+    /// Brings a network's records up to date with `state`, and returns them.
     pub fn get(&mut self, state: &State, id: NetworkId) -> &Network {
-        let (network, log) = (self.0.entry(id).or_default(), &state.derived.changes);
+        let network = self.networks.entry(id).or_default();
+        let log = &state.derived.changes;
         if network.index == 0 || !log.reaches(network.index) {
             *network = Network::default();
             for (item, part) in networks::parts(state, id) {
@@ -149,16 +160,20 @@ impl Encoded {
 
 impl Network {
     fn put(&mut self, item: Item, part: Option<NetworkPart>) {
-        let old = match part.map(|it| it.encode_to_vec()) {
+        let old = match part.map(|part| part.encode_to_vec()) {
             Some(part) => {
-                let (id, checksum, part) = (id_of(item), checksum(&part), part.into());
+                let id = id_of(item);
+                let checksum = checksum(&part);
+                let part = part.into();
                 self.digest = self.digest.wrapping_add(checksum);
                 self.records
                     .insert(item, NetworkRecord { id, checksum, part })
             }
             None => self.records.remove(&item),
         };
-        self.digest = self.digest.wrapping_sub(old.map_or(0, |it| it.checksum));
+        self.digest = self
+            .digest
+            .wrapping_sub(old.map_or(0, |record| record.checksum));
     }
 
     pub fn all(&self) -> Vec<NetworkRecord> {

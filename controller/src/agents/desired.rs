@@ -70,8 +70,8 @@ pub(super) fn of_some(
             continue;
         };
         let message = match listed {
-            Listed::Placed(it) => with_key(it),
-            Listed::Evicted(it) => eviction(it),
+            Listed::Placed(instance) => with_key(instance),
+            Listed::Evicted(evicted) => eviction(evicted),
         };
         let checksum = listed.checksum();
         desired.instances.push(DesiredInstance {
@@ -85,16 +85,16 @@ pub(super) fn of_some(
 /// The sum of the checksums of a node's instances.
 pub(super) fn digest(state: &State, node: NodeId) -> u64 {
     let (arriving, _) = storage::arriving(state, node);
-    let all = all_ids(state, node).into_iter();
-    let listed = all.filter_map(|id| Listed::find(state, node, &arriving, id));
+    let ids = all_ids(state, node).into_iter();
+    let listed = ids.filter_map(|id| Listed::find(state, node, &arriving, id));
     listed.map(Listed::checksum).fold(0, u64::wrapping_add)
 }
 
 fn all_ids(state: &State, node: NodeId) -> BTreeSet<InstanceId> {
-    let evicted = state.evictions_on(node).map(|it| it.instance);
+    let evicted = state.evictions_on(node).map(|eviction| eviction.instance);
     state
         .instances_on(node)
-        .map(|it| it.id)
+        .map(|instance| instance.id)
         .chain(evicted)
         .collect()
 }
@@ -113,8 +113,9 @@ impl<'a> Listed<'a> {
         arriving: &[InstanceId],
         id: InstanceId,
     ) -> Option<Self> {
-        let is_here =
-            |it: &&Instance| it.node == node && it.holds_place() && !arriving.contains(&id);
+        let is_here = |instance: &&Instance| {
+            instance.node == node && instance.holds_place() && !arriving.contains(&id)
+        };
         let placed = state.instances.get(&id).filter(is_here).map(Self::Placed);
         placed.or_else(|| state.evictions.get(&(id, node)).map(Self::Evicted))
     }
@@ -123,20 +124,32 @@ impl<'a> Listed<'a> {
     /// limits, comes with the instance's next change.
     fn checksum(self) -> u64 {
         let text = match self {
-            Self::Placed(it) => {
-                let keys = it.key_changes.as_ref().map(|keys| keys.version);
-                let order = (it.generation, it.desired, it.reboot_count, it.disk.0, keys);
-                let media = it.media.as_ref().map(|_| (it.discs(), it.boot_drive()));
-                let sleep = it
+            Self::Placed(instance) => {
+                let keys = instance.key_changes.as_ref().map(|keys| keys.version);
+                let order = (
+                    instance.generation,
+                    instance.desired,
+                    instance.reboot_count,
+                    instance.disk.0,
+                    keys,
+                );
+                let media = instance
+                    .media
+                    .as_ref()
+                    .map(|_| (instance.discs(), instance.boot_drive()));
+                let sleep = instance
                     .sleep
                     .as_ref()
-                    .map(|it| (&it.policy, it.pending, it.last.sequence));
+                    .map(|sleep| (&sleep.policy, sleep.pending, sleep.last.sequence));
                 format!(
                     "{} {} {} {order:?} {media:?} {sleep:?}",
-                    it.id, it.epoch.0, it.name
+                    instance.id, instance.epoch.0, instance.name
                 )
             }
-            Self::Evicted(it) => format!("{} {} {}", it.instance, it.epoch.0, it.generation),
+            Self::Evicted(eviction) => format!(
+                "{} {} {}",
+                eviction.instance, eviction.epoch.0, eviction.generation
+            ),
         };
         cache::checksum(text.as_bytes())
     }
@@ -186,15 +199,15 @@ pub fn image(image: &Image) -> (nube_proto::v1::Image, i32) {
 /// The images that launches are likely to use: the newest versions of the public ones and the
 /// default project's, if their guests can resume from a boot snapshot.
 fn warm(state: &State) -> Vec<&Image> {
-    let default = state.cluster.map(|it| it.default_project);
-    let is_likely = |it: &&Image| {
-        let is_offered = it.public || Some(it.spec.project) == default;
-        is_offered && it.is_billed() && machine::can_wait(&it.spec.cmdline)
+    let default = state.cluster.map(|cluster| cluster.default_project);
+    let is_likely = |image: &&Image| {
+        let is_offered = image.public || Some(image.spec.project) == default;
+        is_offered && image.is_billed() && machine::can_wait(&image.spec.cmdline)
     };
     let mut images: Vec<&Image> = state.images.iter().filter(is_likely).collect();
-    images.sort_by_key(|it| Reverse((it.spec.project, it.name(), it.edition)));
-    images.dedup_by_key(|it| (it.spec.project, it.name().clone()));
-    images.sort_by_key(|it| Reverse(it.created_at));
+    images.sort_by_key(|image| Reverse((image.spec.project, image.name(), image.edition)));
+    images.dedup_by_key(|image| (image.spec.project, image.name().clone()));
+    images.sort_by_key(|image| Reverse(image.created_at));
     images.truncate(WARM_MAX);
     images
 }
@@ -202,20 +215,20 @@ fn warm(state: &State) -> Vec<&Image> {
 /// A VM of each likely image, with the type that a launch gets by default.
 pub fn warm_images(state: &State) -> WarmImages {
     let has_hardware = version::of(state) >= version::HARDWARE;
-    let latest = |it: &Image| Hardware {
+    let latest = |image: &Image| Hardware {
         version: hardware::latest_version(state),
-        devices: it.devices(),
+        devices: image.devices(),
     };
-    let spec = |it: &Image| {
-        let size = instance_type::default_for(state, it)?;
-        let (image, base_format) = image(it);
+    let spec = |likely: &Image| {
+        let size = instance_type::default_for(state, likely)?;
+        let (image, base_format) = image(likely);
         Some(InstanceSpec {
             vcpus: size.vcpus,
             memory_mib: size.memory.0,
-            disk_mib: resize::disk_of(size, it).0,
+            disk_mib: resize::disk_of(size, likely).0,
             image: Some(image),
             base_format,
-            hardware: has_hardware.then(|| latest(it).into()),
+            hardware: has_hardware.then(|| latest(likely).into()),
             without_nesting: size.without_nesting,
             port: Some(Port {
                 mtu: uplink::of(state).guest_mtu(),
@@ -240,11 +253,11 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         );
     }
     let (for_host, base_format) = self::image(image);
-    let own = subnet::around(state, network, instance.address);
-    let range = own.map_or(network.range(), |it| it.range);
+    let own_subnet = subnet::around(state, network, instance.address);
+    let range = own_subnet.map_or(network.range(), |subnet| subnet.range);
     let root = volume::root_of(state, instance.id);
     let size = state.instance_types.get(&instance.instance_type);
-    let limits = size.and_then(|it| it.disk_limits).unwrap_or_default();
+    let limits = size.and_then(|size| size.disk_limits).unwrap_or_default();
     Some(InstanceSpec {
         hostname: instance.name.to_string(),
         project_id: instance.project.to_string(),
@@ -253,7 +266,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         disk_mib: instance.disk.0,
         image: Some(for_host),
         base_format,
-        root_volume_id: root.map(|it| it.id.to_string()).unwrap_or_default(),
+        root_volume_id: root.map(|volume| volume.id.to_string()).unwrap_or_default(),
         port: Some(Port {
             network_id: network.id.to_string(),
             network_number: network.number,
@@ -279,7 +292,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             revoked: keys::revoked(state, instance.project).to_vec(),
         }),
         user_data: user_data.unwrap_or_default().into(),
-        // Set by `of_some`.
+        // `of_some` sets the key.
         ssh_host_private_key: String::new(),
         cold: instance.needs.cold == Some(true),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
@@ -324,12 +337,12 @@ fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec 
 /// Whether the node needs the blob for an instance, a snapshot of one, a volume or a backup.
 pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
     let snapshots = state.snapshots.iter().filter(|snapshot| {
-        let whose = state.instances.get(&snapshot.instance);
-        whose.is_some_and(|instance| instance.node == node && instance.holds_place())
+        let instance = state.instances.get(&snapshot.instance);
+        instance.is_some_and(|instance| instance.node == node && instance.holds_place())
     });
 
-    let incoming =
-        moves::on_node(state, node).filter_map(|(it, ..)| state.instances.get(&it.instance()?));
+    let incoming = moves::on_node(state, node)
+        .filter_map(|(operation, ..)| state.instances.get(&operation.instance()?));
     let images = state
         .instances_on(node)
         .chain(incoming)

@@ -38,6 +38,7 @@ fn bounded(field: &str, text: &str, bytes_max: usize) -> Result<String, Status> 
     Ok(text.to_owned())
 }
 
+/// Replaces control characters with spaces, and truncates the text at a character boundary.
 pub(crate) fn cut(text: &str, bytes_max: usize) -> String {
     let clean: String = text
         .chars()
@@ -94,7 +95,7 @@ pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
             .unknown_resources
             .iter()
             .take(UNKNOWN_MAX)
-            .map(|u| cut(u, 200))
+            .map(|resource| cut(resource, 200))
             .collect(),
         overlay_address: overlay_address(&hello.overlay_address)?,
         overlay_key: key("overlay_key", &hello.overlay_key)?,
@@ -173,7 +174,7 @@ pub fn report(node: NodeId, report: &Report, version: u32) -> Result<ReportInsta
             .unknown_resources
             .iter()
             .take(UNKNOWN_MAX)
-            .map(|u| cut(u, 200))
+            .map(|resource| cut(resource, 200))
             .collect(),
     })
 }
@@ -190,7 +191,7 @@ fn observed(seen: &ObservedInstance, version: u32) -> Result<Observed, Status> {
         found_dead: seen.found_dead,
         reboot_count: seen.reboot_count,
         failed_generation: Some(seen.failed_generation)
-            .filter(|it| *it > 0 && version >= nube_state::version::CONTINUITY),
+            .filter(|generation| *generation > 0 && version >= nube_state::version::CONTINUITY),
     })
 }
 
@@ -271,8 +272,8 @@ fn storable<'a>(state: &nube_state::State, sent: &'a [u8], bytes_max: usize) -> 
     }
 }
 
-pub fn disk_use(of: v1::DiskUse) -> DiskUse {
-    match of {
+pub fn disk_use(reported: v1::DiskUse) -> DiskUse {
+    match reported {
         // Older agents do not report it.
         v1::DiskUse::Unspecified => DiskUse::Unknown,
         v1::DiskUse::AtRest => DiskUse::AtRest,

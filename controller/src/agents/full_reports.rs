@@ -7,50 +7,54 @@ use nube_proto::agent::v1::{agent_message, controller_message};
 use nube_state::Command;
 use tokio::sync::{Notify, Semaphore};
 
-/// More delay other entries for longer. With fewer, the log idles between commits.
+/// A higher limit delays other entries for longer. With a lower one, the log idles between commits.
 const IN_FLIGHT_MAX: usize = 8;
 
-/// Shared by the sessions of a controller.
-pub struct FullReports(Semaphore);
+/// The queue of full reports, which the sessions of a controller share.
+pub struct FullReports {
+    permits: Semaphore,
+}
 
 impl Default for FullReports {
     fn default() -> Self {
-        Self(Semaphore::new(IN_FLIGHT_MAX))
+        Self {
+            permits: Semaphore::new(IN_FLIGHT_MAX),
+        }
     }
 }
 
 /// One session's place in the queue. A host that has work to do or to report skips the queue,
 /// because its next report waits for the full one.
 pub struct Place {
-    all: Arc<FullReports>,
+    queue: Arc<FullReports>,
     is_urgent: Notify,
 }
 
 impl Place {
-    pub fn new(all: Arc<FullReports>) -> Self {
+    pub fn new(queue: Arc<FullReports>) -> Self {
         let is_urgent = Notify::new();
-        Self { all, is_urgent }
+        Self { queue, is_urgent }
     }
 
     pub fn note_sent(&self, message: &controller_message::Message) {
-        if matches!(message, controller_message::Message::Desired(it) if it.since > 0) {
+        if matches!(message, controller_message::Message::Desired(desired) if desired.since > 0) {
             self.is_urgent.notify_one();
         }
     }
 
     pub fn note_received(&self, message: &agent_message::Message) {
-        if matches!(message, agent_message::Message::Storage(it) if !it.moves.is_empty()) {
+        if matches!(message, agent_message::Message::Storage(report) if !report.moves.is_empty()) {
             self.is_urgent.notify_one();
         }
     }
 
     /// Waits for the command's turn. Keep the result until the command is applied.
     pub async fn turn(&self, command: &Command) -> Option<impl Send + use<'_>> {
-        if !matches!(command, Command::ReportInstances(it) if it.full) {
+        if !matches!(command, Command::ReportInstances(report) if report.full) {
             return None;
         }
         tokio::select! {
-            permit = self.all.0.acquire() => permit.ok(),
+            permit = self.queue.permits.acquire() => permit.ok(),
             () = self.is_urgent.notified() => None,
         }
     }
@@ -91,8 +95,9 @@ mod test {
 
     #[tokio::test]
     async fn full_reports_take_turns_unless_their_host_has_work() {
-        let (all, full) = (Arc::<FullReports>::default(), report(true));
-        let [other, idle, launching, moving] = [(); 4].map(|()| Place::new(Arc::clone(&all)));
+        let queue = Arc::<FullReports>::default();
+        let full = report(true);
+        let [other, idle, launching, moving] = [(); 4].map(|()| Place::new(Arc::clone(&queue)));
         let mut in_flight = Vec::new();
         for _ in 0..IN_FLIGHT_MAX {
             in_flight.push(other.turn(&full).await);

@@ -20,42 +20,46 @@ use crate::wire::status;
 const DEADLINE: Duration = Duration::from_secs(16);
 const AT_ONCE: usize = 32;
 
-pub struct Seen<'a> {
+/// A host with its report on its links.
+pub struct HostLinks<'a> {
     pub node: &'a Node,
     /// The host to which the path was measured.
     pub peer: Option<&'a Node>,
     pub report: LinkReport,
 }
 
-/// With their prefix lengths.
+/// Returns the link's addresses with their prefix lengths.
 pub fn addresses(link: &HostLink) -> impl Iterator<Item = (IpAddr, u8)> {
-    let parts = link.addresses.iter().filter_map(|it| it.split_once('/'));
+    let parts = link
+        .addresses
+        .iter()
+        .filter_map(|text| text.split_once('/'));
     parts.filter_map(|(address, length)| address.parse().ok().zip(length.parse().ok()))
 }
 
-impl Seen<'_> {
+impl HostLinks<'_> {
     pub fn addresses(&self) -> impl Iterator<Item = (IpAddr, u8)> {
         self.report.links.iter().flat_map(addresses)
     }
 
     pub fn has_link(&self, name: &str) -> bool {
-        self.report.links.iter().any(|it| it.name == name)
+        self.report.links.iter().any(|link| link.name == name)
     }
 
-    /// The link with its overlay address.
+    /// Returns the link that has the host's overlay address.
     pub fn main_link(&self) -> Option<&HostLink> {
         let own = Ipv4Addr::from(self.node.facts.overlay_address?);
         self.report
             .links
             .iter()
-            .find(|it| addresses(it).any(|it| it.0 == own))
+            .find(|link| addresses(link).any(|(address, _)| address == own))
     }
 
-    /// As measured, or else that of its own link.
+    /// Returns the measured path MTU, or else the MTU of the host's main link.
     pub fn mtu(&self) -> Option<u32> {
         Some(self.report.path_mtu)
-            .filter(|it| *it > 0)
-            .or(self.main_link().map(|it| it.mtu))
+            .filter(|mtu| *mtu > 0)
+            .or(self.main_link().map(|link| link.mtu))
     }
 }
 
@@ -63,12 +67,12 @@ fn can_answer(node: &Node) -> bool {
     node.reachable && has_current_agent(node)
 }
 
-async fn ask(context: &Context, node: &Node, asked: LinksTarget) -> Result<LinkReport, Status> {
+async fn ask(context: &Context, node: &Node, target: LinksTarget) -> Result<LinkReport, Status> {
     // No project has this id, so the stream counts against no tenant's limit.
     let place = (node.facts.id, ProjectId(0), InstanceId(0));
     context
         .agents
-        .ask(place, Kind::Links(asked), DEADLINE)
+        .ask(place, Kind::Links(target), DEADLINE)
         .await
         .map_err(|error| {
             let text = format!(
@@ -80,28 +84,28 @@ async fn ask(context: &Context, node: &Node, asked: LinksTarget) -> Result<LinkR
         })
 }
 
-/// Of every host that can answer. With `measure`, each measures its path to the next.
-pub async fn all<'a>(
+/// Asks every host that can answer. With `measure`, each measures its path to the next host.
+pub async fn ask_all<'a>(
     context: &Context,
     state: &'a State,
     measure: bool,
-) -> Vec<Result<Seen<'a>, Status>> {
-    let hosts = Vec::from_iter(state.hosts().filter(|it| can_answer(it)));
+) -> Vec<Result<HostLinks<'a>, Status>> {
+    let hosts = Vec::from_iter(state.hosts().filter(|host| can_answer(host)));
     let mut asking = Vec::new();
     for (&node, &next) in hosts.iter().zip(hosts.iter().cycle().skip(1)) {
         let peer = Some(next).filter(|_| measure && hosts.len() > 1);
         let address = peer
-            .and_then(|it| it.facts.overlay_address)
-            .map(|it| Ipv4Addr::from(it).to_string());
-        let asked = LinksTarget {
+            .and_then(|peer| peer.facts.overlay_address)
+            .map(|address| Ipv4Addr::from(address).to_string());
+        let target = LinksTarget {
             peer: address.unwrap_or_default(),
             ..Default::default()
         };
         asking.push(async move {
-            Ok(Seen {
+            Ok(HostLinks {
                 node,
                 peer,
-                report: ask(context, node, asked).await?,
+                report: ask(context, node, target).await?,
             })
         });
     }
@@ -111,7 +115,7 @@ pub async fn all<'a>(
         .await
 }
 
-/// Those of these addresses for which another machine in the LAN answers, with its MAC address.
+/// Returns the probed addresses for which another machine in the LAN answers, with its MAC address.
 pub async fn probe(
     context: &Context,
     state: &State,
@@ -121,22 +125,22 @@ pub async fn probe(
     let unfit = Vec::from_iter(uplink::unfit(state));
     let hosts = state
         .hosts()
-        .filter(|it| can_answer(it) && lan.includes(it));
-    let host = hosts.min_by_key(|it| unfit.contains(&it.facts.id));
+        .filter(|host| can_answer(host) && lan.includes(host));
+    let host = hosts.min_by_key(|host| unfit.contains(&host.facts.id));
     let host = host.ok_or_else(|| {
         status::precondition(
             "HOST_SILENT",
             "no host in the LAN's zone answers".to_owned(),
         )
     })?;
-    let asked = LinksTarget {
+    let target = LinksTarget {
         interface: lan.interface.clone(),
         probed: probed.clone(),
         ..Default::default()
     };
-    let mut answers = ask(context, host, asked).await?.answers;
+    let mut answers = ask(context, host, target).await?.answers;
     Ok(probed
         .iter()
-        .filter_map(|it| answers.remove_entry(it))
+        .filter_map(|address| answers.remove_entry(address))
         .collect())
 }

@@ -14,23 +14,26 @@ use tonic::Status;
 use crate::context::Context;
 use crate::sessions::attach::FromGuest;
 
-/// For all hosts together, so that a silent one does not make the client retry.
+/// All hosts share this deadline, so that a silent one does not make the client retry.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Each takes one of the project's streams.
+/// Each host that is asked takes one of the project's streams.
 const HOSTS_AT_ONCE: usize = 64;
 
 async fn ask(
     context: &Context,
-    own: &[&Instance],
+    instances: &[&Instance],
     with_history: bool,
 ) -> Result<MetricsReport, Status> {
     let kind = open_stream::Kind::Metrics(MetricsTarget {
-        instance_ids: own.iter().map(|it| it.id.to_string()).collect(),
+        instance_ids: instances
+            .iter()
+            .map(|instance| instance.id.to_string())
+            .collect(),
         with_history,
     });
     let mut attached = context
         .agents
-        .open_stream(own[0], kind, Duration::ZERO)
+        .open_stream(instances[0], kind, Duration::ZERO)
         .await?;
     let mut bytes = Vec::new();
     while bytes.len() < MESSAGE_BYTES_MAX
@@ -42,13 +45,13 @@ async fn ask(
 }
 
 /// The metrics of instances that are all on one host.
-async fn of_host(
+async fn measure_host(
     context: &Context,
-    own: Vec<&Instance>,
+    instances: Vec<&Instance>,
     with_history: bool,
     deadline: tokio::time::Instant,
 ) -> Vec<v1::InstanceMetrics> {
-    let report = tokio::time::timeout_at(deadline, ask(context, &own, with_history)).await;
+    let report = tokio::time::timeout_at(deadline, ask(context, &instances, with_history)).await;
     let (report, problem) = match report {
         Ok(Ok(report)) => (report, "it has not been measured yet".to_owned()),
         Ok(Err(status)) => (MetricsReport::default(), status.message().to_owned()),
@@ -60,7 +63,7 @@ async fn of_host(
     let by_id = report
         .instances
         .into_iter()
-        .map(|it| (it.instance_id.clone(), it));
+        .map(|metrics| (metrics.instance_id.clone(), metrics));
     let mut measured: BTreeMap<_, _> = by_id.collect();
     let show = |instance: &Instance| {
         let instance_id = instance.id.to_string();
@@ -84,7 +87,7 @@ async fn of_host(
             },
         }
     };
-    own.into_iter().map(show).collect()
+    instances.into_iter().map(show).collect()
 }
 
 /// One result for each instance, in id order.
@@ -100,7 +103,7 @@ pub async fn measure(
     let deadline = tokio::time::Instant::now() + ANSWER_MAX;
     let asking = by_host
         .into_values()
-        .map(|own| of_host(context, own, with_history, deadline));
+        .map(|instances| measure_host(context, instances, with_history, deadline));
     let asking = futures::stream::iter(asking.collect::<Vec<_>>());
     let mut measured = asking.buffer_unordered(HOSTS_AT_ONCE).concat().await;
     measured.sort_by(|a, b| a.instance_id.cmp(&b.instance_id));

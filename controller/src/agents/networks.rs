@@ -24,10 +24,11 @@ use crate::wire::convert;
 
 /// The complete message for an agent of 0.2.0.
 pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
-    let (mut networks, mut hosts) = (Vec::new(), BTreeMap::new());
+    let mut networks = Vec::new();
+    let mut hosts = BTreeMap::new();
     for id in network::of_node(state, node) {
         let mut parts: Vec<_> = parts(state, id).map(|(_, part)| part).collect();
-        for host in parts.iter_mut().flat_map(|it| it.hosts.drain(..)) {
+        for host in parts.iter_mut().flat_map(|part| part.hosts.drain(..)) {
             hosts.insert(host.address.clone(), host);
         }
         networks.extend(assemble(parts, node));
@@ -41,20 +42,21 @@ pub fn of_node(state: &State, node: NodeId) -> DesiredNetworks {
 
 /// All parts of a network, with the ports in address order.
 pub(super) fn parts(state: &State, id: NetworkId) -> impl Iterator<Item = (Item, NetworkPart)> {
-    let ports = network::instances(state, id).map(|it| (Some(it.id), port(state, it)));
+    let ports =
+        network::instances(state, id).map(|instance| (Some(instance.id), port(state, instance)));
     part(state, id, None)
-        .map(|it| (None, it))
+        .map(|settings| (None, settings))
         .into_iter()
         .chain(ports)
 }
 
-/// `None` if it no longer exists.
+/// Returns a port, or for `None` the settings. Returns `None` if that part no longer exists.
 pub(super) fn part(state: &State, id: NetworkId, item: Item) -> Option<NetworkPart> {
     let Some(instance) = item else {
         return Some(settings(state, state.networks.get(&id)?));
     };
     let instance = state.instances.get(&instance);
-    let instance = instance.filter(|it| it.holds_place() && it.network == id)?;
+    let instance = instance.filter(|instance| instance.holds_place() && instance.network == id)?;
     Some(port(state, instance))
 }
 
@@ -78,7 +80,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         subnet_id: subnet.id.to_string(),
     });
     let subnets: Vec<_> = subnets.collect();
-    let is_partial = subnets.iter().any(|it| it.private);
+    let is_partial = subnets.iter().any(|subnet| subnet.private);
     let is_open = !network.isolated && !external::is_revoked(state, network.id);
     let balancers = || load_balancer::of_network(state, network.id);
     let settings = DesiredNetwork {
@@ -90,10 +92,10 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         restrict_dns: network.restrict_dns,
         project_id: network.project.to_string(),
         mtu: uplink::of(state).guest_mtu(),
-        outside: outside::of(state, network.id),
+        outside: outside::settings(state, network.id),
         subnets,
         security_groups: groups(state, network),
-        load_balancers: balancers().map(|one| balancer(state, one)).collect(),
+        load_balancers: balancers().map(|record| balancer(state, record)).collect(),
         ..DesiredNetwork::default()
     };
     let incoming = network::incoming(state).filter(|(id, _)| *id == network.id);
@@ -101,11 +103,13 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
     NetworkPart {
         settings: Some(settings),
         port: None,
-        addresses: balancers().flat_map(|it| elastic(state, it)).collect(),
+        addresses: balancers()
+            .flat_map(|balancer| elastic(state, balancer))
+            .collect(),
         hosts: incoming
-            .map(|it| it.1)
+            .map(|(_, node)| node)
             .chain(edges)
-            .filter_map(|it| host(state, it))
+            .filter_map(|node| host(state, node))
             .collect(),
     }
 }
@@ -121,7 +125,9 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
         name: instance.name.to_string(),
         address: address.to_string(),
         ipv6_address: instance.ipv6().to_string(),
-        bandwidth_mbit_per_second: size.and_then(|it| it.bandwidth_mbit).unwrap_or_default(),
+        bandwidth_mbit_per_second: size
+            .and_then(|size| size.bandwidth_mbit)
+            .unwrap_or_default(),
         mac_address: convert::mac_text(instance.mac),
         host_address: convert::id_or_empty(overlay.map(Ipv4Addr::from_bits)),
         placement_epoch: instance.epoch.0,
@@ -150,23 +156,25 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
 
 /// The groups of the network's ports. Others that their rules refer to come without rules.
 fn groups(state: &State, network: &Network) -> Vec<DesiredSecurityGroup> {
-    let mut known: BTreeMap<SecurityGroupId, Vec<DesiredSecurityRule>> = BTreeMap::new();
+    let mut rules_by_group: BTreeMap<SecurityGroupId, Vec<DesiredSecurityRule>> = BTreeMap::new();
     let carried = network::groups(state, network.id);
     for group in carried.filter_map(|id| security_group::find(state, network.project, id)) {
         for rule in &group.rules {
             if let Peer::Group(named) = rule.peer {
-                known.entry(named).or_default();
+                rules_by_group.entry(named).or_default();
             }
         }
-        known.insert(
+        rules_by_group.insert(
             group.id,
             group.expanded(state).iter().filter_map(rule).collect(),
         );
     }
-    let shown = known.into_iter().map(|(id, rules)| DesiredSecurityGroup {
-        security_group_id: id.to_string(),
-        rules,
-    });
+    let shown = rules_by_group
+        .into_iter()
+        .map(|(id, rules)| DesiredSecurityGroup {
+            security_group_id: id.to_string(),
+            rules,
+        });
     shown.collect()
 }
 
@@ -189,7 +197,7 @@ fn rule(rule: &SecurityRule) -> Option<DesiredSecurityRule> {
 /// A load balancer's elastic address, and its own in a LAN. In a private subnet, no host announces
 /// them.
 fn elastic(state: &State, balancer: &LoadBalancer) -> impl Iterator<Item = ElasticAddress> {
-    let held = address::of_load_balancer(state, balancer.id).map(|it| it.address);
+    let held = address::of_load_balancer(state, balancer.id).map(|elastic| elastic.address);
     let own = external::of_network(state, balancer.network).map(|_| balancer.address);
     held.into_iter().chain(own).map(|address| {
         let is_public = subnet::has_internet(state, balancer.network, balancer.address);
@@ -205,10 +213,10 @@ fn elastic(state: &State, balancer: &LoadBalancer) -> impl Iterator<Item = Elast
 
 fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {
     let check = &balancer.health_check;
-    let listeners = balancer.listeners.iter().map(|one| DesiredListener {
-        protocol: convert::protocol_word(one.protocol).to_owned(),
-        port: one.port.into(),
-        target_port: one.target_port.into(),
+    let listeners = balancer.listeners.iter().map(|listener| DesiredListener {
+        protocol: convert::protocol_word(listener.protocol).to_owned(),
+        port: listener.port.into(),
+        target_port: listener.target_port.into(),
     });
     let targets = load_balancer::targets(state, balancer);
     let targets = targets.iter().map(|target| DesiredTarget {

@@ -8,33 +8,35 @@ use nube_state::{DesiredState, State, load_balancer};
 use nube_types::{InstanceId, LoadBalancerId, NodeId};
 
 /// Whether this placement is on the node, or was evicted from it and is not cleaned up yet.
-fn had_placement(state: &State, node: NodeId, said: &InstanceTraffic) -> bool {
-    let found = state.instances.get(&said.instance);
-    let left = state.evictions.get(&(said.instance, node));
-    found.is_some_and(|found| (found.node, found.epoch) == (node, said.epoch))
-        || left.is_some_and(|left| left.epoch == said.epoch)
+fn had_placement(state: &State, node: NodeId, reported: &InstanceTraffic) -> bool {
+    let instance = state.instances.get(&reported.instance);
+    let left = state.evictions.get(&(reported.instance, node));
+    instance.is_some_and(|instance| (instance.node, instance.epoch) == (node, reported.epoch))
+        || left.is_some_and(|left| left.epoch == reported.epoch)
 }
 
 /// Whether this placement is on the node and is not being deleted.
-fn placed(state: &State, node: NodeId, said: &TargetVerdict) -> bool {
-    let found = state.instances.get(&said.instance);
-    found.is_some_and(|found| {
-        let stays = found.desired != DesiredState::Deleted;
-        stays && (found.node, found.epoch) == (node, said.epoch)
+fn placed(state: &State, node: NodeId, reported: &TargetVerdict) -> bool {
+    let instance = state.instances.get(&reported.instance);
+    instance.is_some_and(|instance| {
+        let stays = instance.desired != DesiredState::Deleted;
+        stays && (instance.node, instance.epoch) == (node, reported.epoch)
     })
 }
 
 /// Keeps only the totals that have grown.
-pub fn of_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic {
+pub fn grown_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic {
     let node = report.node;
-    report.instances.retain(|said: &InstanceTraffic| {
-        if !had_placement(state, node, said) {
+    report.instances.retain(|reported: &InstanceTraffic| {
+        if !had_placement(state, node, reported) {
             return false;
         }
-        let known = state.traffic_counters.get(&said.instance);
-        match known.filter(|known| known.epoch == said.epoch) {
-            Some(known) => said.bytes_out > known.reported_out || said.bytes_in > known.reported_in,
-            None => said.bytes_out > 0 || said.bytes_in > 0,
+        let counter = state.traffic_counters.get(&reported.instance);
+        match counter.filter(|counter| counter.epoch == reported.epoch) {
+            Some(counter) => {
+                reported.bytes_out > counter.reported_out || reported.bytes_in > counter.reported_in
+            }
+            None => reported.bytes_out > 0 || reported.bytes_in > 0,
         }
     });
     report
@@ -42,17 +44,19 @@ pub fn of_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic {
 
 /// Whether the results differ from the stored ones. A stored result that is no longer listed counts
 /// as a change.
-pub fn of_health(state: &State, report: &ReportTargetHealth) -> bool {
-    let counts = |said: &&TargetVerdict| {
-        let known = state.load_balancers.get(&said.load_balancer).is_some();
-        known && placed(state, report.node, said)
+pub fn changes_health(state: &State, report: &ReportTargetHealth) -> bool {
+    let counts = |reported: &&TargetVerdict| {
+        let exists = state.load_balancers.get(&reported.load_balancer).is_some();
+        exists && placed(state, report.node, reported)
     };
     let mut listed: BTreeSet<(LoadBalancerId, InstanceId)> = BTreeSet::new();
-    for said in report.targets.iter().filter(counts) {
-        let key = (said.load_balancer, said.instance);
+    for reported in report.targets.iter().filter(counts) {
+        let key = (reported.load_balancer, reported.instance);
         listed.insert(key);
-        let known = state.target_health.get(&key);
-        if known.is_none_or(|known| known.healthy != said.healthy || known.reason != said.reason) {
+        let stored = state.target_health.get(&key);
+        if stored.is_none_or(|stored| {
+            stored.healthy != reported.healthy || stored.reason != reported.reason
+        }) {
             return true;
         }
     }

@@ -49,13 +49,13 @@ pub struct AgentSession {
     node: NodeId,
     member_id: u64,
     secret: Secret,
-    /// From the newest hello.
+    /// The host's facts from the newest hello.
     facts: Option<NodeFacts>,
     /// Leader flag, term and members table digest of the last `Leadership` message.
-    told_leadership: Option<(bool, u64, [u64; 4])>,
-    /// Also from the hello: the agent starts the streams itself.
+    sent_leadership: Option<(bool, u64, [u64; 4])>,
+    /// Whether the hello announced that the agent starts the streams itself.
     accepts_changes: bool,
-    /// Both end with the term.
+    /// Both streams end with the term.
     desired: Option<DesiredStream>,
     networks: Option<NetworkStream>,
     under_way: Option<UnderWay>,
@@ -63,11 +63,11 @@ pub struct AgentSession {
     traffic: Option<TrafficReport>,
     health: Option<HealthReport>,
     keys: Option<KeyReport>,
-    /// It stays until all of its entries are applied.
+    /// The report stays until all of its entries are applied.
     sleep: Option<SleepReport>,
     storage: Option<StorageReport>,
     /// The digest of the images table when the list was built, and the list.
-    told_warm: ([u64; 4], WarmImages),
+    sent_warm: ([u64; 4], WarmImages),
     /// Sequence number of the heartbeat being confirmed, and the term in which that started.
     confirming: Option<(u64, u64)>,
     /// A newer heartbeat that waits for the next confirmation.
@@ -80,8 +80,9 @@ enum UnderWay {
         agent_epoch: u64,
         sequence: u64,
     },
-    /// Traffic totals, or results of health checks, key updates or storage work, which are not acknowledged.
-    News,
+    /// Traffic totals, or results of sleep, health checks, key updates or storage work. They get no
+    /// `ReportAck`.
+    Results,
 }
 
 impl AgentSession {
@@ -91,7 +92,7 @@ impl AgentSession {
             member_id,
             secret,
             facts: None,
-            told_leadership: None,
+            sent_leadership: None,
             accepts_changes: false,
             desired: None,
             networks: None,
@@ -102,7 +103,7 @@ impl AgentSession {
             keys: None,
             sleep: None,
             storage: None,
-            told_warm: Default::default(),
+            sent_warm: Default::default(),
             confirming: None,
             beat: None,
         }
@@ -128,7 +129,7 @@ impl AgentSession {
             Input::LeaderView => {}
             Input::Up(message) => {
                 let is_heartbeat = matches!(message.message, Some(Up::Heartbeat(_)));
-                self.listen(controller_view, *message, out)?;
+                self.receive(controller_view, *message, out)?;
                 // One message of changes per heartbeat is enough, and its confirmation sends it.
                 if is_heartbeat && controller_view.leads() {
                     return Ok(());
@@ -148,21 +149,21 @@ impl AgentSession {
                 now_ms,
             } => {
                 // Send the desired state before the lease, which is granted on the same view.
-                self.look(controller_view, out)?;
+                self.advance(controller_view, out)?;
                 self.confirmed(controller_view, confirmed, leases, now_ms, out);
                 return Ok(());
             }
         }
-        self.look(controller_view, out)
+        self.advance(controller_view, out)
     }
 
-    fn look(
+    fn advance(
         &mut self,
         controller_view: ControllerView<'_>,
         out: &mut Vec<Output>,
     ) -> Result<(), Status> {
         if controller_view.leads() {
-            self.go_on(controller_view, out)?;
+            self.lead(controller_view, out)?;
         } else {
             // The agent keeps its reports for the leader and resends the rest.
             self.waiting = None;
@@ -174,7 +175,7 @@ impl AgentSession {
         Ok(())
     }
 
-    fn listen(
+    fn receive(
         &mut self,
         controller_view: ControllerView<'_>,
         message: AgentMessage,
@@ -207,9 +208,9 @@ impl AgentSession {
         // Only a valid message from the current agent proves that the host is alive. An idle stream
         // or a superseded agent does not.
         self.check_epoch(controller_view.state)?;
-        let known = controller_view.state.nodes.get(&self.node);
-        let known = known.map(|node| node.facts.agent_epoch);
-        let is_known = known == self.facts.as_ref().map(|facts| facts.agent_epoch);
+        let stored_epoch = controller_view.state.nodes.get(&self.node);
+        let stored_epoch = stored_epoch.map(|node| node.facts.agent_epoch);
+        let is_known = stored_epoch == self.facts.as_ref().map(|facts| facts.agent_epoch);
         out.push(Output::Heard { is_known });
         if controller_view.leads() && self.is_silent_in(controller_view.state) {
             self.register(out);
@@ -226,9 +227,12 @@ impl AgentSession {
         }
     }
 
-    /// Of the desired state, if what was sent is still current.
+    /// Returns the revision of the desired state that was sent, if it is still current.
     fn sent_revision(&self, state: &State) -> Option<u64> {
-        let current = self.desired.as_ref().filter(|it| it.is_current(state));
+        let current = self
+            .desired
+            .as_ref()
+            .filter(|stream| stream.is_current(state));
         current.map(DesiredStream::revision)
     }
 
@@ -258,23 +262,28 @@ impl AgentSession {
                     desired_revision,
                 })));
                 // The agent may have repeated it while it waited.
-                self.waiting
-                    .take_if(|it| (it.agent_epoch, it.sequence) == (agent_epoch, sequence));
+                self.waiting.take_if(|report| {
+                    (report.agent_epoch, report.sequence) == (agent_epoch, sequence)
+                });
             }
         }
         Ok(())
     }
 
     fn send_leadership(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
-        let (leader, term) = (controller_view.leads(), controller_view.term);
+        let leader = controller_view.leads();
+        let term = controller_view.term;
         let now = (leader, term, controller_view.state.members.digest());
-        if self.told_leadership == Some(now) {
+        if self.sent_leadership == Some(now) {
             return;
         }
-        let before = self.told_leadership.replace(now);
-        if before.is_some_and(|before| (before.0, before.1) != (leader, term)) {
-            (self.desired, self.networks) = (None, None);
-            // The times in a sleep report are only right while it is new. The agent sends both again.
+        let before = self.sent_leadership.replace(now);
+        if before.is_some_and(|(was_leader, old_term, _)| (was_leader, old_term) != (leader, term))
+        {
+            self.desired = None;
+            self.networks = None;
+            // The times in a sleep report are only right while it is new. The agent sends both
+            // reports again.
             if self.sleep.take().is_some() {
                 self.waiting = None;
             }
@@ -293,7 +302,7 @@ impl AgentSession {
     }
 
     /// The leader's work, in order: register the host, send its desired state, propose its reports.
-    fn go_on(
+    fn lead(
         &mut self,
         controller_view: ControllerView<'_>,
         out: &mut Vec<Output>,
@@ -314,21 +323,22 @@ impl AgentSession {
             return Ok(());
         }
         // A journal ends with a stop or a move, so it comes before their reports.
-        if let Some(news) = self
+        if let Some(changes) = self
             .sleep
             .as_ref()
-            .and_then(|it| super::sleep::news(controller_view.state, self.node, it))
+            .and_then(|report| super::sleep::next_entries(controller_view.state, self.node, report))
         {
-            self.under_way = Some(UnderWay::News);
-            out.push(Output::Propose(Box::new(Command::ReportSleep(news))));
+            self.under_way = Some(UnderWay::Results);
+            out.push(Output::Propose(Box::new(Command::ReportSleep(changes))));
             return Ok(());
         }
         self.sleep = None;
-        // Next, because a guest may be paused until its move is decided.
+        // Storage comes next, because a guest may be paused until its move is decided.
         if let Some(report) = self.storage.take()
-            && let Some(report) = storage::news(controller_view.state, self.node, &report)?
+            && let Some(report) =
+                storage::changed_results(controller_view.state, self.node, &report)?
         {
-            self.under_way = Some(UnderWay::News);
+            self.under_way = Some(UnderWay::Results);
             out.push(Output::Propose(Box::new(Command::ReportStorage(report))));
             return Ok(());
         }
@@ -342,8 +352,8 @@ impl AgentSession {
             out.push(Output::Propose(Box::new(command)));
             return Ok(());
         }
-        if let Some(command) = self.news(controller_view.state)? {
-            self.under_way = Some(UnderWay::News);
+        if let Some(command) = self.results_command(controller_view.state)? {
+            self.under_way = Some(UnderWay::Results);
             out.push(Output::Propose(Box::new(command)));
         }
         Ok(())
@@ -351,10 +361,10 @@ impl AgentSession {
 
     /// The command for changed results or traffic totals. Health comes first, because
     /// connections depend on it.
-    fn news(&mut self, state: &State) -> Result<Option<Command>, Status> {
+    fn results_command(&mut self, state: &State) -> Result<Option<Command>, Status> {
         if let Some(report) = self.health.take() {
             let report = facts::health(self.node, &report)?;
-            if news::of_health(state, &report) {
+            if news::changes_health(state, &report) {
                 return Ok(Some(Command::ReportTargetHealth(report)));
             }
         }
@@ -368,7 +378,7 @@ impl AgentSession {
             }
         }
         if let Some(report) = self.traffic.take() {
-            let report = news::of_traffic(state, facts::traffic(self.node, &report)?);
+            let report = news::grown_traffic(state, facts::traffic(self.node, &report)?);
             if !report.instances.is_empty() {
                 return Ok(Some(Command::ReportTraffic(report)));
             }
@@ -382,11 +392,11 @@ impl AgentSession {
         let has_reported = state
             .nodes
             .get(&self.node)
-            .is_some_and(|it| it.last_sequence > 0);
+            .is_some_and(|node| node.last_sequence > 0);
         has_reported
             || state
                 .instances_on(self.node)
-                .all(|it| it.applied_generation == 0)
+                .all(|instance| instance.applied_generation == 0)
     }
 
     /// Whether the stored facts differ from those that the agent sent.
@@ -394,23 +404,23 @@ impl AgentSession {
         let Some(facts) = &self.facts else {
             return Ok(false);
         };
-        let Some(known) = state.nodes.get(&self.node) else {
+        let Some(stored) = state.nodes.get(&self.node) else {
             return Ok(true);
         };
         self.check_epoch(state)?;
         // Full reports also update `unknown`, so it is not compared.
-        let unknown = known.facts.unknown.clone();
-        let facts = trust::believed(state, Some(known), facts.clone());
-        Ok(known.facts != NodeFacts { unknown, ..facts })
+        let unknown = stored.facts.unknown.clone();
+        let facts = trust::believed(state, Some(stored), facts.clone());
+        Ok(stored.facts != NodeFacts { unknown, ..facts })
     }
 
     fn check_epoch(&self, state: &State) -> Result<(), Status> {
-        let known = state
+        let stored_epoch = state
             .nodes
             .get(&self.node)
             .map(|node| node.facts.agent_epoch);
         let own = self.facts.as_ref().map(|facts| facts.agent_epoch);
-        match known > own && own.is_some() {
+        match stored_epoch > own && own.is_some() {
             true => Err(Status::failed_precondition(
                 "a newer agent of this node is known",
             )),
@@ -421,8 +431,8 @@ impl AgentSession {
     /// Whether the node is committed as unreachable. Only a new message changes that, and an open
     /// session does not.
     fn is_silent_in(&self, state: &State) -> bool {
-        let known = state.nodes.get(&self.node);
-        self.facts.is_some() && known.is_some_and(|node| !node.reachable)
+        let stored = state.nodes.get(&self.node);
+        self.facts.is_some() && stored.is_some_and(|node| !node.reachable)
     }
 
     fn register(&mut self, out: &mut Vec<Output>) {
@@ -440,7 +450,10 @@ impl AgentSession {
         if !self.accepts_changes && self.networks.is_none() {
             self.networks = Some(NetworkStream::new(state, self.node, None));
         }
-        let next = self.networks.as_mut().and_then(|it| it.next(state, cache));
+        let next = self
+            .networks
+            .as_mut()
+            .and_then(|stream| stream.next(state, cache));
         out.extend(next.map(Output::Down));
     }
 
@@ -451,16 +464,16 @@ impl AgentSession {
         let next = self
             .desired
             .as_mut()
-            .and_then(|it| it.next(state, &self.secret));
+            .and_then(|stream| stream.next(state, &self.secret));
         out.extend(next.map(Output::Down));
     }
 
     fn send_warm_images(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let ControllerView { state, cache, .. } = controller_view;
-        let (digest, told) = &mut self.told_warm;
+        let (digest, sent) = &mut self.sent_warm;
         if std::mem::replace(digest, state.images.digest()) != *digest {
             let warm = cache.warm_images(state);
-            if std::mem::replace(told, warm.clone()) != warm {
+            if std::mem::replace(sent, warm.clone()) != warm {
                 out.push(Output::Down(Down::WarmImages(warm)));
             }
         }

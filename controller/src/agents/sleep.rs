@@ -1,4 +1,4 @@
-//! What hosts are told about sleep, and the commands for their journals.
+//! The sleep settings that hosts receive, and the commands for their journals.
 
 use nube_proto::agent::v1::{DesiredSleep, SleepJournal, SleepReport};
 use nube_state::instance::sleep::{self, ReportSleep, Request};
@@ -10,44 +10,46 @@ use nube_types::{NodeId, PlacementEpoch};
 use super::facts::cut;
 use crate::auth::secret::Secret;
 
+/// Returns an instance's sleep settings. One that cannot sleep now gets no idle time.
 pub fn desired(state: &State, secret: &Secret, instance: &Instance) -> Option<DesiredSleep> {
-    let it = instance
+    let record = instance
         .sleep
         .as_ref()
         .filter(|_| instance.desired != DesiredState::Deleted)?;
-    let mut policy = it.policy.clone();
+    let mut policy = record.policy.clone();
     policy
         .after_seconds
         .take_if(|_| sleep::check_able(state, instance).is_err());
     Some(DesiredSleep {
         policy: Some(policy.into()),
-        request: it.pending.unwrap_or(0),
-        wake: it.request == Request::Wake,
-        until_woken: it.request == Request::SleepUntilWoken,
-        acknowledged: it.last.sequence,
+        request: record.pending.unwrap_or(0),
+        wake: record.request == Request::Wake,
+        until_woken: record.request == Request::SleepUntilWoken,
+        acknowledged: record.last.sequence,
         key: secret.sleep_key(instance.id).to_vec().into(),
     })
 }
 
-/// The next entry of each journal. `None` once all are applied.
-pub fn news(state: &State, node: NodeId, report: &SleepReport) -> Option<ReportSleep> {
+/// Returns the next entry of each journal, or `None` once all entries are applied.
+pub fn next_entries(state: &State, node: NodeId, report: &SleepReport) -> Option<ReportSleep> {
     let next = |journal: &SleepJournal| {
-        let (id, epoch) = (
-            journal.instance_id.parse().ok()?,
-            PlacementEpoch(journal.placement_epoch),
-        );
-        let known = sleep::acknowledged(state, id, (node, epoch))?;
-        let it = journal.entries.iter().find(|it| it.sequence > known)?;
+        let id = journal.instance_id.parse().ok()?;
+        let epoch = PlacementEpoch(journal.placement_epoch);
+        let acknowledged = sleep::acknowledged(state, id, (node, epoch))?;
+        let reported = journal
+            .entries
+            .iter()
+            .find(|entry| entry.sequence > acknowledged)?;
         let entry = Entry {
-            sequence: it.sequence,
-            at_ms: it.at_ms,
-            is_asleep: it.asleep,
-            saved_mib: it.saved_mib,
-            cause: cut(&it.cause, REASON_BYTES_MAX),
-            problem: cut(&it.problem, REASON_BYTES_MAX),
-            request: it.request,
-            is_brief: it.brief,
-            lacks_guest_agent: it.without_guest_agent,
+            sequence: reported.sequence,
+            at_ms: reported.at_ms,
+            is_asleep: reported.asleep,
+            saved_mib: reported.saved_mib,
+            cause: cut(&reported.cause, REASON_BYTES_MAX),
+            problem: cut(&reported.problem, REASON_BYTES_MAX),
+            request: reported.request,
+            is_brief: reported.brief,
+            lacks_guest_agent: reported.without_guest_agent,
         };
         Some((id, (epoch, entry)))
     };
@@ -57,5 +59,5 @@ pub fn news(state: &State, node: NodeId, report: &SleepReport) -> Option<ReportS
         sent_at_ms: report.sent_at_ms,
         entries,
     })
-    .filter(|it| !it.entries.is_empty())
+    .filter(|command| !command.entries.is_empty())
 }

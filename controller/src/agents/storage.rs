@@ -56,11 +56,11 @@ fn desired(state: &State, volume: &Volume) -> DesiredVolume {
         content: storage::content(volume.content).into(),
         filled: volume.is_filled,
         source: volume.source.as_ref().map(source),
-        user: volume.user(state).map(|it| VolumeUser {
-            instance_id: it.instance.to_string(),
-            root: it.slot.is_none(),
-            slot: it.slot.unwrap_or_default().into(),
-            path: it.path.clone(),
+        user: volume.user(state).map(|user| VolumeUser {
+            instance_id: user.instance.to_string(),
+            root: user.slot.is_none(),
+            slot: user.slot.unwrap_or_default().into(),
+            path: user.path.clone(),
         }),
         iops: volume.iops,
         mib_per_second: volume.mib_per_s,
@@ -80,19 +80,23 @@ fn remnant(remnant: &Remnant) -> DesiredVolume {
 
 /// What belongs to the node, and is withheld from it until it has finished the move.
 pub fn arriving(state: &State, node: NodeId) -> (Vec<InstanceId>, Vec<VolumeId>) {
-    let (mut instances, mut volumes) = (Vec::new(), Vec::new());
-    for (operation, it, _) in moves::on_node(state, node).filter(|(.., task)| *task == Task::Finish)
+    let mut instances = Vec::new();
+    let mut volumes = Vec::new();
+    for (operation, migration, _) in
+        moves::on_node(state, node).filter(|(.., task)| *task == Task::Finish)
     {
         instances.extend(operation.instance());
-        volumes.extend(&it.volumes);
+        volumes.extend(&migration.volumes);
     }
     (instances, volumes)
 }
 
 pub fn volumes(state: &State, node: NodeId, withheld: &[VolumeId]) -> Vec<DesiredVolume> {
-    let own = volume::on_node(state, node).filter(|it| !withheld.contains(&it.id));
+    let own = volume::on_node(state, node).filter(|volume| !withheld.contains(&volume.id));
     let remnants = volume::remnants_on(state, node).map(remnant);
-    own.map(|it| desired(state, it)).chain(remnants).collect()
+    own.map(|volume| desired(state, volume))
+        .chain(remnants)
+        .collect()
 }
 
 pub fn moves(
@@ -101,13 +105,13 @@ pub fn moves(
     node: NodeId,
     describe: &mut impl FnMut(&Instance) -> DesiredInstance,
 ) -> Vec<DesiredMove> {
-    let desired = |(operation, it, task): (&Operation, &moves::Move, Task)| {
+    let desired = |(operation, migration, task): (&Operation, &moves::Move, Task)| {
         let instance = operation.instance().map(|id| {
-            let known = state
+            let stored = state
                 .instances
                 .get(&id)
                 .filter(|_| !matches!(task, Task::Resume | Task::Discard));
-            let mut instance = known.map(&mut *describe).unwrap_or_default();
+            let mut instance = stored.map(&mut *describe).unwrap_or_default();
             instance.instance_id = id.to_string();
             instance.placement_epoch += u32::from(task == Task::Receive);
             instance
@@ -120,16 +124,16 @@ pub fn moves(
                 ..DesiredVolume::default()
             },
         };
-        let target = it
+        let target = migration
             .to
             .and_then(|to| state.nodes.get(&to)?.facts.overlay_address);
-        let step = STEPS.iter().find(|(known, _)| *known == task);
+        let step = STEPS.iter().find(|(listed, _)| *listed == task);
         DesiredMove {
             operation_id: operation.id.to_string(),
             step: step.map_or(0, |(_, step)| (*step).into()),
-            live: it.is_live,
+            live: migration.is_live,
             instance,
-            volumes: it.volumes.iter().map(volume).collect(),
+            volumes: migration.volumes.iter().map(volume).collect(),
             target_address: convert::id_or_empty(target.map(Ipv4Addr::from_bits)),
             key: secret.move_key(operation.id).to_vec().into(),
         }
@@ -139,54 +143,60 @@ pub fn moves(
 
 /// The files that the node fills its volumes from, and the indexes that its backups start from.
 pub fn blobs(state: &State, node: NodeId) -> impl Iterator<Item = &Blob> {
-    let is_here = move |it: &&Operation| {
-        let disk = job::disk(state, it.project, it.subject);
-        it.as_backup().is_some() && disk.is_ok_and(|disk| disk.node == Some(node))
+    let is_here = move |operation: &&Operation| {
+        let disk = job::disk(state, operation.project, operation.subject);
+        operation.as_backup().is_some() && disk.is_ok_and(|disk| disk.node == Some(node))
     };
     let running = operation::running(state).filter(is_here);
-    let earlier = running.flat_map(|it| backup::of_origin(state, it.project, it.subject));
+    let earlier = running
+        .flat_map(|operation| backup::of_origin(state, operation.project, operation.subject));
     let sources = volume::on_node(state, node).flat_map(Volume::blobs);
-    sources.chain(earlier.map(|it| &it.index))
+    sources.chain(earlier.map(|backup| &backup.index))
 }
 
 /// Validates a report, and keeps the results that would change the state.
-pub fn news(
+pub fn changed_results(
     state: &State,
     node: NodeId,
     report: &StorageReport,
 ) -> Result<Option<ReportStorage>, Status> {
-    let wrong = |what: &str| Status::invalid_argument(format!("storage: {what}"));
+    let wrong = |cause: &str| Status::invalid_argument(format!("storage: {cause}"));
     if report.volumes.len() + report.moves.len() > INSTANCES_MAX {
         return Err(wrong("too many results"));
     }
-    let (mut volumes, mut moves) = (Vec::new(), Vec::new());
-    for it in &report.volumes {
+    let mut volumes = Vec::new();
+    let mut moves = Vec::new();
+    for reported in &report.volumes {
         let result = VolumeResult {
-            volume: it
+            volume: reported
                 .volume_id
                 .parse()
                 .map_err(|_| wrong("malformed volume_id"))?,
-            generation: it.generation,
-            problem: cut(&it.problem, REASON_BYTES_MAX),
-            awaits_start: it.awaits_start,
-            tpm_state: Some(tpm_state(state, &it.tpm_state).to_vec()).filter(|it| !it.is_empty()),
-            uefi_variables: Some(uefi_variables(state, &it.uefi_variables).to_vec())
-                .filter(|it| !it.is_empty()),
+            generation: reported.generation,
+            problem: cut(&reported.problem, REASON_BYTES_MAX),
+            awaits_start: reported.awaits_start,
+            tpm_state: Some(tpm_state(state, &reported.tpm_state).to_vec())
+                .filter(|bytes| !bytes.is_empty()),
+            uefi_variables: Some(uefi_variables(state, &reported.uefi_variables).to_vec())
+                .filter(|bytes| !bytes.is_empty()),
         };
         volumes.extend(result.is_news(state, node).then_some(result));
     }
-    for it in &report.moves {
-        let task = STEPS.iter().find(|(_, step)| *step == it.step());
+    for reported in &report.moves {
+        let task = STEPS
+            .iter()
+            .find(|(_, step)| *step == reported.step())
+            .map(|(task, _)| *task);
         let result = MoveResult {
-            operation: it
+            operation: reported
                 .operation_id
                 .parse()
                 .map_err(|_| wrong("malformed operation_id"))?,
-            task: task.ok_or_else(|| wrong("unknown step"))?.0,
-            is_done: it.done,
-            problem: cut(&it.problem, REASON_BYTES_MAX),
-            done_bytes: it.done_bytes,
-            total_bytes: it.total_bytes,
+            task: task.ok_or_else(|| wrong("unknown step"))?,
+            is_done: reported.done,
+            problem: cut(&reported.problem, REASON_BYTES_MAX),
+            done_bytes: reported.done_bytes,
+            total_bytes: reported.total_bytes,
         };
         moves.extend(result.is_news(state, node).then_some(result));
     }

@@ -21,7 +21,7 @@ use crate::auth::secret::Secret;
 
 #[derive(Clone, Copy)]
 struct Position {
-    /// Of the last message, or the one that the host has named. 0 if it has nothing.
+    /// The revision of the last message, or the one that the host has named. 0 if it has nothing.
     revision: u64,
     /// The log index up to which nothing has changed since.
     checked: u64,
@@ -54,7 +54,7 @@ fn period(state: &State, node: NodeId) -> u64 {
 
 pub struct DesiredStream {
     node: NodeId,
-    /// The agent is of 0.2.0, and gets complete messages.
+    /// Whether the agent is of version 0.2.0, and gets complete messages.
     is_complete: bool,
     position: Position,
     /// The volumes and moves that were last sent. A change leaves them out if they are the same.
@@ -80,12 +80,15 @@ impl DesiredStream {
 
     /// Whether the host was sent everything that this state has for it.
     pub fn is_current(&self, state: &State) -> bool {
-        let (log, checked) = (&state.derived.changes, self.position.checked);
+        let log = &state.derived.changes;
+        let checked = self.position.checked;
         self.position.can_continue(state) && !log.may_have_changed(Scope::Node(self.node), checked)
     }
 
+    /// Returns the message that brings the host up to date, or `None` if it needs none.
     pub fn next(&mut self, state: &State, secret: &Secret) -> Option<Down> {
-        let (node, position) = (self.node, self.position);
+        let node = self.node;
+        let position = self.position;
         let with_digest = !self.is_complete && position.is_digest_due(state, node);
         if self.is_current(state) && !with_digest {
             self.position.checked = state.index;
@@ -118,7 +121,8 @@ impl DesiredStream {
         };
         let storage = Some((message.volumes.clone(), message.moves.clone()));
         if self.storage == storage {
-            (message.volumes, message.moves) = (Vec::new(), Vec::new());
+            message.volumes = Vec::new();
+            message.moves = Vec::new();
             message.same_storage = true;
         }
         self.storage = storage;
@@ -128,7 +132,7 @@ impl DesiredStream {
 
 pub struct NetworkStream {
     node: NodeId,
-    /// The agent is of 0.2.0, and gets complete messages.
+    /// Whether the agent is of version 0.2.0, and gets complete messages.
     is_complete: bool,
     position: Position,
     /// The networks that the host has.
@@ -141,15 +145,17 @@ impl NetworkStream {
     /// Without a request to resume, every message is complete.
     pub fn new(state: &State, node: NodeId, resume: Option<&Resume>) -> Self {
         let revision = resume.map_or(0, Resume::networks_revision);
-        // A later one is from the log that a restore has replaced.
+        // A revision after this state is from a log that a restore has replaced.
         let revision = if revision > state.index { 0 } else { revision };
-        let networks = resume.iter().flat_map(|it| &it.networks);
+        let networks = resume.iter().flat_map(|resume| &resume.networks);
         Self {
             node,
             is_complete: resume.is_none(),
             position: Position::at(revision, state, node),
             networks: networks.copied().map(NetworkId).collect(),
-            digest: resume.filter(|_| revision > 0).map(|it| it.networks_digest),
+            digest: resume
+                .filter(|_| revision > 0)
+                .map(|resume| resume.networks_digest),
         }
     }
 
@@ -158,7 +164,8 @@ impl NetworkStream {
     }
 
     fn is_current(&self, state: &State, cache: &Cache) -> bool {
-        let (log, checked) = (&state.derived.changes, self.position.checked);
+        let log = &state.derived.changes;
+        let checked = self.position.checked;
         let has_changed = |shared: &mut Networks| {
             self.networks.iter().any(|id| {
                 shared.recent.may_have_changed(*id, checked)
@@ -172,6 +179,7 @@ impl NetworkStream {
                     && self.networks == network::of_node(state, self.node))
     }
 
+    /// Returns the message that brings the host up to date, or `None` if none is due now.
     pub fn next(&mut self, state: &State, cache: &Cache) -> Option<Down> {
         let with_digest = !self.is_complete && self.position.is_digest_due(state, self.node);
         if self.is_current(state, cache) && !with_digest {
@@ -188,17 +196,21 @@ impl NetworkStream {
         changes.map(Down::NetworkChanges)
     }
 
-    /// `None` while a snapshot must wait for its turn.
+    /// Builds the next message. Returns `None` while a snapshot must wait for its turn.
     fn changes(&mut self, shared: &mut Networks) -> Option<NetworkChanges> {
         let wanted = network::of_node(&shared.state, self.node);
         let digest = |shared: &mut Networks| {
-            let each = |id: &NetworkId| shared.encoded.get(&shared.state, *id).digest;
-            wanted.iter().map(each).fold(0, u64::wrapping_add)
+            let network_digest = |id: &NetworkId| shared.encoded.get(&shared.state, *id).digest;
+            wanted.iter().map(network_digest).fold(0, u64::wrapping_add)
         };
         let mut position = self.position;
         if !position.can_continue(&shared.state) {
             // After a restart, the log reaches no host, but most have all that they need.
-            if self.digest.take().is_some_and(|it| it == digest(shared)) && self.networks == wanted
+            if self
+                .digest
+                .take()
+                .is_some_and(|reported| reported == digest(shared))
+                && self.networks == wanted
             {
                 position.checked = shared.state.index;
             } else {
@@ -241,11 +253,12 @@ impl NetworkStream {
             let items = BTreeSet::from_iter(items);
             if !items.is_empty() {
                 let network = encoded.get(state, *id);
-                let records = items.into_iter().map(|it| network.record(it));
+                let records = items.into_iter().map(|item| network.record(item));
                 networks.push(change(id, false, records.collect()));
             }
         }
-        (self.networks, self.digest) = (wanted, None);
+        self.networks = wanted;
+        self.digest = None;
         self.position = Position::at(state.index, state, self.node);
         Some(NetworkChanges {
             since: position.revision,

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::desired;
 use crate::context::SharedContext;
 
-/// So many hosts are woken for their networks at a time, and each delays the next turn by `PER_HOST`.
+/// The number of hosts that one turn wakes. Each of them delays the next turn by `PER_HOST`.
 const TURN_HOSTS: usize = 50;
 /// A shorter time sends more and smaller messages, which compete with heartbeats.
 const PER_HOST: Duration = Duration::from_millis(2);
@@ -22,7 +22,7 @@ const PER_HOST: Duration = Duration::from_millis(2);
 /// The hosts that wait for changes of their networks. No I/O.
 #[derive(Default)]
 struct Waiting {
-    /// Their hosts are looked up only at the next turn.
+    /// The changed networks, whose hosts are looked up only at the next turn.
     networks: BTreeSet<NetworkId>,
     queue: VecDeque<NodeId>,
     queued: BTreeSet<NodeId>,
@@ -59,7 +59,7 @@ impl Waiting {
 /// The likely images, which are the only ones that concern every host.
 #[derive(Default)]
 struct Warm {
-    /// Of the images table when the list was built.
+    /// The digest of the images table when the list was built.
     digest: [u64; 4],
     list: WarmImages,
 }
@@ -67,27 +67,37 @@ struct Warm {
 impl Warm {
     /// Returns whether the list has changed.
     fn refresh(&mut self, state: &State) -> bool {
-        std::mem::replace(&mut self.digest, state.images.digest()) != self.digest
-            && std::mem::replace(&mut self.list, desired::warm_images(state)) != self.list
+        let old_digest = std::mem::replace(&mut self.digest, state.images.digest());
+        if old_digest == self.digest {
+            return false;
+        }
+        let old_list = std::mem::replace(&mut self.list, desired::warm_images(state));
+        old_list != self.list
     }
 }
 
+/// Wakes sessions after each change, until the controller shuts down.
 pub async fn run(context: SharedContext) {
-    let (mut views, mut raft) = (context.views.clone(), context.raft.watch_status());
-    let (mut waiting, mut next_turn) = (Waiting::default(), Instant::now());
-    let (mut seen, mut for_all, mut warm) = (0, None, Warm::default());
+    let mut views = context.views.clone();
+    let mut raft = context.raft.watch_status();
+    let mut waiting = Waiting::default();
+    let mut next_turn = Instant::now();
+    let mut seen = 0;
+    let mut last_leadership = None;
+    let mut warm = Warm::default();
     loop {
-        let role = {
+        let (leads, term) = {
             let status = raft.borrow_and_update();
             (status.leader_ready, status.term)
         };
         let state = views.take();
-        let now = Some((role, state.cluster.is_some(), state.members.digest()));
-        let has_new_list = role.0 && warm.refresh(&state);
-        let has_gap = role.0 && !state.derived.changes.reaches(seen);
-        if std::mem::replace(&mut for_all, now) != now || has_new_list || has_gap {
+        let leadership = Some((leads, term, state.cluster.is_some(), state.members.digest()));
+        let has_new_leadership = std::mem::replace(&mut last_leadership, leadership) != leadership;
+        let has_new_list = leads && warm.refresh(&state);
+        let has_gap = leads && !state.derived.changes.reaches(seen);
+        if has_new_leadership || has_new_list || has_gap {
             context.agents.wake_all();
-        } else if role.0 {
+        } else if leads {
             context.agents.wake(waiting.note(&state, seen));
         }
         seen = state.index;
@@ -99,7 +109,7 @@ pub async fn run(context: SharedContext) {
         drop(state);
         // On a follower, Raft's status changes within a tick of a view.
         let goes_on = tokio::select! {
-            goes_on = views.changed(), if role.0 => goes_on,
+            goes_on = views.changed(), if leads => goes_on,
             changed = raft.changed() => changed.is_ok(),
             () = sleep_until(next_turn), if !waiting.is_empty() => true,
         };

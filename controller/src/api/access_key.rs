@@ -20,6 +20,7 @@ pub struct Service {
     pub context: SharedContext,
 }
 
+/// Validates a key's lifetime and converts it. Returns `None` for a key that never expires.
 pub fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
     match seconds {
         0 => Ok(None),
@@ -42,7 +43,7 @@ struct Permitted {
 }
 
 /// Validates the request and checks that the caller may create this key.
-fn may_make(
+fn authorize_creation(
     state: &State,
     caller: &Caller,
     message: &v1::CreateAccessKeyRequest,
@@ -61,13 +62,13 @@ fn may_make(
         text => Some(resolve::project_of(state, caller, text)?.id),
     };
     let permit = KeyPermissions::of(caller).makes(principal, project, role)?;
-    let maker = caller.access_key.and_then(|id| state.access_keys.get(&id));
-    let end = maker.and_then(|key| key.expires_at);
+    let calling_key = caller.access_key.and_then(|id| state.access_keys.get(&id));
+    let end = calling_key.and_then(|key| key.expires_at);
     if let (Some(end), Some(ttl_ms)) = (end, ttl_ms)
         && state.time.0.saturating_add(ttl_ms) > end.0
     {
-        let left = end.0.saturating_sub(state.time.0) / 1000;
-        let rule = format!("at most {left}: the key that you call with expires then");
+        let seconds_left = end.0.saturating_sub(state.time.0) / 1000;
+        let rule = format!("at most {seconds_left}: the key that you call with expires then");
         return Err(status::invalid("ttl_seconds", rule));
     }
     Ok(Permitted {
@@ -95,8 +96,8 @@ fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
     let Some(ending) = find(state, caller, reference) else {
         return Vec::new();
     };
-    let all = nube_state::access_key::with_dependents(state, vec![ending.id]);
-    let others = all
+    let ending_keys = nube_state::access_key::with_dependents(state, vec![ending.id]);
+    let others = ending_keys
         .iter()
         .filter(|id| **id != ending.id)
         .filter_map(|id| state.access_keys.get(id));
@@ -113,7 +114,7 @@ fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
     others.map(describe).collect()
 }
 
-/// Says that another principal's new key ends with the key that made it.
+/// Returns a warning if the key ends with another principal's key, which created it.
 fn dependence(state: &State, key: &AccessKey) -> Option<String> {
     let maker = state.access_keys.get(&key.made_with?)?;
     (maker.principal != key.principal).then(|| {
@@ -126,7 +127,7 @@ fn dependence(state: &State, key: &AccessKey) -> Option<String> {
 }
 
 /// The key that a change created.
-pub fn made(done: &mutate::Done) -> Result<&AccessKey, Status> {
+pub fn created_key(done: &mutate::Done) -> Result<&AccessKey, Status> {
     let Outcome::AccessKey(id) = done.outcome else {
         return Err(done.unexpected("making a key"));
     };
@@ -140,8 +141,11 @@ impl AccessKeyService for Service {
         request: Request<v1::CreateAccessKeyRequest>,
     ) -> Reply<v1::CreateAccessKeyResponse> {
         let (caller, change) = mutate::ask(request)?;
-        let asked = mutate::look(&self.context, |state| may_make(state, &caller, &change)).await?;
-        let permit = &asked.permit;
+        let permitted = mutate::look(&self.context, |state| {
+            authorize_creation(state, &caller, &change)
+        })
+        .await?;
+        let permit = &permitted.permit;
         let secret = |id| {
             self.context
                 .secret
@@ -151,16 +155,16 @@ impl AccessKeyService for Service {
             let id = AccessKeyId(rand::random());
             Ok(Command::CreateAccessKey(CreateAccessKey {
                 id,
-                principal: asked.principal,
-                project: asked.project,
-                role: asked.role,
+                principal: permitted.principal,
+                project: permitted.project,
+                role: permitted.role,
                 secret_hash: auth::hash(&secret(id)),
-                ttl_ms: asked.ttl_ms,
+                ttl_ms: permitted.ttl_ms,
                 made_with: permit.access_key,
             }))
         };
         let done = mutate(&self.context, &change, permit, create).await?;
-        let key = made(&done)?;
+        let key = created_key(&done)?;
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
             token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),
@@ -176,8 +180,8 @@ impl AccessKeyService for Service {
         let state = self.context.read().await?;
         let permissions = KeyPermissions::of(&caller);
         let keys = state.access_keys.iter().filter(|key| permissions.sees(key));
-        let show = |it: &_| convert::access_key(&state, it);
-        page::list(&message, &state, keys, |it| it.id, show)
+        let show = |key: &_| convert::access_key(&state, key);
+        page::list(&message, &state, keys, |key| key.id, show)
     }
 
     async fn delete_access_key(
@@ -210,10 +214,10 @@ impl AccessKeyService for Service {
         let (caller, change) = mutate::ask(request)?;
         let may_rotate = |state: &State| {
             let key = find(state, &caller, &change.access_key);
-            let owner = key.and_then(|it| state.principals.get(&it.principal));
+            let owner = key.and_then(|key| state.principals.get(&key.principal));
             KeyPermissions::of(&caller).rotates(
                 key,
-                owner.is_some_and(|it| it.kind == PrincipalKind::Service),
+                owner.is_some_and(|owner| owner.kind == PrincipalKind::Service),
             )
         };
         let permit = mutate::look(&self.context, may_rotate).await?;
@@ -236,7 +240,7 @@ impl AccessKeyService for Service {
             // Another key that rotates it must not gain access that outlasts its own.
             let made_with = caller
                 .access_key
-                .filter(|it| *it != old.id)
+                .filter(|id| *id != old.id)
                 .or(old.made_with);
             let new = CreateAccessKey {
                 id,
@@ -374,12 +378,12 @@ impl AccessKeyService for Service {
         let person = caller
             .login
             .and(caller.principal)
-            .and_then(|it| state.principals.get(&it));
+            .and_then(|id| state.principals.get(&id));
         let project = state.projects.get(&caller.project);
         let number = |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());
         Ok(Response::new(v1::WhoAmIResponse {
             cluster_version_max: nube_state::version::MAX,
-            person: person.map(|it| convert::principal(&state, it, None)),
+            person: person.map(|person| convert::principal(&state, person, None)),
             site: Some(convert::site::profile(&state, false)),
             project_role: number(caller.project_role),
             cell_role: number(caller.cell_role),

@@ -21,13 +21,13 @@ pub struct Service {
 const FIELD: &str = "address";
 
 fn pool(state: &State, range: Ipv4Prefix) -> Result<v1::AddressPool, Status> {
-    let found = state.address_pools.get(&range.address().to_bits());
-    let found = found.filter(|pool| pool.range == range);
-    let found = found.ok_or_else(|| status::not_found("address pool", &range.to_string()))?;
-    Ok(convert::address_pool(state, found))
+    let pool = state.address_pools.get(&range.address().to_bits());
+    let pool = pool.filter(|pool| pool.range == range);
+    let pool = pool.ok_or_else(|| status::not_found("address pool", &range.to_string()))?;
+    Ok(convert::address_pool(state, pool))
 }
 
-fn made(done: &Done) -> Reply<v1::Address> {
+fn changed_address(done: &Done) -> Reply<v1::Address> {
     match done.outcome {
         Outcome::Address(id) => done.show(id, convert::address),
         _ => Err(done.unexpected("changing an address")),
@@ -52,14 +52,14 @@ impl AddressService for Service {
                 name: name.clone(),
             }))
         };
-        made(&mutate(&self.context, &change, &permit, allocate).await?)
+        changed_address(&mutate(&self.context, &change, &permit, allocate).await?)
     }
 
     async fn get_address(&self, request: Request<v1::GetAddressRequest>) -> Reply<v1::Address> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let held = resolve::address(&state, caller.project, FIELD, &message.address)?;
-        Ok(Response::new(convert::address(&state, held)))
+        let address = resolve::address(&state, caller.project, FIELD, &message.address)?;
+        Ok(Response::new(convert::address(&state, address)))
     }
 
     async fn list_addresses(
@@ -68,10 +68,11 @@ impl AddressService for Service {
     ) -> Reply<v1::ListAddressesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = address::of_project(&state, caller.project);
-        let all = all.filter(|it| label::selects(&state, Kind::Address, it.id.0, &message.labels));
-        let show = |it: &_| convert::address(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let addresses = address::of_project(&state, caller.project);
+        let addresses = addresses
+            .filter(|address| label::selects(&state, Kind::Address, address.id.0, &message.labels));
+        let show = |address: &_| convert::address(&state, address);
+        page::list(&message, &state, addresses, |address| address.id, show)
     }
 
     async fn associate_address(
@@ -88,7 +89,7 @@ impl AddressService for Service {
                 take: change.r#move,
             }))
         };
-        made(&mutate(&self.context, &change, &permit, associate).await?)
+        changed_address(&mutate(&self.context, &change, &permit, associate).await?)
     }
 
     async fn disassociate_address(
@@ -97,10 +98,10 @@ impl AddressService for Service {
     ) -> Reply<v1::Address> {
         let (permit, change) = mutate::take(request)?;
         let disassociate = |state: &State| {
-            let held = resolve::address(state, permit.project, FIELD, &change.address)?;
-            Ok(Command::DisassociateAddress(permit.project, held.id))
+            let address = resolve::address(state, permit.project, FIELD, &change.address)?;
+            Ok(Command::DisassociateAddress(permit.project, address.id))
         };
-        made(&mutate(&self.context, &change, &permit, disassociate).await?)
+        changed_address(&mutate(&self.context, &change, &permit, disassociate).await?)
     }
 
     async fn release_address(
@@ -109,8 +110,8 @@ impl AddressService for Service {
     ) -> Reply<v1::ReleaseAddressResponse> {
         let (permit, change) = mutate::take(request)?;
         let release = |state: &State| {
-            let held = resolve::address(state, permit.project, FIELD, &change.address)?;
-            Ok(Command::ReleaseAddress(permit.project, held.id))
+            let address = resolve::address(state, permit.project, FIELD, &change.address)?;
+            Ok(Command::ReleaseAddress(permit.project, address.id))
         };
         mutate(&self.context, &change, &permit, release).await?;
         Ok(Response::new(v1::ReleaseAddressResponse {}))
@@ -136,7 +137,7 @@ impl AddressService for Service {
         let pools = state.address_pools.iter();
         Ok(Response::new(v1::ListAddressPoolsResponse {
             pools: pools
-                .map(|one| convert::address_pool(&state, one))
+                .map(|pool| convert::address_pool(&state, pool))
                 .collect(),
             revision: state.index,
         }))

@@ -26,7 +26,12 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const HOSTS_AT_ONCE: usize = 32;
 const LISTED_MAX: usize = 1_000;
 
-async fn inventory(context: &Context, node: NodeId, in_full: String) -> Result<Inventory, Status> {
+/// Asks a host for its inventory, with the full record of the disk whose ID is `in_full`.
+async fn fetch_inventory(
+    context: &Context,
+    node: NodeId,
+    in_full: String,
+) -> Result<Inventory, Status> {
     let kind = open_stream::Kind::Inventory(InventoryTarget { in_full });
     // No project has this id, so the streams count against no tenant's limit.
     context
@@ -35,20 +40,28 @@ async fn inventory(context: &Context, node: NodeId, in_full: String) -> Result<I
         .await
 }
 
+/// Lists the differences between the state and the disks that the hosts have.
 pub async fn differences(context: &Context) -> Result<v1::ListDifferencesResponse, Status> {
     let before = context.read().await?;
-    let hosts: Vec<NodeId> = before.hosts().map(|it| it.facts.id).collect();
-    let ask = |node| async move { (node, inventory(context, node, String::new()).await.ok()) };
+    let hosts: Vec<NodeId> = before.hosts().map(|host| host.facts.id).collect();
+    let ask = |node| async move {
+        (
+            node,
+            fetch_inventory(context, node, String::new()).await.ok(),
+        )
+    };
     let asking = futures::stream::iter(hosts).map(ask);
-    let held: compare::Held = asking.buffer_unordered(HOSTS_AT_ONCE).collect().await;
+    let inventories: compare::Inventories = asking.buffer_unordered(HOSTS_AT_ONCE).collect().await;
     // Whatever changed while the hosts were asked differs from only one of the two states.
-    let earlier = compare::differences(&before, &held);
+    let earlier = compare::differences(&before, &inventories);
     let after = context.read().await?;
-    let both = &compare::differences(&after, &held) & &earlier;
-    let listed = both.iter().take(LISTED_MAX);
+    let lasting = &compare::differences(&after, &inventories) & &earlier;
+    let listed = lasting.iter().take(LISTED_MAX);
     Ok(v1::ListDifferencesResponse {
-        differences: listed.map(|it| it.describe(&after, &held)).collect(),
-        more: u32::try_from(both.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX),
+        differences: listed
+            .map(|difference| difference.describe(&after, &inventories))
+            .collect(),
+        more: u32::try_from(lasting.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX),
     })
 }
 
@@ -67,23 +80,31 @@ fn absent(disk: Origin) -> Status {
     status::not_found(format!("{} on this host", disk.kind()), &disk.to_string())
 }
 
-fn held_instance(held: &Inventory, disk: Origin) -> Result<&HeldInstance, Status> {
+fn held_instance(inventory: &Inventory, disk: Origin) -> Result<&HeldInstance, Status> {
     let id = disk.to_string();
-    let found = held.instances.iter().find(|it| it.instance_id == id);
-    found.ok_or_else(|| absent(disk))
+    let instance = inventory
+        .instances
+        .iter()
+        .find(|instance| instance.instance_id == id);
+    instance.ok_or_else(|| absent(disk))
 }
 
-fn held_volume(held: &Inventory, disk: Origin) -> Result<&HeldVolume, Status> {
+fn held_volume(inventory: &Inventory, disk: Origin) -> Result<&HeldVolume, Status> {
     let id = disk.to_string();
-    let found = held.volumes.iter().find(|it| it.volume_id == id);
-    if found.is_none() && compare::ceph_images(held).any(|it| Origin::Volume(it.0) == disk) {
+    let volume = inventory
+        .volumes
+        .iter()
+        .find(|volume| volume.volume_id == id);
+    if volume.is_none() && compare::ceph_images(inventory).any(|(id, _)| Origin::Volume(id) == disk)
+    {
         let rule = "a Ceph image cannot be adopted or discarded; keep or remove it as \
                     docs/operations/backup-restore.md describes";
         return Err(status::invalid("disk", rule));
     }
-    found.ok_or_else(|| absent(disk))
+    volume.ok_or_else(|| absent(disk))
 }
 
+/// Records in the state an instance or a volume that a host has.
 pub async fn adopt(
     context: &Context,
     request: Request<v1::AdoptDiskRequest>,
@@ -99,7 +120,7 @@ pub async fn adopt(
     let node = resolve::node(&*context.read().await?, &change.node)?
         .facts
         .id;
-    let held = inventory(context, node, disk.to_string()).await?;
+    let inventory = fetch_inventory(context, node, disk.to_string()).await?;
     // Adopting an instance also adopts the volumes that moved with it.
     if let Origin::Volume(id) = disk
         && let Some(volume) = context.read().await?.volumes.get(&id)
@@ -109,19 +130,19 @@ pub async fn adopt(
     }
     let command = |state: &State| match disk {
         Origin::Instance(id) => {
-            let place = (node, id, &held);
-            let found = held_instance(&held, disk)?;
-            let adopt = instance::command(state, &context.secret, place, found, &change.name)?;
+            let place = (node, id, &inventory);
+            let instance = held_instance(&inventory, disk)?;
+            let adopt = instance::command(state, &context.secret, place, instance, &change.name)?;
             Ok(Command::AdoptInstance(adopt.into()))
         }
         Origin::Volume(id) => {
-            let found = held_volume(&held, disk)?;
-            let name = Some(change.name.as_str()).filter(|it| !it.is_empty());
+            let volume = held_volume(&inventory, disk)?;
+            let name = Some(change.name.as_str()).filter(|name| !name.is_empty());
             let new = CreateVolume {
                 id,
                 project: permit.project,
                 name: field::name("name", name.unwrap_or(&format!("adopted-{}", id.hex())))?,
-                size: Some(Mib(found.size_mib)),
+                size: Some(Mib(volume.size_mib)),
                 backend: Backend::Local,
                 image: None,
                 backup: None,
@@ -132,8 +153,8 @@ pub async fn adopt(
             Ok(Command::AdoptVolume(Box::new(AdoptVolume {
                 node,
                 id,
-                size: Mib(found.size_mib),
-                content: match found.file_system || change.file_system {
+                size: Mib(volume.size_mib),
+                content: match volume.file_system || change.file_system {
                     true => Content::Filesystem,
                     false => Content::Block,
                 },
@@ -144,6 +165,7 @@ pub async fn adopt(
     mutate(context, &change, &permit, command).await.map(drop)
 }
 
+/// Has a host delete a disk that the state does not place on it.
 pub async fn discard(
     context: &Context,
     request: Request<v1::DiscardDiskRequest>,
@@ -159,10 +181,10 @@ pub async fn discard(
     let node = resolve::node(&*context.read().await?, &change.node)?
         .facts
         .id;
-    let held = inventory(context, node, String::new()).await?;
+    let inventory = fetch_inventory(context, node, String::new()).await?;
     let epoch = PlacementEpoch(match disk {
-        Origin::Instance(_) => held_instance(&held, disk)?.placement_epoch,
-        Origin::Volume(_) => held_volume(&held, disk).map(|_| 0)?,
+        Origin::Instance(_) => held_instance(&inventory, disk)?.placement_epoch,
+        Origin::Volume(_) => held_volume(&inventory, disk).map(|_| 0)?,
     });
     let command = |_: &State| Ok(Command::DiscardDisk(DiscardDisk { node, disk, epoch }));
     mutate(context, &change, &permit, command).await.map(drop)

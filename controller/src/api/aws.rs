@@ -20,31 +20,34 @@ pub struct Service {
     pub context: SharedContext,
 }
 
+const ALIAS_BYTES_MAX: usize = 255;
+const PUBLIC_DOMAIN_BYTES_MAX: usize = 200;
+
 type Aliases = BTreeMap<String, String>;
 
 fn show(state: &State) -> Response<v1::AwsSettings> {
-    let it = aws::of(state);
+    let settings = aws::of(state);
     Response::new(v1::AwsSettings {
-        zones: it.zones,
-        owners: it.owners,
-        images: it.images,
-        lists_zone_aliases: it.lists_zone_aliases,
-        public_default_subnets: it.public_default_subnets,
-        public_domain: it.public_domain,
+        zones: settings.zones,
+        owners: settings.owners,
+        images: settings.images,
+        lists_zone_aliases: settings.lists_zone_aliases,
+        public_default_subnets: settings.public_default_subnets,
+        public_domain: settings.public_domain,
     })
 }
 
-/// `target` checks an alias, and resolves what it stands for.
+/// Validates a table of aliases. `target` checks one alias and resolves what it stands for.
 fn aliases(
     name: &str,
-    all: &Aliases,
+    requested: &Aliases,
     target: impl Fn(&String, &String) -> Result<String, Status>,
 ) -> Result<Aliases, Status> {
-    if all.len() > AWS_ALIASES_MAX {
+    if requested.len() > AWS_ALIASES_MAX {
         return Err(status::invalid(name, format!("at most {AWS_ALIASES_MAX}")));
     }
-    let each = all.iter().map(|(alias, named)| {
-        let alias = field::printable(name, alias, 255)?;
+    let resolved = requested.iter().map(|(alias, named)| {
+        let alias = field::printable(name, alias, ALIAS_BYTES_MAX)?;
         let named = if named.is_empty() {
             String::new()
         } else {
@@ -52,71 +55,80 @@ fn aliases(
         };
         Ok((alias, named))
     });
-    each.collect()
+    resolved.collect()
 }
 
-/// Whether a configuration may have taken the names of zones from their list.
+/// Returns whether a configuration of an AWS tool may already depend on the listed zone names.
 fn zones_are_in_use(state: &State) -> bool {
-    let is_from_tool = |it: &Labels| it.keys().any(|key| key.starts_with(AWS_PREFIX));
-    state.subnets.iter().any(|it| it.zone.is_some())
+    let is_from_tool = |labels: &Labels| labels.keys().any(|key| key.starts_with(AWS_PREFIX));
+    state.subnets.iter().any(|subnet| subnet.zone.is_some())
         || state
             .instances
             .iter()
-            .any(|it| it.holds_place() && is_from_tool(&it.labels))
+            .any(|instance| instance.holds_place() && is_from_tool(&instance.labels))
         || state
             .labels
             .iter()
-            .any(|it| it.kind.takes_zone() && is_from_tool(&it.labels))
+            .any(|resource| resource.kind.takes_zone() && is_from_tool(&resource.labels))
 }
 
-fn command(state: &State, project: ProjectId, asked: &v1::AwsSettings) -> Result<Command, Status> {
-    let known = instance_type::zones(state);
-    let zones = aliases("zones", &asked.zones, |alias, zone| {
+/// Returns the `PROJECT/NAME` of an image, with `@VERSION` if `reference` names one version.
+fn image_target(state: &State, project: ProjectId, reference: &str) -> Result<String, Status> {
+    let image = resolve::image(state, project, reference)?;
+    let name = format!(
+        "{}/{}",
+        account::project_name(state, image.spec.project),
+        image.name()
+    );
+    let is_exact = reference.contains('@') || reference == image.id.to_string();
+    Ok(if is_exact {
+        format!("{name}@{}", image.spec.version)
+    } else {
+        name
+    })
+}
+
+fn command(
+    state: &State,
+    project: ProjectId,
+    requested: &v1::AwsSettings,
+) -> Result<Command, Status> {
+    let cluster_zones = instance_type::zones(state);
+    let zones = aliases("zones", &requested.zones, |alias, zone| {
         field::host_name("zones", alias)?;
-        if alias.len() > 1 && known.contains(alias) {
+        if alias.len() > 1 && cluster_zones.contains(alias) {
             return Err(status::invalid(
                 "zones",
                 format!("`{alias}` is the name of a zone; choose another"),
             ));
         }
-        known
+        cluster_zones
             .contains(zone)
             .then(|| zone.clone())
             .ok_or_else(|| status::not_found("zone", zone))
     })?;
-    let owners = aliases("owners", &asked.owners, |alias, named| {
+    let owners = aliases("owners", &requested.owners, |alias, named| {
         if field::name("owners", alias)?.as_str() == "self" {
             return Err(status::invalid("owners", "`self` always means the caller"));
         }
         Ok(resolve::project(state, named)?.id.to_string())
     })?;
-    let images = aliases("images", &asked.images, |alias, named| {
+    let images = aliases("images", &requested.images, |alias, named| {
         if !alias.starts_with('/') {
             return Err(status::invalid(
                 "images",
                 format!("`{alias}` must be an SSM path, which starts with /"),
             ));
         }
-        let image = resolve::image(state, project, named)?;
-        let name = format!(
-            "{}/{}",
-            account::project_name(state, image.spec.project),
-            image.name()
-        );
-        let is_exact = named.contains('@') || *named == image.id.to_string();
-        Ok(if is_exact {
-            format!("{name}@{}", image.spec.version)
-        } else {
-            name
-        })
+        image_target(state, project, named)
     })?;
-    let domain = asked
+    let domain = requested
         .public_domain
         .as_ref()
-        .map(|it| it.trim().trim_matches('.').to_ascii_lowercase());
-    for label in field::printable("public_domain", domain.as_deref().unwrap_or_default(), 200)?
-        .split_terminator('.')
-    {
+        .map(|domain| domain.trim().trim_matches('.').to_ascii_lowercase());
+    let domain_text = domain.as_deref().unwrap_or_default();
+    let domain_text = field::printable("public_domain", domain_text, PUBLIC_DOMAIN_BYTES_MAX)?;
+    for label in domain_text.split_terminator('.') {
         field::host_name("public_domain", label)?;
     }
     let is_first = !zones.is_empty() && aws::of(state).lists_zone_aliases.is_none();
@@ -124,10 +136,10 @@ fn command(state: &State, project: ProjectId, asked: &v1::AwsSettings) -> Result
         zones,
         owners,
         images,
-        lists_zone_aliases: asked
+        lists_zone_aliases: requested
             .lists_zone_aliases
             .or_else(|| is_first.then(|| !zones_are_in_use(state))),
-        public_default_subnets: asked.public_default_subnets,
+        public_default_subnets: requested.public_default_subnets,
         public_domain: domain,
     }))
 }
@@ -146,11 +158,10 @@ impl AwsService for Service {
         request: Request<v1::UpdateAwsSettingsRequest>,
     ) -> Reply<v1::AwsSettings> {
         let (permit, change) = mutate::take(request)?;
-        let asked = change.settings.clone().unwrap_or_default();
+        let requested = change.settings.clone().unwrap_or_default();
         self.context.read().await?;
-        let update = |state: &State| command(state, permit.project, &asked);
-        Ok(show(
-            &mutate(&self.context, &change, &permit, update).await?.state,
-        ))
+        let update = |state: &State| command(state, permit.project, &requested);
+        let done = mutate(&self.context, &change, &permit, update).await?;
+        Ok(show(&done.state))
     }
 }

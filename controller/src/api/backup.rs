@@ -27,21 +27,23 @@ pub async fn stream(context: &SharedContext) -> Result<Chunks, Status> {
         .try_acquire()
         .map_err(|_| Status::unavailable("other backups are being taken here"))?;
     let state = context.read().await?;
-    let files: Vec<_> = state.archives.iter().map(|it| it.file.clone()).collect();
-    let (cluster_id, term) = (
-        context.config.cluster_id.clone(),
-        context.raft.status().term,
-    );
+    let files: Vec<_> = state
+        .archives
+        .iter()
+        .map(|archive| archive.file.clone())
+        .collect();
+    let cluster_id = context.config.cluster_id.clone();
+    let term = context.raft.status().term;
     let taken = tokio::task::spawn_blocking(move || backup::take(&state, &cluster_id, term)).await;
     let (mut header, data) = taken.map_err(|error| status::fault("taking a backup", &error))?;
     let context = Arc::clone(context);
-    // Inside the stream, because a large archive takes longer than a client waits for a response.
-    let all = async move {
+    // The stream reads the archive, which may take longer than a client waits for a response.
+    let backup_chunks = async move {
         let files = add_archive(context, &mut header, &data, files).await;
         let data = futures::stream::iter([Ok(data.into())]).chain(files);
         chunks(header, data.boxed(), permit)
     };
-    Ok(futures::stream::once(all).flatten().boxed())
+    Ok(futures::stream::once(backup_chunks).flatten().boxed())
 }
 
 /// Reads the files twice instead of keeping them, because the header comes first and covers them.

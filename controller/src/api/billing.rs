@@ -58,7 +58,10 @@ fn adjustment(ledger: Ledger<'_>, range: &Range<TimestampMs>, lines: &[RatedLine
 fn bill(ledger: Ledger<'_>, range: Range<TimestampMs>, only: Option<InstanceId>) -> v1::Bill {
     let is_wanted = |subject: Subject| only.is_none() || only == subject.instance();
     let rated = ledger.lines(is_wanted, range.clone());
-    let mut lines: Vec<_> = rated.iter().map(|it| convert::line(ledger, it)).collect();
+    let mut lines: Vec<_> = rated
+        .iter()
+        .map(|line| convert::line(ledger, line))
+        .collect();
     lines.sort_by(|a, b| a.id.cmp(&b.id));
     v1::Bill {
         currency: ledger.state.prices.currency.clone(),
@@ -91,7 +94,8 @@ impl Service {
 impl BillingService for Service {
     async fn get_bill(&self, request: Request<v1::GetBillRequest>) -> Reply<v1::Bill> {
         let (caller, message) = auth::take(request)?;
-        let (state, project) = (self.context.read().await?, caller.project);
+        let state = self.context.read().await?;
+        let project = caller.project;
         let range = range(&state, &message.from_day, &message.to_day)?;
         let only = wanted_instance(&state, project, &message.instance)?;
         let work = move |reader: &mut Reader<'_>| {
@@ -108,12 +112,14 @@ impl BillingService for Service {
         let text = message.line_id;
         let rule = "a line id as `cloudctl bill -o wide` shows it";
         let id: LineId = text.parse().map_err(|_| status::invalid("line_id", rule))?;
-        let (state, project, day) = (self.context.read().await?, caller.project, id.day);
+        let state = self.context.read().await?;
+        let project = caller.project;
+        let day = id.day;
         let explain = move |ledger: Ledger<'_>| {
             let lines = ledger.lines(|subject| subject == id.subject, day.start()..day.end());
-            let found = lines.iter().find(|line| line.id() == id);
-            let found = found.ok_or_else(|| status::not_found("bill line", &text))?;
-            convert::explanation(ledger, found)
+            let line = lines.iter().find(|line| line.id() == id);
+            let line = line.ok_or_else(|| status::not_found("bill line", &text))?;
+            convert::explanation(ledger, line)
         };
         let work = move |reader: &mut Reader<'_>| reader.ledger(project, day.start(), explain)?;
         with_reader(&self.context, &caller, state, work).await
@@ -141,7 +147,8 @@ impl BillingService for Service {
         request: Request<v1::ListUsageRequest>,
     ) -> Reply<v1::ListUsageResponse> {
         let (caller, message) = auth::take(request)?;
-        let (state, project) = (self.context.read().await?, caller.project);
+        let state = self.context.read().await?;
+        let project = caller.project;
         let work = move |reader: &mut Reader<'_>| usage::page(reader, project, &message);
         with_reader(&self.context, &caller, state, work).await
     }
@@ -155,7 +162,7 @@ impl BillingService for Service {
     }
 
     async fn get_report(&self, request: Request<v1::GetReportRequest>) -> Reply<v1::Report> {
-        self.answer(request, |it| it.all_projects, report::report)
+        self.answer(request, |message| message.all_projects, report::report)
             .await
     }
 
@@ -163,7 +170,8 @@ impl BillingService for Service {
         &self,
         request: Request<v1::ReadUsageFeedRequest>,
     ) -> Reply<v1::UsageFeed> {
-        self.answer(request, |it| it.all_projects, feed::read).await
+        self.answer(request, |message| message.all_projects, feed::read)
+            .await
     }
 }
 
@@ -195,16 +203,19 @@ fn deleted_instance(
     name: &str,
 ) -> Result<Option<InstanceId>, Status> {
     let rows = nube_state::ledger::Ledger::live(state, project);
-    let is_named = |it: &Subject| {
-        rows.describe(*it)
-            .is_some_and(|(known, _)| known.as_str() == name)
+    let is_named = |subject: &Subject| {
+        rows.describe(*subject)
+            .is_some_and(|(subject_name, _)| subject_name.as_str() == name)
     };
     let named = nube_state::ledger::subjects(state, project).filter(is_named);
-    let ids: std::collections::BTreeSet<_> = named.filter_map(|it| it.instance()).collect();
+    let ids: std::collections::BTreeSet<_> =
+        named.filter_map(|subject| subject.instance()).collect();
     if ids.len() > 1 {
-        let some: Vec<String> = ids.iter().take(5).map(ToString::to_string).collect();
-        let (count, some) = (ids.len(), some.join(", "));
-        let rule = format!("{count} deleted instances had this name; give an id, such as {some}");
+        let examples: Vec<String> = ids.iter().take(5).map(ToString::to_string).collect();
+        let examples = examples.join(", ");
+        let count = ids.len();
+        let rule =
+            format!("{count} deleted instances had this name; give an id, such as {examples}");
         return Err(status::invalid("instance", rule));
     }
     Ok(ids.first().copied())

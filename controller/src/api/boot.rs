@@ -11,10 +11,10 @@ use crate::agents::facts;
 use crate::context::Context;
 
 const DEADLINE: Duration = Duration::from_secs(5);
-/// One line of a screen.
+/// The detail must fit on one line of a screen.
 const DETAIL_BYTES_MAX: usize = 160;
 
-/// Changes nothing if the host does not answer, or its agent is too old.
+/// Adds the boot state to `message`, unless the host does not answer or its agent is too old.
 pub async fn fill(
     context: &Context,
     state: &State,
@@ -31,9 +31,12 @@ pub async fn fill(
         return;
     };
     let is_inserted =
-        |(id, seen): (Option<_>, &String)| match id.and_then(|id| state.images.get(&id)) {
-            Some(it) => !seen.is_empty() && hex::encode(it.spec.disk.sha256).starts_with(seen),
-            None => seen.is_empty(),
+        |(id, digest_prefix): (Option<_>, &String)| match id.and_then(|id| state.images.get(&id)) {
+            Some(image) => {
+                !digest_prefix.is_empty()
+                    && hex::encode(image.spec.disk.sha256).starts_with(digest_prefix)
+            }
+            None => digest_prefix.is_empty(),
         };
     message.boot_state = report.state;
     message.boot_detail = facts::cut(&report.detail, DETAIL_BYTES_MAX);

@@ -19,42 +19,46 @@ use crate::replica::view::View;
 use crate::wire::convert::runway::{action, hourly_cost, runway};
 use crate::wire::{Reply, convert, field, page, status};
 
+/// The percentages at which a new budget warns if the request gives no thresholds.
+const DEFAULT_WARNING_PERCENTS: [u32; 2] = [80, 100];
 const ETAG_BYTES: usize = 8;
 
 pub struct Service {
     pub context: SharedContext,
 }
 
-fn thresholds(given: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
-    field::at_most("thresholds", given.len(), THRESHOLDS_PER_BUDGET_MAX)?;
-    let threshold = |given: &v1::BudgetThreshold| {
-        let all = [Action::Warn, Action::Refuse, Action::Stop];
-        let found = all.into_iter().find(|it| action(*it) == given.action());
-        let action = found.ok_or_else(|| status::invalid("action", "warn, refuse or stop"))?;
-        let percent = given.percent;
+fn thresholds(requested: &[v1::BudgetThreshold]) -> Result<Vec<Threshold>, Status> {
+    field::at_most("thresholds", requested.len(), THRESHOLDS_PER_BUDGET_MAX)?;
+    let threshold = |requested: &v1::BudgetThreshold| {
+        let actions = [Action::Warn, Action::Refuse, Action::Stop];
+        let matching = actions
+            .into_iter()
+            .find(|candidate| action(*candidate) == requested.action());
+        let action = matching.ok_or_else(|| status::invalid("action", "warn, refuse or stop"))?;
+        let percent = requested.percent;
         Ok(Threshold { percent, action })
     };
-    let mut all = given
+    let mut thresholds = requested
         .iter()
         .map(threshold)
         .collect::<Result<Vec<_>, Status>>()?;
-    all.sort();
-    all.dedup();
-    Ok(all)
+    thresholds.sort();
+    thresholds.dedup();
+    Ok(thresholds)
 }
 
 /// The new budget, or `None` to remove it.
-fn wanted(
+fn requested_budget(
     state: &State,
     project: ProjectId,
-    asked: &v1::SetBudgetRequest,
+    request: &v1::SetBudgetRequest,
 ) -> Result<Option<Budget>, Status> {
     let current = state
         .accounts
         .get(&project)
-        .and_then(|it| it.budget.as_ref());
+        .and_then(|account| account.budget.as_ref());
     if !matches!(
-        hex::decode(&asked.if_etag).map(|it| it.len()),
+        hex::decode(&request.if_etag).map(|bytes| bytes.len()),
         Ok(0 | ETAG_BYTES)
     ) {
         return Err(status::invalid(
@@ -62,22 +66,22 @@ fn wanted(
             "the `etag` of a budget, or empty",
         ));
     }
-    if !asked.if_etag.is_empty() && asked.if_etag != etag(current) {
+    if !request.if_etag.is_empty() && request.if_etag != etag(current) {
         return Err(status::changed(
             "the budget was changed meanwhile; read it again",
         ));
     }
-    let mut thresholds = thresholds(&asked.thresholds)?;
+    let mut thresholds = thresholds(&request.thresholds)?;
     // Thresholds without an amount are a mistake, not a request to remove the budget.
     if thresholds.is_empty() {
-        if asked.monthly_nanos == 0 {
+        if request.monthly_nanos == 0 {
             return Ok(None);
         }
         let action = Action::Warn;
-        let warnings = [80, 100].map(|percent| Threshold { percent, action });
-        thresholds = current.map_or(warnings.into(), |it| it.thresholds.clone());
+        let warnings = DEFAULT_WARNING_PERCENTS.map(|percent| Threshold { percent, action });
+        thresholds = current.map_or(warnings.into(), |budget| budget.thresholds.clone());
     }
-    let monthly = Nanos(asked.monthly_nanos);
+    let monthly = Nanos(request.monthly_nanos);
     Ok(Some(Budget {
         monthly,
         thresholds,
@@ -86,8 +90,8 @@ fn wanted(
 
 fn etag(budget: Option<&Budget>) -> String {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&budget.map_or(0, |it| it.monthly.0).to_be_bytes());
-    for threshold in budget.into_iter().flat_map(|it| &it.thresholds) {
+    hasher.update(&budget.map_or(0, |budget| budget.monthly.0).to_be_bytes());
+    for threshold in budget.into_iter().flat_map(|budget| &budget.thresholds) {
         hasher.update(&threshold.percent.to_be_bytes());
         hasher.update(threshold.action.word().as_bytes());
     }
@@ -95,14 +99,19 @@ fn etag(budget: Option<&Budget>) -> String {
 }
 
 fn show(state: &State, project: ProjectId) -> v1::Budget {
-    let (account, month) = (account::of(state, project), UtcMonth::of(state.time));
-    let reached = account.months.get(&month).map(|it| it.reached.as_slice());
+    let account = account::of(state, project);
+    let month = UtcMonth::of(state.time);
+    let reached = account
+        .months
+        .get(&month)
+        .map(|month| month.reached.as_slice());
     let threshold = |threshold: &Threshold| v1::BudgetThreshold {
         percent: threshold.percent,
         action: action(threshold.action).into(),
         reached: reached.unwrap_or_default().contains(threshold),
     };
-    let (budget, credit) = (account.budget.as_ref(), account.credit);
+    let budget = account.budget.as_ref();
+    let credit = account.credit;
     let thresholds = budget.into_iter().flat_map(|budget| &budget.thresholds);
     v1::Budget {
         currency: state.prices.currency.clone(),
@@ -112,7 +121,7 @@ fn show(state: &State, project: ProjectId) -> v1::Budget {
         spent_nanos: budget::spent(state, project, month).0,
         forecast_nanos: Ledger::live(state, project).forecast().0,
         cost_nanos_per_hour: hourly_cost(state, project).0,
-        in_force: budget::in_force(state, project).map_or(0, |it| action(it).into()),
+        in_force: budget::in_force(state, project).map_or(0, |in_force| action(in_force).into()),
         paid_credit_nanos: credit.paid.0,
         granted_credit_nanos: credit.granted.0,
         balance_nanos: balance(state, &account).0,
@@ -134,7 +143,7 @@ fn listed(state: &State, account: &Account) -> v1::Account {
     let checked = account
         .buyer
         .as_ref()
-        .map_or(Ok(()), |it| it.check_vat_id());
+        .map_or(Ok(()), |buyer| buyer.check_vat_id());
     let buyer_problem = match checked {
         Err((_, rule)) => rule,
         Ok(()) if invoice::vat::lacks_address(state, project) => {
@@ -145,16 +154,16 @@ fn listed(state: &State, account: &Account) -> v1::Account {
     let pending = account
         .pending_buyer
         .as_ref()
-        .map(|it| format!("{} {}", it.country, it.vat_id));
+        .map(|buyer| format!("{} {}", buyer.country, buyer.vat_id));
     let sum = |part: fn(&State, &invoice::Invoice) -> Nanos| {
         invoice::of_project(state, project)
-            .map(|it| part(state, it))
+            .map(|invoice| part(state, invoice))
             .sum::<Nanos>()
             .0
     };
     v1::Account {
         project_id: project.to_string(),
-        buyer_name: convert::id_or_empty(account.buyer.as_ref().map(|it| &it.name)),
+        buyer_name: convert::id_or_empty(account.buyer.as_ref().map(|buyer| &buyer.name)),
         open_nanos: sum(invoice::open),
         overdue_nanos: sum(invoice::overdue),
         suspension: account.suspension.clone().unwrap_or_default(),
@@ -171,30 +180,34 @@ fn listed(state: &State, account: &Account) -> v1::Account {
 
 fn accounts(
     state: &State,
-    asked: &v1::ListAccountsRequest,
+    request: &v1::ListAccountsRequest,
 ) -> Result<v1::ListAccountsResponse, Status> {
-    let only = project_id("project_id", &asked.project_id)?;
+    let only = project_id("project_id", &request.project_id)?;
     let first = only
-        .or(page::after(&asked.page_token)?)
+        .or(page::after(&request.page_token)?)
         .unwrap_or(ProjectId(0));
     let is_wanted = |project: &ProjectId| only.is_none_or(|only| only == *project);
-    let known = state
+    let with_account = state
         .accounts
         .range_from(first)
-        .map(|it| it.project)
+        .map(|account| account.project)
         .take_while(is_wanted);
     let others = state
         .projects
         .range_from(first)
-        .map(|it| it.id)
-        .take_while(|it| asked.all_projects && is_wanted(it));
-    let all = std::collections::BTreeSet::from_iter(known.chain(others));
-    let (page, next_page_token) =
-        page::cut(all.iter(), |it| *it, asked.page_size, &asked.page_token)?;
+        .map(|project| project.id)
+        .take_while(|id| request.all_projects && is_wanted(id));
+    let projects = std::collections::BTreeSet::from_iter(with_account.chain(others));
+    let (page, next_page_token) = page::cut(
+        projects.iter(),
+        |id| *id,
+        request.page_size,
+        &request.page_token,
+    )?;
     Ok(v1::ListAccountsResponse {
         accounts: page
             .into_iter()
-            .map(|it| listed(state, &account::of(state, *it)))
+            .map(|id| listed(state, &account::of(state, *id)))
             .collect(),
         next_page_token,
         revision: state.index,
@@ -243,7 +256,7 @@ impl BudgetService for Service {
         let set = |state: &State| {
             Ok(Command::SetBudget(
                 project,
-                wanted(state, project, &change)?,
+                requested_budget(state, project, &change)?,
             ))
         };
         self.change(&permit, &change, set).await
@@ -264,7 +277,7 @@ impl BudgetService for Service {
         let deleted = project_id("deleted_project_id", &change.deleted_project_id)?;
         let project = deleted.unwrap_or(permit.project);
         let add = |state: &State| {
-            if deleted.is_some_and(|it| state.accounts.get(&it).is_none()) {
+            if deleted.is_some_and(|id| state.accounts.get(&id).is_none()) {
                 return Err(status::not_found(Kind::Project, &change.deleted_project_id));
             }
             Ok(Command::AddCredit(AddCredit {
@@ -282,7 +295,7 @@ impl BudgetService for Service {
         let (permit, change) = mutate::take(request)?;
         let reason = match (change.suspended, field::line("reason", &change.reason)?) {
             (None, _) => return Err(status::invalid("suspended", "required")),
-            (Some(true), it) if it.is_empty() => {
+            (Some(true), reason) if reason.is_empty() => {
                 return Err(status::invalid("reason", "required: the customer sees it"));
             }
             (Some(suspended), reason) => suspended.then_some(reason),

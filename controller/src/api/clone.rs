@@ -27,7 +27,8 @@ pub async fn clone(
     if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
-    let (state, project) = (context.views.now(), permit.project);
+    let state = context.views.now();
+    let project = permit.project;
     let source = stream::find(context, project, &change.instance).await?;
     let request = request(context, &state, &source, change)?;
     // No permission on the image is needed, because the project's own disk is copied.
@@ -96,7 +97,7 @@ fn request(
     let subnets = network::subnets(state, source.network);
     let network = state.networks.get(&source.network);
     let subnet = network.map(|network| convert::subnet_of(state, network, source.address));
-    let gives_addresses = subnets.iter().any(|it| it.public_addresses);
+    let gives_addresses = subnets.iter().any(|subnet| subnet.public_addresses);
     let is_public = nube_state::address::of_instance(state, source.id).is_some();
     let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");
     let kept = kept(source);
@@ -185,7 +186,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
         security_groups: security_groups.iter().map(ToString::to_string).collect(),
         hardware: hardware.map(Into::into),
         behavior: convert::inherited_behavior(*behavior),
-        sleep_policy: sleep.as_ref().map(|it| it.policy.clone().into()),
+        sleep_policy: sleep.as_ref().map(|sleep| sleep.policy.clone().into()),
         without_public_ipv6: public_ipv6.is_none(),
         ..constraints(needs)
     }

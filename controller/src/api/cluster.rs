@@ -84,7 +84,9 @@ fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
 }
 
 fn is_voter(raft: &nube_consensus::Status, id: u64) -> bool {
-    raft.members.iter().any(|it| it.id == id && it.voter)
+    raft.members
+        .iter()
+        .any(|member| member.id == id && member.voter)
 }
 
 fn not_leader(leader: Option<u64>) -> Status {
@@ -315,19 +317,19 @@ impl ClusterService for Service {
         };
         let raft = self.context.raft.status();
         let count = |wanted: fn(InstanceState) -> bool| {
-            let found = state
+            let count = state
                 .instances
                 .iter()
                 .filter(|instance| wanted(instance.state))
                 .count();
-            u32::try_from(found).unwrap_or(u32::MAX)
+            u32::try_from(count).unwrap_or(u32::MAX)
         };
         let members = members(&state, &raft, &self.context.config);
         let with_version = |member: v1::Member| {
-            let known = self.context.versions.of(member.id);
+            let reported = self.context.versions.of(member.id);
             v1::Member {
-                version: known.version,
-                cluster_version_max: known.cluster_version_max,
+                version: reported.version,
+                cluster_version_max: reported.cluster_version_max,
                 ..member
             }
         };
@@ -342,7 +344,7 @@ impl ClusterService for Service {
             applied_index: state.index,
             time_ms: state.time.0,
             clock_ms: crate::time::wall().0,
-            unconfirmed_since_ms: clock::unconfirmed_since(&state).map_or(0, |it| it.0),
+            unconfirmed_since_ms: clock::unconfirmed_since(&state).map_or(0, |since| since.0),
             state_hash: hex::encode(codec::state_hash(&state)),
             nodes: u32::try_from(state.hosts().count()).unwrap_or(u32::MAX),
             nodes_ready: u32::try_from(nodes_ready).unwrap_or(u32::MAX),

@@ -22,16 +22,19 @@ pub struct Service {
     pub context: SharedContext,
 }
 
+/// Resolves the disk to back up. An instance that boots from a volume stands for that volume.
 fn origin(
     state: &State,
     project: ProjectId,
     source: Option<&v1::BackupSource>,
 ) -> Result<Origin, Status> {
-    match source.map_or(("", ""), |it| (it.instance.as_str(), it.volume.as_str())) {
+    match source.map_or(("", ""), |source| {
+        (source.instance.as_str(), source.volume.as_str())
+    }) {
         (instance, "") if !instance.is_empty() => {
             let id = resolve::instance(state, project, instance)?.id;
             let root = volume::root_of(state, id);
-            Ok(root.map_or(Origin::Instance(id), |it| Origin::Volume(it.id)))
+            Ok(root.map_or(Origin::Instance(id), |root| Origin::Volume(root.id)))
         }
         ("", volume) if !volume.is_empty() => Ok(Origin::Volume(
             resolve::owned::<Volume>(state, project, volume)?.id,
@@ -43,13 +46,13 @@ fn origin(
     }
 }
 
-fn all_disks(is_asked: bool, source: Option<&v1::BackupSource>) -> Result<bool, Status> {
-    match is_asked && source.is_some_and(|it| !it.volume.is_empty()) {
+fn all_disks(is_requested: bool, source: Option<&v1::BackupSource>) -> Result<bool, Status> {
+    match is_requested && source.is_some_and(|source| !source.volume.is_empty()) {
         true => Err(status::invalid(
             "all_disks",
             "a volume is one disk; name its instance, or leave this out",
         )),
-        false => Ok(is_asked),
+        false => Ok(is_requested),
     }
 }
 
@@ -60,7 +63,7 @@ impl BackupService for Service {
         request: Request<v1::CreateBackupRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let name = field::optional(&change.name, |it| field::name("name", it))?;
+        let name = field::optional(&change.name, |name| field::name("name", name))?;
         let start = |state: &State| {
             Ok(Command::StartBackup(StartBackup {
                 operation: OperationId(rand::random()),
@@ -70,17 +73,15 @@ impl BackupService for Service {
                 all_disks: all_disks(change.all_disks, change.source.as_ref())?,
             }))
         };
-        operation::shown(
-            &mutate(&self.context, &change, &permit, start).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, start).await?;
+        operation::shown(&done, &permit)
     }
 
     async fn get_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let found = resolve::owned(&state, caller.project, &message.backup)?;
-        Ok(Response::new(storage::backup(&state, found)))
+        let backup = resolve::owned(&state, caller.project, &message.backup)?;
+        Ok(Response::new(storage::backup(&state, backup)))
     }
 
     async fn list_backups(
@@ -89,20 +90,20 @@ impl BackupService for Service {
     ) -> Reply<v1::ListBackupsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = backup::of_project(&state, caller.project)
-            .filter(|it| label::selects(&state, Kind::Backup, it.id.0, &message.labels));
-        let show = |it: &_| storage::backup(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let backups = backup::of_project(&state, caller.project)
+            .filter(|backup| label::selects(&state, Kind::Backup, backup.id.0, &message.labels));
+        let show = |backup: &_| storage::backup(&state, backup);
+        page::list(&message, &state, backups, |backup| backup.id, show)
     }
 
     async fn verify_backup(&self, request: Request<v1::GetBackupRequest>) -> Reply<v1::Backup> {
         let (caller, message) = auth::take(request)?;
         let (backup, shown) = {
             let state = self.context.read().await?;
-            let found: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
-            (found.clone(), storage::backup(&state, found))
+            let backup: &Backup = resolve::owned(&state, caller.project, &message.backup)?;
+            (backup.clone(), storage::backup(&state, backup))
         };
-        // It loads the object store as an upload does.
+        // A verification loads the object store as an upload does, so they share a limit.
         let share = self.context.blobs.uploads.take(caller.actor.clone());
         let _share = share.ok_or_else(|| status::too_many("uploads and verifications"))?;
         for file in backup.blobs() {
@@ -123,8 +124,8 @@ impl BackupService for Service {
     ) -> Reply<v1::DeleteBackupResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
-            let found: &Backup = resolve::owned(state, permit.project, &change.backup)?;
-            Ok(Command::DeleteBackup(permit.project, found.id))
+            let backup: &Backup = resolve::owned(state, permit.project, &change.backup)?;
+            Ok(Command::DeleteBackup(permit.project, backup.id))
         };
         mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteBackupResponse {}))
@@ -146,10 +147,10 @@ impl BackupService for Service {
         };
         let state = mutate(&self.context, &change, &permit, set).await?.state;
         let origin = find(&state)?;
-        let found = state.backup_schedules.get(&origin);
-        let found =
-            found.ok_or_else(|| status::not_found("backup schedule", &origin.to_string()))?;
-        Ok(Response::new(storage::schedule(&state, found)))
+        let schedule = state.backup_schedules.get(&origin);
+        let schedule =
+            schedule.ok_or_else(|| status::not_found("backup schedule", &origin.to_string()))?;
+        Ok(Response::new(storage::schedule(&state, schedule)))
     }
 
     async fn list_backup_schedules(
@@ -158,15 +159,13 @@ impl BackupService for Service {
     ) -> Reply<v1::ListBackupSchedulesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = state
+        let schedules = state
             .backup_schedules
             .iter()
-            .filter(|it| it.project == caller.project);
-        let (key, show) = (
-            |it: &BackupSchedule| it.origin,
-            |it: &_| storage::schedule(&state, it),
-        );
-        page::list(&message, &state, all, key, show)
+            .filter(|schedule| schedule.project == caller.project);
+        let key = |schedule: &BackupSchedule| schedule.origin;
+        let show = |schedule: &_| storage::schedule(&state, schedule);
+        page::list(&message, &state, schedules, key, show)
     }
 
     async fn delete_backup_schedule(

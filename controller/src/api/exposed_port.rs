@@ -19,7 +19,7 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-/// Takes the protocol on either side, as Docker and `--listener` write it.
+/// Parses a port with its protocol on either side, as Docker and `--listener` write it.
 fn service(field: &str, text: &str) -> Result<exposed_port::Service, Status> {
     let text = field::printable(field, text.trim(), 20)?.to_lowercase();
     let (port, is_udp) = match text.split_once(['/', ':']) {
@@ -34,12 +34,15 @@ fn service(field: &str, text: &str) -> Result<exposed_port::Service, Status> {
     })
 }
 
-pub(super) fn of_launch(ports: &[String]) -> Result<Option<Vec<exposed_port::Service>>, Status> {
+/// Parses the ports that a launch exposes. Returns `None` if it exposes none.
+pub(super) fn launch_services(
+    ports: &[String],
+) -> Result<Option<Vec<exposed_port::Service>>, Status> {
     match ports.len() {
         0 => Ok(None),
         1..=EXPOSED_PORTS_PER_LAUNCH_MAX => ports
             .iter()
-            .map(|it| service("expose", it).map(Some))
+            .map(|port| service("expose", port).map(Some))
             .collect(),
         _ => Err(status::invalid(
             "expose",
@@ -48,13 +51,14 @@ pub(super) fn of_launch(ports: &[String]) -> Result<Option<Vec<exposed_port::Ser
     }
 }
 
+/// Resolves an instance or, if there is none of this name, a load balancer.
 fn target(state: &State, project: ProjectId, name: &str) -> Result<AddressTarget, Status> {
     match (
         resolve::instance(state, project, name),
         resolve::load_balancer(state, project, name),
     ) {
-        (Ok(it), _) => Ok(AddressTarget::Instance(it.id)),
-        (_, Ok(it)) => Ok(AddressTarget::LoadBalancer(it.id)),
+        (Ok(instance), _) => Ok(AddressTarget::Instance(instance.id)),
+        (_, Ok(balancer)) => Ok(AddressTarget::LoadBalancer(balancer.id)),
         (Err(absent), _) => Err(absent),
     }
 }
@@ -63,15 +67,14 @@ fn target(state: &State, project: ProjectId, name: &str) -> Result<AddressTarget
 impl ExposedPortService for Service {
     async fn expose_port(&self, request: Request<v1::ExposePortRequest>) -> Reply<v1::ExposedPort> {
         let (permit, change) = mutate::take(request)?;
-        let (project, service) = (permit.project, service("port", &change.port)?);
+        let project = permit.project;
+        let service = service("port", &change.port)?;
         let public_port = (change.public_port > 0)
             .then(|| field::port("public_port", change.public_port))
             .transpose()?;
         let expose = |state: &State| {
-            let (id, target) = (
-                ExposedPortId(rand::random()),
-                target(state, project, &change.target)?,
-            );
+            let id = ExposedPortId(rand::random());
+            let target = target(state, project, &change.target)?;
             Ok(Command::ExposePort(ExposePort {
                 project,
                 id,
@@ -90,10 +93,16 @@ impl ExposedPortService for Service {
     ) -> Reply<v1::ListExposedPortsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = exposed_port::of(&state, (Kind::Project, caller.project.0));
-        let all =
-            all.filter(|it| label::selects(&state, Kind::ExposedPort, it.id.0, &message.labels));
-        page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
+        let ports = exposed_port::of(&state, (Kind::Project, caller.project.0));
+        let ports = ports
+            .filter(|port| label::selects(&state, Kind::ExposedPort, port.id.0, &message.labels));
+        page::list(
+            &message,
+            &state,
+            ports,
+            |port| port.id,
+            |port| show(&state, port),
+        )
     }
 
     async fn unexpose_port(
@@ -103,14 +112,11 @@ impl ExposedPortService for Service {
         let (permit, change) = mutate::take(request)?;
         let service = service("port", &change.port)?;
         let unexpose = |state: &State| {
-            let found = exposed_port::find(
-                state,
-                target(state, permit.project, &change.target)?,
-                service,
-            );
-            let found =
-                found.ok_or_else(|| status::not_found(Kind::ExposedPort, &service.to_string()))?;
-            Ok(Command::UnexposePort(permit.project, found.id))
+            let target = target(state, permit.project, &change.target)?;
+            let port = exposed_port::find(state, target, service);
+            let port =
+                port.ok_or_else(|| status::not_found(Kind::ExposedPort, &service.to_string()))?;
+            Ok(Command::UnexposePort(permit.project, port.id))
         };
         mutate(&self.context, &change, &permit, unexpose).await?;
         Ok(Response::new(v1::UnexposePortResponse {}))

@@ -118,7 +118,8 @@ async fn wait_for_hints(context: &SharedContext) {
     }
 }
 
-fn meaning(
+/// Validates an image and builds its registration. `file` checks each of the image's files.
+fn validate_image(
     state: &State,
     project: ProjectId,
     image: Option<&v1::Image>,
@@ -127,7 +128,7 @@ fn meaning(
     let image = image.ok_or_else(|| status::invalid("image", "required"))?;
     let invalid = |(field, rule)| status::invalid(&format!("image.{field}"), rule);
     nube_proto::image::check(image).map_err(invalid)?;
-    let optional = |field, blob: &Option<v1::Blob>| blob.as_ref().map(|it| file(field, it));
+    let optional = |field, blob: &Option<v1::Blob>| blob.as_ref().map(|blob| file(field, blob));
     let boot = Boot {
         devices: image
             .hardware
@@ -172,13 +173,13 @@ fn meaning(
     })
 }
 
-/// Of an image whose files the project has uploaded.
+/// Builds the registration of an image whose files the project has uploaded.
 pub(super) fn registration(
     state: &State,
     project: ProjectId,
     image: Option<&v1::Image>,
 ) -> Result<RegisterImage, Status> {
-    meaning(state, project, image, |field, blob| {
+    validate_image(state, project, image, |field, blob| {
         stored(state, project, field, blob)
     })
 }
@@ -208,10 +209,12 @@ fn delete(
     image: &Image,
     change: &v1::DeleteImageRequest,
 ) -> Result<Command, Status> {
-    let (project, id, name) = (image.spec.project, image.id, image.name());
+    let project = image.spec.project;
+    let id = image.id;
+    let name = image.name();
     if change.all_versions {
-        let all = DeleteImageVersions { project, image: id };
-        return Ok(Command::DeleteImageVersions(all));
+        let versions = DeleteImageVersions { project, image: id };
+        return Ok(Command::DeleteImageVersions(versions));
     }
     let count = image::versions(state, project, name).count();
     if count > 1 && !offer::names_version(&change.image) {
@@ -252,7 +255,7 @@ impl ImageService for Service {
     ) -> Reply<v1::PreviewImageResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let command = meaning(&state, caller.project, message.image.as_ref(), announced)?;
+        let command = validate_image(&state, caller.project, message.image.as_ref(), announced)?;
         image::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
         Ok(Response::new(v1::PreviewImageResponse {}))
     }
@@ -281,10 +284,11 @@ impl ImageService for Service {
             true => image.is_for(caller.project),
             false => image.spec.project == caller.project && !image.deleted,
         };
-        let all = state.images.iter().filter(is_visible);
-        let all = all.filter(|it| label::selects(&state, Kind::Image, it.id.0, &message.labels));
-        let show = |it: &_| convert::image_for(&state, it, caller.project);
-        page::list(&message, &state, all, |it| it.id, show)
+        let images = state.images.iter().filter(is_visible);
+        let images =
+            images.filter(|image| label::selects(&state, Kind::Image, image.id.0, &message.labels));
+        let show = |image: &_| convert::image_for(&state, image, caller.project);
+        page::list(&message, &state, images, |image| image.id, show)
     }
 
     async fn download_image(

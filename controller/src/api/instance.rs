@@ -176,21 +176,21 @@ impl InstanceService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
         let instance = resolve::instance(&state, caller.project, &message.instance)?;
-        let mut found = convert::instance(&state, instance, caller.sees_hosts());
-        if message.with_user_data_state && found.has_user_data {
+        let mut shown = convert::instance(&state, instance, caller.sees_hosts());
+        if message.with_user_data_state && shown.has_user_data {
             let (state, detail) =
-                super::user_data::state(&self.context, caller.project, &found.id).await;
-            found.set_user_data_state(state);
-            found.user_data_detail = detail;
+                super::user_data::state(&self.context, caller.project, &shown.id).await;
+            shown.set_user_data_state(state);
+            shown.user_data_detail = detail;
         }
-        let is_running_vm = found.hardware.is_some() && found.state() == v1::InstanceState::Running;
-        if let Some(it) = found.sleep.as_mut().filter(|_| message.with_sleep_state) {
-            it.awake_because = sleep::awake_because(&self.context, &state, instance).await;
+        let is_running_vm = shown.hardware.is_some() && shown.state() == v1::InstanceState::Running;
+        if let Some(sleep) = shown.sleep.as_mut().filter(|_| message.with_sleep_state) {
+            sleep.awake_because = sleep::awake_because(&self.context, &state, instance).await;
         }
         if message.with_boot_state && is_running_vm {
-            super::boot::fill(&self.context, &state, instance, &mut found).await;
+            super::boot::fill(&self.context, &state, instance, &mut shown).await;
         }
-        Ok(Response::new(found))
+        Ok(Response::new(shown))
     }
 
     async fn list_instances(
@@ -198,19 +198,19 @@ impl InstanceService for Service {
         request: Request<v1::ListInstancesRequest>,
     ) -> Reply<v1::ListInstancesResponse> {
         let (caller, message) = auth::take(request)?;
-        let mut is_wanted = filter::of(&message)?;
+        let mut is_wanted = filter::predicate(&message)?;
         let state = self.context.read().await?;
         let after = page::after(&message.page_token)?;
-        let all: Box<dyn Iterator<Item = _>> = match caller.scope(message.all_projects)? {
+        let instances: Box<dyn Iterator<Item = _>> = match caller.scope(message.all_projects)? {
             Some(project) => Box::new(state.instances_of(project, after)),
             None => {
                 let from = state.instances.range_from(after.unwrap_or(InstanceId(0)));
-                Box::new(from.filter(move |it| Some(it.id) != after))
+                Box::new(from.filter(move |instance| Some(instance.id) != after))
             }
         };
-        let wanted = all.filter(|it| is_wanted(it));
-        let show = |it: &_| convert::instance(&state, it, caller.sees_hosts());
-        page::list(&message, &state, wanted, |it| it.id, show)
+        let wanted = instances.filter(|instance| is_wanted(instance));
+        let show = |instance: &_| convert::instance(&state, instance, caller.sees_hosts());
+        page::list(&message, &state, wanted, |instance| instance.id, show)
     }
 
     async fn watch_instance(
@@ -229,17 +229,15 @@ impl InstanceService for Service {
         request: Request<v1::SleepInstanceRequest>,
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
-        let asked = if change.until_woken {
+        let sleep_request = if change.until_woken {
             SleepUntilWoken
         } else {
             Sleep
         };
         let command =
-            |state: &State| sleep::command(state, permit.project, &change.instance, asked);
-        changed(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+            |state: &State| sleep::command(state, permit.project, &change.instance, sleep_request);
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        changed(&done, &permit)
     }
 
     async fn wake_instance(
@@ -248,10 +246,8 @@ impl InstanceService for Service {
     ) -> Reply<v1::Instance> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| sleep::command(state, permit.project, &change.instance, Wake);
-        changed(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        changed(&done, &permit)
     }
 
     async fn start_instance(
@@ -304,10 +300,8 @@ impl InstanceService for Service {
         let (permit, change) = mutate::take(request)?;
         let command =
             |state: &State| update::command(&self.context, state, permit.project, &change);
-        changed(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        changed(&done, &permit)
     }
 
     async fn get_user_data(&self, request: Request<v1::GetInstanceRequest>) -> Reply<v1::UserData> {
@@ -331,10 +325,8 @@ impl InstanceService for Service {
         self.context.read().await?;
         let command =
             |state: &State| update::rebuild(&self.context, state, permit.project, &change);
-        changed(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        changed(&done, &permit)
     }
 
     async fn delete_instance(

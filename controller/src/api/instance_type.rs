@@ -32,10 +32,10 @@ fn show(state: &State, project: ProjectId, name: &String) -> Reply<v1::InstanceT
 
 /// The zones that have hosts, in order.
 pub(super) fn zones(state: &State) -> Vec<String> {
-    let zones: BTreeSet<_> = state.hosts().map(|it| &it.facts.zone).collect();
+    let zones: BTreeSet<_> = state.hosts().map(|host| &host.facts.zone).collect();
     zones
         .into_iter()
-        .filter(|it| !it.is_empty())
+        .filter(|zone| !zone.is_empty())
         .cloned()
         .collect()
 }
@@ -76,8 +76,8 @@ impl InstanceTypeService for Service {
             mib_per_s: change.disk_mib_per_second,
         };
         let size = InstanceType {
-            disk_limits: Some(limits).filter(|it| *it != DiskLimits::default()),
-            bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|it| *it > 0),
+            disk_limits: Some(limits).filter(|limits| *limits != DiskLimits::default()),
+            bandwidth_mbit: Some(change.bandwidth_mbit_per_second).filter(|mbit| *mbit > 0),
             without_nesting: false,
             name: name(&change.name)?,
             vcpus: change.vcpus,
@@ -114,7 +114,7 @@ impl InstanceTypeService for Service {
         let (permit, change) = mutate::take(request)?;
         let alias =
             field::instance_type(&field::printable("alias", &change.alias, NAME_BYTES_MAX)?);
-        let name = Some(name(&change.name)?).filter(|it| !it.is_empty());
+        let name = Some(name(&change.name)?).filter(|name| !name.is_empty());
         let set = |state: &State| {
             if name.is_none() && nube_state::instance_type::unalias(state, alias.clone()) == alias {
                 return Err(status::not_found("alias", &alias));
@@ -137,10 +137,7 @@ impl InstanceTypeService for Service {
                 change.retired,
             ))
         };
-        show(
-            &mutate(&self.context, &change, &permit, set).await?.state,
-            permit.project,
-            &name,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        show(&done.state, permit.project, &name)
     }
 }

@@ -45,7 +45,7 @@ fn party(given: Option<&v1::Party>) -> Party {
 
 /// A stored VAT ID stays, so that other details can change without it.
 fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), Status> {
-    let is_kept = old.is_some_and(|it| (&it.vat_id, &it.country) == (&new.vat_id, &new.country));
+    let is_kept = old.is_some_and(|old| (&old.vat_id, &old.country) == (&new.vat_id, &new.country));
     match is_kept || version::of(state) < version::ACCOUNTING {
         true => Ok(()),
         false => new.check_vat_id().map_err(broken),
@@ -55,13 +55,13 @@ fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), S
 fn set_buyer(
     state: &State,
     permit: &Permit,
-    asked: &v1::SetBuyerRequest,
+    request: &v1::SetBuyerRequest,
 ) -> Result<Command, Status> {
     let project = permit.project;
-    if asked.discard_pending {
+    if request.discard_pending {
         return Ok(Command::RequestBuyer(project, None));
     }
-    let buyer = party(asked.buyer.as_ref());
+    let buyer = party(request.buyer.as_ref());
     buyer.check().map_err(broken)?;
     if !buyer.email.is_empty() {
         // Invoices are mailed only to an address that this accepts.
@@ -73,7 +73,8 @@ fn set_buyer(
         return Ok(Command::SetBuyer(project, buyer.into()));
     }
     let seller = books::of(state).seller.as_ref();
-    if seller.is_some_and(|it| !buyer.vat_id.is_empty() && it.party.vat_id == buyer.vat_id) {
+    if seller.is_some_and(|seller| !buyer.vat_id.is_empty() && seller.party.vat_id == buyer.vat_id)
+    {
         let rule = format!("`{}` is the seller's; give your own, or none", buyer.vat_id);
         return Err(status::invalid("vat_id", rule));
     }
@@ -92,7 +93,8 @@ fn details(state: &State, caller: &Caller) -> Reply<v1::BillingDetails> {
 impl Service {
     async fn set<T: Sync>(
         &self,
-        (permit, change): &(Permit, Change<T>),
+        permit: &Permit,
+        change: &Change<T>,
         command: impl Fn(&State) -> Result<Command, Status> + Send + Sync,
     ) -> Reply<v1::BillingDetails> {
         let done = mutate(&self.context, change, permit, command).await?;
@@ -114,8 +116,9 @@ impl InvoiceService for Service {
 
     async fn get_invoice(&self, request: Request<v1::GetInvoiceRequest>) -> Reply<v1::Invoice> {
         let (caller, message) = auth::take(request)?;
-        let own = caller.clone();
-        let work = move |reader: &mut Reader<'_>| read::get(reader, &own, &message.invoice);
+        let reading_caller = caller.clone();
+        let work =
+            move |reader: &mut Reader<'_>| read::get(reader, &reading_caller, &message.invoice);
         with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
@@ -124,8 +127,8 @@ impl InvoiceService for Service {
         request: Request<v1::ExportInvoiceUsageRequest>,
     ) -> Reply<v1::InvoiceUsage> {
         let (caller, message) = auth::take(request)?;
-        let own = caller.clone();
-        let work = move |reader: &mut Reader<'_>| read::export(reader, &own, &message);
+        let reading_caller = caller.clone();
+        let work = move |reader: &mut Reader<'_>| read::export(reader, &reading_caller, &message);
         with_reader(&self.context, &caller, self.context.read().await?, work).await
     }
 
@@ -147,13 +150,15 @@ impl InvoiceService for Service {
             return Err(done.unexpected("crediting"));
         };
         let note = done.state.invoices.get(&first);
-        let has_both = change.reissue && note.is_some_and(|it| it.document.is_credit_note());
+        let has_both = change.reissue && note.is_some_and(|note| note.document.is_credit_note());
         let new = done
             .state
             .invoices
             .range_from(first)
             .take(1 + usize::from(has_both));
-        let invoices = new.map(|it| convert::issued(&done.state, it)).collect();
+        let invoices = new
+            .map(|invoice| convert::issued(&done.state, invoice))
+            .collect();
         Ok(Response::new(v1::CreditInvoiceResponse { invoices }))
     }
 
@@ -174,9 +179,10 @@ impl InvoiceService for Service {
         &self,
         request: Request<v1::CloseMonthRequest>,
     ) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        let month = field::month("month", &taken.1.month)?;
-        self.set(&taken, |_| Ok(Command::ConfirmMonth(month))).await
+        let (permit, change) = mutate::take(request)?;
+        let month = field::month("month", &change.month)?;
+        self.set(&permit, &change, |_| Ok(Command::ConfirmMonth(month)))
+            .await
     }
 
     async fn get_billing_details(
@@ -192,8 +198,8 @@ impl InvoiceService for Service {
         &self,
         request: Request<v1::SetSellerRequest>,
     ) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        let given = taken.1.seller.clone().unwrap_or_default();
+        let (permit, change) = mutate::take(request)?;
+        let given = change.seller.clone().unwrap_or_default();
         let seller = Seller {
             party: party(given.party.as_ref()),
             vat_basis_points: given.vat_basis_points,
@@ -204,15 +210,15 @@ impl InvoiceService for Service {
         seller.check().map_err(broken)?;
         let set = |state: &State| {
             let old = books::of(state).seller.as_ref();
-            check_vat_id(state, &seller.party, old.map(|it| &it.party))?;
+            check_vat_id(state, &seller.party, old.map(|seller| &seller.party))?;
             Ok(Command::SetSeller(seller.clone().into()))
         };
-        self.set(&taken, set).await
+        self.set(&permit, &change, set).await
     }
 
     async fn set_buyer(&self, request: Request<v1::SetBuyerRequest>) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        self.set(&taken, |state| set_buyer(state, &taken.0, &taken.1))
+        let (permit, change) = mutate::take(request)?;
+        self.set(&permit, &change, |state| set_buyer(state, &permit, &change))
             .await
     }
 
@@ -220,31 +226,33 @@ impl InvoiceService for Service {
         &self,
         request: Request<v1::SetVatRateRequest>,
     ) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        let command = Command::SetVatRate(taken.0.project, taken.1.basis_points);
-        self.set(&taken, |_| Ok(command.clone())).await
+        let (permit, change) = mutate::take(request)?;
+        let command = Command::SetVatRate(permit.project, change.basis_points);
+        self.set(&permit, &change, |_| Ok(command.clone())).await
     }
 
     async fn set_exchange_rate(
         &self,
         request: Request<v1::SetExchangeRateRequest>,
     ) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        let (month, rate) = (
-            field::month("month", &taken.1.month)?,
-            Nanos(taken.1.rate_nanos),
-        );
-        self.set(&taken, |_| Ok(Command::SetExchangeRate(month, rate)))
-            .await
+        let (permit, change) = mutate::take(request)?;
+        let month = field::month("month", &change.month)?;
+        let rate = Nanos(change.rate_nanos);
+        self.set(&permit, &change, |_| {
+            Ok(Command::SetExchangeRate(month, rate))
+        })
+        .await
     }
 
     async fn set_next_invoice_number(
         &self,
         request: Request<v1::SetNextInvoiceNumberRequest>,
     ) -> Reply<v1::BillingDetails> {
-        let taken = mutate::take(request)?;
-        let number = read::number(&taken.1.number)?;
-        self.set(&taken, |_| Ok(Command::SetNextInvoiceNumber(number)))
-            .await
+        let (permit, change) = mutate::take(request)?;
+        let number = read::number(&change.number)?;
+        self.set(&permit, &change, |_| {
+            Ok(Command::SetNextInvoiceNumber(number))
+        })
+        .await
     }
 }

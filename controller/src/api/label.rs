@@ -19,8 +19,8 @@ pub struct Service {
 }
 
 pub(super) fn kind(word: &str) -> Result<Kind, Status> {
-    let found = Kind::LABELED.into_iter().find(|kind| kind.word() == word);
-    found.ok_or_else(|| {
+    let kind = Kind::LABELED.into_iter().find(|kind| kind.word() == word);
+    kind.ok_or_else(|| {
         status::invalid(
             "kind",
             format!("one of {}", Kind::LABELED.map(Kind::word).join(", ")),
@@ -39,13 +39,14 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         Kind::ExposedPort => resolve::id::<nube_types::ExposedPortId>(kind, reference)?.0,
         Kind::Gateway => resolve::id::<GatewayId>(kind, reference)?.0,
         Kind::RouteTable => resolve::id::<RouteTableId>(kind, reference)?.0,
-        // It may not be finished yet.
+        // The backup may not be finished yet, so its ID is not looked up.
         Kind::Backup if let Ok(id) = reference.parse::<BackupId>() => id.0,
         Kind::Image => resolve::own_image(state, project, reference)?.id.0,
         Kind::Network | Kind::NetworkAcl => resolve::named_network(state, project, reference)?.id.0,
         Kind::Subnet => {
             let (network, subnet) = reference.split_once('/').unwrap_or(("", reference));
-            resolve::subnet(state, project, network, subnet)?.1.id.0
+            let (_, subnet) = resolve::subnet(state, project, network, subnet)?;
+            subnet.id.0
         }
         Kind::SecurityGroup => {
             resolve::security_group(state, project, "resource", reference)?
@@ -61,8 +62,8 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         _ => {
             resolve::required(kind.word(), reference)?;
             let access = label::Access::of(kind);
-            let found = access.and_then(|it| (it.resolve)(state, project, reference));
-            found.ok_or_else(|| status::not_found(kind, reference))?
+            let id = access.and_then(|access| (access.resolve)(state, project, reference));
+            id.ok_or_else(|| status::not_found(kind, reference))?
         }
     })
 }

@@ -88,9 +88,12 @@ pub fn command(
         && placed.refusal.is_none()
         && validated.placement.zone.is_none()
     {
-        let best = placed.chosen.first().and_then(|it| state.nodes.get(&it.0));
+        let best = placed
+            .chosen
+            .first()
+            .and_then(|(node, _)| state.nodes.get(node));
         for zone in best
-            .map(|it| it.facts.zone.clone())
+            .map(|host| host.facts.zone.clone())
             .into_iter()
             .chain(super::instance_type::zones(state))
         {
@@ -101,7 +104,7 @@ pub fn command(
                 break;
             }
         }
-        // Later moves are free.
+        // The zone is not stored as a need, so the instances may later move to any zone.
         validated.placement.zone = None;
     }
     match placed.refusal {
@@ -313,7 +316,7 @@ fn wanted_placement(
         "tcg" => Some(Accelerator::Tcg),
         _ => return Err(status::invalid("accelerator", "kvm, tcg, or empty for any")),
     };
-    let zone = field::optional(&request.zone, |it| field::host_name("zone", it))?;
+    let zone = field::optional(&request.zone, |zone| field::host_name("zone", zone))?;
     Ok(nube_scheduler::Request {
         vcpus: size.vcpus,
         memory: size.memory,
@@ -347,8 +350,8 @@ pub fn keys(state: &State, project: ProjectId, names: &[String]) -> Result<Vec<S
         }
     }
     if names.is_empty() {
-        let mut all = ssh_key::of_project(state, project);
-        if let (Some(only), None) = (all.next(), all.next()) {
+        let mut project_keys = ssh_key::of_project(state, project);
+        if let (Some(only), None) = (project_keys.next(), project_keys.next()) {
             ids.push(only.id);
         }
     }
@@ -368,38 +371,38 @@ const CHECKED_MAX: usize = 20_000;
 
 /// Chooses hosts on a view. Capacity is reserved only by `apply`.
 pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> Placed {
-    let mut kept = context.hosts.at(state);
+    let mut hosts = context.hosts.at(state);
     let avoid = context.agents.to_avoid(&validated.placement);
     let network = validated
         .port
         .network
-        .or(network::default_of(state, validated.project).map(|it| it.id));
+        .or(network::default_of(state, validated.project).map(|network| network.id));
     let lacks = |node: &Node| {
         network.is_some_and(|id| uplink::lack(state, node, id, &validated.size.name).is_some())
     };
     // If no host fits, `apply` names the cause.
-    let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);
+    let skips_some = hosts.any_lacks(state, lacks) && !state.hosts().all(lacks);
     let is_allowed = |node: &Node| {
         !(skips_some && lacks(node))
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
     };
     let is_limited = skips_some || validated.node.is_some() || !validated.volumes.is_empty();
-    let mut only = is_limited.then(|| placement::among(state, is_allowed));
-    let (fleet, request) = (
-        only.as_mut().unwrap_or(&mut kept.fleet),
-        &validated.placement,
-    );
+    let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
+    let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
+    let request = &validated.placement;
 
     let checked = fleet.hosts().len().saturating_mul(validated.names.len());
     let mut refusal = None;
     let on_lack = |fleet: &nube_scheduler::Fleet, placed| {
-        let (decision, hosts) = (fleet.explain(request), fleet.hosts().len());
+        let decision = fleet.explain(request);
+        let hosts = fleet.hosts().len();
         let lack = devices::lack(fleet, request.driver);
         refusal = lack.or_else(|| Some(refuse(&decision, hosts, validated, placed)));
     };
     fleet.start_group();
-    let (wanted, in_full) = ((request, validated.names.len()), checked <= CHECKED_MAX);
+    let wanted = (request, validated.names.len());
+    let in_full = checked <= CHECKED_MAX;
     let chosen = placement::choose_many(state, fleet, wanted, &avoid, in_full, on_lack);
     Placed { chosen, refusal }
 }
@@ -440,10 +443,10 @@ pub fn propose(
         address: validated.port.address,
         expose: validated.port.expose,
         sleep_policy: validated.sleep_policy,
-        new_volumes: Some(validated.volumes.new).filter(|it| !it.is_empty()),
+        new_volumes: Some(validated.volumes.new).filter(|volumes| !volumes.is_empty()),
         security_groups: validated.port.security_groups,
         image_named: validated.image_named,
-        options: Some(validated.options).filter(|it| *it != LaunchOptions::default()),
+        options: Some(validated.options).filter(|options| *options != LaunchOptions::default()),
     }
 }
 

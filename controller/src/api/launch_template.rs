@@ -22,29 +22,30 @@ pub struct Service {
 }
 
 impl Service {
-    fn seal(&self, project: ProjectId, it: &v1::LaunchTemplateVersion) -> Result<ByteVec, Status> {
-        field::description("version.description", &it.description)?;
-        match it.encoded_len() {
-            ..=TEMPLATE_VERSION_BYTES_MAX => Ok(self
-                .context
-                .secret
-                .seal(project, &it.encode_to_vec())
-                .into()),
-            bytes => Err(status::invalid(
-                "version",
-                format!("{bytes} bytes are more than {TEMPLATE_VERSION_BYTES_MAX}"),
-            )),
+    fn seal(
+        &self,
+        project: ProjectId,
+        version: &v1::LaunchTemplateVersion,
+    ) -> Result<ByteVec, Status> {
+        field::description("version.description", &version.description)?;
+        let bytes = version.encoded_len();
+        if bytes > TEMPLATE_VERSION_BYTES_MAX {
+            let rule = format!("{bytes} bytes are more than {TEMPLATE_VERSION_BYTES_MAX}");
+            return Err(status::invalid("version", rule));
         }
+        let sealed = self.context.secret.seal(project, &version.encode_to_vec());
+        Ok(sealed.into())
     }
 
-    fn open(&self, it: &TemplateVersion) -> Result<v1::LaunchTemplateVersion, Status> {
-        let clear = self.context.secret.open(it.project, &it.sealed);
-        let clear = clear.and_then(|it| v1::LaunchTemplateVersion::decode(it.as_slice()).ok());
+    fn open(&self, version: &TemplateVersion) -> Result<v1::LaunchTemplateVersion, Status> {
+        let clear = self.context.secret.open(version.project, &version.sealed);
+        let clear =
+            clear.and_then(|bytes| v1::LaunchTemplateVersion::decode(bytes.as_slice()).ok());
         let clear = clear
             .ok_or_else(|| status::fault("reading a launch template", &"it cannot be decrypted"))?;
         Ok(v1::LaunchTemplateVersion {
-            number: it.number,
-            created_at_ms: it.created_at.0,
+            number: version.number,
+            created_at_ms: version.created_at.0,
             ..clear
         })
     }
@@ -53,10 +54,10 @@ impl Service {
 fn command(
     state: &State,
     project: ProjectId,
-    named: &str,
+    reference: &str,
     change: Change,
 ) -> Result<Command, Status> {
-    let id = resolve::owned::<LaunchTemplate>(state, project, named)?.id;
+    let id = resolve::owned::<LaunchTemplate>(state, project, reference)?.id;
     Ok(Command::ChangeTemplate(project, id, change))
 }
 
@@ -86,10 +87,17 @@ impl LaunchTemplateService for Service {
     ) -> Reply<v1::ListLaunchTemplatesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = launch_template::of_project(&state, caller.project);
-        let all =
-            all.filter(|it| label::selects(&state, Kind::LaunchTemplate, it.id.0, &message.labels));
-        page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
+        let templates = launch_template::of_project(&state, caller.project);
+        let templates = templates.filter(|template| {
+            label::selects(&state, Kind::LaunchTemplate, template.id.0, &message.labels)
+        });
+        page::list(
+            &message,
+            &state,
+            templates,
+            |template| template.id,
+            |template| show(&state, template),
+        )
     }
 
     async fn list_launch_template_versions(
@@ -98,11 +106,20 @@ impl LaunchTemplateService for Service {
     ) -> Reply<v1::ListLaunchTemplateVersionsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let it: &LaunchTemplate = resolve::owned(&state, caller.project, &message.launch_template)?;
-        let all = launch_template::versions(&state, it.project, it.id)
-            .filter(|it| [0, it.number].contains(&message.number));
-        let all = all.map(|it| self.open(it)).collect::<Result<Vec<_>, _>>()?;
-        page::list(&message, &state, all.iter(), |it| it.number, Clone::clone)
+        let template: &LaunchTemplate =
+            resolve::owned(&state, caller.project, &message.launch_template)?;
+        let versions = launch_template::versions(&state, template.project, template.id)
+            .filter(|version| message.number == 0 || message.number == version.number);
+        let versions = versions
+            .map(|version| self.open(version))
+            .collect::<Result<Vec<_>, _>>()?;
+        page::list(
+            &message,
+            &state,
+            versions.iter(),
+            |version| version.number,
+            Clone::clone,
+        )
     }
 
     async fn update_launch_template(
@@ -119,10 +136,10 @@ impl LaunchTemplateService for Service {
             add: change
                 .add
                 .as_ref()
-                .map(|it| self.seal(permit.project, it))
+                .map(|version| self.seal(permit.project, version))
                 .transpose()?,
             remove: change.remove.clone(),
-            default: Some(change.default_version).filter(|it| *it > 0),
+            default: Some(change.default_version).filter(|number| *number > 0),
         };
         let update =
             |state: &State| command(state, permit.project, &change.launch_template, new.clone());

@@ -22,7 +22,7 @@ pub struct Service {
 
 const INTERVAL_SECONDS_MAX: u32 = 300;
 const THRESHOLD_MAX: u32 = 10;
-const THRESHOLD: u32 = 2;
+const THRESHOLD_DEFAULT: u32 = 2;
 
 fn listener(message: &v1::Listener) -> Result<Listener, Status> {
     let protocol = match message.protocol.as_str() {
@@ -48,11 +48,12 @@ fn listeners(messages: &[v1::Listener]) -> Result<Vec<Listener>, Status> {
         return Err(status::invalid("listeners", rule));
     }
     let listeners: Vec<Listener> = messages.iter().map(listener).collect::<Result<_, _>>()?;
-    for (at, one) in listeners.iter().enumerate() {
-        let same = |other: &Listener| (other.protocol, other.port) == (one.protocol, one.port);
-        if listeners[..at].iter().any(same) {
-            let word = convert::protocol_word(one.protocol);
-            let rule = format!("two listen on {word} {}", one.port);
+    for (position, listener) in listeners.iter().enumerate() {
+        let same =
+            |other: &Listener| (other.protocol, other.port) == (listener.protocol, listener.port);
+        if listeners[..position].iter().any(same) {
+            let word = convert::protocol_word(listener.protocol);
+            let rule = format!("two listen on {word} {}", listener.port);
             return Err(status::invalid("listeners.port", rule));
         }
     }
@@ -85,7 +86,7 @@ fn health_check(
     let threshold = bounded(
         "health_check.threshold",
         message.threshold,
-        THRESHOLD,
+        THRESHOLD_DEFAULT,
         THRESHOLD_MAX,
     )?;
     Ok(HealthCheck {
@@ -95,7 +96,7 @@ fn health_check(
     })
 }
 
-fn made(done: &Done) -> Reply<v1::LoadBalancer> {
+fn changed_balancer(done: &Done) -> Reply<v1::LoadBalancer> {
     match done.outcome {
         Outcome::LoadBalancer(id) => done.show(id, convert::load_balancer),
         _ => Err(done.unexpected("changing a load balancer")),
@@ -121,7 +122,9 @@ impl LoadBalancerService for Service {
         let create = |state: &State| {
             let elastic_address = match change.elastic_address.as_str() {
                 "" => None,
-                one => Some(resolve::address(state, project, "elastic_address", one)?.id),
+                reference => {
+                    Some(resolve::address(state, project, "elastic_address", reference)?.id)
+                }
             };
             Ok(Command::CreateLoadBalancer(CreateLoadBalancer {
                 project,
@@ -134,7 +137,7 @@ impl LoadBalancerService for Service {
                 elastic_address,
             }))
         };
-        made(&mutate(&self.context, &change, &permit, create).await?)
+        changed_balancer(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_load_balancer(
@@ -143,8 +146,8 @@ impl LoadBalancerService for Service {
     ) -> Reply<v1::LoadBalancer> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let found = resolve::load_balancer(&state, caller.project, &message.load_balancer)?;
-        Ok(Response::new(convert::load_balancer(&state, found)))
+        let balancer = resolve::load_balancer(&state, caller.project, &message.load_balancer)?;
+        Ok(Response::new(convert::load_balancer(&state, balancer)))
     }
 
     async fn list_load_balancers(
@@ -153,11 +156,12 @@ impl LoadBalancerService for Service {
     ) -> Reply<v1::ListLoadBalancersResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = load_balancer::of_project(&state, caller.project);
-        let all =
-            all.filter(|it| label::selects(&state, Kind::LoadBalancer, it.id.0, &message.labels));
-        let show = |it: &_| convert::load_balancer(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let balancers = load_balancer::of_project(&state, caller.project);
+        let balancers = balancers.filter(|balancer| {
+            label::selects(&state, Kind::LoadBalancer, balancer.id.0, &message.labels)
+        });
+        let show = |balancer: &_| convert::load_balancer(&state, balancer);
+        page::list(&message, &state, balancers, |balancer| balancer.id, show)
     }
 
     async fn set_target_draining(
@@ -175,7 +179,7 @@ impl LoadBalancerService for Service {
                 draining: change.draining,
             }))
         };
-        made(&mutate(&self.context, &change, &permit, drain).await?)
+        changed_balancer(&mutate(&self.context, &change, &permit, drain).await?)
     }
 
     async fn delete_load_balancer(
@@ -196,7 +200,7 @@ impl LoadBalancerService for Service {
 mod test {
     use super::*;
 
-    fn one(protocol: &str, port: u32, target_port: u32) -> v1::Listener {
+    fn listener_message(protocol: &str, port: u32, target_port: u32) -> v1::Listener {
         v1::Listener {
             protocol: protocol.to_owned(),
             port,
@@ -214,26 +218,41 @@ mod test {
     #[test]
     fn listeners_are_refused_by_field_and_rule() {
         assert_eq!(
-            validate(&[one("tcp", 80, 0), one("udp", 80, 8080)]),
+            validate(&[
+                listener_message("tcp", 80, 0),
+                listener_message("udp", 80, 8080)
+            ]),
             "2 good"
         );
         assert_eq!(validate(&[]), "listeners: 1 to 10");
-        assert_eq!(validate(&vec![one("tcp", 80, 0); 11]), "listeners: 1 to 10");
         assert_eq!(
-            validate(&[one("icmp", 80, 0)]),
+            validate(&vec![listener_message("tcp", 80, 0); 11]),
+            "listeners: 1 to 10"
+        );
+        assert_eq!(
+            validate(&[listener_message("icmp", 80, 0)]),
             "listeners.protocol: tcp or udp"
         );
-        assert!(validate(&[one("tcp", 0, 80)]).starts_with("listeners.port: 0 is not a port"));
-        assert!(validate(&[one("tcp", 1, 65_536)]).starts_with("listeners.target_port: 65536"));
+        assert!(
+            validate(&[listener_message("tcp", 0, 80)])
+                .starts_with("listeners.port: 0 is not a port")
+        );
+        assert!(
+            validate(&[listener_message("tcp", 1, 65_536)])
+                .starts_with("listeners.target_port: 65536")
+        );
         assert_eq!(
-            validate(&[one("tcp", 80, 1), one("tcp", 80, 2)]),
+            validate(&[
+                listener_message("tcp", 80, 1),
+                listener_message("tcp", 80, 2)
+            ]),
             "listeners.port: two listen on tcp 80"
         );
     }
 
     #[test]
     fn health_checks_have_defaults_and_bounds() {
-        let listening = listeners(&[one("tcp", 80, 8080)]).expect("good");
+        let listening = listeners(&[listener_message("tcp", 80, 8080)]).expect("good");
         let check = health_check(None, &listening).expect("defaults");
         assert_eq!(
             (check.port, check.interval_ms, check.threshold),

@@ -28,20 +28,23 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-/// Of the codes that are on, or that this login would turn on. It differs after each change, so a
-/// secret that was shown once is never shown again.
+/// Returns the seed of the person's TOTP secret. Before enrollment, it is the seed that this login
+/// would enroll. That seed differs after each change, so no secret is shown a second time.
 fn seed(person: &Person, login: u64) -> u64 {
-    person.totp.map_or(login ^ person.revision, |it| it.seed)
+    person
+        .totp
+        .map_or(login ^ person.revision, |totp| totp.seed)
 }
 
-fn own(state: &State, id: PrincipalId) -> Result<&Person, Status> {
+/// Returns the caller's own record. Without one, the caller's session has ended.
+fn logged_in_person(state: &State, id: PrincipalId) -> Result<&Person, Status> {
     state
         .people
         .get(&id)
         .ok_or_else(|| status::unauthenticated(auth::SESSION_ENDED))
 }
 
-/// Takes only whether this is a dry run from the message, so that no password is hashed for the log.
+/// Keeps only the request ID, which marks a dry run, so that no password is hashed for the log.
 fn without_secrets(
     request: &Request<v1::ChangeLoginSettingsRequest>,
 ) -> Result<Change<()>, Status> {
@@ -55,7 +58,7 @@ fn without_secrets(
 }
 
 impl Service {
-    /// The token of an open link, and what it is for.
+    /// Verifies the token of a link that is still open. Returns it with what the link is for.
     async fn open_link(&self, text: &str) -> Result<(Token, v1::Link), Status> {
         let invalid = || status::from_refusal(&Refusal::LinkInvalid);
         let token = Token::verify(
@@ -66,23 +69,28 @@ impl Service {
         .ok_or_else(invalid)?;
         let state = self.context.read().await?;
         let (email, project) = match token {
-            Token::Invitation(key) => (
-                invitation::open(&state, key).map(|it| &it.spec.email),
-                key.0,
-            ),
-            Token::Reset(id, link) => {
-                let is_open = |it: &&Person| it.open_reset(&state).is_some_and(|it| it.id == link);
-                (
-                    state.people.get(&id).filter(is_open).map(|it| &it.email),
-                    None,
-                )
+            Token::Invitation(key) => {
+                let (project, _) = key;
+                let invitation = invitation::open(&state, key);
+                (invitation.map(|invitation| &invitation.spec.email), project)
             }
-            Token::Login(..) => (None, None),
+            Token::Reset { person, link } => {
+                let is_open = |person: &&Person| {
+                    person
+                        .open_reset(&state)
+                        .is_some_and(|reset| reset.id == link)
+                };
+                let person = state.people.get(&person).filter(is_open);
+                (person.map(|person| &person.email), None)
+            }
+            Token::Login { .. } => (None, None),
         };
         let link = v1::Link {
-            reset: matches!(token, Token::Reset(..)),
+            reset: matches!(token, Token::Reset { .. }),
             email: email.ok_or_else(invalid)?.clone(),
-            project_name: convert::id_or_empty(project.map(|it| account::project_name(&state, it))),
+            project_name: convert::id_or_empty(
+                project.map(|project| account::project_name(&state, project)),
+            ),
         };
         Ok((token, link))
     }
@@ -90,19 +98,20 @@ impl Service {
     fn settings(&self, state: &State, person: &Person, login: u64) -> v1::LoginSettings {
         let mut settings = v1::LoginSettings {
             email: person.email.clone(),
-            issuer: convert::id_or_empty(person.identity.as_ref().map(|it| &it.issuer)),
+            issuer: convert::id_or_empty(person.identity.as_ref().map(|identity| &identity.issuer)),
             totp: person.totp.is_some(),
-            recovery_codes_left: person
-                .totp
-                .map_or(0, |it| u32::from(RECOVERY_CODES) - it.spent.count_ones()),
+            recovery_codes_left: person.totp.map_or(0, |totp| {
+                u32::from(RECOVERY_CODES) - totp.spent.count_ones()
+            }),
             ..Default::default()
         };
         if !settings.totp && person.identity.is_none() {
-            let escaped = |it: &str| {
-                String::from_iter(form_urlencoded::byte_serialize(it.as_bytes()))
+            let escaped = |text: &str| {
+                String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
                     .replace('+', "%20")
             };
-            let (site, email) = (escaped(site::of(state).title()), escaped(&person.email));
+            let site = escaped(site::of(state).title());
+            let email = escaped(&person.email);
             settings.totp_secret =
                 Generator::new(&self.context.secret, person.id, seed(person, login)).base32();
             settings.totp_uri = format!(
@@ -113,6 +122,7 @@ impl Service {
         settings
     }
 
+    /// Counts the attempt, and fetches the identity provider's configuration.
     async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider<'_>, Status> {
         if site::of(&*self.context.read().await?).provider.is_none() {
             return Err(status::precondition(
@@ -123,15 +133,16 @@ impl Service {
         attempt.count(None)?;
         Provider::discover(&self.context)
             .await
-            .map_err(|it| refused_by(attempt, &it))
+            .map_err(|error| refused_by(attempt, &error))
     }
 }
 
+/// Reports a provider's error to the operator, and returns what the user may see of it.
 fn refused_by(attempt: &Attempt<'_>, error: &provider::Error) -> Status {
     attempt.report(error.to_string());
     match error {
-        provider::Error::Refused(why) => status::unauthenticated(why),
-        // Its cause may describe the operator's network.
+        provider::Error::Refused(reason) => status::unauthenticated(reason),
+        // The cause is left out, because it may describe the operator's network.
         provider::Error::Unusable(_) => status::precondition(
             "PROVIDER_FAILED",
             "the identity provider does not answer as it should; try again later".to_owned(),
@@ -142,59 +153,51 @@ fn refused_by(attempt: &Attempt<'_>, error: &provider::Error) -> Status {
 #[tonic::async_trait]
 impl LoginService for Service {
     async fn log_in(&self, request: Request<v1::LogInRequest>) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.context, request);
-        let email = field::email("email", &asked.email)?;
+        let (attempt, message) = Attempt::begin(&self.context, request);
+        let email = field::email("email", &message.email)?;
         let id = self.context.secret.person("", &email);
         attempt.count(Some(id))?;
-        let people = accounts::of(&self.context.secret, &*self.context.read().await?, &email);
+        let people =
+            accounts::with_email(&self.context.secret, &*self.context.read().await?, &email);
         let person = attempt
-            .require_password(people, &email, &asked.password)
+            .require_password(people, &email, &message.password)
             .await?;
         let person = person.ok_or_else(|| {
             status::unauthenticated("the e-mail address or the password is wrong")
         })?;
-        let code = attempt.check_code(&person, None, &asked.code)?;
-        attempt
-            .finish(
-                person.id,
-                Proof::Password {
-                    revision: person.revision,
-                    code,
-                },
-                None,
-            )
-            .await
+        let code = attempt.check_code(&person, None, &message.code)?;
+        let proof = Proof::Password {
+            revision: person.revision,
+            code,
+        };
+        attempt.finish(person.id, proof, None).await
     }
 
     async fn get_link(&self, request: Request<v1::GetLinkRequest>) -> Reply<v1::Link> {
-        Ok(Response::new(
-            self.open_link(&request.get_ref().token).await?.1,
-        ))
+        let (_, link) = self.open_link(&request.get_ref().token).await?;
+        Ok(Response::new(link))
     }
 
     async fn accept_link(&self, request: Request<v1::AcceptLinkRequest>) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.context, request);
-        let (token, link) = self.open_link(&asked.token).await?;
-        let email = field::email(
-            "email",
-            if link.email.is_empty() {
-                &asked.email
-            } else {
-                &link.email
-            },
-        )?;
-        password::check_new("password", &asked.password)?;
+        let (attempt, message) = Attempt::begin(&self.context, request);
+        let (token, link) = self.open_link(&message.token).await?;
+        let email = if link.email.is_empty() {
+            &message.email
+        } else {
+            &link.email
+        };
+        let email = field::email("email", email)?;
+        password::check_new("password", &message.password)?;
         let id = self.context.secret.person("", &email);
-        let (state, invalid) = (self.context.views.now(), || {
-            status::from_refusal(&Refusal::LinkInvalid)
-        });
+        let state = self.context.views.now();
+        let invalid = || status::from_refusal(&Refusal::LinkInvalid);
         // A reset must work while somebody guesses the old password.
         attempt.count((!link.reset).then_some(id))?;
         let key = match token {
-            Token::Reset(id, link) => {
+            Token::Reset { person: id, link } => {
                 let person = state.people.get(&id).ok_or_else(invalid)?;
-                let code = attempt.check_code(person, None, &asked.code)?;
-                let password_sealed = attempt.seal(&email, asked.password).await?;
+                let code = attempt.check_code(person, None, &message.code)?;
+                let password_sealed = attempt.seal(&email, message.password).await?;
                 let proof = Proof::Reset {
                     link,
                     revision: person.revision,
@@ -204,17 +207,15 @@ impl LoginService for Service {
                 return attempt.finish(id, proof, None).await;
             }
             Token::Invitation(key) => key,
-            Token::Login(..) => return Err(invalid()),
+            Token::Login { .. } => return Err(invalid()),
         };
-        let people = accounts::of(&self.context.secret, &state, &email);
+        let people = accounts::with_email(&self.context.secret, &state, &email);
         if let Some(person) = attempt
-            .check_password(people, &email, &asked.password)
+            .check_password(people, &email, &message.password)
             .await?
         {
-            let (revision, code) = (
-                person.revision,
-                attempt.check_code(&person, None, &asked.code)?,
-            );
+            let revision = person.revision;
+            let code = attempt.check_code(&person, None, &message.code)?;
             return attempt
                 .finish(person.id, Proof::Password { revision, code }, Some(key))
                 .await;
@@ -226,7 +227,7 @@ impl LoginService for Service {
             let rule = "enter the password that this address already has here, or reset it first";
             return Err(status::invalid("password", rule));
         }
-        let password_sealed = attempt.seal(&email, asked.password).await?;
+        let password_sealed = attempt.seal(&email, message.password).await?;
         let proof = Proof::New {
             email,
             password_sealed,
@@ -238,8 +239,8 @@ impl LoginService for Service {
         &self,
         request: Request<v1::RequestResetRequest>,
     ) -> Reply<v1::RequestResetResponse> {
-        let (attempt, asked) = Attempt::of(&self.context, request);
-        let email = field::email("email", &asked.email)?;
+        let (attempt, message) = Attempt::begin(&self.context, request);
+        let email = field::email("email", &message.email)?;
         attempt.count(None)?;
         let state = self.context.read().await?;
         if !mail::is_on(&state) {
@@ -248,10 +249,11 @@ impl LoginService for Service {
                 "this site sends no mail; ask its operator for a reset link".to_owned(),
             ));
         }
-        let (context, by) = (Arc::clone(&self.context), attempt.by());
-        // In the background, so that the answer takes as long for an unknown address.
+        let context = Arc::clone(&self.context);
+        let by = attempt.by();
+        // This runs in the background, so that the answer takes as long for an unknown address.
         tokio::spawn(async move {
-            // Never a separate account, which somebody else may have made.
+            // The reset is never for a separate account, which somebody else may have made.
             let id = context.secret.person("", &email);
             let command = Command::ChangePerson(id, ChangePerson::MailReset(rand::random()));
             if let Err(error) = context.proposer.submit(by, None, command).await {
@@ -268,15 +270,13 @@ impl LoginService for Service {
         &self,
         request: Request<v1::BeginProviderLoginRequest>,
     ) -> Reply<v1::BeginProviderLoginResponse> {
-        let ((attempt, _), secret) = (
-            Attempt::of(&self.context, request),
-            hex::encode(rand::random::<[u8; 32]>()),
-        );
+        let (attempt, _) = Attempt::begin(&self.context, request);
+        let secret = hex::encode(rand::random::<[u8; 32]>());
         let url = self
             .provider(&attempt)
             .await?
             .authorization_url(&secret)
-            .map_err(|it| refused_by(&attempt, &it))?;
+            .map_err(|error| refused_by(&attempt, &error))?;
         Ok(Response::new(v1::BeginProviderLoginResponse {
             url: url.into(),
             attempt: secret,
@@ -287,11 +287,9 @@ impl LoginService for Service {
         &self,
         request: Request<v1::FinishProviderLoginRequest>,
     ) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.context, request);
-        if !auth::is_same(
-            &asked.state,
-            &self.context.secret.digest("state", &asked.attempt),
-        ) {
+        let (attempt, message) = Attempt::begin(&self.context, request);
+        let expected_state = self.context.secret.digest("state", &message.attempt);
+        if !auth::is_same(&message.state, &expected_state) {
             return Err(status::invalid(
                 "state",
                 "this login began in another browser, or too long ago; start again",
@@ -300,9 +298,9 @@ impl LoginService for Service {
         let claims = self
             .provider(&attempt)
             .await?
-            .redeem(&asked.attempt, &asked.code)
+            .redeem(&message.attempt, &message.code)
             .await;
-        let claims = claims.map_err(|it| refused_by(&attempt, &it))?;
+        let claims = claims.map_err(|error| refused_by(&attempt, &error))?;
         if claims.refresh_sealed.is_none() {
             attempt.report(
                 "the identity provider gives no refresh token, so logins end after 14 minutes"
@@ -320,9 +318,9 @@ impl LoginService for Service {
         let (caller, change) = mutate::ask(request)?;
         let (permit, id, login) = Permit::of_login(&caller)?;
         let mut bytes = [0; 8];
-        hex::decode_to_slice(change.code.trim().replace(['-', ' '], ""), &mut bytes).map_err(
-            |_| status::invalid("code", "the 16 digits and letters that your terminal shows"),
-        )?;
+        let digits = change.code.trim().replace(['-', ' '], "");
+        let rule = "the 16 digits and letters that your terminal shows";
+        hex::decode_to_slice(digits, &mut bytes).map_err(|_| status::invalid("code", rule))?;
         let command = Command::ChangePerson(
             id,
             ChangePerson::ApproveTerminal {
@@ -338,8 +336,8 @@ impl LoginService for Service {
         &self,
         request: Request<v1::LogInTerminalRequest>,
     ) -> Reply<v1::Login> {
-        let (attempt, asked) = Attempt::of(&self.context, request);
-        let hash = auth::hash(&asked.secret);
+        let (attempt, message) = Attempt::begin(&self.context, request);
+        let hash = auth::hash(&message.secret);
         let code = u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
         let person = self
             .context
@@ -347,7 +345,7 @@ impl LoginService for Service {
             .now()
             .approvals
             .get(&code)
-            .map(|it| it.person);
+            .map(|approval| approval.person);
         let person = person.ok_or_else(|| {
             status::precondition(
                 "NOT_APPROVED",
@@ -364,11 +362,8 @@ impl LoginService for Service {
     ) -> Reply<v1::LoginSettings> {
         let (_, id, login) = Permit::of_login(&auth::caller(&request)?)?;
         let state = self.context.read().await?;
-        Ok(Response::new(self.settings(
-            &state,
-            own(&state, id)?,
-            login,
-        )))
+        let person = logged_in_person(&state, id)?;
+        Ok(Response::new(self.settings(&state, person, login)))
     }
 
     async fn change_login_settings(
@@ -377,25 +372,23 @@ impl LoginService for Service {
     ) -> Reply<v1::LoginSettings> {
         let (permit, id, login) = Permit::of_login(&auth::caller(&request)?)?;
         let change = without_secrets(&request)?;
-        let (attempt, asked) = Attempt::of(&self.context, request);
+        let (attempt, message) = Attempt::begin(&self.context, request);
         // A dry run counts too, because it shows whether the password and the code are right.
         attempt.count(Some(id))?;
-        let known = own(&*self.context.read().await?, id)?.clone();
+        let stored = logged_in_person(&*self.context.read().await?, id)?.clone();
         let person = attempt
-            .require_password(vec![known.clone()], &known.email, &asked.password)
+            .require_password(vec![stored.clone()], &stored.email, &message.password)
             .await?;
         let person = person
             .ok_or_else(|| status::invalid("password", "this is not your current password"))?;
         let mut password_sealed = None;
-        if !asked.new_password.is_empty() {
-            password::check_new("new_password", &asked.new_password)?;
-            password_sealed = Some(attempt.seal(&person.email, asked.new_password).await?);
+        if !message.new_password.is_empty() {
+            password::check_new("new_password", &message.new_password)?;
+            password_sealed = Some(attempt.seal(&person.email, message.new_password).await?);
         }
-        let seed = asked
-            .totp
-            .unwrap_or(person.totp.is_some())
-            .then(|| seed(&person, login));
-        let code = attempt.check_code(&person, seed, &asked.code)?;
+        let wants_totp = message.totp.unwrap_or(person.totp.is_some());
+        let seed = wants_totp.then(|| seed(&person, login));
+        let code = attempt.check_code(&person, seed, &message.code)?;
         let new = NewCredentials {
             login,
             revision: person.revision,
@@ -406,11 +399,11 @@ impl LoginService for Service {
         let command = Command::ChangePerson(id, ChangePerson::Credentials(new));
         mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
         let state = self.context.views.now();
-        let mut settings = self.settings(&state, own(&state, id)?, login);
+        let mut settings = self.settings(&state, logged_in_person(&state, id)?, login);
         if let (None, Some(seed)) = (person.totp, seed) {
             let generator = Generator::new(&self.context.secret, id, seed);
             settings.recovery_codes = (0..RECOVERY_CODES)
-                .map(|it| generator.recovery_code(it))
+                .map(|index| generator.recovery_code(index))
                 .collect();
         }
         Ok(Response::new(settings))

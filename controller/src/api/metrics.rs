@@ -24,8 +24,8 @@ impl MetricsService for Service {
     ) -> Reply<v1::InstanceMetrics> {
         let (caller, message) = auth::take(request)?;
         let instance = stream::find(&self.context, caller.project, &message.instance).await?;
-        let mut one = measure(&self.context, vec![&instance], true).await;
-        Ok(Response::new(one.pop().unwrap_or_default()))
+        let mut metrics = measure(&self.context, vec![&instance], true).await;
+        Ok(Response::new(metrics.pop().unwrap_or_default()))
     }
 
     async fn list_instance_metrics(
@@ -36,10 +36,14 @@ impl MetricsService for Service {
         let state = self.context.read().await?;
         let wanted = state
             .instances_of(caller.project, page::after(&message.page_token)?)
-            .filter(|it| it.state == InstanceState::Running)
-            .filter(|it| label::matches(&it.labels, &message.labels));
-        let (page, next_page_token) =
-            page::cut(wanted, |it| it.id, message.page_size, &message.page_token)?;
+            .filter(|instance| instance.state == InstanceState::Running)
+            .filter(|instance| label::matches(&instance.labels, &message.labels));
+        let (page, next_page_token) = page::cut(
+            wanted,
+            |instance| instance.id,
+            message.page_size,
+            &message.page_token,
+        )?;
         let instances = measure(&self.context, page, false).await;
         Ok(Response::new(v1::ListInstanceMetricsResponse {
             instances,

@@ -173,8 +173,13 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
     let (caller, mut message) = auth::take(request)?;
     let (id, dry_run) = parse_id(&std::mem::take(message.request_id()))?;
     crate::metrics::note_request(id);
-    let given = message.labels().into_iter().filter(|it| !it.1.is_empty());
-    let labels = given.map(|(kind, it)| (kind, std::mem::take(it))).collect();
+    let given = message
+        .labels()
+        .into_iter()
+        .filter(|(_, labels)| !labels.is_empty());
+    let labels = given
+        .map(|(kind, labels)| (kind, std::mem::take(labels)))
+        .collect();
     let options = Options { dry_run, labels };
     let mut request = StateRequest {
         project: caller.project,
@@ -218,7 +223,7 @@ fn fingerprint(caller: &Caller, Method(method): Method, message: &impl Message) 
     hash
 }
 
-/// 32 hexadecimal digits or a UUID, which has the same digits. Also whether it asks for a dry run.
+/// Parses 32 hexadecimal digits or a UUID. Also returns whether the text asks for a dry run.
 fn parse_id(text: &str) -> Result<(RequestId, bool), Status> {
     let (text, dry_run) = match text.split_once(':') {
         Some((DRY_RUN_ID, id)) => (id, true),
@@ -264,13 +269,17 @@ pub async fn remembered<T>(
 }
 
 /// Returns a stored outcome only while the caller still has the permission.
-fn recall(state: &State, asked: &StateRequest, permit: &Permit) -> Result<Option<Outcome>, Status> {
-    let known = request::recall(state, asked);
-    if known.is_some() && !permit.still_holds(state) {
+fn recall(
+    state: &State,
+    request: &StateRequest,
+    permit: &Permit,
+) -> Result<Option<Outcome>, Status> {
+    let outcome = request::recall(state, request);
+    if outcome.is_some() && !permit.still_holds(state) {
         let text = "the permission for this call was revoked since the request was made";
         return Err(status::forbidden(text));
     }
-    Ok(known)
+    Ok(outcome)
 }
 
 /// Commits a change. `command` resolves names and generates new ids. It may be called several
@@ -292,14 +301,14 @@ pub fn mutate<'a, T: Sync>(
 }
 
 /// Builds a handler's command for a given state.
-type Meaning<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
+type BuildCommand<'a> = dyn Fn(&State) -> Result<Command, Status> + Send + Sync + 'a;
 
 struct Attempt<'a> {
     context: &'a Context,
     request: StateRequest,
     options: &'a Options,
     permit: &'a Permit,
-    command: Box<Meaning<'a>>,
+    command: Box<BuildCommand<'a>>,
 }
 
 enum Step {
@@ -323,18 +332,21 @@ impl Attempt<'_> {
             });
         }
         // `is_newest`: the state includes everything that was acknowledged before the call.
-        let (mut state, mut is_newest) = (self.context.views.now(), false);
+        let mut state = self.context.views.now();
+        let mut is_newest = false;
         let mut refused = Refusal::RequestIdReused;
         for _ in 0..ATTEMPTS {
             let mut step = self.step(&state, is_newest)?;
             if matches!(step, Step::ReadNewest) {
-                (state, is_newest) = (self.context.read().await?, true);
+                state = self.context.read().await?;
+                is_newest = true;
                 step = self.step(&state, is_newest)?;
             }
             let command = match step {
                 Step::Propose(command) => command,
                 Step::Known(outcome) => {
-                    let (revision, outcome) = (state.index, accept(outcome)?);
+                    let revision = state.index;
+                    let outcome = accept(outcome)?;
                     return Ok(Done {
                         revision,
                         outcome,
@@ -351,7 +363,8 @@ impl Attempt<'_> {
             state = self.context.views.now();
             match committed.outcome {
                 Outcome::Refused(refusal) if is_worth_repeating(&refusal, is_newest) => {
-                    (refused, is_newest) = (refusal, true);
+                    refused = refusal;
+                    is_newest = true;
                 }
                 outcome => {
                     return Ok(Done {

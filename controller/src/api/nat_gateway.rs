@@ -25,7 +25,8 @@ impl NatGatewayService for Service {
         request: Request<v1::CreateNatGatewayRequest>,
     ) -> Reply<v1::NatGateway> {
         let (permit, change) = mutate::take(request)?;
-        let (project, name) = (permit.project, field::name("name", &change.name)?);
+        let project = permit.project;
+        let name = field::name("name", &change.name)?;
         let create = |state: &State| {
             let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
             let address = resolve::address(state, project, "address", &change.address)?;
@@ -45,10 +46,17 @@ impl NatGatewayService for Service {
     ) -> Reply<v1::ListNatGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = nat_gateway::of(&state, (Kind::Project, caller.project.0));
-        let all =
-            all.filter(|it| label::selects(&state, Kind::NatGateway, it.id.0, &message.labels));
-        page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
+        let gateways = nat_gateway::of(&state, (Kind::Project, caller.project.0));
+        let gateways = gateways.filter(|gateway| {
+            label::selects(&state, Kind::NatGateway, gateway.id.0, &message.labels)
+        });
+        page::list(
+            &message,
+            &state,
+            gateways,
+            |gateway| gateway.id,
+            |gateway| show(&state, gateway),
+        )
     }
 
     async fn delete_nat_gateway(
@@ -57,8 +65,12 @@ impl NatGatewayService for Service {
     ) -> Reply<v1::DeleteNatGatewayResponse> {
         let (permit, change) = mutate::take(request)?;
         let delete = |state: &State| {
-            let it: &NatGateway = resolve::owned(state, permit.project, &change.nat_gateway)?;
-            Ok(Command::ChangeNatGateway(it.project, it.id, Change::Delete))
+            let gateway: &NatGateway = resolve::owned(state, permit.project, &change.nat_gateway)?;
+            Ok(Command::ChangeNatGateway(
+                gateway.project,
+                gateway.id,
+                Change::Delete,
+            ))
         };
         mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteNatGatewayResponse {}))

@@ -24,7 +24,7 @@ pub struct Service {
 /// Default range of a network's first subnet.
 const CIDR: &str = "10.0.0.0/16";
 
-pub(super) fn made(done: &Done) -> Reply<v1::Network> {
+pub(super) fn changed_network(done: &Done) -> Reply<v1::Network> {
     match done.outcome {
         Outcome::Network(id) => done.show(id, convert::network),
         _ => Err(done.unexpected("changing a network")),
@@ -55,7 +55,7 @@ impl NetworkService for Service {
                 restrict_dns: change.restrict_dns,
             }))
         };
-        made(&mutate(&self.context, &change, &permit, create).await?)
+        changed_network(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_network(&self, request: Request<v1::GetNetworkRequest>) -> Reply<v1::Network> {
@@ -71,10 +71,11 @@ impl NetworkService for Service {
     ) -> Reply<v1::ListNetworksResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = network::of_project(&state, caller.project);
-        let all = all.filter(|it| label::selects(&state, Kind::Network, it.id.0, &message.labels));
-        let show = |it: &_| convert::network(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let networks = network::of_project(&state, caller.project);
+        let networks = networks
+            .filter(|network| label::selects(&state, Kind::Network, network.id.0, &message.labels));
+        let show = |network: &_| convert::network(&state, network);
+        page::list(&message, &state, networks, |network| network.id, show)
     }
 
     async fn set_internet_gateway(
@@ -87,7 +88,7 @@ impl NetworkService for Service {
             let project = permit.project;
             Ok(Command::SetInternetGateway(project, id, change.attached))
         };
-        made(&mutate(&self.context, &change, &permit, set).await?)
+        changed_network(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_network(

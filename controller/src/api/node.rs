@@ -62,8 +62,8 @@ impl NodeService for Service {
     ) -> Reply<v1::ListNodesResponse> {
         let (_, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let show = |it: &_| self.with_health(&state, it);
-        page::list(&message, &state, state.hosts(), |it| it.facts.id, show)
+        let show = |node: &_| self.with_health(&state, node);
+        page::list(&message, &state, state.hosts(), |node| node.facts.id, show)
     }
 
     async fn drain_node(&self, request: Request<v1::ChangeNodeRequest>) -> Reply<v1::Node> {

@@ -31,12 +31,13 @@ fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Oper
 
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Operation, Status> {
     let id: OperationId = resolve::id(Kind::Operation, reference)?;
-    let found = state.operations.get(&id);
-    let found = found.filter(|it| it.project == caller.project || caller.sees_all_projects());
-    found.ok_or_else(|| status::not_found(Kind::Operation, reference))
+    let operation = state.operations.get(&id);
+    let operation = operation
+        .filter(|operation| operation.project == caller.project || caller.sees_all_projects());
+    operation.ok_or_else(|| status::not_found(Kind::Operation, reference))
 }
 
-/// Refuses at once what the leader would fail.
+/// Builds the command for a move. A move that the leader would fail is refused at once.
 fn queue(
     context: &Context,
     state: &State,
@@ -59,11 +60,12 @@ fn queue(
         is_cold: request.cold,
         by_operator: caller.is_operator(),
     };
-    let instance = begin::check(state, &command).map_err(|it| status::from_refusal(&it))?;
+    let instance =
+        begin::check(state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
     let operation = begin::operation_of(state, &command, instance);
     match moves::target(state, &operation, &context.agents) {
-        Target::None(why) => Err(status::no_capacity(format!(
-            "`{}` cannot be moved: {why}",
+        Target::None(reason) => Err(status::no_capacity(format!(
+            "`{}` cannot be moved: {reason}",
             instance.name
         ))),
         Target::Host(_) | Target::Later => Ok(Command::MoveInstance(command)),
@@ -78,10 +80,8 @@ impl OperationService for Service {
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| queue(&self.context, state, &permit, &change);
-        shown(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        shown(&done, &permit)
     }
 
     async fn evacuate_node(
@@ -100,14 +100,18 @@ impl OperationService for Service {
             state, revision, ..
         } = mutate(&self.context, &change, &permit, evacuate).await?;
         let node = resolve::node(&state, &change.node)?.facts.id;
-        // One that has failed already is listed too.
-        let all = state
+        // A move that has already failed is listed too.
+        let operations = state
             .operations
             .iter()
-            .filter(|it| it.is_running() || it.revision >= revision);
-        let leaving = all.filter(|it| it.as_move().is_some_and(|it| it.from == node));
+            .filter(|operation| operation.is_running() || operation.revision >= revision);
+        let leaving = operations.filter(|operation| {
+            operation
+                .as_move()
+                .is_some_and(|migration| migration.from == node)
+        });
         let operations = leaving
-            .map(|it| storage::operation(&state, it, true))
+            .map(|operation| storage::operation(&state, operation, true))
             .collect();
         Ok(Response::new(v1::EvacuateNodeResponse { operations }))
     }
@@ -118,8 +122,8 @@ impl OperationService for Service {
     ) -> Reply<v1::Operation> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let found = find(&state, &caller, &message.operation)?;
-        show(&state, found, &caller)
+        let operation = find(&state, &caller, &message.operation)?;
+        show(&state, operation, &caller)
     }
 
     async fn list_operations(
@@ -129,10 +133,11 @@ impl OperationService for Service {
         let (caller, message) = auth::take(request)?;
         let only = caller.scope(message.all_projects)?;
         let state = self.context.read().await?;
-        let all = state.operations.iter();
-        let all = all.filter(|it| only.is_none_or(|project| project == it.project));
-        let show = |it: &_| storage::operation(&state, it, caller.sees_hosts());
-        page::list(&message, &state, all, |it| it.id, show)
+        let operations = state.operations.iter();
+        let operations =
+            operations.filter(|operation| only.is_none_or(|project| project == operation.project));
+        let show = |operation: &_| storage::operation(&state, operation, caller.sees_hosts());
+        page::list(&message, &state, operations, |operation| operation.id, show)
     }
 
     async fn cancel_operation(
@@ -141,16 +146,14 @@ impl OperationService for Service {
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
         let cancel = |state: &State| {
-            let found = find(state, &permit, &change.operation)?;
-            if found.by_operator && found.is_running() && !permit.is_operator() {
+            let operation = find(state, &permit, &change.operation)?;
+            if operation.by_operator && operation.is_running() && !permit.is_operator() {
                 let text = "an operator started this move, and only an operator can cancel it";
                 return Err(status::precondition("STARTED_BY_OPERATOR", text.to_owned()));
             }
-            Ok(Command::CancelOperation(found.project, found.id))
+            Ok(Command::CancelOperation(operation.project, operation.id))
         };
-        shown(
-            &mutate(&self.context, &change, &permit, cancel).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, cancel).await?;
+        shown(&done, &permit)
     }
 }

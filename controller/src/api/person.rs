@@ -21,23 +21,27 @@ pub struct Service {
     pub context: SharedContext,
 }
 
+/// Returns the open invitations to the caller's project, and for a cluster admin to the cluster.
 fn visible<'a>(state: &'a State, caller: &Caller) -> impl Iterator<Item = &'a Invitation> {
     let of_cluster = caller
         .is_cluster_admin()
         .then(|| invitation::of_scope(state, None));
-    let all =
+    let invitations =
         invitation::of_scope(state, Some(caller.project)).chain(of_cluster.into_iter().flatten());
-    all.filter(|it| it.is_open(state))
+    invitations.filter(|invitation| invitation.is_open(state))
 }
 
 fn shown(state: &State, invitation: &Invitation) -> v1::Invitation {
     let Invite {
         key, email, role, ..
     } = &invitation.spec;
+    let (scope, number) = *key;
     v1::Invitation {
-        id: format!("inv-{:016x}", key.1),
+        id: format!("inv-{number:016x}"),
         email: email.clone(),
-        project_name: convert::id_or_empty(key.0.map(|it| account::project_name(state, it))),
+        project_name: convert::id_or_empty(
+            scope.map(|project| account::project_name(state, project)),
+        ),
         role: convert::role(*role).into(),
         expires_at_ms: invitation.expires_at.0,
         url: String::new(),
@@ -85,15 +89,17 @@ impl PersonService for Service {
         // Whether the caller sees the link must not depend on a stale view.
         self.context.read().await?;
         let done = mutate(&self.context, &change, &permit, invite).await?;
-        let (state, key) = (&done.state, (scope, done.digits()?));
-        let made = state
+        let state = &done.state;
+        let key = (scope, done.digits()?);
+        let invitation = state
             .invitations
             .get(&key)
             .ok_or_else(|| status::not_found("invitation", &email))?;
-        let url = (!made.spec.is_mailed).then(|| self.context.link(state, Token::Invitation(key)));
+        let url =
+            (!invitation.spec.is_mailed).then(|| self.context.link(state, Token::Invitation(key)));
         Ok(Response::new(v1::Invitation {
             url: url.unwrap_or_default(),
-            ..shown(state, made)
+            ..shown(state, invitation)
         }))
     }
 
@@ -101,9 +107,10 @@ impl PersonService for Service {
         &self,
         request: Request<v1::ListInvitationsRequest>,
     ) -> Reply<v1::ListInvitationsResponse> {
-        let (caller, state) = (auth::caller(&request)?, self.context.read().await?);
+        let caller = auth::caller(&request)?;
+        let state = self.context.read().await?;
         let invitations = visible(&state, &caller)
-            .map(|it| shown(&state, it))
+            .map(|invitation| shown(&state, invitation))
             .collect();
         Ok(Response::new(v1::ListInvitationsResponse { invitations }))
     }
@@ -114,9 +121,10 @@ impl PersonService for Service {
     ) -> Reply<v1::CancelInvitationResponse> {
         let (permit, change) = mutate::take(request)?;
         let cancel = |state: &State| {
-            let found = visible(state, &permit).find(|it| shown(state, it).id == change.invitation);
-            found
-                .map(|it| Command::CancelInvitation(it.spec.key))
+            let invitation = visible(state, &permit)
+                .find(|invitation| shown(state, invitation).id == change.invitation);
+            invitation
+                .map(|invitation| Command::CancelInvitation(invitation.spec.key))
                 .ok_or_else(|| status::not_found("invitation", &change.invitation))
         };
         mutate(&self.context, &change, &permit, cancel).await?;
@@ -146,10 +154,8 @@ impl PersonService for Service {
             let id = find::password_user(state, &change.principal)?.id;
             Ok(Command::ChangePerson(id, ChangePerson::ResetCodes))
         };
-        principal::made(
-            &permit,
-            &mutate(&self.context, &change, &permit, reset).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, reset).await?;
+        principal::changed_principal(&permit, &done)
     }
 
     async fn create_reset_link(
@@ -166,17 +172,24 @@ impl PersonService for Service {
             ))
         };
         let done = mutate(&self.context, &change, &permit, reset).await?;
-        let (state, used) = (&done.state, || status::from_refusal(&Refusal::LinkInvalid));
+        let state = &done.state;
+        let used = || status::from_refusal(&Refusal::LinkInvalid);
         let Outcome::Principal(id) = done.outcome else {
             return Err(used());
         };
         let reset = state
             .people
             .get(&id)
-            .and_then(|it| it.open_reset(state))
+            .and_then(|person| person.open_reset(state))
             .ok_or_else(used)?;
         Ok(Response::new(v1::ResetLink {
-            url: self.context.link(state, Token::Reset(id, reset.id)),
+            url: self.context.link(
+                state,
+                Token::Reset {
+                    person: id,
+                    link: reset.id,
+                },
+            ),
             expires_at_ms: reset.expires_at.0,
         }))
     }
@@ -192,9 +205,7 @@ impl PersonService for Service {
                 ChangePerson::Confirm,
             ))
         };
-        principal::made(
-            &permit,
-            &mutate(&self.context, &change, &permit, confirm).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, confirm).await?;
+        principal::changed_principal(&permit, &done)
     }
 }

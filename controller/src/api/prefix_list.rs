@@ -19,32 +19,34 @@ pub struct Service {
     pub context: SharedContext,
 }
 
+/// Validates pairs of a range and its description. `name` is the field that errors name.
 fn entries<'a>(
     name: &str,
-    all: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
+    ranges: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
 ) -> Result<Entries, Status> {
-    if all.len() > RULES_PER_SECURITY_GROUP_MAX {
+    if ranges.len() > RULES_PER_SECURITY_GROUP_MAX {
         return Err(status::invalid(
             name,
             format!("at most {RULES_PER_SECURITY_GROUP_MAX} ranges"),
         ));
     }
-    all.map(|(range, text)| {
-        Ok((
-            field::prefix(name, range)?,
-            field::description(name, text)?.unwrap_or_default(),
-        ))
-    })
-    .collect()
+    ranges
+        .map(|(range, text)| {
+            Ok((
+                field::prefix(name, range)?,
+                field::description(name, text)?.unwrap_or_default(),
+            ))
+        })
+        .collect()
 }
 
 fn command(
     state: &State,
     project: ProjectId,
-    named: &str,
+    reference: &str,
     change: Change,
 ) -> Result<Command, Status> {
-    let id = resolve::owned::<PrefixList>(state, project, named)?.id;
+    let id = resolve::owned::<PrefixList>(state, project, reference)?.id;
     Ok(Command::ChangePrefixList(project, id, change))
 }
 
@@ -58,7 +60,7 @@ impl PrefixListService for Service {
         let entries = entries("entries", change.entries.iter())?;
         let new = Change::Create {
             name: field::name("name", &change.name)?,
-            is_ipv6: change.ipv6 || entries.keys().any(|it| it.address().is_ipv6()),
+            is_ipv6: change.ipv6 || entries.keys().any(|range| range.address().is_ipv6()),
             entries,
         };
         let create = |_: &State| {
@@ -78,10 +80,16 @@ impl PrefixListService for Service {
     ) -> Reply<v1::ListPrefixListsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = prefix_list::of_project(&state, caller.project);
-        let all =
-            all.filter(|it| label::selects(&state, Kind::PrefixList, it.id.0, &message.labels));
-        page::list(&message, &state, all, |it| it.id, |it| show(&state, it))
+        let lists = prefix_list::of_project(&state, caller.project);
+        let lists = lists
+            .filter(|list| label::selects(&state, Kind::PrefixList, list.id.0, &message.labels));
+        page::list(
+            &message,
+            &state,
+            lists,
+            |list| list.id,
+            |list| show(&state, list),
+        )
     }
 
     async fn update_prefix_list(
@@ -91,10 +99,10 @@ impl PrefixListService for Service {
         let (permit, change) = mutate::take(request)?;
         let new = Change::Update {
             add: entries("add", change.add.iter())?,
-            remove: entries("remove", change.remove.iter().map(|it| (it, it)))?
+            remove: entries("remove", change.remove.iter().map(|range| (range, range)))?
                 .into_keys()
                 .collect(),
-            if_version: Some(change.if_version).filter(|it| *it > 0),
+            if_version: Some(change.if_version).filter(|version| *version > 0),
         };
         let update =
             |state: &State| command(state, permit.project, &change.prefix_list, new.clone());

@@ -26,10 +26,8 @@ pub async fn preview(
     let count = validated.names.len().min(INSTANCES_PER_LAUNCH_MAX as usize);
     // New volumes have the price and quota of a larger disk.
     let mut size = validated.size.clone();
-    size.disk.0 = size
-        .disk
-        .0
-        .saturating_add(nube_state::volume::bound::total(&validated.volumes.new).0);
+    let new_volumes = nube_state::volume::bound::total(&validated.volumes.new);
+    size.disk.0 = size.disk.0.saturating_add(new_volumes.0);
     let rows = project::quota_rows(&state, validated.project, &size, count as u64);
     let exceeded = rows.iter().find(|row| !row.fits()).map(project::exceeded);
     let placed = launch::place(context, &state, &validated);
@@ -39,21 +37,21 @@ pub async fn preview(
         .or(exceeded)
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
-    let each = convert::price_of(&state, validated.project, &size.name, size.disk);
+    let unit_price = convert::price_of(&state, validated.project, &size.name, size.disk);
     let of_all = |price: Nanos| {
         price
             .0
             .saturating_mul(i64::try_from(count).unwrap_or(i64::MAX))
     };
     let named = validated.names.iter().zip(&placed.chosen);
-    let placements = named.map(|(name, (_, why))| {
+    let placements = named.map(|(name, (_, explanation))| {
         let whose = (String::new(), name.to_string());
-        placement::shown(&state, why, caller.sees_hosts(), whose)
+        placement::shown(&state, explanation, caller.sees_hosts(), whose)
     });
     let mut preview = v1::LaunchPreview {
         revision: state.placement_revision,
-        price_nanos_per_hour: of_all(each.running),
-        always_nanos_per_hour: of_all(each.always),
+        price_nanos_per_hour: of_all(unit_price.running),
+        always_nanos_per_hour: of_all(unit_price.always),
         price_nanos_per_month: monthly(&state, validated.project, &size, count as u64).0,
         currency: state.prices.currency.clone(),
         quota: rows.iter().map(quota_left).collect(),
@@ -82,16 +80,18 @@ pub async fn preview(
 /// Adds the public addresses and exposed ports that are new in `after`. The request does not give
 /// their number, because `apply` may choose a subnet that assigns addresses.
 fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id: ProjectId) {
-    let Some(quota) = state.projects.get(&id).map(|it| it.quota) else {
+    let Some(quota) = state.projects.get(&id).map(|project| project.quota) else {
         return;
     };
     let mut add = |resource: &'static str, billed: &str, limit: u64, counts: [usize; 2]| {
-        let (used, asked) = (counts[0] as u64, counts[1].saturating_sub(counts[0]) as u64);
-        if asked == 0 {
+        let [before, after] = counts;
+        let used = before as u64;
+        let added = after.saturating_sub(before) as u64;
+        if added == 0 {
             return;
         }
-        let hour = convert::quote(state, id).hourly(billed, asked);
-        let month = convert::added_monthly(state, id, billed, asked);
+        let hour = convert::quote(state, id).hourly(billed, added);
+        let month = convert::added_monthly(state, id, billed, added);
         preview.price_nanos_per_hour = preview.price_nanos_per_hour.saturating_add(hour.0);
         preview.always_nanos_per_hour = preview.always_nanos_per_hour.saturating_add(hour.0);
         preview.price_nanos_per_month = preview.price_nanos_per_month.saturating_add(month.0);
@@ -99,12 +99,12 @@ fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id:
             resource,
             limit,
             used,
-            asked,
+            asked: added,
         }));
     };
-    let counts = [state, after].map(|it| address::of_project(it, id).count());
+    let counts = [state, after].map(|state| address::of_project(state, id).count());
     add("addresses", ADDRESS, quota.addresses_max(), counts);
-    let counts = [state, after].map(|it| exposed_port::of(it, (Kind::Project, id.0)).count());
+    let counts = [state, after].map(|state| exposed_port::of(state, (Kind::Project, id.0)).count());
     add(
         "exposed_ports",
         EXPOSED_PORT,
@@ -141,12 +141,12 @@ pub fn explain(
     reference: &str,
 ) -> Result<v1::PlacementExplanation, Status> {
     let instance = resolve::instance(state, caller.project, reference)?;
-    let kept = state.placements.get(&instance.id);
-    let kept = kept.ok_or_else(|| status::not_found(Kind::Instance, reference))?;
+    let placement = state.placements.get(&instance.id);
+    let placement = placement.ok_or_else(|| status::not_found(Kind::Instance, reference))?;
     let whose = (instance.id.to_string(), instance.name.to_string());
     Ok(placement::shown(
         state,
-        &kept.explanation,
+        &placement.explanation,
         caller.sees_hosts(),
         whose,
     ))
@@ -169,11 +169,11 @@ mod test {
         let rows = shown
             .quota
             .iter()
-            .map(|it| (it.resource.as_str(), it.used, it.asked));
+            .map(|row| (row.resource.as_str(), row.used, row.asked));
         assert_eq!(Vec::from_iter(rows), [("addresses", 1, 2)]);
-        let each = convert::quote(&before, PROJECT).hourly(ADDRESS, 1).0;
-        assert!(each > 0);
-        assert_eq!(shown.price_nanos_per_hour, 2 * each);
-        assert_eq!(shown.price_nanos_per_month, 2 * 730 * each);
+        let unit_price = convert::quote(&before, PROJECT).hourly(ADDRESS, 1).0;
+        assert!(unit_price > 0);
+        assert_eq!(shown.price_nanos_per_hour, 2 * unit_price);
+        assert_eq!(shown.price_nanos_per_month, 2 * 730 * unit_price);
     }
 }

@@ -52,7 +52,8 @@ fn command(
         let name: String = name.chars().take(70).collect();
         status::invalid(field, format!("`{}` is listed twice", name.escape_debug()))
     };
-    let (mut entries, mut rules) = (std::collections::BTreeMap::new(), Rules::default());
+    let mut entries = std::collections::BTreeMap::new();
+    let mut rules = Rules::default();
     for price in &version.prices {
         let resource = field::instance_type(&price.resource);
         let nanos = field::price("prices", &resource, price.price_nanos)?;
@@ -83,7 +84,7 @@ fn command(
 }
 
 fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Status> {
-    let book = price::changed(state, command).map_err(|it| status::from_refusal(&it))?;
+    let book = price::changed(state, command).map_err(|refusal| status::from_refusal(&refusal))?;
     let change = |project| {
         let ledger = Ledger::live(state, project);
         v1::PriceChange {
@@ -96,13 +97,19 @@ fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Sta
     let projects = ledger::projects(state, ProjectId(0));
     let existing = projects.filter(|project| state.projects.get(project).is_some());
     let mut changes: Vec<_> = existing.map(change).collect();
-    let before: Nanos = changes.iter().map(|it| Nanos(it.before_nanos)).sum();
-    let after: Nanos = changes.iter().map(|it| Nanos(it.after_nanos)).sum();
-    changes.retain(|it| it.before_nanos != it.after_nanos);
-    changes.sort_by_key(|it| Reverse(it.after_nanos.abs_diff(it.before_nanos)));
+    let before: Nanos = changes
+        .iter()
+        .map(|change| Nanos(change.before_nanos))
+        .sum();
+    let after: Nanos = changes.iter().map(|change| Nanos(change.after_nanos)).sum();
+    changes.retain(|change| change.before_nanos != change.after_nanos);
+    changes.sort_by_key(|change| Reverse(change.after_nanos.abs_diff(change.before_nanos)));
     Ok(v1::PricePreview {
         month: UtcMonth::of(state.time).to_string(),
-        effective_from_ms: book.versions.last().map_or(0, |it| it.effective_from.0),
+        effective_from_ms: book
+            .versions
+            .last()
+            .map_or(0, |version| version.effective_from.0),
         currency: book.currency,
         changes,
         before_nanos: before.0,
@@ -130,17 +137,15 @@ impl PriceService for Service {
             .await?
             .is_none()
         {
-            price::changed(&state, &command).map_err(|it| status::from_refusal(&it))?;
+            price::changed(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
         }
         let apply = |_: &State| Ok(Command::ApplyPrices(command.clone()));
         let done = mutate(&self.context, &change, &permit, apply).await?;
         // Prices for now start with the next second. Until then, a read would show the old ones,
         // and applying that result would undo this change.
-        let (mut views, newest) = (
-            self.context.views.clone(),
-            done.state.prices.versions.last(),
-        );
-        let from = newest.map_or(done.state.time, |it| it.effective_from);
+        let mut views = self.context.views.clone();
+        let newest = done.state.prices.versions.last();
+        let from = newest.map_or(done.state.time, |version| version.effective_from);
         let started = async { while views.take().time < from && views.changed().await {} };
         if from.since_ms(done.state.time) <= 2 * TICK_MS {
             // If ticks are late, the response shows the version as scheduled.

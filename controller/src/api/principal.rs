@@ -82,7 +82,7 @@ fn show(state: &State, caller: &Caller, principal: &Principal) -> Reply<v1::Prin
     Ok(Response::new(convert::principal(state, principal, only)))
 }
 
-pub(super) fn made(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
+pub(super) fn changed_principal(caller: &Caller, done: &Done) -> Reply<v1::Principal> {
     let Outcome::Principal(id) = done.outcome else {
         return Err(done.unexpected("changing a principal"));
     };
@@ -109,10 +109,8 @@ impl PrincipalService for Service {
                 kind,
             }))
         };
-        made(
-            &permit,
-            &mutate(&self.context, &change, &permit, create).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, create).await?;
+        changed_principal(&permit, &done)
     }
 
     async fn get_principal(
@@ -121,11 +119,11 @@ impl PrincipalService for Service {
     ) -> Reply<v1::Principal> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let found = resolve::principal(&state, &message.principal)?;
-        if !visible(&caller, found) {
+        let principal = resolve::principal(&state, &message.principal)?;
+        if !visible(&caller, principal) {
             return Err(status::not_found(Kind::Principal, &message.principal));
         }
-        show(&state, &caller, found)
+        show(&state, &caller, principal)
     }
 
     async fn list_principals(
@@ -135,9 +133,12 @@ impl PrincipalService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
         let only = (!caller.sees_all_projects()).then_some(caller.project);
-        let principals = state.principals.iter().filter(|p| visible(&caller, p));
-        let show = |it: &_| convert::principal(&state, it, only);
-        page::list(&message, &state, principals, |it| it.id, show)
+        let principals = state
+            .principals
+            .iter()
+            .filter(|principal| visible(&caller, principal));
+        let show = |principal: &_| convert::principal(&state, principal, only);
+        page::list(&message, &state, principals, |principal| principal.id, show)
     }
 
     async fn set_role(&self, request: Request<v1::SetRoleRequest>) -> Reply<v1::Principal> {
@@ -165,10 +166,8 @@ impl PrincipalService for Service {
                 role,
             }))
         };
-        made(
-            &permit,
-            &mutate(&self.context, &change, &permit, set).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        changed_principal(&permit, &done)
     }
 
     async fn delete_principal(

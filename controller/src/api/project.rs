@@ -33,11 +33,11 @@ fn quota(quota: &v1::Quota) -> Quota {
     };
     // The default needs no cluster version.
     stored.exposed_ports =
-        Some(quota.exposed_ports).filter(|it| ![0, stored.exposed_ports_max()].contains(it));
+        Some(quota.exposed_ports).filter(|ports| ![0, stored.exposed_ports_max()].contains(ports));
     stored
 }
 
-fn new(name: &Name, wanted: Option<&v1::Quota>) -> CreateProject {
+fn new_project(name: &Name, wanted: Option<&v1::Quota>) -> CreateProject {
     CreateProject {
         id: ProjectId(rand::random()),
         name: name.clone(),
@@ -67,7 +67,7 @@ fn visible(caller: &Caller, project: ProjectId) -> bool {
     caller.sees_all_projects() || caller.project == project
 }
 
-fn made(done: &Done) -> Reply<v1::Project> {
+fn changed_project(done: &Done) -> Reply<v1::Project> {
     match done.outcome {
         Outcome::Project(id) => done.show(id, convert::project),
         _ => Err(done.unexpected("changing a project")),
@@ -82,8 +82,13 @@ impl ProjectService for Service {
     ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
-        let create = |_: &State| Ok(Command::CreateProject(new(&name, change.quota.as_ref())));
-        made(&mutate(&self.context, &change, &permit, create).await?)
+        let create = |_: &State| {
+            Ok(Command::CreateProject(new_project(
+                &name,
+                change.quota.as_ref(),
+            )))
+        };
+        changed_project(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn onboard_project(
@@ -102,7 +107,7 @@ impl ProjectService for Service {
         let onboard = |_: &State| {
             let key = AccessKeyId(rand::random());
             Ok(Command::OnboardProject(Box::new(OnboardProject {
-                project: new(&name, change.quota.as_ref()),
+                project: new_project(&name, change.quota.as_ref()),
                 user: CreatePrincipal {
                     id: PrincipalId(rand::random()),
                     name: user.clone(),
@@ -117,7 +122,7 @@ impl ProjectService for Service {
         };
         self.context.await_members().await?;
         let done = mutate(&self.context, &change, &permit, onboard).await?;
-        let key = access_key::made(&done)?;
+        let key = access_key::created_key(&done)?;
         Ok(Response::new(v1::OnboardProjectResponse {
             project: key.project.map(|id| show(&done.state, id)).transpose()?,
             access_key: Some(convert::access_key(&done.state, key)),
@@ -142,10 +147,14 @@ impl ProjectService for Service {
     ) -> Reply<v1::ListProjectsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = state.projects.iter().filter(|it| visible(&caller, it.id));
-        let all = all.filter(|it| label::selects(&state, Kind::Project, it.id.0, &message.labels));
-        let show = |it: &_| convert::project(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let projects = state
+            .projects
+            .iter()
+            .filter(|project| visible(&caller, project.id));
+        let projects = projects
+            .filter(|project| label::selects(&state, Kind::Project, project.id.0, &message.labels));
+        let show = |project: &_| convert::project(&state, project);
+        page::list(&message, &state, projects, |project| project.id, show)
     }
 
     async fn set_project_quota(
@@ -153,18 +162,19 @@ impl ProjectService for Service {
         request: Request<v1::SetProjectQuotaRequest>,
     ) -> Reply<v1::Project> {
         let (permit, change) = mutate::take(request)?;
-        let asked = change
+        let requested = change
             .quota
             .ok_or_else(|| status::invalid("quota", "required"))?;
         let set = |state: &State| {
-            let (project, mut wanted) = (resolve::project(state, &change.project)?, quota(&asked));
+            let project = resolve::project(state, &change.project)?;
+            let mut wanted = quota(&requested);
             // Older clients send 0, and newer ones send back the default that they were shown.
-            if [0, project.quota.exposed_ports_max()].contains(&asked.exposed_ports) {
+            if [0, project.quota.exposed_ports_max()].contains(&requested.exposed_ports) {
                 wanted.exposed_ports = project.quota.exposed_ports;
             }
             Ok(Command::SetProjectQuota(project.id, wanted))
         };
-        made(&mutate(&self.context, &change, &permit, set).await?)
+        changed_project(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn set_project_isolation(
@@ -188,7 +198,7 @@ impl ProjectService for Service {
                 binding: change.binding,
             }))
         };
-        made(&mutate(&self.context, &change, &permit, set).await?)
+        changed_project(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_project(

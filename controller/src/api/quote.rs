@@ -9,7 +9,7 @@ use nube_types::{Nanos, ProjectId};
 use crate::wire::convert;
 
 /// The sizes that are being billed, by resource.
-fn held(state: &State, project: ProjectId) -> BTreeMap<&str, u64> {
+fn billed_sizes(state: &State, project: ProjectId) -> BTreeMap<&str, u64> {
     let mut sizes = BTreeMap::<&str, u64>::new();
     for run in totals::open_runs(state, project) {
         let size = sizes.entry(&run.resource).or_default();
@@ -21,10 +21,11 @@ fn held(state: &State, project: ProjectId) -> BTreeMap<&str, u64> {
 /// The metadata of a dry run's answer. An instance's time is not in it, because its run opens only
 /// when its host reports the start.
 pub fn metadata(before: &State, after: &State, project: ProjectId) -> HashMap<String, String> {
-    let held_before = held(before, project);
-    let (mut hour, mut month) = (Nanos(0), Nanos(0));
-    for (resource, size) in held(after, project) {
-        let added = size.saturating_sub(held_before.get(resource).copied().unwrap_or_default());
+    let sizes_before = billed_sizes(before, project);
+    let mut hour = Nanos(0);
+    let mut month = Nanos(0);
+    for (resource, size) in billed_sizes(after, project) {
+        let added = size.saturating_sub(sizes_before.get(resource).copied().unwrap_or_default());
         hour = hour.saturating_add(convert::quote(before, project).hourly(resource, added));
         month = month.saturating_add(convert::added_monthly(before, project, resource, added));
     }

@@ -19,21 +19,21 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-fn made_gateway(project: ProjectId, done: &Done) -> Reply<v1::Gateway> {
-    let found = gateway::find(&done.state, project, GatewayId(done.digits()?));
-    let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
-    Ok(Response::new(convert::gateway(&done.state, &found)))
+fn changed_gateway(project: ProjectId, done: &Done) -> Reply<v1::Gateway> {
+    let gateway = gateway::find(&done.state, project, GatewayId(done.digits()?));
+    let gateway = gateway.map_err(|refusal| status::from_refusal(&refusal))?;
+    Ok(Response::new(convert::gateway(&done.state, &gateway)))
 }
 
-fn made_table(project: ProjectId, done: &Done) -> Reply<v1::RouteTable> {
-    let found = route_table::find(&done.state, project, RouteTableId(done.digits()?));
-    let found = found.map_err(|refusal| status::from_refusal(&refusal))?;
-    Ok(Response::new(convert::route_table(&done.state, &found)))
+fn changed_table(project: ProjectId, done: &Done) -> Reply<v1::RouteTable> {
+    let table = route_table::find(&done.state, project, RouteTableId(done.digits()?));
+    let table = table.map_err(|refusal| status::from_refusal(&refusal))?;
+    Ok(Response::new(convert::route_table(&done.state, &table)))
 }
 
-/// `None` for an empty reference.
+/// Parses an ID, or returns `None` for an empty reference.
 fn optional<I: std::str::FromStr>(kind: Kind, reference: &str) -> Result<Option<I>, Status> {
-    field::optional(reference, |it| resolve::id(kind, it))
+    field::optional(reference, |reference| resolve::id(kind, reference))
 }
 
 #[tonic::async_trait]
@@ -45,10 +45,8 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let create = |_: &State| Ok(Command::CreateGateway(project, GatewayId(rand::random())));
-        made_gateway(
-            project,
-            &mutate(&self.context, &change, &permit, create).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, create).await?;
+        changed_gateway(project, &done)
     }
 
     async fn list_gateways(
@@ -57,9 +55,15 @@ impl RouteService for Service {
     ) -> Reply<v1::ListGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = gateway::of_project(&state, caller.project);
-        let show = |it: &_| convert::gateway(&state, it);
-        page::list(&message, &state, all.iter(), |it| it.id, show)
+        let gateways = gateway::of_project(&state, caller.project);
+        let show = |gateway: &_| convert::gateway(&state, gateway);
+        page::list(
+            &message,
+            &state,
+            gateways.iter(),
+            |gateway| gateway.id,
+            show,
+        )
     }
 
     async fn attach_gateway(
@@ -67,16 +71,20 @@ impl RouteService for Service {
         request: Request<v1::AttachGatewayRequest>,
     ) -> Reply<v1::Gateway> {
         let (permit, change) = mutate::take(request)?;
-        let (project, id) = (permit.project, resolve::id(Kind::Gateway, &change.gateway)?);
+        let project = permit.project;
+        let id = resolve::id(Kind::Gateway, &change.gateway)?;
         let attach = |state: &State| {
-            let network =
-                field::optional(&change.network, |it| resolve::network(state, project, it))?;
-            Ok(Command::AttachGateway(project, id, network.map(|it| it.id)))
+            let network = field::optional(&change.network, |reference| {
+                resolve::network(state, project, reference)
+            })?;
+            Ok(Command::AttachGateway(
+                project,
+                id,
+                network.map(|network| network.id),
+            ))
         };
-        made_gateway(
-            project,
-            &mutate(&self.context, &change, &permit, attach).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, attach).await?;
+        changed_gateway(project, &done)
     }
 
     async fn delete_gateway(
@@ -104,10 +112,8 @@ impl RouteService for Service {
                 network,
             ))
         };
-        made_table(
-            project,
-            &mutate(&self.context, &change, &permit, create).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, create).await?;
+        changed_table(project, &done)
     }
 
     async fn list_route_tables(
@@ -116,9 +122,9 @@ impl RouteService for Service {
     ) -> Reply<v1::ListRouteTablesResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = route_table::of_project(&state, caller.project);
-        let show = |it: &_| convert::route_table(&state, it);
-        page::list(&message, &state, all.iter(), |it| it.id, show)
+        let tables = route_table::of_project(&state, caller.project);
+        let show = |table: &_| convert::route_table(&state, table);
+        page::list(&message, &state, tables.iter(), |table| table.id, show)
     }
 
     async fn set_default_route(
@@ -137,10 +143,8 @@ impl RouteService for Service {
                 resolve::owned::<NatGateway>(state, project, &change.gateway)?.id,
             )),
         };
-        made_table(
-            project,
-            &mutate(&self.context, &change, &permit, set).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        changed_table(project, &done)
     }
 
     async fn set_subnet_route_table(
@@ -148,28 +152,22 @@ impl RouteService for Service {
         request: Request<v1::SetSubnetRouteTableRequest>,
     ) -> Reply<v1::RouteTable> {
         let (permit, change) = mutate::take(request)?;
-        let (project, table) = (
-            permit.project,
-            optional(Kind::RouteTable, &change.route_table)?,
-        );
+        let project = permit.project;
+        let table = optional(Kind::RouteTable, &change.route_table)?;
         let set = |state: &State| {
             let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
             Ok(Command::SetSubnetRouteTable(project, subnet.id, table))
         };
-        made_table(
-            project,
-            &mutate(&self.context, &change, &permit, set).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        changed_table(project, &done)
     }
 
     async fn set_acl_entry(&self, request: Request<v1::SetAclEntryRequest>) -> Reply<v1::Network> {
         let (permit, change) = mutate::take(request)?;
-        let (project, entry) = (
-            permit.project,
-            change
-                .entry
-                .ok_or_else(|| status::invalid("entry", "required"))?,
-        );
+        let project = permit.project;
+        let entry = change
+            .entry
+            .ok_or_else(|| status::invalid("entry", "required"))?;
         let set = |state: &State| {
             Ok(Command::SetAclEntry(SetAclEntry {
                 project,
@@ -183,7 +181,7 @@ impl RouteService for Service {
                 is_ipv6: (!change.remove).then_some(entry.ipv6),
             }))
         };
-        super::network::made(&mutate(&self.context, &change, &permit, set).await?)
+        super::network::changed_network(&mutate(&self.context, &change, &permit, set).await?)
     }
 
     async fn delete_route_table(

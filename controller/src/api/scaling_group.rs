@@ -37,23 +37,26 @@ fn policy(message: Option<v1::ScalingPolicy>) -> PolicyChange {
 }
 
 /// Refuses what has a meaning only for single instances.
-fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
-    let replaces = it.on_host_failure() == v1::HostFailurePolicy::Replace;
+fn check_template(template: &v1::LaunchInstancesRequest) -> Result<(), Status> {
+    let replaces = template.on_host_failure() == v1::HostFailurePolicy::Replace;
     let fields = [
-        ("name", !it.name.is_empty()),
-        ("count", it.count > 1),
-        ("boot_volume", !it.boot_volume.is_empty()),
-        ("volumes", !it.volumes.is_empty()),
-        ("ip", !it.ip.is_empty()),
-        ("expose", !it.expose.is_empty()),
-        ("node", !it.node.is_empty()),
-        ("if_revision", it.if_revision != 0),
-        ("delete_protection", it.delete_protection),
-        ("expires_at_ms", it.expires_at_ms != 0),
-        ("expires_in_seconds", it.expires_in_seconds != 0),
-        ("strategy", it.strategy() == v1::PlacementStrategy::Pack),
+        ("name", !template.name.is_empty()),
+        ("count", template.count > 1),
+        ("boot_volume", !template.boot_volume.is_empty()),
+        ("volumes", !template.volumes.is_empty()),
+        ("ip", !template.ip.is_empty()),
+        ("expose", !template.expose.is_empty()),
+        ("node", !template.node.is_empty()),
+        ("if_revision", template.if_revision != 0),
+        ("delete_protection", template.delete_protection),
+        ("expires_at_ms", template.expires_at_ms != 0),
+        ("expires_in_seconds", template.expires_in_seconds != 0),
+        (
+            "strategy",
+            template.strategy() == v1::PlacementStrategy::Pack,
+        ),
         ("on_host_failure", replaces),
-        ("one_zone", it.one_zone),
+        ("one_zone", template.one_zone),
     ];
     match fields.into_iter().find(|(_, is_set)| *is_set) {
         None => Ok(()),
@@ -64,63 +67,50 @@ fn check_template(it: &v1::LaunchInstancesRequest) -> Result<(), Status> {
     }
 }
 
-/// A zone, and a subnet.
+/// A zone and a subnet over which a group spreads its members.
 type Place = (Option<String>, Option<nube_types::SubnetId>);
 
+/// Resolves names of zones and subnets. A subnet also sets the network of `request`.
 fn places(
     state: &State,
     caller: &Caller,
-    asked: &mut v1::LaunchInstancesRequest,
-    named: &[String],
+    request: &mut v1::LaunchInstancesRequest,
+    place_names: &[String],
 ) -> Result<Vec<Place>, Status> {
     let max = nube_types::limits::SUBNETS_PER_NETWORK_MAX;
-    let has_place = !asked.subnet.is_empty() || !asked.zone.is_empty();
-    if named.len() > max || !named.is_empty() && has_place {
+    let has_place = !request.subnet.is_empty() || !request.zone.is_empty();
+    if place_names.len() > max || !place_names.is_empty() && has_place {
         return Err(status::invalid(
             "places",
             format!("at most {max}, and no subnet or zone in the template"),
         ));
     }
     let mut places = Vec::new();
-    for name in named {
-        if state.hosts().any(|it| it.facts.zone == *name) {
+    for name in place_names {
+        if state.hosts().any(|host| host.facts.zone == *name) {
             places.push((Some(name.clone()), None));
             continue;
         }
-        let (network, found) = resolve::subnet(state, caller.project, &asked.network, name)?;
-        asked.network = network.to_string();
-        places.push((found.zone.map(|it| it.to_string()), Some(found.id)));
+        let (network, subnet) = resolve::subnet(state, caller.project, &request.network, name)?;
+        request.network = network.to_string();
+        places.push((subnet.zone.map(|zone| zone.to_string()), Some(subnet.id)));
     }
     Ok(places)
 }
 
-fn template(
-    context: &Context,
+/// Gives each place that names only a zone the first subnet that can serve that zone.
+fn assign_subnets(
     state: &State,
-    caller: &Caller,
-    mut asked: v1::LaunchInstancesRequest,
-    named: &[String],
-) -> Result<Template, Status> {
-    check_template(&asked)?;
-    let mut places = places(state, caller, &mut asked, named)?;
-    let image = launch::image(state, caller.project, &asked)?;
-    let mut each = launch::propose(
-        context,
-        launch::check(context, state, caller, &asked, image)?,
-        Vec::new(),
-    );
-    let default = || resolve::network(state, caller.project, "").map(|network| network.id);
-    let (network, options) = (
-        each.network.map_or_else(default, Ok)?,
-        each.options.unwrap_or_default(),
-    );
+    network: nube_types::NetworkId,
+    places: &mut [Place],
+) -> Result<(), Status> {
     let subnets = nube_state::network::subnets(state, network);
-    for (zone, subnet) in &mut places {
-        (each.subnet, each.needs.zone) = (None, None);
-        let near = subnets.iter().find(|it| {
-            it.zone
+    for (zone, subnet) in places {
+        let in_zone = subnets.iter().find(|candidate| {
+            candidate
+                .zone
                 .as_ref()
-                .is_none_or(|own| Some(own.as_str()) == zone.as_deref())
+                .is_none_or(|subnet_zone| Some(subnet_zone.as_str()) == zone.as_deref())
         });
         let absent = || {
             status::invalid(
@@ -128,32 +118,60 @@ fn template(
                 "a zone has no subnet of the network; create one first",
             )
         };
-        *subnet = Some(subnet.or(near.map(|it| it.id)).ok_or_else(absent)?);
+        *subnet = Some(
+            subnet
+                .or(in_zone.map(|candidate| candidate.id))
+                .ok_or_else(absent)?,
+        );
     }
+    Ok(())
+}
+
+/// Validates a launch request as a launch does, and keeps what the members have in common.
+fn template(
+    context: &Context,
+    state: &State,
+    caller: &Caller,
+    mut request: v1::LaunchInstancesRequest,
+    place_names: &[String],
+) -> Result<Template, Status> {
+    check_template(&request)?;
+    let mut places = places(state, caller, &mut request, place_names)?;
+    let image = launch::image(state, caller.project, &request)?;
+    let validated = launch::check(context, state, caller, &request, image)?;
+    let mut launch = launch::propose(context, validated, Vec::new());
+    let default = || resolve::network(state, caller.project, "").map(|network| network.id);
+    let network = launch.network.map_or_else(default, Ok)?;
+    let options = launch.options.unwrap_or_default();
+    if !places.is_empty() {
+        launch.subnet = None;
+        launch.needs.zone = None;
+    }
+    assign_subnets(state, network, &mut places)?;
     let extras = Extras {
         behavior: options.behavior,
-        sleep_policy: each.sleep_policy,
-        // 0.2.0 accepted and ignored it.
+        sleep_policy: launch.sleep_policy,
+        // Version 0.2.0 accepts this field and ignores it.
         public_address: options
             .public_address
             .filter(|_| version::of(state) >= version::TOOLS),
-        new_volumes: each.new_volumes.unwrap_or_default(),
-        root_disk_labels: field::labels("template.root_disk_labels", &asked.root_disk_labels)?,
-        port_labels: field::labels("template.port_labels", &asked.port_labels)?,
+        new_volumes: launch.new_volumes.unwrap_or_default(),
+        root_disk_labels: field::labels("template.root_disk_labels", &request.root_disk_labels)?,
+        port_labels: field::labels("template.port_labels", &request.port_labels)?,
         places,
         // `options` drops it without a prefix, but the operator may add one later.
-        without_public_ipv6: asked.without_public_ipv6,
+        without_public_ipv6: request.without_public_ipv6,
     };
     Ok(Template {
-        instance_type: each.instance_type,
-        image: each.image,
-        ssh_keys: each.ssh_keys,
-        user_data_sealed: each.user_data_sealed,
-        labels: each.labels,
-        needs: each.needs,
+        instance_type: launch.instance_type,
+        image: launch.image,
+        ssh_keys: launch.ssh_keys,
+        user_data_sealed: launch.user_data_sealed,
+        labels: launch.labels,
+        needs: launch.needs,
         network,
-        subnet: each.subnet,
-        security_groups: each.security_groups,
+        subnet: launch.subnet,
+        security_groups: launch.security_groups,
         disk: options.disk,
         extras: (extras != Extras::default()).then(|| Box::new(extras)),
     })
@@ -197,7 +215,7 @@ fn update(
     let project = caller.project;
     let group: &ScalingGroup = resolve::owned(state, project, &request.scaling_group)?;
     let size =
-        Some(field::type_or_alias(state, &request.instance_type)).filter(|it| !it.is_empty());
+        Some(field::type_or_alias(state, &request.instance_type)).filter(|name| !name.is_empty());
     let image = (!request.image.is_empty()).then(|| {
         // The type selects between the image's versions for VMs and for containers.
         let wanted = v1::LaunchInstancesRequest {
@@ -229,7 +247,7 @@ fn update(
         template: request
             .template
             .clone()
-            .map(|it| template(context, state, caller, it, &request.places))
+            .map(|launch| template(context, state, caller, launch, &request.places))
             .transpose()?,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
     })))
@@ -264,10 +282,11 @@ impl ScalingGroupService for Service {
     ) -> Reply<v1::ListScalingGroupsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = scaling_group::of_project(&state, caller.project)
-            .filter(|it| label::selects(&state, Kind::ScalingGroup, it.id.0, &message.labels));
-        let show = |it: &_| convert::scaling_group(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let groups = scaling_group::of_project(&state, caller.project).filter(|group| {
+            label::selects(&state, Kind::ScalingGroup, group.id.0, &message.labels)
+        });
+        let show = |group: &_| convert::scaling_group(&state, group);
+        page::list(&message, &state, groups, |group| group.id, show)
     }
 
     async fn list_scaling_group_members(
@@ -277,12 +296,10 @@ impl ScalingGroupService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
         let group: &ScalingGroup = resolve::owned(&state, caller.project, &message.scaling_group)?;
-        let (all, template) = (
-            scaling_group::members(&state, group.id),
-            group.template.digest(),
-        );
-        let show = |it: &GroupMember| convert::group_member(&state, group, template, it);
-        page::list(&message, &state, all, |it| it.instance, show)
+        let members = scaling_group::members(&state, group.id);
+        let template = group.template.digest();
+        let show = |member: &GroupMember| convert::group_member(&state, group, template, member);
+        page::list(&message, &state, members, |member| member.instance, show)
     }
 
     async fn update_scaling_group(

@@ -39,10 +39,10 @@ pub fn groups(
 ) -> Result<Vec<SecurityGroupId>, Status> {
     const FIELD: &str = "security_groups";
     field::at_most(FIELD, references.len(), SECURITY_GROUPS_PER_INSTANCE_MAX)?;
-    let found = references
-        .iter()
-        .map(|one| resolve::security_group(state, project, FIELD, one).map(|group| group.id));
-    let mut ids: Vec<SecurityGroupId> = found.collect::<Result<_, _>>()?;
+    let resolved = references.iter().map(|reference| {
+        resolve::security_group(state, project, FIELD, reference).map(|group| group.id)
+    });
+    let mut ids: Vec<SecurityGroupId> = resolved.collect::<Result<_, _>>()?;
     ids.sort();
     ids.dedup();
     Ok(ids)
@@ -58,23 +58,24 @@ fn ports(protocol: Protocol, min: u32, max: u32) -> Result<(u16, u16), Status> {
         let rule = format!("`{word}` has no ports; only tcp and udp have");
         return Err(status::invalid("rule.port_min", rule));
     }
-    let range = (field::port("rule.port_min", min)?, field::port(MAX, max)?);
-    if range.0 > range.1 {
+    let first = field::port("rule.port_min", min)?;
+    let last = field::port(MAX, max)?;
+    if first > last {
         let rule = format!("{max} is below port_min {min}: the ports are reversed");
         return Err(status::invalid(MAX, rule));
     }
-    Ok(range)
+    Ok((first, last))
 }
 
-/// A rule's protocol, which may also be a number or have an ICMP type.
+/// Parses a rule's protocol, which may also be a number or have an ICMP type.
 fn narrowed(rule: &v1::SecurityRule) -> Result<(Protocol, Option<Only>), Status> {
     let byte = |field, value: Option<u32>| {
         let wrong = |value| status::invalid(field, format!("{value} is not 0 to 255"));
         value
-            .map(|it| u8::try_from(it).map_err(|_| wrong(it)))
+            .map(|number| u8::try_from(number).map_err(|_| wrong(number)))
             .transpose()
     };
-    let named = match rule.protocol.parse::<u8>() {
+    let (protocol, only) = match rule.protocol.parse::<u8>() {
         Ok(1) => (Protocol::Icmp, None),
         Ok(6) => (Protocol::Tcp, None),
         Ok(17) => (Protocol::Udp, None),
@@ -83,8 +84,8 @@ fn narrowed(rule: &v1::SecurityRule) -> Result<(Protocol, Option<Only>), Status>
         Err(_) => (protocol("rule.protocol", &rule.protocol)?, None),
     };
     let code = byte("rule.icmp_code", rule.icmp_code)?;
-    match (named.0, byte("rule.icmp_type", rule.icmp_type)?, code) {
-        (_, None, None) => Ok(named),
+    match (protocol, byte("rule.icmp_type", rule.icmp_type)?, code) {
+        (_, None, None) => Ok((protocol, only)),
         (Protocol::Icmp, Some(kind), _) => Ok((Protocol::Icmp, Some(Only::IcmpType(kind, code)))),
         (Protocol::Icmp, None, _) => Err(status::invalid("rule.icmp_type", "required with a code")),
         _ => Err(status::invalid("rule.icmp_type", "only icmp has types")),
@@ -115,18 +116,18 @@ fn change_rules(
             format!("at most {RULES_PER_SECURITY_GROUP_MAX} rules"),
         ));
     }
-    let remove = request.remove.iter().map(|it| rule_id("remove", it));
-    let replace = request.replace.iter().map(|it| {
-        let id = rule_id("replace.id", &it.id)?;
+    let remove = request.remove.iter().map(|id| rule_id("remove", id));
+    let replace = request.replace.iter().map(|message| {
+        let id = rule_id("replace.id", &message.id)?;
         Ok(SecurityRule {
             id,
-            ..rule(state, project, it)?
+            ..rule(state, project, message)?
         })
     });
-    let add = request.add.iter().map(|it| {
+    let add = request.add.iter().map(|message| {
         Ok((
-            rule(state, project, it)?,
-            field::labels("add.labels", &it.labels)?,
+            rule(state, project, message)?,
+            field::labels("add.labels", &message.labels)?,
         ))
     });
     Ok(Command::ChangeSecurityRules(ChangeSecurityRules {
@@ -155,7 +156,8 @@ fn rule(
     let list = (!message.prefix_list.is_empty())
         .then(|| resolve::owned::<PrefixList>(state, project, &message.prefix_list))
         .transpose()?;
-    if message.protocol == "icmpv4" && list.map_or(message.cidr.contains(':'), |it| it.is_ipv6) {
+    if message.protocol == "icmpv4" && list.map_or(message.cidr.contains(':'), |list| list.is_ipv6)
+    {
         only = Some(match only {
             Some(Only::IcmpType(kind, code)) => Only::Icmpv4(Some(kind), code),
             _ => Only::Icmpv4(None, None),
@@ -195,11 +197,11 @@ fn rule(
 }
 
 fn group(state: &State, project: ProjectId, reference: &str) -> Result<SecurityGroupId, Status> {
-    let found = resolve::security_group(state, project, "security_group", reference)?;
-    Ok(found.id)
+    let group = resolve::security_group(state, project, "security_group", reference)?;
+    Ok(group.id)
 }
 
-fn made(project: ProjectId, done: &Done) -> Reply<v1::SecurityGroup> {
+fn changed_group(project: ProjectId, done: &Done) -> Reply<v1::SecurityGroup> {
     let Outcome::SecurityGroup(id) = done.outcome else {
         return Err(done.unexpected("changing a security group"));
     };
@@ -224,7 +226,7 @@ impl SecurityGroupService for Service {
                 project: permit.project,
                 id: SecurityGroupId(rand::random()),
                 name: name.clone(),
-                network: network.transpose()?.map(|it| it.id),
+                network: network.transpose()?.map(|network| network.id),
                 description: description.clone(),
                 rules: (
                     SecurityRuleId(rand::random()),
@@ -233,7 +235,7 @@ impl SecurityGroupService for Service {
             }))
         };
         let done = mutate(&self.context, &change, &permit, create).await?;
-        made(permit.project, &done)
+        changed_group(permit.project, &done)
     }
 
     async fn get_security_group(
@@ -242,8 +244,8 @@ impl SecurityGroupService for Service {
     ) -> Reply<v1::SecurityGroup> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let (field, reference) = ("security_group", &message.security_group);
-        let group = resolve::security_group(&state, caller.project, field, reference)?;
+        let reference = &message.security_group;
+        let group = resolve::security_group(&state, caller.project, "security_group", reference)?;
         Ok(Response::new(convert::security_group(&state, &group)))
     }
 
@@ -255,11 +257,12 @@ impl SecurityGroupService for Service {
         let state = self.context.read().await?;
         let mut groups = security_group::of_project(&state, caller.project);
         groups.sort_by_key(|group| group.id);
-        let all = groups.iter();
-        let all =
-            all.filter(|it| label::selects(&state, Kind::SecurityGroup, it.id.0, &message.labels));
-        let show = |it: &_| convert::security_group(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let listed = groups.iter();
+        let listed = listed.filter(|group| {
+            label::selects(&state, Kind::SecurityGroup, group.id.0, &message.labels)
+        });
+        let show = |group: &_| convert::security_group(&state, group);
+        page::list(&message, &state, listed, |group| group.id, show)
     }
 
     async fn add_security_rule(
@@ -289,10 +292,8 @@ impl SecurityGroupService for Service {
                 }),
             })
         };
-        made(
-            project,
-            &mutate(&self.context, &change, &permit, add).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, add).await?;
+        changed_group(project, &done)
     }
 
     async fn remove_security_rule(
@@ -306,10 +307,8 @@ impl SecurityGroupService for Service {
             let group = group(state, project, &change.security_group)?;
             Ok(Command::RemoveSecurityRule(project, group, rule))
         };
-        made(
-            project,
-            &mutate(&self.context, &change, &permit, remove).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, remove).await?;
+        changed_group(project, &done)
     }
 
     async fn change_security_rules(
@@ -318,10 +317,8 @@ impl SecurityGroupService for Service {
     ) -> Reply<v1::SecurityGroup> {
         let (permit, change) = mutate::take(request)?;
         let command = |state: &State| change_rules(state, permit.project, &change);
-        made(
-            permit.project,
-            &mutate(&self.context, &change, &permit, command).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        changed_group(permit.project, &done)
     }
 
     async fn set_instance_security_groups(

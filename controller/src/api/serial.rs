@@ -48,7 +48,7 @@ pub async fn log(
         false => whole(up),
         true => {
             let deleted = deleted(context.views.clone(), instance.id);
-            until_end(Of::Log, up, deleted, std::future::pending())
+            until_end(StreamKind::Log, up, deleted, std::future::pending())
         }
     };
     // Keep `down` until the end: the agent stops sending when it closes.
@@ -85,7 +85,9 @@ pub(super) async fn wanted(
     client: &mut Streaming<v1::ConsoleRequest>,
 ) -> Result<Instance, Status> {
     match client.message().await?.and_then(|request| request.message) {
-        Some(v1::console_request::Message::Open(it)) => find(context, project, &it.instance).await,
+        Some(v1::console_request::Message::Open(open)) => {
+            find(context, project, &open.instance).await
+        }
         _ => Err(status::invalid("open", "required in the first message")),
     }
 }
@@ -107,7 +109,7 @@ pub(super) fn relay(
         }
     };
     let deleted = deleted(context.views.clone(), instance.id);
-    let bytes = until_end(Of::Console, up, deleted, refused);
+    let bytes = until_end(StreamKind::Console, up, deleted, refused);
     let opened = console_response::Message::Opened(v1::ConsoleOpened {});
     let opened = futures::stream::once(async { Ok(opened) });
     let data = bytes.map_ok(console_response::Message::Data);
@@ -158,7 +160,7 @@ async fn send_keys(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Of {
+enum StreamKind {
     Log,
     Console,
 }
@@ -166,7 +168,7 @@ enum Of {
 /// Streams bytes until the stream closes. The log of a deleted instance ends cleanly. Every other
 /// end is an error.
 fn until_end(
-    of: Of,
+    kind: StreamKind,
     mut up: Up,
     deleted: impl Future<Output = ()> + Send + 'static,
     refused: impl Future<Output = Status> + Send + 'static,
@@ -186,7 +188,7 @@ fn until_end(
                 _ => break Cause::Unspecified,
             }
         };
-        if of == Of::Console || cause != Cause::Removed {
+        if kind == StreamKind::Console || cause != Cause::Removed {
             Err(end(cause))?;
         }
     })
@@ -276,24 +278,30 @@ mod test {
             (lost(), Some(Code::Unavailable), Some(Code::Unavailable)),
         ];
         for (last, log, console) in table {
-            for (of, expected) in [(Of::Log, log), (Of::Console, console)] {
+            for (kind, expected) in [(StreamKind::Log, log), (StreamKind::Console, console)] {
                 let up = up(vec![data(), last.clone()], true);
-                let ended = read(until_end(of, up, pending(), pending())).await;
+                let ended = read(until_end(kind, up, pending(), pending())).await;
                 assert_eq!(ended, (1, expected), "{last:?}");
             }
         }
         let silent = || up(vec![data()], false);
-        let ended = read(until_end(Of::Log, silent(), pending(), pending())).await;
+        let ended = read(until_end(StreamKind::Log, silent(), pending(), pending())).await;
         assert_eq!(ended, (1, Some(Code::Unavailable)), "no reason given");
     }
 
     #[tokio::test]
     async fn a_deleted_instance_and_a_refused_client_end_it_at_once() {
         let goes_on = || up(vec![data()], true);
-        let ended = read(until_end(Of::Log, goes_on(), ready(()), pending())).await;
+        let ended = read(until_end(StreamKind::Log, goes_on(), ready(()), pending())).await;
         assert_eq!(ended, (1, None), "what came before is still sent");
         let refused = ready(status::invalid("data", "too long"));
-        let ended = read(until_end(Of::Console, goes_on(), pending(), refused)).await;
+        let ended = read(until_end(
+            StreamKind::Console,
+            goes_on(),
+            pending(),
+            refused,
+        ))
+        .await;
         assert_eq!(ended, (0, Some(Code::InvalidArgument)));
     }
 }

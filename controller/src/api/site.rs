@@ -28,10 +28,10 @@ impl Service {
     async fn change_mail<T: Mutation + Sync, R: Default>(
         &self,
         request: Request<T>,
-        meaning: fn(&T) -> Result<ChangeMail, Status>,
+        to_change: fn(&T) -> Result<ChangeMail, Status>,
     ) -> Reply<R> {
         let (permit, change) = mutate::take(request)?;
-        let command = Command::ChangeMail(meaning(&change)?);
+        let command = Command::ChangeMail(to_change(&change)?);
         mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(R::default()))
     }
@@ -54,21 +54,21 @@ impl SiteService for Service {
     }
 
     async fn update_site(&self, mut request: Request<v1::UpdateSiteRequest>) -> Reply<v1::Site> {
-        let asked = request.get_ref().clone();
+        let original = request.get_ref().clone();
         // The log keeps a hash of the request, from which a weak secret could be guessed.
         let v1::UpdateSiteRequest { mail, provider, .. } = request.get_mut();
-        for secret in mail
+        let passwords = mail.iter_mut().map(|server| &mut server.password);
+        let client_secrets = provider
             .iter_mut()
-            .map(|it| &mut it.password)
-            .chain(provider.iter_mut().map(|it| &mut it.client_secret))
-        {
+            .map(|provider| &mut provider.client_secret);
+        for secret in passwords.chain(client_secrets) {
             *secret = self.context.secret.digest("request", secret);
         }
         let (permit, change) = mutate::take(request)?;
-        // A secret that is kept must be the newest.
+        // An omitted secret keeps its stored value, which must not come from a stale view.
         self.context.read().await?;
         let update = |state: &State| {
-            settings::of(&self.context.secret, state, &asked).map(Command::UpdateSite)
+            settings::validate(&self.context.secret, state, &original).map(Command::UpdateSite)
         };
         let done = mutate(&self.context, &change, &permit, update).await?;
         Ok(Response::new(convert::site(&done.state)))
@@ -83,8 +83,8 @@ impl SiteService for Service {
             request.get_ref(),
             &state,
             state.mail.iter(),
-            |it| it.id,
-            |it| convert::mail(&state, it),
+            |mail| mail.id,
+            |mail| convert::mail(&state, mail),
         )
     }
 
@@ -92,8 +92,8 @@ impl SiteService for Service {
         &self,
         request: Request<v1::TestMailRequest>,
     ) -> Reply<v1::TestMailResponse> {
-        self.change_mail(request, |it| {
-            field::email("email", &it.email).map(ChangeMail::Test)
+        self.change_mail(request, |message| {
+            field::email("email", &message.email).map(ChangeMail::Test)
         })
         .await
     }
@@ -102,15 +102,19 @@ impl SiteService for Service {
         &self,
         request: Request<v1::RetryMailRequest>,
     ) -> Reply<v1::RetryMailResponse> {
-        self.change_mail(request, |it| mail_id(&it.mail).map(ChangeMail::Retry))
-            .await
+        self.change_mail(request, |message| {
+            mail_id(&message.mail).map(ChangeMail::Retry)
+        })
+        .await
     }
 
     async fn discard_mail(
         &self,
         request: Request<v1::DiscardMailRequest>,
     ) -> Reply<v1::DiscardMailResponse> {
-        self.change_mail(request, |it| mail_id(&it.mail).map(ChangeMail::Discard))
-            .await
+        self.change_mail(request, |message| {
+            mail_id(&message.mail).map(ChangeMail::Discard)
+        })
+        .await
     }
 }

@@ -35,7 +35,7 @@ fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Result<&'a
     resolve::owned(state, project, reference)
 }
 
-fn made(done: &Done) -> Reply<v1::Snapshot> {
+fn created_snapshot(done: &Done) -> Reply<v1::Snapshot> {
     done.show(SnapshotId(done.digits()?), convert::snapshot)
 }
 
@@ -44,11 +44,12 @@ fn target(state: &State, project: ProjectId, reference: &str) -> Result<(Instanc
     let snapshot = find(state, project, reference)?;
     let image = state.images.get(&snapshot.image());
     let image = image.ok_or_else(|| status::fault("restoring a snapshot", &"no file"))?;
-    let whose = state.instances.get(&snapshot.instance);
-    match whose.filter(|instance| instance.desired != DesiredState::Deleted) {
+    let instance = state.instances.get(&snapshot.instance);
+    match instance.filter(|instance| instance.desired != DesiredState::Deleted) {
         Some(instance) => Ok((instance.clone(), image.clone())),
         None => {
-            let (name, image) = (&snapshot.name, image.name());
+            let name = &snapshot.name;
+            let image = image.name();
             let text = format!(
                 "the instance of snapshot `{name}` was deleted; launch a new one from image `{image}`"
             );
@@ -90,15 +91,16 @@ impl SnapshotService for Service {
         let name = field::name("name", &change.name)?;
         // Do not copy the disk for a retried request.
         if let Some(done) = mutate::remembered(&self.context, &change, &permit).await? {
-            return made(&done);
+            return created_snapshot(&done);
         }
         let instance = stream::find(&self.context, permit.project, &change.instance).await?;
         let state = self.context.views.now();
-        if snapshot::of_project(&state, permit.project).any(|known| known.name == name) {
+        if snapshot::of_project(&state, permit.project).any(|snapshot| snapshot.name == name) {
             let kind = Kind::Snapshot;
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
-        let (whose, version) = (instance.id, format!("of {}", instance.name));
+        let instance_id = instance.id;
+        let version = format!("of {}", instance.name);
         let image = create::of_disk(
             &self.context,
             &state,
@@ -112,7 +114,7 @@ impl SnapshotService for Service {
             let id = ImageId(rand::random());
             Ok(Command::CreateSnapshot(CreateSnapshot {
                 name: name.clone(),
-                instance: whose,
+                instance: instance_id,
                 image: RegisterImage {
                     id,
                     name: field::name("name", &format!("snapshot-{}", id.hex()))?,
@@ -121,14 +123,14 @@ impl SnapshotService for Service {
                 },
             }))
         };
-        made(&mutate(&self.context, &change, &permit, create).await?)
+        created_snapshot(&mutate(&self.context, &change, &permit, create).await?)
     }
 
     async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<v1::Snapshot> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let found = find(&state, caller.project, &message.snapshot)?;
-        Ok(Response::new(convert::snapshot(&state, found)))
+        let snapshot = find(&state, caller.project, &message.snapshot)?;
+        Ok(Response::new(convert::snapshot(&state, snapshot)))
     }
 
     async fn list_snapshots(
@@ -137,10 +139,12 @@ impl SnapshotService for Service {
     ) -> Reply<v1::ListSnapshotsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = snapshot::of_project(&state, caller.project);
-        let all = all.filter(|it| label::selects(&state, Kind::Snapshot, it.id.0, &message.labels));
-        let show = |it: &_| convert::snapshot(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let snapshots = snapshot::of_project(&state, caller.project);
+        let snapshots = snapshots.filter(|snapshot| {
+            label::selects(&state, Kind::Snapshot, snapshot.id.0, &message.labels)
+        });
+        let show = |snapshot: &_| convert::snapshot(&state, snapshot);
+        page::list(&message, &state, snapshots, |snapshot| snapshot.id, show)
     }
 
     async fn restore_snapshot(
@@ -153,7 +157,7 @@ impl SnapshotService for Service {
             return instance::changed(&done, &permit);
         }
         let project = permit.project;
-        let (whose, image) = {
+        let (instance, image) = {
             let state = self.context.read().await?;
             target(&state, project, &change.snapshot)?
         };
@@ -165,7 +169,7 @@ impl SnapshotService for Service {
             mutate(&self.context, &change, &permit, restore).await?;
         }
         // The fetch may take long, so the permission is checked throughout.
-        let fetching = fetch(Arc::clone(&self.context), whose, image).into_stream();
+        let fetching = fetch(Arc::clone(&self.context), instance, image).into_stream();
         stream::guarded(Arc::clone(&self.context), permit.caller(), fetching.boxed())
             .next()
             .await

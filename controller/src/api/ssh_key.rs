@@ -53,8 +53,8 @@ pub fn parse(text: &str) -> Result<PublicKey, Status> {
         return Err(invalid("one line without control characters".to_owned()));
     }
     let first = line.split(' ').next().unwrap_or_default();
-    let known = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-"];
-    if !known.iter().any(|prefix| first.starts_with(prefix)) {
+    let algorithms = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-"];
+    if !algorithms.iter().any(|prefix| first.starts_with(prefix)) {
         let rule = "starts with the algorithm, as `ssh-ed25519 AAAA…`; options are not allowed";
         return Err(invalid(rule.to_owned()));
     }
@@ -111,7 +111,7 @@ fn import(
     }))
 }
 
-fn made(done: &Done) -> Result<SshKeyId, Status> {
+fn registered_id(done: &Done) -> Result<SshKeyId, Status> {
     match done.outcome {
         Outcome::SshKey(id) => Ok(id),
         _ => Err(done.unexpected("registering a key")),
@@ -150,7 +150,7 @@ fn revoke(state: &State, project: ProjectId, reference: &str) -> Result<Command,
     }
     let key = registered(state, project, reference).map(|key| (key.id, key.public_key.as_str()));
     let mut instances = state.instances_of(project, None);
-    let key = key.or_else(|| instances.find_map(|it| of_instance(it, reference)));
+    let key = key.or_else(|| instances.find_map(|instance| of_instance(instance, reference)));
     let (id, line) = key.ok_or_else(|| status::not_found(Kind::SshKey, reference))?;
     Ok(Command::RevokeSshKey(RevokeSshKey {
         project,
@@ -195,7 +195,7 @@ impl SshKeyService for Service {
             )
         };
         let done = mutate(&self.context, &change, &permit, import).await?;
-        done.show(made(&done)?, convert::ssh_key)
+        done.show(registered_id(&done)?, convert::ssh_key)
     }
 
     async fn generate_ssh_key(
@@ -216,7 +216,7 @@ impl SshKeyService for Service {
         };
         let done = mutate(&self.context, &change, &permit, generate).await?;
         // On a retry, this is the id that the first attempt registered.
-        let id = made(&done)?;
+        let id = registered_id(&done)?;
         Ok(Response::new(GenerateSshKeyResponse {
             ssh_key: Some(done.show(id, convert::ssh_key)?.into_inner()),
             private_key: secret::private_text(&pair(id)),
@@ -236,10 +236,11 @@ impl SshKeyService for Service {
     ) -> Reply<ListSshKeysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let all = ssh_key::of_project(&state, caller.project);
-        let all = all.filter(|it| label::selects(&state, Kind::SshKey, it.id.0, &message.labels));
-        let show = |it: &_| convert::ssh_key(&state, it);
-        page::list(&message, &state, all, |it| it.id, show)
+        let keys = ssh_key::of_project(&state, caller.project);
+        let keys =
+            keys.filter(|key| label::selects(&state, Kind::SshKey, key.id.0, &message.labels));
+        let show = |key: &_| convert::ssh_key(&state, key);
+        page::list(&message, &state, keys, |key| key.id, show)
     }
 
     async fn revoke_ssh_key(

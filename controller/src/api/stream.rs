@@ -90,7 +90,8 @@ pub async fn tunnel(
         return Err(status::invalid("wait_ms", format!("at most {WAIT_MS_MAX}")));
     }
     let instance = find(context, project, &open_request.instance).await?;
-    let (wait_ms, probe) = (open_request.wait_ms, open_request.knock);
+    let wait_ms = open_request.wait_ms;
+    let probe = open_request.knock;
     let half_close = open_request.half_close;
     let kind = Kind::Tunnel(TunnelTarget {
         port,
@@ -109,17 +110,18 @@ pub async fn tunnel(
         }
     });
     let rest = async_stream::stream! {
-        // Dropping it stops the client's bytes.
+        // Dropping the task stops the client's bytes.
         let client_half = client_half;
         if half_close {
             yield Ok(v1::tunnel_response::Message::Closed(v1::TunnelClosed {}));
-            // It fails only when it is aborted.
+            // The task fails only when it is aborted.
             drop(client_half.await);
         }
     };
     let data = data.chain(rest);
     let revoked = interruption(Arc::clone(context), instance, port);
-    let (data, mut revoked) = (Box::pin(data), Box::pin(revoked));
+    let data = Box::pin(data);
+    let mut revoked = Box::pin(revoked);
     let data = async_stream::try_stream! {
         let mut data = data;
         loop {
@@ -142,8 +144,15 @@ pub async fn tunnel(
 /// Returns when a tunnel must end: its host no longer has the instance, or an SSH key was revoked.
 /// Which key a session has used is not visible from outside.
 async fn interruption(context: SharedContext, instance: Instance, port: u32) -> Status {
-    let count = |instance: &Instance| instance.key_changes.as_ref().map_or(0, |it| it.revocations);
-    let (id, node, before) = (instance.id, instance.node, count(&instance));
+    let count = |instance: &Instance| {
+        instance
+            .key_changes
+            .as_ref()
+            .map_or(0, |changes| changes.revocations)
+    };
+    let id = instance.id;
+    let node = instance.node;
+    let before = count(&instance);
     drop(instance);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -185,11 +194,11 @@ pub fn guarded<T: Send + 'static>(
 ) -> futures::stream::BoxStream<'static, Result<T, Status>> {
     const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
     Box::pin(async_stream::try_stream! {
-        let mut look = tokio::time::interval(EVERY);
+        let mut ticks = tokio::time::interval(EVERY);
         loop {
             let item = tokio::select! {
                 item = stream.next() => Some(item),
-                _ = look.tick() => None,
+                _ = ticks.tick() => None,
             };
             match item {
                 Some(Some(item)) => yield item?,

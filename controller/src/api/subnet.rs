@@ -18,20 +18,24 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-fn of_network(state: &State, network: &Network) -> Vec<v1::Subnet> {
+fn subnets_of(state: &State, network: &Network) -> Vec<v1::Subnet> {
     let subnets = network::subnets(state, network.id);
     let shown = subnets
         .iter()
-        .map(|one| convert::subnet(state, network.id, one));
+        .map(|subnet| convert::subnet(state, network.id, subnet));
     shown.collect()
 }
 
-fn made(project: ProjectId, done: &Done) -> Reply<v1::Subnet> {
+fn changed_subnet(project: ProjectId, done: &Done) -> Reply<v1::Subnet> {
     let Outcome::Subnet(id) = done.outcome else {
         return Err(done.unexpected("changing a subnet"));
     };
-    let (network, made) = resolve::subnet(&done.state, project, "", &id.to_string())?;
-    Ok(Response::new(convert::subnet(&done.state, network, &made)))
+    let (network, subnet) = resolve::subnet(&done.state, project, "", &id.to_string())?;
+    Ok(Response::new(convert::subnet(
+        &done.state,
+        network,
+        &subnet,
+    )))
 }
 
 #[tonic::async_trait]
@@ -40,11 +44,14 @@ impl SubnetService for Service {
         let (permit, change) = mutate::take(request)?;
         let name = field::name("name", &change.name)?;
         let range: Ipv4Prefix = field::prefix("cidr", &change.cidr)?;
-        let zone = field::optional(&change.zone, |it| field::host_name("zone", it))?;
+        let zone = field::optional(&change.zone, |zone| field::host_name("zone", zone))?;
         let project = permit.project;
         let create = |state: &State| {
             let zones = super::instance_type::zones(state);
-            if let Some(zone) = zone.as_ref().filter(|it| !zones.contains(&it.to_string())) {
+            if let Some(zone) = zone
+                .as_ref()
+                .filter(|zone| !zones.contains(&zone.to_string()))
+            {
                 let rule = format!("`{zone}` has no hosts; choose from {}", zones.join(", "));
                 return Err(status::invalid("zone", rule));
             }
@@ -58,10 +65,8 @@ impl SubnetService for Service {
                 public_addresses: change.public_addresses,
             }))
         };
-        made(
-            project,
-            &mutate(&self.context, &change, &permit, create).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, create).await?;
+        changed_subnet(project, &done)
     }
 
     async fn set_subnet_public_addresses(
@@ -69,15 +74,14 @@ impl SubnetService for Service {
         request: Request<v1::SetSubnetPublicAddressesRequest>,
     ) -> Reply<v1::Subnet> {
         let (permit, change) = mutate::take(request)?;
-        let (project, on) = (permit.project, change.public_addresses);
+        let project = permit.project;
+        let on = change.public_addresses;
         let set = |state: &State| {
-            let (_, found) = resolve::subnet(state, project, &change.network, &change.subnet)?;
-            Ok(Command::SetSubnetPublicAddresses(project, found.id, on))
+            let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
+            Ok(Command::SetSubnetPublicAddresses(project, subnet.id, on))
         };
-        made(
-            project,
-            &mutate(&self.context, &change, &permit, set).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        changed_subnet(project, &done)
     }
 
     async fn set_subnet_public_ipv6(
@@ -86,26 +90,24 @@ impl SubnetService for Service {
     ) -> Reply<v1::Subnet> {
         let (permit, change) = mutate::take(request)?;
         let set = |state: &State| {
-            let (_, found) =
+            let (_, subnet) =
                 resolve::subnet(state, permit.project, &change.network, &change.subnet)?;
             Ok(Command::SetSubnetPublicIpv6(
                 permit.project,
-                found.id,
+                subnet.id,
                 change.public_ipv6,
             ))
         };
-        made(
-            permit.project,
-            &mutate(&self.context, &change, &permit, set).await?,
-        )
+        let done = mutate(&self.context, &change, &permit, set).await?;
+        changed_subnet(permit.project, &done)
     }
 
     async fn get_subnet(&self, request: Request<v1::GetSubnetRequest>) -> Reply<v1::Subnet> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let (network, found) =
+        let (network, subnet) =
             resolve::subnet(&state, caller.project, &message.network, &message.subnet)?;
-        Ok(Response::new(convert::subnet(&state, network, &found)))
+        Ok(Response::new(convert::subnet(&state, network, &subnet)))
     }
 
     async fn list_subnets(
@@ -116,11 +118,11 @@ impl SubnetService for Service {
         let state = self.context.read().await?;
         let mut subnets: Vec<_> = match message.network.as_str() {
             "" => network::of_project(&state, caller.project)
-                .flat_map(|network| of_network(&state, network))
+                .flat_map(|network| subnets_of(&state, network))
                 .collect(),
-            named => of_network(&state, resolve::network(&state, caller.project, named)?),
+            named => subnets_of(&state, resolve::network(&state, caller.project, named)?),
         };
-        subnets.retain(|it| nube_types::label::matches(&it.labels, &message.labels));
+        subnets.retain(|subnet| nube_types::label::matches(&subnet.labels, &message.labels));
         Ok(Response::new(v1::ListSubnetsResponse {
             subnets,
             revision: state.index,
@@ -134,8 +136,8 @@ impl SubnetService for Service {
         let (permit, change) = mutate::take(request)?;
         let project = permit.project;
         let delete = |state: &State| {
-            let (_, found) = resolve::subnet(state, project, &change.network, &change.subnet)?;
-            Ok(Command::DeleteSubnet(project, found.id))
+            let (_, subnet) = resolve::subnet(state, project, &change.network, &change.subnet)?;
+            Ok(Command::DeleteSubnet(project, subnet.id))
         };
         mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteSubnetResponse {}))

@@ -39,21 +39,21 @@ async fn copy(
         Request::from_parts(Default::default(), caller, message)
     }
     match work {
-        Work::Clone(it) => {
+        Work::Clone(message) => {
             instance::Service { context }
-                .clone_instance(request(it, caller, id))
+                .clone_instance(request(message, caller, id))
                 .map_ok(drop)
                 .await
         }
-        Work::Snapshot(it) => {
+        Work::Snapshot(message) => {
             snapshot::Service { context }
-                .create_snapshot(request(it, caller, id))
+                .create_snapshot(request(message, caller, id))
                 .map_ok(drop)
                 .await
         }
-        Work::Restore(it) => {
+        Work::Restore(message) => {
             snapshot::Service { context }
-                .restore_snapshot(request(it, caller, id))
+                .restore_snapshot(request(message, caller, id))
                 .map_ok(drop)
                 .await
         }
@@ -67,9 +67,9 @@ impl TaskService for Service {
         let images = catalog
             .entries()
             .into_iter()
-            .map(|(name, it)| v1::CatalogImage {
+            .map(|(name, entry)| v1::CatalogImage {
                 name: name.to_owned(),
-                title: it.title.clone(),
+                title: entry.title.clone(),
             });
         Ok(Response::new(v1::Catalog {
             images: images.collect(),
@@ -88,23 +88,26 @@ impl TaskService for Service {
     ) -> Reply<v1::Operation> {
         let (metadata, caller, mut parts) = request.into_parts();
         let first = source::in_time(parts.message()).await??.unwrap_or_default();
-        let asked = first
+        let message = first
             .import
             .ok_or_else(|| status::invalid("import", "required in the first message"))?;
-        let (permit, change) = mutate::take(Request::from_parts(metadata, caller, asked))?;
+        let (permit, change) = mutate::take(Request::from_parts(metadata, caller, message))?;
         let (reading, is_read) = tokio::sync::oneshot::channel::<()>();
         let data = parts.map(move |part| {
             let _reading = &reading;
-            part.map(|it| it.data)
+            part.map(|part| part.data)
         });
         let started = import::start(
             &self.context,
             &permit,
             &change,
-            Source::Upload(first.size_bytes, data.boxed()),
+            Source::Upload {
+                size_bytes: first.size_bytes,
+                data: data.boxed(),
+            },
         )
         .await?;
-        // The answer would end the request. This returns once the import has dropped the stream.
+        // Answering would end the upload, so wait until the import has dropped the stream.
         drop(is_read.await);
         Ok(started)
     }
@@ -128,27 +131,22 @@ impl TaskService for Service {
             return Err(refused);
         }
         let (kind, instance) = match &work {
-            Work::Clone(it) => (TaskKind::Clone, it.instance.clone()),
-            Work::Snapshot(it) => (TaskKind::Snapshot, it.instance.clone()),
-            Work::Restore(it) => (
-                TaskKind::Restore,
-                resolve::owned::<Snapshot>(
-                    &self.context.views.now(),
-                    permit.project,
-                    &it.snapshot,
-                )?
-                .instance
-                .to_string(),
-            ),
+            Work::Clone(message) => (TaskKind::Clone, message.instance.clone()),
+            Work::Snapshot(message) => (TaskKind::Snapshot, message.instance.clone()),
+            Work::Restore(message) => {
+                let state = self.context.views.now();
+                let snapshot: &Snapshot =
+                    resolve::owned(&state, permit.project, &message.snapshot)?;
+                (TaskKind::Restore, snapshot.instance.to_string())
+            }
         };
         let instance = stream::find(&self.context, permit.project, &instance).await?;
         let work = copying(RequestId(rand::random()).to_string());
-        run::start(
-            &self.context,
-            (&permit, &change),
-            (kind, Some(instance.id), instance.name),
-            work,
-        )
-        .await
+        let subject = run::Subject {
+            kind,
+            instance: Some(instance.id),
+            name: instance.name,
+        };
+        run::start(&self.context, &permit, &change, subject, work).await
     }
 }

@@ -53,16 +53,17 @@ pub fn command(
     project: ProjectId,
     request: &v1::UpdateInstanceRequest,
 ) -> Result<Command, Status> {
-    let (add, remove) = (&request.add_ssh_keys, &request.remove_ssh_keys);
+    let add = &request.add_ssh_keys;
+    let remove = &request.remove_ssh_keys;
     for (field, keys) in [("add_ssh_keys", add), ("remove_ssh_keys", remove)] {
         field::at_most(field, keys.len(), SSH_KEYS_PER_INSTANCE_MAX)?;
     }
-    let name = field::optional(&request.name, |it| field::host_name("name", it))?;
+    let name = field::optional(&request.name, |name| field::host_name("name", name))?;
     let expires_at = expiry(state, request.expires_at_ms(), request.expires_in_seconds)?;
     let instance = resolve::instance(state, project, &request.instance)?;
     let user_data = request.user_data.as_ref().map(|data| {
         let image = state.images.get(&instance.image);
-        if image.is_some_and(|it| it.spec.disk_format == DiskFormat::Application) {
+        if image.is_some_and(|image| image.spec.disk_format == DiskFormat::Application) {
             let rule = "an application's settings change only with a rebuild";
             return Err(status::invalid("user_data", rule));
         }
@@ -80,9 +81,9 @@ pub fn command(
             format!("{both} is both added and removed"),
         ));
     }
-    let hardware = request.hardware.map(|it| {
-        field::devices(it).map(|devices| hardware::Change {
-            version: (it.version != 0).then_some(it.version),
+    let hardware = request.hardware.map(|hardware| {
+        field::devices(hardware).map(|devices| hardware::Change {
+            version: (hardware.version != 0).then_some(hardware.version),
             devices,
         })
     });
@@ -100,7 +101,7 @@ pub fn command(
             .behavior
             .map(field::behavior)
             .transpose()?
-            .filter(|it| it.over(instance.behavior) != instance.behavior),
+            .filter(|behavior| behavior.over(instance.behavior) != instance.behavior),
         sleep_policy: field::sleep_policy(request.sleep_policy.as_ref())?,
         force: request.force,
         if_revision: (request.if_revision != 0).then_some(request.if_revision),
@@ -115,7 +116,7 @@ pub fn rebuild(
 ) -> Result<Command, Status> {
     let instance = resolve::instance(state, project, &request.instance)?;
     // The same rules as for a launch choose the version.
-    let like = v1::LaunchInstancesRequest {
+    let as_launch = v1::LaunchInstancesRequest {
         image: request.image.clone(),
         instance_type: instance.instance_type.clone(),
         user_data: request.user_data.clone().unwrap_or_default(),
@@ -123,14 +124,14 @@ pub fn rebuild(
     };
     let image = match request.image.as_str() {
         "" => state.images.get(&instance.image),
-        _ => Some(launch::image(state, project, &like)?),
+        _ => Some(launch::image(state, project, &as_launch)?),
     };
     let image = image.ok_or_else(|| status::not_found(Kind::Instance, &request.instance))?;
     if request.image.is_empty() && image.spec.clones_of.is_some() {
         let rule = "required, because the disk comes from a snapshot or a clone";
         return Err(status::invalid("image", rule));
     }
-    let sealed = launch::user_data(context, project, &like.user_data)?;
+    let sealed = launch::user_data(context, project, &as_launch.user_data)?;
     Ok(Command::RebuildInstance(RebuildInstance {
         project,
         instance: instance.id,

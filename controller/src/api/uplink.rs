@@ -20,25 +20,28 @@ use tonic::{Request, Response, Status};
 use super::mutate::{self, mutate};
 use super::resolve;
 use crate::agents::facts::cut;
-use crate::agents::links::{self, Seen};
+use crate::agents::links::{self, HostLinks};
 use crate::auth::Permit;
 use crate::context::{Context, SharedContext};
 use crate::wire::convert::uplink::uplink as show;
 use crate::wire::{Reply, field, status};
 
+/// The length of a MAC address in the form `aa:bb:cc:dd:ee:ff`.
+const MAC_TEXT_BYTES: usize = 17;
+
 pub struct Service {
     pub context: SharedContext,
 }
 
-fn ports(it: &v1::PortRange) -> Result<Ports, Status> {
-    let address = field::ipv4("address", it.address.trim())?.to_bits();
-    match &nube_types::port::parse_ranges(&it.ports)
+fn ports(range: &v1::PortRange) -> Result<Ports, Status> {
+    let address = field::ipv4("address", range.address.trim())?.to_bits();
+    match &nube_types::port::parse_ranges(&range.ports)
         .map_err(|rule| status::invalid("ports", rule))?[..]
     {
-        [one] => Ok(Ports {
+        [numbers] => Ok(Ports {
             address,
-            first: *one.start(),
-            last: *one.end(),
+            first: *numbers.start(),
+            last: *numbers.end(),
         }),
         _ => Err(status::invalid(
             "ports",
@@ -59,43 +62,56 @@ fn prefix(text: &str) -> Result<PublicPrefix, Status> {
 }
 
 fn node(state: &State, name: &str) -> Result<Option<NodeId>, Status> {
-    field::optional(name, |it| Ok(resolve::node(state, it)?.facts.id))
+    field::optional(name, |name| Ok(resolve::node(state, name)?.facts.id))
 }
 
-/// The host that has the address, or any for a pool address.
-fn edge(state: &State, hosts: &[Seen<'_>], ports: Ports, name: &str) -> Result<NodeId, Status> {
-    let (address, named) = (Ipv4Addr::from(ports.address), node(state, name)?);
-    let mut hosts = hosts
+/// Returns the host that has the address, or any host for a pool address.
+fn edge(
+    state: &State,
+    hosts: &[HostLinks<'_>],
+    ports: Ports,
+    name: &str,
+) -> Result<NodeId, Status> {
+    let address = Ipv4Addr::from(ports.address);
+    let named = node(state, name)?;
+    let mut candidates = hosts
         .iter()
-        .filter(|it| named.is_none_or(|id| id == it.node.facts.id));
-    let owner = hosts
-        .find(|it| it.addresses().any(|it| it.0 == address))
-        .map(|it| it.node);
+        .filter(|host| named.is_none_or(|id| id == host.node.facts.id));
+    let by_links = candidates
+        .find(|host| host.addresses().any(|(own, _)| own == address))
+        .map(|host| host.node);
     // An older agent reports no links, and is refused with that cause.
-    let owner = owner.or(state
+    let by_overlay = state
         .hosts()
-        .find(|it| it.facts.overlay_address == Some(ports.address) && it.reachable));
-    let any = named
-        .or(port_range::on(state, ports.address).map(|it| it.node))
-        .or(state.hosts().find(|it| it.reachable).map(|it| it.facts.id));
-    owner.map(|it| it.facts.id).or(address::pool_of(state, address).and(any)).ok_or_else(|| {
-        status::invalid("address", format!("{address} is neither on a reachable host nor in an address pool; see `cloudctl uplink suggest`"))
-    })
+        .find(|host| host.facts.overlay_address == Some(ports.address) && host.reachable);
+    let owner = by_links.or(by_overlay).map(|host| host.facts.id);
+    let current_edge = port_range::on(state, ports.address).map(|range| range.node);
+    let first_reachable = state
+        .hosts()
+        .find(|host| host.reachable)
+        .map(|host| host.facts.id);
+    let any_host = named.or(current_edge).or(first_reachable);
+    let for_pool = address::pool_of(state, address).and(any_host);
+    owner.or(for_pool).ok_or_else(|| {
+let rule = format!("{address} is neither on a reachable host nor in an address pool; see `cloudctl uplink suggest`");
+status::invalid("address", rule)
+})
 }
 
-fn lan(hosts: &[Seen<'_>], it: &v1::ExternalNetwork) -> Result<Lan, Status> {
-    let (router, length) = it
+/// Validates a LAN. If the router has no prefix length, a host's address in that LAN gives it.
+fn lan(hosts: &[HostLinks<'_>], network: &v1::ExternalNetwork) -> Result<Lan, Status> {
+    let (router, length) = network
         .router
         .trim()
         .split_once('/')
-        .unwrap_or((it.router.trim(), ""));
+        .unwrap_or((network.router.trim(), ""));
     let router = field::ipv4("router", router)?;
-    let known = hosts
+    let host_address = hosts
         .iter()
-        .flat_map(Seen::addresses)
-        .find(|it| IpPrefix::around(it.0, it.1).has(router.into()));
+        .flat_map(HostLinks::addresses)
+        .find(|&(own, length)| IpPrefix::around(own, length).has(router.into()));
     let length = if length.is_empty() {
-        known.map(|it| it.1)
+        host_address.map(|(_, length)| length)
     } else {
         length.parse().ok()
     };
@@ -106,35 +122,46 @@ fn lan(hosts: &[Seen<'_>], it: &v1::ExternalNetwork) -> Result<Lan, Status> {
         )
     })?;
     Ok(Lan {
-        range: field::prefix("cidr", &it.cidr)?,
+        range: field::prefix("cidr", &network.cidr)?,
         whole: Ipv4Prefix::around(router, length),
         router,
-        interface: it.interface.trim().to_owned(),
-        zone: field::optional(&it.zone, |zone| field::host_name("zone", zone))?,
+        interface: network.interface.trim().to_owned(),
+        zone: field::optional(&network.zone, |zone| field::host_name("zone", zone))?,
     })
 }
 
-fn read(state: &State, hosts: &[Seen<'_>], asked: &Asked) -> Result<Change, Status> {
+/// Validates a requested change, and resolves its names.
+fn validate_change(
+    state: &State,
+    hosts: &[HostLinks<'_>],
+    requested: &Asked,
+) -> Result<Change, Status> {
     let name = |text| field::host_name("name", text);
-    Ok(match asked {
+    Ok(match requested {
         Asked::LinkMtu(mtu) => Change::LinkMtu(*mtu),
         Asked::ExportTable(table) => Change::ExportTable(*table),
-        Asked::AddPortRange(it) => {
-            Change::AddPorts(ports(it)?, edge(state, hosts, ports(it)?, &it.node)?)
+        Asked::AddPortRange(range) => Change::AddPorts(
+            ports(range)?,
+            edge(state, hosts, ports(range)?, &range.node)?,
+        ),
+        Asked::RemovePortRange(range) => Change::RemovePorts(ports(range)?),
+        Asked::AddIpv6Prefix(added) => {
+            Change::AddPrefix(prefix(&added.cidr)?, node(state, &added.node)?)
         }
-        Asked::RemovePortRange(it) => Change::RemovePorts(ports(it)?),
-        Asked::AddIpv6Prefix(it) => Change::AddPrefix(prefix(&it.cidr)?, node(state, &it.node)?),
-        Asked::RemoveIpv6Prefix(it) => Change::RemovePrefix(prefix(it)?),
-        Asked::AddExternalNetwork(it) => Change::AddExternal(name(&it.name)?, lan(hosts, it)?),
-        Asked::RemoveExternalNetwork(it) => Change::RemoveExternal(name(it)?),
-        Asked::Grant(it) => Change::Grant(
-            name(&it.network)?,
-            resolve::project(state, &it.project)?.id,
+        Asked::RemoveIpv6Prefix(cidr) => Change::RemovePrefix(prefix(cidr)?),
+        Asked::AddExternalNetwork(network) => {
+            Change::AddExternal(name(&network.name)?, lan(hosts, network)?)
+        }
+        Asked::RemoveExternalNetwork(removed) => Change::RemoveExternal(name(removed)?),
+        Asked::Grant(grant) => Change::Grant(
+            name(&grant.network)?,
+            resolve::project(state, &grant.project)?.id,
             NetworkId(rand::random()),
         ),
-        Asked::Revoke(it) => {
-            Change::Revoke(name(&it.network)?, resolve::project(state, &it.project)?.id)
-        }
+        Asked::Revoke(grant) => Change::Revoke(
+            name(&grant.network)?,
+            resolve::project(state, &grant.project)?.id,
+        ),
     })
 }
 
@@ -148,7 +175,8 @@ async fn probe(
     let Some((address, mac)) = links::probe(context, state, lan, probed).await?.pop_first() else {
         return Ok(());
     };
-    let (address, mac) = (Ipv4Addr::from(address), cut(&mac, 17));
+    let address = Ipv4Addr::from(address);
+    let mac = cut(&mac, MAC_TEXT_BYTES);
     Err(status::precondition(
         "ADDRESS_IN_USE",
         format!("{address} is in use on the LAN, by {mac}; free it, or choose other addresses"),
@@ -159,36 +187,41 @@ async fn probe(
 pub(super) async fn probe_launch(
     context: &Context,
     permit: &Permit,
-    asked: &mutate::Change<v1::LaunchInstancesRequest>,
+    requested: &mutate::Change<v1::LaunchInstancesRequest>,
 ) -> Result<(), Status> {
     let state = context.views.now();
     if uplink::of(&state).external.is_empty() {
         return Ok(());
     }
     // The launch itself reports what is wrong with these names.
-    let id = match asked.subnet.as_str() {
-        "" => resolve::network(&state, permit.project, &asked.network).map(|it| it.id),
-        subnet => resolve::subnet(&state, permit.project, &asked.network, subnet).map(|it| it.0),
+    let id = match requested.subnet.as_str() {
+        "" => {
+            resolve::network(&state, permit.project, &requested.network).map(|network| network.id)
+        }
+        subnet => resolve::subnet(&state, permit.project, &requested.network, subnet)
+            .map(|(network, _)| network),
     };
-    let found = id.ok().and_then(|id| {
+    let in_lan = id.ok().and_then(|id| {
         state
             .networks
             .get(&id)
             .zip(external::of_network(&state, id))
     });
-    let Some((place, external)) = found else {
+    let Some((network, external)) = in_lan else {
         return Ok(());
     };
-    if external::is_revoked(&state, place.id)
-        || mutate::remembered(context, asked, permit).await?.is_some()
+    if external::is_revoked(&state, network.id)
+        || mutate::remembered(context, requested, permit)
+            .await?
+            .is_some()
     {
         return Ok(());
     }
-    let count = asked.count.clamp(1, INSTANCES_PER_LAUNCH_MAX) as usize;
+    let count = requested.count.clamp(1, INSTANCES_PER_LAUNCH_MAX) as usize;
     let addresses = network::upcoming(
         &state,
-        place,
-        asked.ip.parse().ok().map(Ipv4Addr::to_bits),
+        network,
+        requested.ip.parse().ok().map(Ipv4Addr::to_bits),
         count,
     );
     probe(context, &state, &external.lan, addresses).await
@@ -202,7 +235,7 @@ impl UplinkService for Service {
 
     async fn change_uplink(&self, request: Request<v1::ChangeUplinkRequest>) -> Reply<v1::Uplink> {
         let (permit, request) = mutate::take(request)?;
-        let asked = request
+        let requested = request
             .change
             .as_ref()
             .ok_or_else(|| status::invalid("change", "required"))?;
@@ -210,39 +243,40 @@ impl UplinkService for Service {
             return Ok(Response::new(show(&done.state)));
         }
         let state = self.context.views.now();
-        let hosts = match asked {
-            Asked::LinkMtu(_) => links::all(&self.context, &state, true).await,
+        let hosts = match requested {
+            Asked::LinkMtu(_) => links::ask_all(&self.context, &state, true).await,
             Asked::AddPortRange(_) | Asked::AddIpv6Prefix(_) | Asked::AddExternalNetwork(_) => {
-                links::all(&self.context, &state, false).await
+                links::ask_all(&self.context, &state, false).await
             }
             _ => Vec::new(),
         };
         let hosts = hosts.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let change = read(&state, &hosts, asked)?;
+        let change = validate_change(&state, &hosts, requested)?;
         let command = Command::ChangeUplink(change.clone());
-        apply::preview(&state, &command).map_err(|it| status::from_refusal(&it))?;
-        if let Some(it) = hosts
+        apply::preview(&state, &command).map_err(|refusal| status::from_refusal(&refusal))?;
+        if let Some(conflict) = hosts
             .iter()
-            .find_map(|it| check::conflict(&state, it, &change))
+            .find_map(|host| check::conflict(&state, host, &change))
         {
             return Err(status::precondition(
                 "HOST_CONFLICT",
-                format!("{}; {}", it.cause, it.advice),
+                format!("{}; {}", conflict.cause, conflict.advice),
             ));
         }
         if let Change::AddExternal(name, lan) = &change
             && !uplink::of(&state).external.contains_key(name)
         {
-            let all = lan.range.address().to_bits()..=lan.range.last().to_bits();
-            probe(&self.context, &state, lan, all.collect()).await?;
+            let addresses = lan.range.address().to_bits()..=lan.range.last().to_bits();
+            probe(&self.context, &state, lan, addresses.collect()).await?;
         }
         let done = mutate(&self.context, &request, &permit, |_| Ok(command.clone())).await?;
         Ok(Response::new(show(&done.state)))
     }
 
     async fn check_uplink(&self, _: Request<v1::CheckUplinkRequest>) -> Reply<v1::UplinkCheck> {
-        let (state, mut answer) = (self.context.read().await?, v1::UplinkCheck::default());
-        let hosts = links::all(&self.context, &state, true).await;
+        let state = self.context.read().await?;
+        let mut answer = v1::UplinkCheck::default();
+        let hosts = links::ask_all(&self.context, &state, true).await;
         for host in &hosts {
             match host {
                 Ok(host) => answer.problems.extend(check::problems(&state, host)),
@@ -253,8 +287,8 @@ impl UplinkService for Service {
                 )),
             }
         }
-        let measured = hosts.iter().flatten().map(|it| it.report.path_mtu);
-        answer.path_mtu = measured.filter(|it| *it > 0).min().unwrap_or_default();
+        let measured = hosts.iter().flatten().map(|host| host.report.path_mtu);
+        answer.path_mtu = measured.filter(|mtu| *mtu > 0).min().unwrap_or_default();
         answer.suggestions = hosts
             .iter()
             .flatten()

@@ -125,10 +125,11 @@ async fn store(
     let wrong = |error: BlobError| blob_status("data", &error);
     let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
     let mut upload = upload.map_err(wrong)?;
-    let (mut reserved, mut done) = (Instant::now(), 0);
+    let mut reserved = Instant::now();
+    let mut done = 0;
     let mut data = std::pin::pin!(data);
     while let Some(part) = data.next().await {
-        done += part.as_ref().map_or(0, |it| it.len() as u64);
+        done += part.as_ref().map_or(0, |bytes| bytes.len() as u64);
         super::task::run::progress(TaskStep::Copying, done, file.size_bytes);
         let mut result = match part {
             Ok(bytes) => upload.write(bytes).await.map_err(wrong),

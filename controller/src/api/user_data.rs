@@ -34,27 +34,27 @@ pub async fn state(
         }
         Ok::<_, Status>(log)
     };
-    let unknown = |why: &str| (UserDataState::Unknown, why.to_owned());
+    let unknown = |reason: &str| (UserDataState::Unknown, reason.to_owned());
     match tokio::time::timeout(DEADLINE, read).await {
         // What remains may be of a later boot, in which user-data does not run.
         Ok(Ok(log)) if log.len() as u64 >= SERIAL_RING_BYTES => {
             unknown("the first boot is no longer in the log")
         }
-        Ok(Ok(log)) => of_log(&String::from_utf8_lossy(&log)),
+        Ok(Ok(log)) => state_in_log(&String::from_utf8_lossy(&log)),
         Ok(Err(_)) | Err(_) => unknown("its log cannot be read now"),
     }
 }
 
 /// The guest controls the log, so only a number or a module's name is taken from it.
-fn of_log(log: &str) -> (UserDataState, String) {
+fn state_in_log(log: &str) -> (UserDataState, String) {
     use UserDataState::{Failed, Ignored, Running, Succeeded, Unknown};
-    let mut found = (Unknown, "the guest has reported nothing".to_owned());
+    let mut result = (Unknown, "the guest has reported nothing".to_owned());
     for line in log.lines() {
         let word_after = |marker: &str| {
             let (_, rest) = line.split_once(marker)?;
-            let letters = rest
-                .chars()
-                .take_while(|it| it.is_ascii_alphanumeric() || "-_".contains(*it));
+            let letters = rest.chars().take_while(|character| {
+                character.is_ascii_alphanumeric() || "-_".contains(*character)
+            });
             Some(letters.take(40).collect::<String>())
         };
         if let Some(status) = word_after("nube: user-data ended with status ") {
@@ -74,10 +74,10 @@ fn of_log(log: &str) -> (UserDataState, String) {
         } else if line.contains("Cloud-init v. ") && line.contains(" finished at ") {
             return (Succeeded, "cloud-init finished".to_owned());
         } else if line.contains("nube: user-data started") || line.contains("Cloud-init v. ") {
-            found = (Running, String::new());
+            result = (Running, String::new());
         }
     }
-    found
+    result
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod test {
                 "exit status 0",
             ),
         ] {
-            assert_eq!(of_log(&log.concat()), (state, detail.to_owned()));
+            assert_eq!(state_in_log(&log.concat()), (state, detail.to_owned()));
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::wire::stream::BoxStream;
 use crate::wire::{Reply, convert, status};
 
 const SCREENSHOT_MAX: Duration = Duration::from_secs(12);
-/// In order of preference.
+/// The names of the default rescue images, in order of preference.
 const RESCUE_IMAGES: [&str; 2] = ["rescue", "micro"];
 
 pub struct Service {
@@ -29,13 +29,13 @@ pub struct Service {
 }
 
 /// The instance that a request names, its change, and whether to cut the power.
-type Asked<'a> = Result<(&'a str, Change, bool), Status>;
+type MediaRequest<'a> = Result<(&'a str, Change, bool), Status>;
 
 impl Service {
     async fn change<M: Mutation>(
         &self,
         request: Request<M>,
-        read: for<'a> fn(&'a M, &State, ProjectId) -> Asked<'a>,
+        read: for<'a> fn(&'a M, &State, ProjectId) -> MediaRequest<'a>,
     ) -> Reply<v1::Instance> {
         let (permit, message) = mutate::take(request)?;
         // A stale view could resolve a name to another instance or an older image.
@@ -77,11 +77,11 @@ fn rescue_image(state: &State, project: ProjectId, named: &str) -> Result<ImageI
     if !named.is_empty() {
         return Ok(resolve::image(state, project, named)?.id);
     }
-    let found = RESCUE_IMAGES
+    let image = RESCUE_IMAGES
         .iter()
         .find_map(|name| image::find(state, project, name));
     let rule = "the project has no image `rescue`; `cloudctl image build rescue` makes it";
-    Ok(found.ok_or_else(|| status::invalid("image", rule))?.id)
+    Ok(image.ok_or_else(|| status::invalid("image", rule))?.id)
 }
 
 #[tonic::async_trait]
@@ -109,8 +109,8 @@ impl VmService for Service {
         &self,
         request: Request<v1::GetScreenshotRequest>,
     ) -> Reply<v1::Screenshot> {
-        let (caller, asked) = auth::take(request)?;
-        let instance = stream::find(&self.context, caller.project, &asked.instance).await?;
+        let (caller, message) = auth::take(request)?;
+        let instance = stream::find(&self.context, caller.project, &message.instance).await?;
         self.check_screen(&instance)?;
         if instance.is_billed_asleep() {
             let name = &instance.name;
@@ -119,8 +119,8 @@ impl VmService for Service {
         }
         let place = (instance.node, instance.project, instance.id);
         let kind = Kind::Screenshot(ScreenshotTarget {
-            width_max: asked.width_max,
-            jpeg: asked.jpeg,
+            width_max: message.width_max,
+            jpeg: message.jpeg,
         });
         self.context
             .agents
@@ -130,23 +130,31 @@ impl VmService for Service {
     }
 
     async fn insert_cd(&self, request: Request<v1::InsertCdRequest>) -> Reply<v1::Instance> {
-        self.change(request, |it, state, project| {
-            let image = resolve::image(state, project, &it.image)?.id;
-            Ok((&it.instance, Change::Insert(it.drive, image), false))
+        self.change(request, |message, state, project| {
+            let image = resolve::image(state, project, &message.image)?.id;
+            Ok((
+                &message.instance,
+                Change::Insert(message.drive, image),
+                false,
+            ))
         })
         .await
     }
 
     async fn eject_cd(&self, request: Request<v1::EjectCdRequest>) -> Reply<v1::Instance> {
-        self.change(request, |it, _, _| {
-            Ok((&it.instance, Change::Eject(it.drive), false))
+        self.change(request, |message, _, _| {
+            Ok((&message.instance, Change::Eject(message.drive), false))
         })
         .await
     }
 
     async fn boot_from_cd(&self, request: Request<v1::BootFromCdRequest>) -> Reply<v1::Instance> {
-        self.change(request, |it, _, _| {
-            Ok((&it.instance, Change::Boot(it.drive), it.force))
+        self.change(request, |message, _, _| {
+            Ok((
+                &message.instance,
+                Change::Boot(message.drive),
+                message.force,
+            ))
         })
         .await
     }
@@ -155,9 +163,9 @@ impl VmService for Service {
         &self,
         request: Request<v1::RescueInstanceRequest>,
     ) -> Reply<v1::Instance> {
-        self.change(request, |it, state, project| {
-            let image = rescue_image(state, project, &it.image)?;
-            Ok((&it.instance, Change::Rescue(image), it.force))
+        self.change(request, |message, state, project| {
+            let image = rescue_image(state, project, &message.image)?;
+            Ok((&message.instance, Change::Rescue(image), message.force))
         })
         .await
     }
@@ -166,15 +174,15 @@ impl VmService for Service {
         &self,
         request: Request<v1::ChangeInstanceRequest>,
     ) -> Reply<v1::Instance> {
-        self.change(request, |it, _, _| {
-            Ok((&it.instance, Change::Unrescue, it.force))
+        self.change(request, |message, _, _| {
+            Ok((&message.instance, Change::Unrescue, message.force))
         })
         .await
     }
 
     async fn get_password(&self, request: Request<v1::GetPasswordRequest>) -> Reply<v1::Password> {
-        let (caller, asked) = auth::take(request)?;
-        let instance = stream::find(&self.context, caller.project, &asked.instance).await?;
+        let (caller, message) = auth::take(request)?;
+        let instance = stream::find(&self.context, caller.project, &message.instance).await?;
         if instance.hardware().devices.os != Os::Windows {
             let text = format!(
                 "only a VM with `--os windows` has a password; try `cloudctl ssh {}`",
@@ -188,7 +196,7 @@ impl VmService for Service {
             user,
             password: self.context.secret.password(instance.id),
             rsa_public_key: keys
-                .find(|it| it.starts_with("ssh-rsa "))
+                .find(|key| key.starts_with("ssh-rsa "))
                 .unwrap_or_default(),
         }))
     }

@@ -42,7 +42,8 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Vo
     resolve::owned(state, caller.project, reference)
 }
 
-/// `None` for 0. The defaults protect the other users of a disk, so only operators exceed them.
+/// Checks a volume's limits, where 0 becomes `None`. The defaults protect the other users of a
+/// disk, so only operators exceed them.
 pub(super) fn limits(
     caller: &Caller,
     iops: u32,
@@ -54,7 +55,7 @@ pub(super) fn limits(
              cluster; ask the operator"
         )));
     }
-    Ok([iops, mib_per_s].map(|it| (it != 0).then_some(it)))
+    Ok([iops, mib_per_s].map(|limit| (limit != 0).then_some(limit)))
 }
 
 fn create(
@@ -82,8 +83,8 @@ fn create(
         name: field::name("name", &request.name)?,
         size: (request.size_mib != 0).then_some(Mib(request.size_mib)),
         backend,
-        image: image.transpose()?.map(|it| it.id),
-        backup: backup.transpose()?.map(|it| it.id),
+        image: image.transpose()?.map(|image| image.id),
+        backup: backup.transpose()?.map(|backup| backup.id),
         data_only: request.data_only,
         iops: iops.unwrap_or(VOLUME_IOPS),
         mib_per_s: mib_per_s.unwrap_or(VOLUME_MIB_PER_S),
@@ -95,17 +96,19 @@ fn check_growth(context: &Context, state: &State, volume: &Volume) -> Result<(),
     let user = volume
         .user(state)
         .filter(|_| volume.content != Some(Content::Block));
-    let instance = user.and_then(|it| state.instances.get(&it.instance));
-    let Some(instance) = instance.filter(|it| it.state == InstanceState::Running) else {
+    let instance = user.and_then(|user| state.instances.get(&user.instance));
+    let Some(instance) = instance.filter(|instance| instance.state == InstanceState::Running)
+    else {
         return Ok(());
     };
     let capabilities = context.agents.health(instance.node).capabilities;
-    let has = |name: &str| capabilities.iter().any(|it| it == name);
+    let has = |name: &str| capabilities.iter().any(|capability| capability == name);
     // Agents of earlier releases report neither.
     if has(GROWS_MOUNTED) || !has(HARDWARE_2) {
         return Ok(());
     }
-    let (name, guest) = (&volume.name, &instance.name);
+    let name = &volume.name;
+    let guest = &instance.name;
     let text = format!(
         "volume `{name}` cannot grow while mounted, because its host lacks CAP_SYS_RESOURCE; stop \
          `{guest}` or detach the volume first"
@@ -113,13 +116,14 @@ fn check_growth(context: &Context, state: &State, volume: &Volume) -> Result<(),
     Err(status::precondition("CONFLICT", text))
 }
 
-/// Refuses a volume that a VM has mounted. True if the VM runs and its guest agent does not tell.
+/// Refuses a volume that a VM has mounted. Returns true if a running VM gives no answer.
 async fn may_be_mounted(context: &Context, state: &State, volume: &Volume) -> Result<bool, Status> {
     let is_plugged = volume.phase() == Some(Phase::Attached) && !volume.awaits_start;
     let is_data = volume.content == Some(Content::Block) && !volume.is_root();
     let user = volume.user(state).filter(|_| is_plugged && is_data);
-    let instance = user.and_then(|it| state.instances.get(&it.instance));
-    let Some(instance) = instance.filter(|it| it.state == InstanceState::Running) else {
+    let instance = user.and_then(|user| state.instances.get(&user.instance));
+    let Some(instance) = instance.filter(|instance| instance.state == InstanceState::Running)
+    else {
         return Ok(false);
     };
     let volume_id = volume.id.to_string();
@@ -132,7 +136,8 @@ async fn may_be_mounted(context: &Context, state: &State, volume: &Volume) -> Re
     if mount_point.is_empty() {
         return Ok(false);
     }
-    let (name, guest) = (&volume.name, &instance.name);
+    let name = &volume.name;
+    let guest = &instance.name;
     let path = facts::cut(&mount_point, REASON_BYTES_MAX);
     let text = format!(
         "volume `{name}` is mounted at `{path}` in `{guest}`; unmount it there, or force the detach"
@@ -149,10 +154,8 @@ impl VolumeService for Service {
             self.context.read().await?;
         }
         let command = |state: &State| create(state, &permit, &change);
-        shown(
-            &mutate(&self.context, &change, &permit, command).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, command).await?;
+        shown(&done, &permit)
     }
 
     async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Reply<v1::Volume> {
@@ -172,13 +175,18 @@ impl VolumeService for Service {
             "" => None,
             named => Some(resolve::instance(&state, caller.project, named)?.id),
         };
-        let all = volume::of_project(&state, caller.project)
-            .filter(|it| {
-                instance.is_none() || it.attachment.as_ref().map(|it| it.instance) == instance
+        let volumes = volume::of_project(&state, caller.project)
+            .filter(|volume| {
+                instance.is_none()
+                    || volume
+                        .attachment
+                        .as_ref()
+                        .map(|attachment| attachment.instance)
+                        == instance
             })
-            .filter(|it| label::selects(&state, Kind::Volume, it.id.0, &message.labels));
-        let show = |it: &_| storage::volume(&state, it, caller.sees_hosts());
-        page::list(&message, &state, all, |it| it.id, show)
+            .filter(|volume| label::selects(&state, Kind::Volume, volume.id.0, &message.labels));
+        let show = |volume: &_| storage::volume(&state, volume, caller.sees_hosts());
+        page::list(&message, &state, volumes, |volume| volume.id, show)
     }
 
     async fn attach_volume(&self, request: Request<v1::AttachVolumeRequest>) -> Reply<v1::Volume> {
@@ -195,10 +203,8 @@ impl VolumeService for Service {
                 operation: OperationId(rand::random()),
             }))
         };
-        shown(
-            &mutate(&self.context, &change, &permit, attach).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, attach).await?;
+        shown(&done, &permit)
     }
 
     async fn detach_volume(&self, request: Request<v1::DetachVolumeRequest>) -> Reply<v1::Volume> {
@@ -235,10 +241,8 @@ impl VolumeService for Service {
                 mib_per_s,
             }))
         };
-        shown(
-            &mutate(&self.context, &change, &permit, update).await?,
-            &permit,
-        )
+        let done = mutate(&self.context, &change, &permit, update).await?;
+        shown(&done, &permit)
     }
 
     async fn delete_volume(

@@ -102,10 +102,10 @@ struct Filter {
 
 impl Filter {
     fn new(caller: Caller, message: &v1::WatchRequest) -> Result<Self, Status> {
-        let known: Vec<&str> = Watched::KINDS.iter().map(|kind| kind.word()).collect();
-        let unknown = |kind: &String| !known.contains(&kind.as_str());
-        if message.kinds.len() > known.len() || message.kinds.iter().any(unknown) {
-            let rule = format!("some of {}", known.join(", "));
+        let kinds: Vec<&str> = Watched::KINDS.iter().map(|kind| kind.word()).collect();
+        let unknown = |kind: &String| !kinds.contains(&kind.as_str());
+        if message.kinds.len() > kinds.len() || message.kinds.iter().any(unknown) {
+            let rule = format!("some of {}", kinds.join(", "));
             return Err(status::invalid("kinds", rule));
         }
         caller.scope(message.all_projects)?;
@@ -116,8 +116,8 @@ impl Filter {
         })
     }
 
-    fn lets(&self, kind: Kind, project: Option<ProjectId>) -> bool {
-        let wanted = self.kinds.is_empty() || self.kinds.iter().any(|it| it == kind.word());
+    fn allows(&self, kind: Kind, project: Option<ProjectId>) -> bool {
+        let wanted = self.kinds.is_empty() || self.kinds.iter().any(|word| word == kind.word());
         let own = project == Some(self.caller.project);
         let may = match kind {
             Kind::Node => self.caller.sees_hosts(),
@@ -131,7 +131,7 @@ impl Filter {
     }
 
     /// The only project that this watcher sees, or `None` if it also sees cluster-wide records.
-    fn whose(&self) -> Option<ProjectId> {
+    fn only_project(&self) -> Option<ProjectId> {
         let sees_more = self.all_projects || self.caller.sees_all_projects();
         (!sees_more).then_some(self.caller.project)
     }
@@ -164,8 +164,13 @@ async fn watch(
     }
     let mut history = context.history.clone();
     let first = if after == 0 { state.index } else { after };
-    let whose = filter.whose();
-    drop(history.now().after(first, whose).map_err(compacted)?);
+    let only_project = filter.only_project();
+    drop(
+        history
+            .now()
+            .after(first, only_project)
+            .map_err(compacted)?,
+    );
     Ok(Box::pin(async_stream::try_stream! {
         let _open = open;
         if after == 0 {
@@ -175,7 +180,7 @@ async fn watch(
         }
         drop(state);
         let mut seen = first;
-        let mut told = first;
+        let mut sent = first;
         loop {
             let past = history.now();
             let view = context.views.now();
@@ -183,19 +188,20 @@ async fn watch(
                 Err(status::unauthenticated("the access key was deleted or has expired"))?;
             }
             // The revisions are owned, so the history can advance while they are sent.
-            let news = past.after(seen, whose).map_err(compacted)?;
-            for revision in news {
-                let shown = revision.shown(&view).iter().filter(|it| filter.lets(it.kind, it.project));
+            let revisions = past.after(seen, only_project).map_err(compacted)?;
+            for revision in revisions {
+                let shown = revision.shown(&view).iter();
+                let shown = shown.filter(|change| filter.allows(change.kind, change.project));
                 let changes: Vec<Bytes> = shown.map(|change| filter.bytes(change)).collect();
                 seen = revision.index;
                 if !changes.is_empty() {
-                    told = seen;
+                    sent = seen;
                     yield message_of(seen, revision.time.0, changes);
                 }
             }
             seen = seen.max(past.head);
-            if seen.saturating_sub(told) >= PROGRESS_ENTRIES {
-                told = seen;
+            if seen.saturating_sub(sent) >= PROGRESS_ENTRIES {
+                sent = seen;
                 yield message_of(seen, past.time.0, Vec::new());
             }
             if !history.changed().await {
@@ -221,7 +227,8 @@ fn message_of(revision: u64, time_ms: u64, changes: Vec<Bytes>) -> Encoded {
 
 /// At least one chunk, each well below the message size that clients accept by default.
 fn chunks(changes: Vec<Bytes>) -> Vec<Vec<Bytes>> {
-    let (mut chunks, mut bytes) = (vec![Vec::new()], 0);
+    let mut chunks = vec![Vec::new()];
+    let mut bytes = 0;
     for change in changes {
         let is_full =
             |chunk: &Vec<_>| chunk.len() == INITIAL_CHUNK || bytes > MESSAGE_BYTES_MAX / 2;
@@ -240,10 +247,10 @@ fn initial(state: &State, filter: &Filter) -> Vec<Encoded> {
     // Past events are available through `ListEvents`.
     let records = Watched::all(state).filter(|record| record.kind() != Kind::Event);
     let everything = records.chain(built_in_groups(state));
-    let mine = everything
-        .filter(|record| filter.lets(record.kind(), record.project()))
+    let visible = everything
+        .filter(|record| filter.allows(record.kind(), record.project()))
         .map(|record| show(state, &record, false));
-    let changes: Vec<Bytes> = mine.map(|change| filter.bytes(&change)).collect();
+    let changes: Vec<Bytes> = visible.map(|change| filter.bytes(&change)).collect();
     let part = |chunk| Encoded {
         initial: true,
         ..message_of(state.index, state.time.0, chunk)

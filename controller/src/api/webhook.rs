@@ -28,19 +28,24 @@ fn visible<'a>(state: &'a State, caller: &Caller) -> impl Iterator<Item = &'a We
 }
 
 fn find(state: &State, caller: &Caller, reference: &str) -> Result<WebhookKey, Status> {
-    let is_it =
-        |it: &&CreateWebhook| it.name.as_str() == reference || reference.parse() == Ok(it.key.1);
-    let found = visible(state, caller).map(|it| &it.spec).find(is_it);
-    let found = found.map(|spec| spec.key);
-    found.ok_or_else(|| status::not_found(Kind::Webhook, reference))
+    let is_named = |spec: &&CreateWebhook| {
+        let (_, id) = spec.key;
+        spec.name.as_str() == reference || reference.parse() == Ok(id)
+    };
+    let spec = visible(state, caller)
+        .map(|webhook| &webhook.spec)
+        .find(is_named);
+    let key = spec.map(|spec| spec.key);
+    key.ok_or_else(|| status::not_found(Kind::Webhook, reference))
 }
 
 fn convert(state: &State, webhook: &Webhook) -> v1::Webhook {
     let CreateWebhook { key, name, url } = &webhook.spec;
+    let (owner, id) = *key;
     v1::Webhook {
-        id: key.1.to_string(),
+        id: id.to_string(),
         name: name.to_string(),
-        project_id: key.0.map(|id| id.to_string()).unwrap_or_default(),
+        project_id: owner.map(|project| project.to_string()).unwrap_or_default(),
         url: url.clone(),
         secret: String::new(),
         pending: u32::try_from(webhook::pending(state, *key).count()).unwrap_or(u32::MAX),
@@ -54,7 +59,7 @@ fn list(state: &State, caller: &Caller) -> Response<v1::ListWebhooksResponse> {
     let networks = networks.filter(|_| caller.is_cluster_admin());
     Response::new(v1::ListWebhooksResponse {
         webhooks: visible(state, caller)
-            .map(|it| convert(state, it))
+            .map(|webhook| convert(state, webhook))
             .collect(),
         allowed_networks: networks.map(ToString::to_string).collect(),
     })
@@ -78,8 +83,9 @@ impl WebhookService for Service {
             // Names are checked when a message is sent, because their addresses can change.
             if let Some(address) = literal(&url) {
                 let checked = Targets::of(state).check(address);
-                checked
-                    .map_err(|it| status::precondition("INTERNAL_ADDRESS", format!("url: {it}")))?;
+                checked.map_err(|rule| {
+                    status::precondition("INTERNAL_ADDRESS", format!("url: {rule}"))
+                })?;
             }
             Ok(Command::CreateWebhook(CreateWebhook {
                 key: (owner, WebhookId(rand::random())),
@@ -88,15 +94,16 @@ impl WebhookService for Service {
             }))
         };
         let done = mutate(&self.context, &change, &permit, create).await?;
-        let made = match done.outcome {
+        let webhook = match done.outcome {
             Outcome::Made(id) => done.state.webhooks.get(&(owner, WebhookId(id))),
             _ => None,
         };
-        let made = made.ok_or_else(|| status::not_found(Kind::Webhook, &change.name))?;
-        let key = STANDARD.encode(self.context.secret.webhook_key(made.spec.key.1));
+        let webhook = webhook.ok_or_else(|| status::not_found(Kind::Webhook, &change.name))?;
+        let (_, id) = webhook.spec.key;
+        let key = STANDARD.encode(self.context.secret.webhook_key(id));
         Ok(Response::new(v1::Webhook {
             secret: format!("whsec_{key}"),
-            ..convert(&done.state, made)
+            ..convert(&done.state, webhook)
         }))
     }
 

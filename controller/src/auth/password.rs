@@ -1,5 +1,5 @@
-//! Hashes passwords with Argon2id, and limits how often passwords and codes can be tried. The limits
-//! are per controller and in memory, so they treat an unknown address exactly like a known one.
+//! Hashes passwords with Argon2id, and limits how often passwords and codes can be tried. The
+//! limits are per controller and in memory, so they treat an unknown address like a known one.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -20,12 +20,12 @@ const CHARS_MAX: usize = 256;
 
 pub struct Attempts {
     by_source: Rates,
-    /// Tighter than `by_person`, so that one source cannot lock a person out.
+    /// This limit is tighter than `by_person`, so that one source cannot lock a person out.
     by_both: Rates,
     by_person: Rates,
-    /// Only counted with the right password or link.
+    /// One-time codes are counted only after the right password or link.
     codes: Rates,
-    /// Of refusals in the audit log.
+    /// Limits the refusals that enter the audit log.
     reports: Rates,
     /// Each hash takes 19 MiB and a core.
     hashing: Queue<Option<IpAddr>>,
@@ -38,7 +38,7 @@ impl Default for Attempts {
                 Quota::with_period(Duration::from_secs(seconds)).zip(NonZeroU32::new(burst));
             Rates::of(
                 quota
-                    .map(|(it, burst)| it.allow_burst(burst))
+                    .map(|(quota, burst)| quota.allow_burst(burst))
                     .expect("neither is zero"),
             )
         };
@@ -53,6 +53,7 @@ impl Default for Attempts {
     }
 }
 
+/// Checks the length of a new password.
 pub fn check_new(field: &str, password: &str) -> Result<(), Status> {
     match password.chars().take(CHARS_MAX + 1).count() {
         CHARS_MIN..=CHARS_MAX => Ok(()),
@@ -86,11 +87,11 @@ fn position(
 ) -> argon2::password_hash::Result<Option<usize>> {
     let own = hash(password, salt)?;
     let settings = own.rsplit_once('$').map_or("", |(settings, _)| settings);
-    let matches = |known: &String| match known.starts_with(settings) {
-        true => super::is_same(known, &own),
-        false => PasswordHash::new(known).is_ok_and(|known| {
+    let matches = |candidate: &String| match candidate.starts_with(settings) {
+        true => super::is_same(candidate, &own),
+        false => PasswordHash::new(candidate).is_ok_and(|parsed| {
             Argon2::default()
-                .verify_password(password.as_bytes(), &known)
+                .verify_password(password.as_bytes(), &parsed)
                 .is_ok()
         }),
     };
@@ -98,6 +99,7 @@ fn position(
 }
 
 impl Attempts {
+    /// Counts an attempt, and fails if its source or its person has used up a limit.
     pub fn count(&self, source: Option<&str>, person: Option<PrincipalId>) -> Result<(), Status> {
         let source = format!("{:?}", subscriber(source));
         let mut counted = self.by_source.count(&source);
@@ -127,11 +129,11 @@ impl Attempts {
         let turn = self.hashing.take(subscriber(source)).await;
         // The turn lasts as long as the work, also if the caller has left.
         let done = tokio::task::spawn_blocking(move || (work(), turn)).await;
-        done.map(|it| it.0)
+        done.map(|(result, _turn)| result)
             .map_err(|error| status::fault("hashing", &error))
     }
 
-    /// In the PHC format, which records the parameters.
+    /// Returns a password's hash in the PHC format, which records the parameters.
     pub async fn hash(
         &self,
         source: Option<&str>,
@@ -143,8 +145,8 @@ impl Attempts {
             .map_err(|error| status::fault("hashing", &error))
     }
 
-    /// The first of these hashes that is the password's. It takes as long for any number of hashes
-    /// with this salt, also for none.
+    /// Returns the position of the first stored hash that is the password's. It takes as long for
+    /// any number of hashes with this salt, also for none.
     pub async fn verify(
         &self,
         source: Option<&str>,
@@ -157,11 +159,11 @@ impl Attempts {
             match position(&normalized, &salt, &stored)? {
                 // Releases before 0.4.0 stored the password as it was typed.
                 None if normalized != password => position(&password, &salt, &stored),
-                found => Ok(found),
+                position => Ok(position),
             }
         };
-        let found: argon2::password_hash::Result<_> = self.in_turn(source, check).await?;
-        found.map_err(|error| status::fault("hashing", &error))
+        let position: argon2::password_hash::Result<_> = self.in_turn(source, check).await?;
+        position.map_err(|error| status::fault("hashing", &error))
     }
 }
 
@@ -174,11 +176,11 @@ mod test {
         let (attempts, person) = (Attempts::default(), Some(PrincipalId(1)));
         let passed = |source: fn(u32) -> String| {
             (0..50)
-                .filter(|it| attempts.count(Some(&source(*it)), person).is_ok())
+                .filter(|number| attempts.count(Some(&source(*number)), person).is_ok())
                 .count()
         };
-        assert_eq!(passed(|it| format!("2001:db8::{it}")), 10);
-        assert_eq!(passed(|it| format!("192.0.2.{it}")), 20);
+        assert_eq!(passed(|number| format!("2001:db8::{number}")), 10);
+        assert_eq!(passed(|number| format!("192.0.2.{number}")), 20);
         assert!(
             hash("a password", "0123456789abcdef")
                 .expect("a hash")
@@ -193,13 +195,13 @@ mod test {
         let composed = "caf\u{e9} au lait";
         let decomposed = "cafe\u{301} au lait";
         let matches = async |typed: &str, stored: &String| {
-            let found = attempts.verify(
+            let position = attempts.verify(
                 None,
                 typed.to_owned(),
                 SALT.to_owned(),
                 vec![stored.clone()],
             );
-            found.await.expect("checked").is_some()
+            position.await.expect("checked").is_some()
         };
         let new = attempts
             .hash(None, decomposed.to_owned(), SALT.to_owned())

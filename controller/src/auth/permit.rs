@@ -16,13 +16,15 @@ use crate::wire::status;
 
 /// A caller that is authorized to make the requested change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Permit(Caller);
+pub struct Permit {
+    caller: Caller,
+}
 
 impl Deref for Permit {
     type Target = Caller;
 
     fn deref(&self) -> &Caller {
-        &self.0
+        &self.caller
     }
 }
 
@@ -30,16 +32,19 @@ impl Permit {
     /// A permit for a caller that passed a project or cluster rule. Other rules give none, and the
     /// handler must use [`KeyPermissions`].
     pub(super) fn by_rule(caller: &Caller, rule: Rule) -> Option<Self> {
-        matches!(rule, Rule::Project(_) | Rule::Cluster(_)).then(|| Self(caller.clone()))
+        matches!(rule, Rule::Project(_) | Rule::Cluster(_)).then(|| Self {
+            caller: caller.clone(),
+        })
     }
 
-    /// For work in the background, which needs the role but outlasts a logout.
+    /// Returns a permit for work in the background, which needs the role but outlasts a logout.
     pub fn detached(&self) -> Self {
-        Self(Caller {
+        let caller = Caller {
             session: None,
             login: None,
             ..self.caller()
-        })
+        };
+        Self { caller }
     }
 
     /// Authorizes a change to the caller's own person. Also returns the person and the login.
@@ -49,12 +54,18 @@ impl Permit {
             .principal
             .zip(caller.login)
             .ok_or_else(|| status::precondition("NO_LOGIN", text.to_owned()))?;
-        Ok((Self(caller.clone()), person, login))
+        Ok((
+            Self {
+                caller: caller.clone(),
+            },
+            person,
+            login,
+        ))
     }
 
     /// The caller, for streams that check its permission again.
     pub fn caller(&self) -> Caller {
-        self.0.clone()
+        self.caller.clone()
     }
 }
 
@@ -66,27 +77,36 @@ pub fn permit<T>(request: &Request<T>) -> Result<Permit, Status> {
 
 /// Permissions on access keys. A caller acts only in the scope of its own key, and up to its role
 /// there. A cluster admin acts in every scope.
-pub struct KeyPermissions<'a>(&'a Caller);
+pub struct KeyPermissions<'a> {
+    caller: &'a Caller,
+}
 
 impl<'a> KeyPermissions<'a> {
     pub fn of(caller: &'a Caller) -> Self {
-        Self(caller)
+        Self { caller }
+    }
+
+    fn permit(&self) -> Permit {
+        Permit {
+            caller: self.caller.clone(),
+        }
     }
 
     /// A person's login has its roles in the cluster and in the call's project at once.
     fn role(&self, scope: Option<ProjectId>) -> Option<AccessRole> {
         match scope {
-            None => self.0.cell_role,
-            Some(project) => self.0.project_role.filter(|_| {
-                project == self.0.project && (self.0.cell_role.is_none() || self.0.login.is_some())
+            None => self.caller.cell_role,
+            Some(project) => self.caller.project_role.filter(|_| {
+                project == self.caller.project
+                    && (self.caller.cell_role.is_none() || self.caller.login.is_some())
             }),
         }
     }
 
     /// A caller sees its own keys in its scope. An admin sees all keys in that scope.
     pub fn sees(&self, key: &AccessKey) -> bool {
-        let own = self.0.principal == Some(key.principal);
-        self.0.is_cluster_admin()
+        let own = self.caller.principal == Some(key.principal);
+        self.caller.is_cluster_admin()
             || self
                 .role(key.project)
                 .is_some_and(|role| own || role == AccessRole::Admin)
@@ -97,33 +117,34 @@ impl<'a> KeyPermissions<'a> {
     /// gets its stored outcome.
     pub fn ends(&self, key: Option<&AccessKey>) -> Result<Permit, Status> {
         let is_greater = |key: &AccessKey| self.role(key.project) < Some(key.role);
-        if !self.0.is_cluster_admin() && key.is_some_and(is_greater) {
+        if !self.caller.is_cluster_admin() && key.is_some_and(is_greater) {
             let text = "this key has a greater role than the one that you call with";
             return Err(status::forbidden(text));
         }
-        Ok(Permit(self.0.clone()))
+        Ok(self.permit())
     }
 
     /// Authorizes ending the caller's own session, and returns the command that does so.
     pub fn logs_out(&self) -> Result<(Permit, Command), Status> {
-        if let Ok((permit, person, login)) = Permit::of_login(self.0) {
+        if let Ok((permit, person, login)) = Permit::of_login(self.caller) {
             return Ok((
                 permit,
                 Command::ChangePerson(person, ChangePerson::LogOut(login)),
             ));
         }
-        let Some((key, session)) = self.0.access_key.zip(self.0.session) else {
+        let Some((key, session)) = self.caller.access_key.zip(self.caller.session) else {
             let text = "only a session token can be logged out".to_owned();
             return Err(status::precondition("NO_SESSION", text));
         };
-        Ok((Permit(self.0.clone()), Command::EndSession(key, session)))
+        Ok((self.permit(), Command::EndSession(key, session)))
     }
 
     /// Authorizes reading a key's secret for AWS clients. It would outlive a session.
     pub fn signs(&self, key: Option<AccessKeyId>) -> Result<Permit, Status> {
-        let is_allowed = self.0.is_cluster_admin() || key.is_some() && key == self.0.access_key;
-        if is_allowed && !self.0.can_log_out() {
-            return Ok(Permit(self.0.clone()));
+        let is_allowed =
+            self.caller.is_cluster_admin() || key.is_some() && key == self.caller.access_key;
+        if is_allowed && !self.caller.can_log_out() {
+            return Ok(self.permit());
         }
         let text = "you get AWS credentials only for the access key that you call with, and not \
                     with a login or a session token; a cluster admin gets them for any key";
@@ -132,8 +153,8 @@ impl<'a> KeyPermissions<'a> {
 
     /// Authorizes replacing a key, which reveals the new secret. `key` is as for [`Self::ends`].
     pub fn rotates(&self, key: Option<&AccessKey>, is_of_service: bool) -> Result<Permit, Status> {
-        let is_own = key.is_none_or(|it| self.0.principal == Some(it.principal));
-        if !is_own && !is_of_service && !self.0.is_cluster_admin() {
+        let is_own = key.is_none_or(|key| self.caller.principal == Some(key.principal));
+        if !is_own && !is_of_service && !self.caller.is_cluster_admin() {
             return Err(status::forbidden(
                 "this key is another user's; delete it, or let its owner rotate it",
             ));
@@ -145,13 +166,13 @@ impl<'a> KeyPermissions<'a> {
     /// project admin could otherwise impersonate that principal.
     pub fn makes(
         &self,
-        whose: PrincipalId,
-        place: Option<ProjectId>,
+        principal: PrincipalId,
+        scope: Option<ProjectId>,
         role: AccessRole,
     ) -> Result<Permit, Status> {
-        let own = self.0.principal == Some(whose);
-        if self.0.is_cluster_admin() || own && self.role(place) >= Some(role) {
-            return Ok(Permit(self.0.clone()));
+        let own = self.caller.principal == Some(principal);
+        if self.caller.is_cluster_admin() || own && self.role(scope) >= Some(role) {
+            return Ok(self.permit());
         }
         let text = "you can create keys only for yourself, in the scope of the key that you call \
                     with and with no greater role; only a cluster admin can create keys for others";

@@ -11,66 +11,74 @@ fn role_in(principal: &Principal, project: ProjectId) -> Option<AccessRole> {
         .or(principal.role_at(None).map(|_| AccessRole::Viewer))
 }
 
-/// The project of calls that name none.
+/// Returns the project of a person's calls that name none.
 pub fn default_project(state: &State, id: PrincipalId) -> Option<ProjectId> {
     let principal = state.principals.get(&id)?;
     let home = state
         .people
         .get(&id)?
         .home
-        .filter(|it| principal.role_at(Some(*it)).is_some());
-    let first = principal.roles.iter().find_map(|it| it.project);
+        .filter(|project| principal.role_at(Some(*project)).is_some());
+    let first = principal.roles.iter().find_map(|binding| binding.project);
     home.or(first).or(principal
         .role_at(None)
         .and(state.cluster)
-        .map(|it| it.default_project))
+        .map(|cluster| cluster.default_project))
 }
 
+/// Verifies a login, and fills in `caller` with its person, project and roles.
 pub(super) fn identify(
     state: &State,
-    (id, login): (PrincipalId, u64),
-    (rule, wanted): (Rule, Option<&str>),
+    id: PrincipalId,
+    login: u64,
+    rule: Rule,
+    wanted: Option<&str>,
     caller: &mut Caller,
 ) -> Result<(), Denied> {
     let is_open = state
         .people
         .get(&id)
-        .is_some_and(|it| it.login(state, login).is_some());
-    let found = state
+        .is_some_and(|person| person.login(state, login).is_some());
+    let account = state
         .principals
         .get(&id)
         .zip(default_project(state, id))
         .filter(|_| is_open);
-    let (principal, default) = found.ok_or(Denied::Unauthenticated(LOGIN_ENDED))?;
-    caller.project = match wanted.filter(|it| !it.is_empty()) {
+    let (principal, default) = account.ok_or(Denied::Unauthenticated(LOGIN_ENDED))?;
+    caller.project = match wanted.filter(|text| !text.is_empty()) {
         None => default,
         Some(text) => {
-            let own = find_project(state, text).filter(|it| role_in(principal, it.id).is_some());
+            let own = find_project(state, text)
+                .filter(|project| role_in(principal, project.id).is_some());
             own.ok_or_else(|| Denied::NoProject(text.to_owned()))?.id
         }
     };
     caller.actor = format!("user/{}", principal.name);
-    (caller.principal, caller.login) = (Some(id), Some(login));
-    (caller.cell_role, caller.project_role) =
-        (principal.role_at(None), role_in(principal, caller.project));
+    caller.principal = Some(id);
+    caller.login = Some(login);
+    caller.cell_role = principal.role_at(None);
+    caller.project_role = role_in(principal, caller.project);
     // Handlers let a caller that sees all projects act in any of them with its role in this one.
-    if !caller.is_cluster_admin() && matches!(rule, Rule::Project(it) if it > AccessRole::Viewer) {
+    if !caller.is_cluster_admin()
+        && matches!(rule, Rule::Project(needed) if needed > AccessRole::Viewer)
+    {
         caller.cell_role = None;
     }
     Ok(())
 }
 
+/// Returns whether the person is confirmed, and still has the caller's login and roles.
 pub(super) fn still_holds(state: &State, id: PrincipalId, caller: &Caller) -> bool {
-    state
-        .people
-        .get(&id)
-        .zip(state.principals.get(&id))
-        .is_some_and(|(person, principal)| {
-            !person.is_unconfirmed(state)
-                && caller
-                    .login
-                    .is_none_or(|it| person.login(state, it).is_some())
-                && principal.role_at(None) >= caller.cell_role
-                && role_in(principal, caller.project) >= caller.project_role
-        })
+    let Some(person) = state.people.get(&id) else {
+        return false;
+    };
+    let Some(principal) = state.principals.get(&id) else {
+        return false;
+    };
+    !person.is_unconfirmed(state)
+        && caller
+            .login
+            .is_none_or(|login| person.login(state, login).is_some())
+        && principal.role_at(None) >= caller.cell_role
+        && role_in(principal, caller.project) >= caller.project_role
 }

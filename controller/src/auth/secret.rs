@@ -93,7 +93,7 @@ impl Secret {
         PrivateKey::from(Ed25519Keypair::from_seed(&seed))
     }
 
-    /// Encrypts the state of TPMs. It is the project's, because a backup is restored as a new instance.
+    /// Returns the key for TPM state. It is per project, because a restore makes a new instance.
     pub fn tpm_key(&self, project: ProjectId) -> [u8; 32] {
         self.derive("tpm", &project.0.to_be_bytes())
     }
@@ -172,7 +172,7 @@ impl Secret {
     pub fn open_text(&self, sealed: &[u8]) -> Result<String, String> {
         let clear = self
             .decrypt("site", b"", sealed)
-            .and_then(|it| String::from_utf8(it).ok());
+            .and_then(|bytes| String::from_utf8(bytes).ok());
         clear.ok_or_else(|| "a stored secret cannot be decrypted; set it again".to_owned())
     }
 
@@ -181,7 +181,7 @@ impl Secret {
         hex::encode(self.derive("digest", format!("{purpose} {text}").as_bytes()))
     }
 
-    /// `issuer` is empty, and `subject` the address, for a person with a password.
+    /// Returns a person's ID. With a password, `issuer` is empty and `subject` is the address.
     pub fn person(&self, issuer: &str, subject: &str) -> PrincipalId {
         let bytes = self.derive("person", format!("{issuer} {subject}").as_bytes());
         PrincipalId(u64::from_be_bytes(std::array::from_fn(|at| bytes[at])))

@@ -29,9 +29,9 @@ pub fn token(secret: &Secret, cluster: &str, key: &AccessKey, session: Session) 
 /// Reads `Bearer TOKEN`. `None` unless this cluster has issued the token.
 pub fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Credentials> {
     let text = value.strip_prefix("Bearer ")?.trim();
-    if let Some(Token::Login(person, login)) = text
+    if let Some(Token::Login { person, login }) = text
         .strip_prefix(LOGIN_PREFIX)
-        .and_then(|it| Token::verify(it, secret, cluster))
+        .and_then(|token| Token::verify(token, secret, cluster))
     {
         return Some(Credentials::Login(person, login));
     }

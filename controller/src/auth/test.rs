@@ -206,7 +206,7 @@ fn log_in(state: &State, secret: &Secret) -> (Session, String) {
         ..Session::new(state, key, rand::random())
     };
     let token = session::token(secret, CLUSTER, key, opened);
-    let is_safe = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    let is_safe = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     assert!(token.chars().all(is_safe), "{token}");
     (opened, format!("Bearer {token}"))
 }

@@ -10,21 +10,27 @@ use super::secret::Secret;
 
 const STEP_S: u64 = 30;
 
-pub struct Generator([u8; 32]);
+/// The part of the secret that the authenticator gets. The rest keeps the recovery codes from it.
+const SHARED_KEY_BYTES: usize = 20;
+
+/// Computes and checks the codes of one person.
+pub struct Generator {
+    secret: [u8; 32],
+}
 
 impl Generator {
     pub fn new(secret: &Secret, person: PrincipalId, seed: u64) -> Self {
-        Self(secret.derive(
-            "totp",
-            [person.0, seed].map(u64::to_be_bytes).as_flattened(),
-        ))
+        let context = [person.0, seed].map(u64::to_be_bytes);
+        Self {
+            secret: secret.derive("totp", context.as_flattened()),
+        }
     }
 
-    /// The rest is not shared with the authenticator, and keeps the recovery codes from it.
     fn key(&self) -> &[u8] {
-        &self.0[..20]
+        &self.secret[..SHARED_KEY_BYTES]
     }
 
+    /// Returns the key in the form that an authenticator app takes.
     pub fn base32(&self) -> String {
         BASE32_NOPAD.encode(self.key())
     }
@@ -40,7 +46,7 @@ impl Generator {
     }
 
     pub fn recovery_code(&self, number: u8) -> String {
-        let digits = blake3::keyed_hash(&self.0, &[number]).to_hex();
+        let digits = blake3::keyed_hash(&self.secret, &[number]).to_hex();
         [0, 4, 8, 12].map(|at| &digits[at..at + 4]).join("-")
     }
 
@@ -50,11 +56,13 @@ impl Generator {
             text.replace(|c: char| !c.is_alphanumeric(), "")
                 .to_lowercase()
         };
-        let (typed, now) = (plain(typed), now_s / STEP_S);
-        let step = (now.saturating_sub(1)..=now + 1).find(|it| is_same(&self.code(*it), &typed));
-        let spare =
-            (0..RECOVERY_CODES).find(|it| is_same(&plain(&self.recovery_code(*it)), &typed));
-        step.map(Code::Step).or(spare.map(Code::Recovery))
+        let typed = plain(typed);
+        let now = now_s / STEP_S;
+        let step =
+            (now.saturating_sub(1)..=now + 1).find(|step| is_same(&self.code(*step), &typed));
+        let recovery = (0..RECOVERY_CODES)
+            .find(|number| is_same(&plain(&self.recovery_code(*number)), &typed));
+        step.map(Code::Step).or(recovery.map(Code::Recovery))
     }
 }
 
@@ -64,7 +72,9 @@ mod test {
 
     #[test]
     fn codes_match_the_rfc_and_last_for_three_steps() {
-        let generator = Generator(*b"12345678901234567890............");
+        let generator = Generator {
+            secret: *b"12345678901234567890............",
+        };
         assert_eq!(
             generator.verify("081 804", 1_111_111_109),
             Some(Code::Step(37_037_036))

@@ -262,7 +262,10 @@ impl Blobs {
     /// The size of each stored file, and its digest if it is named by one.
     pub async fn sizes(&self) -> Result<Vec<(Option<[u8; 32]>, u64)>, BlobError> {
         let files = self.list().await?;
-        Ok(files.iter().map(|it| (digest_of(it), it.size)).collect())
+        Ok(files
+            .iter()
+            .map(|file| (digest_of(file), file.size))
+            .collect())
     }
 
     /// Those of `files` that are absent or have the wrong size.
@@ -307,7 +310,7 @@ impl Blobs {
         match (self.read_here(sha256, offset).await, &self.former) {
             // The blob has not been copied to the bucket yet.
             (Err(BlobError::Absent(_)), Some(former)) => former.read_here(sha256, offset).await,
-            (found, _) => found,
+            (result, _) => result,
         }
     }
 

@@ -54,7 +54,7 @@ impl Kept {
         changed.extend(table::differences(&self.used, used));
         for id in changed {
             let node = state.nodes.get(&id);
-            match node.is_some_and(|it| !it.trust.gone && !hardware::has_current_agent(it)) {
+            match node.is_some_and(|node| !node.trust.gone && !hardware::has_current_agent(node)) {
                 true => self.old_agents.insert(id),
                 false => self.old_agents.remove(&id),
             };
@@ -63,7 +63,8 @@ impl Kept {
                 None => drop(self.fleet.remove(id)),
             }
         }
-        (self.nodes, self.used) = (state.nodes.clone(), used.clone());
+        self.nodes = state.nodes.clone();
+        self.used = used.clone();
         self.revision = state.placement_revision;
     }
 }

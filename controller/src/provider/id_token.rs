@@ -21,14 +21,12 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
-/// The claims, if one of the provider's keys has signed them.
+/// Returns the claims, if one of the provider's keys has signed them.
 fn signed(token: &str, keys: &Value) -> Option<Value> {
     let (message, tag) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
-    let (header, tag): (Value, _) = (
-        serde_json::from_slice(&decoded(header)?).ok()?,
-        decoded(tag)?,
-    );
+    let header: Value = serde_json::from_slice(&decoded(header)?).ok()?;
+    let tag = decoded(tag)?;
     let fits = |key: &Value| {
         let part = |name: &str| decoded(key[name].as_str()?);
         match header["alg"].as_str()? {
@@ -62,19 +60,21 @@ fn signed(token: &str, keys: &Value) -> Option<Value> {
 /// Returns the claims. The error continues "the ID token".
 pub fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Result<Value, &'static str> {
     let claims = signed(token, keys).ok_or("has no RS256 or ES256 signature of the provider")?;
-    let is_shared =
-        claims["aud"].as_array().is_some_and(|it| it.len() > 1) || !claims["azp"].is_null();
+    let is_shared = claims["aud"]
+        .as_array()
+        .is_some_and(|audiences| audiences.len() > 1)
+        || !claims["azp"].is_null();
     if claims["iss"] != *expected.issuer {
         Err("is from another issuer")
     } else if !super::has(&claims["aud"], expected.audience)
         || is_shared && claims["azp"] != expected.audience
     {
         Err("is for another audience")
-    } else if expected.nonce.is_some_and(|it| claims["nonce"] != it) {
+    } else if expected.nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
         Err("has another nonce")
     } else if claims["exp"]
         .as_u64()
-        .is_none_or(|it| it.saturating_add(SKEW_S) < expected.now_s)
+        .is_none_or(|expiry_s| expiry_s.saturating_add(SKEW_S) < expected.now_s)
     {
         Err("has expired")
     } else {
@@ -115,7 +115,7 @@ mod test {
         let mut claims = json!({"iss": "https://id", "aud": "nube", "nonce": "n", "exp": 1000});
         claims[name] = value;
         let message = [json!({ "alg": algorithm }), claims]
-            .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
         let tag = key
             .sign(&SystemRandom::new(), message.as_bytes())
@@ -151,7 +151,7 @@ mod test {
         for (key, algorithm) in [(&key(), "ES256"), (&own, "none"), (&own, "HS256")] {
             assert!(
                 check(token(key, algorithm, ("sub", json!("a"))))
-                    .is_some_and(|it| it.contains("signature"))
+                    .is_some_and(|error| error.contains("signature"))
             );
         }
     }

@@ -31,36 +31,41 @@ use crate::wire::status::{self, blob_status};
 use crate::wire::{convert, field};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// One slot per host, within this range, because all data passes through the leader.
+/// There is one slot per host, within this range, because all data passes through the leader.
 const SLOTS: RangeInclusive<usize> = 4..=32;
 /// Further slots for projects that have none.
 const SLOTS_SPARE: usize = 4;
 /// How long a host may take to copy and read a disk, with the wait for its turn.
 const COPYING_MAX: Duration = Duration::from_secs(4 * 3600);
-/// Then a host that sends nothing loses its slot.
+/// A host that sends nothing for this long loses its slot.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Starts the schedules that are due, one for each project. No I/O.
 pub fn due(state: &State, mut new_id: impl FnMut() -> OperationId) -> Vec<Command> {
     let mut due: Vec<_> = schedule::due(state).collect();
-    due.sort_by_key(|it| (it.project, it.next_at));
-    due.dedup_by_key(|it| it.project);
-    let start = |it: &schedule::BackupSchedule| Command::RunBackupSchedule(it.origin, new_id());
+    due.sort_by_key(|schedule| (schedule.project, schedule.next_at));
+    due.dedup_by_key(|schedule| schedule.project);
+    let start =
+        |schedule: &schedule::BackupSchedule| Command::RunBackupSchedule(schedule.origin, new_id());
     due.into_iter().map(start).collect()
 }
 
 /// A backup waits while one of its disks is being moved. A volume's may run with its root disk's.
 pub fn can_run(state: &State, operation: &Operation) -> bool {
-    let is_still = |it: &Operation| {
-        let moving = match it.subject {
+    let is_still = |part: &Operation| {
+        let moving = match part.subject {
             Origin::Instance(id) => moves::of_instance(state, id),
             Origin::Volume(id) => moves::of_volume(state, id),
         };
-        let step = moving.and_then(Operation::as_move).map(|it| it.step);
+        let step = moving
+            .and_then(Operation::as_move)
+            .map(|migration| migration.step);
         step.is_none_or(|step| step == Step::Queued)
     };
-    operation.as_backup().is_some_and(|it| it.part_of.is_none())
+    operation
+        .as_backup()
+        .is_some_and(|job| job.part_of.is_none())
         && job::together(state, operation).into_iter().all(is_still)
 }
 
@@ -71,9 +76,19 @@ fn next<'a>(
     slots: usize,
     turns: &mut Rotation<ProjectId>,
 ) -> Option<&'a Operation> {
-    let (busy, waiting): (Vec<&Operation>, Vec<_>) = runnable.iter().partition(|it| has_slot(it));
-    let held = |of: &Operation| busy.iter().filter(|it| it.project == of.project).count();
-    let rank = |it: &&Operation| (turns.rank(&it.project, held(it)), it.created_at);
+    let (busy, waiting): (Vec<&Operation>, Vec<_>) =
+        runnable.iter().partition(|operation| has_slot(operation));
+    let held = |operation: &Operation| {
+        busy.iter()
+            .filter(|other| other.project == operation.project)
+            .count()
+    };
+    let rank = |operation: &&Operation| {
+        (
+            turns.rank(&operation.project, held(operation)),
+            operation.created_at,
+        )
+    };
     let next = waiting.into_iter().min_by_key(rank)?;
     let spare = if held(next) == 0 { SLOTS_SPARE } else { 0 };
     (busy.len() < slots + spare).then(|| {
@@ -93,18 +108,20 @@ pub async fn run(context: SharedContext) {
         };
         let state = context.views.now();
         let runnable: Vec<_> = operation::running(&state)
-            .filter(|it| can_run(&state, it))
+            .filter(|operation| can_run(&state, operation))
             .collect();
-        tasks.retain(|id, task| !task.is_finished() && runnable.iter().any(|it| it.id == *id));
+        tasks.retain(|id, task| {
+            !task.is_finished() && runnable.iter().any(|operation| operation.id == *id)
+        });
         let slots = state.hosts().take(*SLOTS.end()).count().max(*SLOTS.start());
-        while let Some(it) = next(
+        while let Some(operation) = next(
             &runnable,
-            |it| tasks.contains_key(&it.id),
+            |operation| tasks.contains_key(&operation.id),
             slots,
             &mut turns,
         ) {
-            let task = tokio::spawn(carry_out(Arc::clone(&context), term, it.clone()));
-            tasks.insert(it.id, AbortOnDropHandle::new(task));
+            let task = tokio::spawn(carry_out(Arc::clone(&context), term, operation.clone()));
+            tasks.insert(operation.id, AbortOnDropHandle::new(task));
         }
         for command in due(&state, || OperationId(rand::random())) {
             // A failure is logged, and the next round plans again.
@@ -136,7 +153,7 @@ struct Job<'a> {
     id: OperationId,
     done_bytes: u64,
     reported_at: Instant,
-    /// Received, and part of the next file.
+    /// Bytes that were received and belong to the next file.
     rest: Bytes,
 }
 
@@ -177,7 +194,7 @@ impl Job<'_> {
         }
     }
 
-    /// See [`job::unused`].
+    /// Backs up a volume whose data is on no host. See [`job::unused`].
     async fn without_host(&self, volume: Volume) -> Result<(), Status> {
         let (index, new_packs) = match volume.source {
             Some(Source::Backup { index, packs }) => (index, packs),
@@ -186,11 +203,10 @@ impl Job<'_> {
                     size_bytes: volume.size.0 << 20,
                     packs: Vec::new(),
                 };
-                (
+                let index =
                     crate::archive::write(self.context, prost::Message::encode_to_vec(&empty))
-                        .await?,
-                    Vec::new(),
-                )
+                        .await?;
+                (index, Vec::new())
             }
         };
         let files = Files {
@@ -211,23 +227,24 @@ impl Job<'_> {
         if let Some(volume) = unused {
             return self.without_host(volume).await;
         }
-        let all: Vec<Operation> = {
+        let operations: Vec<Operation> = {
             let state = self.context.views.now();
-            let all = job::together(&state, operation).into_iter();
-            all.cloned().collect()
+            let operations = job::together(&state, operation).into_iter();
+            operations.cloned().collect()
         };
         let mut targets = Vec::new();
-        for operation in &all {
+        for operation in &operations {
             targets.push(self.reusable(operation).await?);
         }
         // Keep `down` until the end: the host aborts the copy when it closes.
-        let (Attached { mut up, down }, images) = self.open(&all, targets).await?;
+        let (Attached { mut up, down }, images) = self.open(&operations, targets).await?;
         let mut announced = Vec::new();
-        for (operation, image) in all.iter().zip(images) {
+        for (operation, image) in operations.iter().zip(images) {
             announced.push(self.announce(operation, image, &mut up).await?);
         }
-        for (operation, files) in all.iter().zip(&announced) {
-            (self.id, self.done_bytes) = (operation.id, 0);
+        for (operation, files) in operations.iter().zip(&announced) {
+            self.id = operation.id;
+            self.done_bytes = 0;
             for file in files.new_blobs() {
                 self.store(file, &mut up).await?;
             }
@@ -252,26 +269,26 @@ impl Job<'_> {
         image: Option<ImageId>,
         up: &mut Up,
     ) -> Result<Files, Status> {
-        let made: Box<BackupMade> = match next_message(up, COPYING_MAX).await? {
-            Some(FromGuest::Backup(made)) => made,
+        let copy: Box<BackupMade> = match next_message(up, COPYING_MAX).await? {
+            Some(FromGuest::Backup(copy)) => copy,
             Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
             _ => return Err(lost()),
         };
         let state = self.context.views.now();
-        let variables = facts::uefi_variables(&state, &made.uefi_variables);
-        let tpm_state = facts::tpm_state(&state, &made.tpm_state);
+        let variables = facts::uefi_variables(&state, &copy.uefi_variables);
+        let tpm_state = facts::tpm_state(&state, &copy.tpm_state);
         let boot = job::boot(&state, operation.subject, variables, tpm_state);
         drop(state);
         let files = Files {
-            index: blob(made.index.as_ref().ok_or_else(lost)?)?,
-            new_packs: made.new_packs.iter().map(blob).collect::<Result<_, _>>()?,
-            reused_packs: made
+            index: blob(copy.index.as_ref().ok_or_else(lost)?)?,
+            new_packs: copy.new_packs.iter().map(blob).collect::<Result<_, _>>()?,
+            reused_packs: copy
                 .reused_packs
                 .iter()
                 .map(blob)
                 .collect::<Result<_, _>>()?,
-            size: Mib(made.size_bytes.div_ceil(1 << 20)),
-            disk_use: facts::disk_use(made.disk_use()),
+            size: Mib(copy.size_bytes.div_ceil(1 << 20)),
+            disk_use: facts::disk_use(copy.disk_use()),
             boot,
             image,
         };
@@ -300,39 +317,42 @@ impl Job<'_> {
         Ok(target)
     }
 
-    /// Also returns the image that belongs to each disk now.
+    /// Opens the stream to the disks' host. Also returns the image that belongs to each disk now.
     async fn open(
         &self,
-        all: &[Operation],
+        operations: &[Operation],
         mut targets: Vec<BackupTarget>,
     ) -> Result<(Attached, Vec<Option<ImageId>>), Status> {
-        let operation = all.first().ok_or_else(lost)?;
-        let (mut node, mut images) = (None, Vec::new());
+        let operation = operations.first().ok_or_else(lost)?;
+        let mut node = None;
+        let mut images = Vec::new();
         let state = self.context.views.now();
-        for (operation, target) in all.iter().zip(&mut targets) {
+        for (operation, target) in operations.iter().zip(&mut targets) {
             let disk = job::disk(&state, operation.project, operation.subject);
             let disk = disk.map_err(|refusal| status::from_refusal(&refusal))?;
             match operation.subject {
                 Origin::Volume(id) => target.volume_id = id.to_string(),
                 Origin::Instance(id) => {
-                    target.placement_epoch = state.instances.get(&id).map_or(0, |it| it.epoch.0)
+                    target.placement_epoch = state
+                        .instances
+                        .get(&id)
+                        .map_or(0, |instance| instance.epoch.0)
                 }
             }
             node = node.or(disk.node);
             images.push(disk.image);
         }
         drop(state);
-        let (node, mut target) = (node.ok_or_else(lost)?, targets.remove(0));
+        let node = node.ok_or_else(lost)?;
+        let mut target = targets.remove(0);
         target.others = targets;
         // A host counts streams by instance, so a volume lends its digits.
         let instance = match operation.subject {
             Origin::Instance(id) => id,
             Origin::Volume(id) => InstanceId(id.0),
         };
-        let (place, kind) = (
-            (node, operation.project, instance),
-            open_stream::Kind::Backup(target),
-        );
+        let place = (node, operation.project, instance);
+        let kind = open_stream::Kind::Backup(target);
         let attached = self
             .context
             .agents
@@ -379,7 +399,8 @@ impl Job<'_> {
                 .min(self.rest.len());
             let written = upload.write(self.rest.split_to(count)).await;
             written.map_err(|error| blob_status("backup", &error))?;
-            (left, self.done_bytes) = (left - count as u64, self.done_bytes + count as u64);
+            left -= count as u64;
+            self.done_bytes += count as u64;
             if self.reported_at.elapsed() >= PROGRESS_EVERY {
                 self.commit(Command::ReportBackupProgress(self.id, self.done_bytes))
                     .await?;
@@ -428,17 +449,26 @@ mod test {
     #[test]
     fn g10_sixteen_backups_of_one_project_do_not_delay_another_project() {
         let greedy = (1..=16).map(|id| backup(1, id));
-        let all: Vec<_> = greedy.chain([backup(2, 17), backup(2, 18)]).collect();
+        let operations: Vec<_> = greedy.chain([backup(2, 17), backup(2, 18)]).collect();
         let (mut running, mut turns) = (Vec::new(), Rotation::default());
         let mut fill = |runnable: &[Operation]| {
             let runnable = Vec::from_iter(runnable);
-            while let Some(it) = next(&runnable, |it| running.contains(&it.id.0), 4, &mut turns) {
-                running.push(it.id.0);
+            while let Some(started) = next(
+                &runnable,
+                |operation| running.contains(&operation.id.0),
+                4,
+                &mut turns,
+            ) {
+                running.push(started.id.0);
             }
             running.clone()
         };
-        assert_eq!(fill(&all[..16]), [1, 2, 3, 4]);
-        assert_eq!(fill(&all), [1, 2, 3, 4, 17], "a spare slot");
-        assert_eq!(fill(&all[2..]), [1, 2, 3, 4, 17, 18], "it holds fewer");
+        assert_eq!(fill(&operations[..16]), [1, 2, 3, 4]);
+        assert_eq!(fill(&operations), [1, 2, 3, 4, 17], "a spare slot");
+        assert_eq!(
+            fill(&operations[2..]),
+            [1, 2, 3, 4, 17, 18],
+            "it holds fewer"
+        );
     }
 }

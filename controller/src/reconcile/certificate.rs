@@ -1,5 +1,5 @@
-//! Orders and renews the site's certificate through ACME. The challenge is TLS-ALPN-01, which needs no
-//! port besides the console's. It goes through the log, so that any controller can answer it.
+//! Orders and renews the site's certificate through ACME. The challenge is TLS-ALPN-01, which needs
+//! no port besides the console's. It goes through the log, so that any controller can answer it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,7 +27,7 @@ use crate::outbound;
 use crate::wire::convert;
 
 const ORDER_MAX: Duration = Duration::from_secs(180);
-/// For the followers to apply a challenge and to open their port.
+/// The time that followers get to apply a challenge and to open their port.
 const SPREAD: Duration = Duration::from_secs(2);
 /// The longest rate limit of Let's Encrypt. A longer wait could let the certificate expire.
 const WAIT_SECONDS_MAX: u64 = 7 * 86_400;
@@ -40,9 +40,11 @@ impl Queue for Orders {
     const IN_FLIGHT_MAX: usize = 1;
 
     fn due(state: &State) -> Vec<&Site> {
-        let (site, now_s) = (site::of(state), crate::time::wall().seconds());
-        let retry_at = site::certificate(state).and_then(|it| it.retry_at);
-        let is_outdated = site::certificate(state).is_some_and(|it| it.is_outdated);
+        let site = site::of(state);
+        let now_s = crate::time::wall().seconds();
+        let retry_at = site::certificate(state).and_then(|certificate| certificate.retry_at);
+        let is_outdated =
+            site::certificate(state).is_some_and(|certificate| certificate.is_outdated);
         let is_due = !site.acme.is_empty()
             && retry_at.is_none_or(|at| at <= state.time)
             && (is_outdated || convert::site::renewal_s(state).is_none_or(|at| at <= now_s));
@@ -89,6 +91,7 @@ async fn record(context: &Context, site: &Site, step: OrderStep) -> anyhow::Resu
     }
 }
 
+/// Returns the stored ACME account, or registers a new one.
 async fn account(
     context: &Context,
     site: &Site,
@@ -102,14 +105,14 @@ async fn account(
         retry_after: Arc::clone(retry_after),
     }));
     // An authority may lose or deactivate an account.
-    let known = site::certificate(&context.views.now())
-        .filter(|it| {
+    let stored = site::certificate(&context.views.now())
+        .filter(|certificate| {
             !["accountDoesNotExist", "deactivated"]
                 .iter()
-                .any(|word| it.problem.contains(word))
+                .any(|word| certificate.problem.contains(word))
         })
-        .and_then(|it| it.account_sealed.clone());
-    if let Some(sealed) = known {
+        .and_then(|certificate| certificate.account_sealed.clone());
+    if let Some(sealed) = stored {
         let text = context
             .secret
             .open_text(&sealed)
@@ -191,7 +194,7 @@ async fn order(
             .await?
             .challenges
             .iter()
-            .find_map(|it| it.error.as_ref());
+            .find_map(|challenge| challenge.error.as_ref());
         anyhow::bail!("{}: {}", failed(), convert::id_or_empty(cause));
     }
     let key = order.finalize().await?;
@@ -256,7 +259,8 @@ impl HttpClient for Http {
                 retry_after.store(seconds.unwrap_or(0), Ordering::Relaxed);
             }
             let (mut parts, ()) = http::Response::new(()).into_parts();
-            (parts.status, parts.headers) = (response.status(), response.headers().clone());
+            parts.status = response.status();
+            parts.headers = response.headers().clone();
             let body = Box::new(Bytes::from(outbound::body(response).await.map_err(failed)?));
             Ok(BytesResponse { parts, body })
         })

@@ -66,13 +66,13 @@ fn steer(context: &Context, voters: &[u64], leading: bool) {
 
 /// Samples concurrently, so a hung peer costs one timeout and does not affect the others.
 async fn ask(context: &SharedContext, voters: &[u64]) {
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for id in voters.iter().copied().filter(|id| *id != context.config.id) {
         let Some(channel) = context.peers.channel(id) else {
             continue;
         };
         let context = Arc::clone(context);
-        asked.spawn(async move {
+        requests.spawn(async move {
             let began_ms = mono_ms();
             let limit = Duration::from_millis(ROUND_TRIP_MS_MAX);
             let mut client = PeerServiceClient::new(channel);
@@ -90,7 +90,7 @@ async fn ask(context: &SharedContext, voters: &[u64]) {
             }
         });
     }
-    while asked.join_next().await.is_some() {}
+    while requests.join_next().await.is_some() {}
 }
 
 /// The warning for a comparison, if any.

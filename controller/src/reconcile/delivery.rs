@@ -1,5 +1,5 @@
-//! The leader's loop for calls to other servers: webhooks, mail and checks with the identity provider.
-//! Each call is made at least once, and its result is a command.
+//! The leader's loop for calls to other servers: webhooks, mail and checks with the identity
+//! provider. Each call is made at least once, and its result is a command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::{leading_term, propose};
 use crate::context::SharedContext;
 
-/// After an attempt that left no record. Its item is still due, and must not be sent again at once.
+/// The pause after an attempt that left no record, whose item is still due.
 const PAUSE: Duration = Duration::from_secs(10);
 
 pub trait Queue: 'static {
@@ -21,11 +21,12 @@ pub trait Queue: 'static {
     type Lane: Ord + Copy + Send;
     const IN_FLIGHT_MAX: usize;
 
-    /// The most urgent first.
+    /// Returns the items that are due, the most urgent first.
     fn due(state: &State) -> Vec<&Self::Item>;
 
     fn lane(item: &Self::Item) -> Self::Lane;
 
+    /// Makes the call, and returns the command that records its result.
     fn attempt(
         context: &SharedContext,
         item: Self::Item,
@@ -33,7 +34,8 @@ pub trait Queue: 'static {
 }
 
 pub async fn run<Q: Queue>(context: SharedContext) {
-    let (mut sending, mut busy) = (JoinSet::new(), BTreeSet::new());
+    let mut sending = JoinSet::new();
+    let mut busy = BTreeSet::new();
     loop {
         tokio::select! {
             () = tokio::time::sleep(Duration::from_millis(TICK_MS)) => {}
@@ -47,7 +49,8 @@ pub async fn run<Q: Queue>(context: SharedContext) {
             if busy.len() >= Q::IN_FLIGHT_MAX || !busy.insert(lane) {
                 continue;
             }
-            let (context, item) = (Arc::clone(&context), item.clone());
+            let context = Arc::clone(&context);
+            let item = item.clone();
             sending.spawn(async move {
                 let outcome = match Q::attempt(&context, item).await {
                     Some(result) => propose(&context, term, result).await.ok(),

@@ -14,14 +14,15 @@ use crate::agents::links;
 use crate::context::{Context, SharedContext};
 
 const EVERY: Duration = Duration::from_secs(30);
-/// Of one host. All of them travel in one log entry.
+/// The limit for one host. The addresses of all hosts travel in one log entry.
 const ADDRESSES_MAX: usize = 32;
 
 /// So many of a network's next addresses are probed.
 const AHEAD: usize = 16;
 
 pub async fn run(context: SharedContext) {
-    let (mut surveyed_at, mut surveyed_for) = (Instant::now(), None);
+    let mut surveyed_at = Instant::now();
+    let mut surveyed_for = None;
     loop {
         tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
         let state = context.views.now();
@@ -46,70 +47,82 @@ pub async fn run(context: SharedContext) {
                 .await
                 .is_ok()
         {
-            (surveyed_at, surveyed_for) = (Instant::now(), inputs);
+            surveyed_at = Instant::now();
+            surveyed_for = inputs;
         }
     }
 }
 
-/// What does not answer stays as it was last seen.
+/// Asks hosts, LANs and DNS. Whatever does not answer stays as it was last seen.
 async fn survey(context: &Context, state: &State) -> Survey {
-    let (uplink, mut survey) = (uplink::of(state), Survey::default());
+    let mut survey = Survey::default();
+    add_hosts(context, state, &mut survey).await;
+    add_occupied_addresses(context, state, &mut survey).await;
+    add_controllers(state, &mut survey).await;
+    survey
+}
+
+async fn add_hosts(context: &Context, state: &State, survey: &mut Survey) {
+    let uplink = uplink::of(state);
     for node in state.hosts() {
-        let mut known = uplink
-            .survey
-            .hosts
-            .get(&node.facts.id)
-            .cloned()
-            .unwrap_or_default();
-        known.addresses.extend(
-            node.facts
-                .overlay_address
-                .map(|it| std::net::IpAddr::V4(Ipv4Addr::from(it))),
-        );
-        survey.hosts.insert(node.facts.id, known);
+        let last_seen = uplink.survey.hosts.get(&node.facts.id);
+        let mut links = last_seen.cloned().unwrap_or_default();
+        let overlay = node.facts.overlay_address.map(Ipv4Addr::from);
+        links.addresses.extend(overlay.map(std::net::IpAddr::V4));
+        survey.hosts.insert(node.facts.id, links);
     }
-    for seen in links::all(context, state, false).await.iter().flatten() {
-        let lans = uplink.external.values().map(|it| &it.lan);
-        let missing = lans.filter(|it| it.includes(seen.node) && !seen.has_link(&it.interface));
+    for host in links::ask_all(context, state, false).await.iter().flatten() {
+        let lans = uplink.external.values().map(|external| &external.lan);
+        let missing = lans.filter(|lan| lan.includes(host.node) && !host.has_link(&lan.interface));
+        let addresses = host.addresses().map(|(address, _)| address);
         let links = Links {
-            addresses: seen
-                .addresses()
-                .map(|it| it.0)
-                .take(ADDRESSES_MAX)
-                .collect(),
-            missing: missing.map(|it| it.interface.clone()).collect(),
+            addresses: addresses.take(ADDRESSES_MAX).collect(),
+            missing: missing.map(|lan| lan.interface.clone()).collect(),
         };
-        survey.hosts.insert(seen.node.facts.id, links);
+        survey.hosts.insert(host.node.facts.id, links);
     }
-    for it in uplink.external.values() {
-        let known = Vec::from_iter(
-            uplink
-                .survey
-                .occupied
-                .iter()
-                .copied()
-                .filter(|address| it.lan.range.has((*address).into())),
-        );
-        let networks = it.networks.keys().filter_map(|id| state.networks.get(id));
-        let mut probed = std::collections::BTreeSet::from_iter(
-            networks.flat_map(|it| network::upcoming(state, it, None, AHEAD)),
-        );
-        probed.extend(&known);
-        let answers = links::probe(context, state, &it.lan, Vec::from_iter(probed)).await;
-        survey
-            .occupied
-            .extend(answers.map_or(known, |it| it.into_keys().collect()));
+}
+
+/// Probes the addresses that guests would get next, and those that were occupied before.
+async fn add_occupied_addresses(context: &Context, state: &State, survey: &mut Survey) {
+    let uplink = uplink::of(state);
+    for external in uplink.external.values() {
+        let lan = &external.lan;
+        let occupied = uplink.survey.occupied.iter().copied();
+        let occupied_before =
+            Vec::from_iter(occupied.filter(|address| lan.range.has((*address).into())));
+        let networks = external
+            .networks
+            .keys()
+            .filter_map(|id| state.networks.get(id));
+        let upcoming = networks.flat_map(|network| network::upcoming(state, network, None, AHEAD));
+        let mut probed = std::collections::BTreeSet::from_iter(upcoming);
+        probed.extend(&occupied_before);
+        let answers = links::probe(context, state, lan, Vec::from_iter(probed)).await;
+        let occupied_now = answers.map_or(occupied_before, |answers| answers.into_keys().collect());
+        survey.occupied.extend(occupied_now);
     }
-    let members = state.members.iter().filter(|it| it.removed_at.is_none());
-    let names = Vec::from_iter(members.flat_map(|it| it.agent_address.iter().chain([&it.address])));
+}
+
+async fn add_controllers(state: &State, survey: &mut Survey) {
+    let members = state
+        .members
+        .iter()
+        .filter(|member| member.removed_at.is_none());
+    let names = Vec::from_iter(
+        members.flat_map(|member| member.agent_address.iter().chain([&member.address])),
+    );
     for name in names {
         match tokio::net::lookup_host(name).await {
-            Ok(found) => survey.controllers.extend(found.map(|it| it.ip())),
+            Ok(resolved) => survey
+                .controllers
+                .extend(resolved.map(|address| address.ip())),
             Err(error) => {
                 tracing::warn!(name, %error, "cannot resolve a controller");
-                survey.controllers.extend(&uplink.survey.controllers);
+                survey
+                    .controllers
+                    .extend(&uplink::of(state).survey.controllers);
             }
         }
     }
-    survey
 }

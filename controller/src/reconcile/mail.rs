@@ -22,7 +22,7 @@ use super::{billing, leading_term, propose};
 use crate::context::{Context, SharedContext};
 use crate::wire::convert::runway::runway;
 
-/// Of each step of a session.
+/// The time limit of each step of an SMTP session.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PLAN_EVERY: Duration = Duration::from_secs(10);
 
@@ -58,20 +58,20 @@ impl Queue for Outbox {
     }
 
     async fn attempt(context: &SharedContext, mut mail: Mail) -> Option<Command> {
-        Some(Command::ChangeMail(
-            match deliver(context, &mut mail).await {
-                Ok(()) => ChangeMail::Delivered(mail.id),
-                Err(Failure { error, is_final }) => ChangeMail::Failed {
-                    id: mail.id,
-                    error,
-                    is_final,
-                    reached: mail.reached,
-                },
+        let change = match deliver(context, &mut mail).await {
+            Ok(()) => ChangeMail::Delivered(mail.id),
+            Err(Failure { error, is_final }) => ChangeMail::Failed {
+                id: mail.id,
+                error,
+                is_final,
+                reached: mail.reached,
             },
-        ))
+        };
+        Some(Command::ChangeMail(change))
     }
 }
 
+/// Sends the mail to each recipient that it has not reached yet, and adds those to `mail.reached`.
 async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
     let state = context.views.now();
     let written = text::write(context, &state, mail).await;
@@ -87,7 +87,7 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
     let server = site.mail.as_ref().ok_or("there is no mail server")?;
     let from = Mailbox::new(Some(site.title().to_owned()), server.from.parse()?);
     let transport = connect(context, server, from.email.domain())?;
-    // The same in every attempt, so that a mailbox can drop a duplicate.
+    // The ID is the same in every attempt, so that a mailbox can drop a duplicate.
     let id = format!(
         "<{}.{}@{}>",
         mail.id,
@@ -99,23 +99,22 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
         if mail.reached.contains(to) {
             continue;
         }
-        let (transport, message) = (
-            transport.clone(),
-            compose(&letter, &from, to, &id, &site.support)?,
-        );
+        let transport = transport.clone();
+        let message = compose(&letter, &from, to, &id, &site.support)?;
         match tokio::task::spawn_blocking(move || transport.send(&message)).await? {
             Ok(_) => mail.reached.push(to.clone()),
             Err(error) if error.status().is_some() => {
-                let is_final = error
+                let is_rejected = error
                     .status()
-                    .is_some_and(|code| is_permanent(code.into(), &error.to_string()))
-                    && !matches!(
-                        refused,
-                        Err(Failure {
-                            is_final: false,
-                            ..
-                        })
-                    );
+                    .is_some_and(|code| is_permanent(code.into(), &error.to_string()));
+                let may_reach_others = matches!(
+                    refused,
+                    Err(Failure {
+                        is_final: false,
+                        ..
+                    })
+                );
+                let is_final = is_rejected && !may_reach_others;
                 refused = Err(Failure {
                     error: format!("{to}: {error}"),
                     is_final,
@@ -198,13 +197,13 @@ pub fn plan(state: &State) -> Vec<Command> {
     let overdue = state
         .invoices
         .iter()
-        .filter(|it| mail::due_reminder(state, it).is_some());
+        .filter(|invoice| mail::due_reminder(state, invoice).is_some());
     // A restore loses the latest paid marks, so reminders wait with the next invoice.
     let overdue = overdue.filter(|_| !nube_state::invoice::numbering::is_awaited(state));
     let unwarned = state
         .accounts
         .iter()
-        .filter(|it| mail::may_warn(state, it.project));
+        .filter(|account| mail::may_warn(state, account.project));
     let warnings = unwarned.filter_map(|account| {
         let runway = runway(state, account.project, Nanos(0))?;
         let funds = LowFunds {
@@ -217,7 +216,7 @@ pub fn plan(state: &State) -> Vec<Command> {
             .then_some(ChangeMail::Warn(account.project, funds))
     });
     overdue
-        .map(|it| ChangeMail::Remind(it.document.number))
+        .map(|invoice| ChangeMail::Remind(invoice.document.number))
         .chain(warnings)
         .map(Command::ChangeMail)
         .collect()
@@ -278,9 +277,9 @@ mod test {
         // A new leader may propose it again.
         cluster.done(warning.clone());
         cluster.done(warning);
-        let topics = Vec::from_iter(cluster.state.mail.iter().map(|it| it.topic.clone()));
+        let topics = Vec::from_iter(cluster.state.mail.iter().map(|mail| mail.topic.clone()));
         assert!(
-            matches!(topics.as_slice(), [mail::Topic::LowFunds(it)] if it.is_credit),
+            matches!(topics.as_slice(), [mail::Topic::LowFunds(funds)] if funds.is_credit),
             "{topics:?}"
         );
         assert!(plan(&cluster.state).is_empty());

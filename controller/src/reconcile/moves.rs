@@ -33,10 +33,11 @@ impl Facts for Agents {
     }
 
     fn lacks_cpu_feature(&self, from: NodeId, to: NodeId) -> bool {
-        let (from, to) = (self.health(from), self.health(to));
+        let from = self.health(from);
+        let to = self.health(to);
         let offered: BTreeSet<&str> = to.host_cpu_features.split_whitespace().collect();
         let mut needed = from.guest_cpu_features.split_whitespace();
-        needed.any(|it| !offered.contains(it))
+        needed.any(|feature| !offered.contains(feature))
     }
 
     fn avoid(&self, request: &Request) -> Vec<NodeId> {
@@ -55,9 +56,11 @@ pub enum Target {
 /// Why a running VM cannot move between these hosts. The agents check again what the VM runs with.
 fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static str> {
     let can_adapt = hardware::has_current_agent(from) && hardware::has_current_agent(to);
-    let (from, to) = (&from.facts, &to.facts);
+    let from = &from.facts;
+    let to = &to.facts;
     let processors = [from.id, to.id].map(|id| facts.processor(id));
-    let differ = processors[0] != processors[1] && processors.iter().all(|it| !it.is_empty());
+    let differ =
+        processors[0] != processors[1] && processors.iter().all(|digest| !digest.is_empty());
     if from.accelerator != to.accelerator {
         Some("KVM works on only one of the two hosts")
     } else if from.accelerator == Accelerator::Kvm && differ && !can_adapt {
@@ -75,7 +78,7 @@ fn request(state: &State, load: &Load<'_>) -> Request {
     let project = state.projects.get(&instance.project);
     if let Some(Ok(needed)) = project
         .zip(state.images.get(&instance.image))
-        .map(|(it, image)| it.isolation_of_host(image))
+        .map(|(project, image)| project.isolation_of_host(image))
     {
         request.isolation = request.isolation.max(placement::isolation(needed));
     }
@@ -94,15 +97,15 @@ fn choose(
     if load.is_live {
         // Only the agent knows the QEMU and the CPU that the VM was started with.
         let own = &from.facts.hypervisor_version;
-        let is_older = |it: &&Node| {
-            is_older_qemu(&it.facts.hypervisor_version, own)
-                || facts.lacks_cpu_feature(from.facts.id, it.facts.id)
+        let is_older = |node: &&Node| {
+            is_older_qemu(&node.facts.hypervisor_version, own)
+                || facts.lacks_cpu_feature(from.facts.id, node.facts.id)
         };
-        avoid.extend(state.hosts().filter(is_older).map(|it| it.facts.id));
+        avoid.extend(state.hosts().filter(is_older).map(|node| node.facts.id));
     }
     let peers = load
         .instance
-        .and_then(|it| scaling::peers_by_host(state, it));
+        .and_then(|instance| scaling::peers_by_host(state, instance));
     let chosen = match peers {
         Some(peers) => scaling::spread(state, hosts, (request, 1), peers, &avoid).pop(),
         None => placement::choose(state, hosts, request, &avoid, false),
@@ -113,26 +116,31 @@ fn choose(
 /// Chooses the target of a queued move. No I/O.
 pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target {
     let queued = operation.as_move();
-    let Some((queued, from)) = queued.and_then(|it| Some((it, state.nodes.get(&it.from)?))) else {
+    let Some((queued, from)) =
+        queued.and_then(|migration| Some((migration, state.nodes.get(&migration.from)?)))
+    else {
         return Target::Later;
     };
     let load = begin::load(state, operation);
     let request = request(state, &load);
-    let (mut free, mut busy, mut cause) = (Vec::new(), Vec::new(), None);
-    let is_asked =
-        |it: &&Node| it.facts.id != queued.from && queued.to.is_none_or(|to| to == it.facts.id);
+    let mut free = Vec::new();
+    let mut busy = Vec::new();
+    let mut cause = None;
+    let is_candidate = |node: &&Node| {
+        node.facts.id != queued.from && queued.to.is_none_or(|to| to == node.facts.id)
+    };
     for node in state
         .hosts()
-        .filter(is_asked)
-        .filter(|it| begin::can_hold(state, it, &load))
+        .filter(is_candidate)
+        .filter(|node| begin::can_hold(state, node, &load))
     {
         let mut host = placement::host(state, node);
-        if let Some(why) = load
+        if let Some(reason) = load
             .is_live
             .then(|| incompatibility(from, node, facts))
             .flatten()
         {
-            cause = Some(why);
+            cause = Some(reason);
         } else if begin::is_busy(state, host.id, &load) {
             host.ready = node.reachable;
             // What it must clean up will be free.
@@ -156,7 +164,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     let decision = free.explain(&request);
     let mut lacks: Vec<String> = decision
         .verdicts()
-        .map(|it| it.refused_for().to_owned())
+        .map(|verdict| verdict.refused_for().to_owned())
         .collect();
     lacks.sort();
     lacks.dedup();
@@ -165,7 +173,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
             "no other host can take it (refused for: {})",
             lacks.join(", ")
         ),
-        Some(why) => format!("it cannot move live, because {why}; move it with --cold"),
+        Some(reason) => format!("it cannot move live, because {reason}; move it with --cold"),
         None => {
             "no other host that supports moves, its hardware and its volumes can take it".to_owned()
         }
@@ -174,29 +182,35 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
 
 /// The next command for a queued move. Projects take turns, each with its oldest first. No I/O.
 pub fn next(state: &State, facts: &dyn Facts, turns: &mut Rotation<ProjectId>) -> Option<Command> {
-    let all = operation::running(state).filter_map(|it| Some((it, it.as_move()?)));
-    let (mut queued, begun): (Vec<_>, Vec<_>) = all.partition(|(_, it)| it.step == Step::Queued);
-    queued.sort_by_cached_key(|(it, _)| {
+    let moves =
+        operation::running(state).filter_map(|operation| Some((operation, operation.as_move()?)));
+    let (mut queued, begun): (Vec<_>, Vec<_>) =
+        moves.partition(|(_, migration)| migration.step == Step::Queued);
+    queued.sort_by_cached_key(|(operation, _)| {
         let held = begun
             .iter()
-            .filter(|(other, _)| other.project == it.project);
-        (turns.rank(&it.project, held.count()), it.created_at)
+            .filter(|(other, _)| other.project == operation.project);
+        (
+            turns.rank(&operation.project, held.count()),
+            operation.created_at,
+        )
     });
     let mut ready = queued
         .into_iter()
-        .filter(|(operation, it)| !begin::must_wait(state, operation, it));
+        .filter(|(operation, migration)| !begin::must_wait(state, operation, migration));
     ready.find_map(|(operation, _)| match target(state, operation, facts) {
         Target::Host(node) => {
             turns.serve(operation.project);
             Some(Command::BeginMove(operation.id, node))
         }
         Target::Later => None,
-        Target::None(why) => Some(Command::FailOperation(operation.id, why)),
+        Target::None(reason) => Some(Command::FailOperation(operation.id, reason)),
     })
 }
 
 pub async fn run(context: SharedContext) {
-    let (mut seen, mut turns) = (0, Rotation::default());
+    let mut seen = 0;
+    let mut turns = Rotation::default();
     loop {
         tokio::time::sleep(EVERY).await;
         let state = context.views.now();

@@ -18,7 +18,7 @@ impl Queue for Checks {
     type Lane = PrincipalId;
     const IN_FLIGHT_MAX: usize = 16;
 
-    /// Those who have something to lose: a login, an access key or an invitation that they sent.
+    /// Selects people with something to lose: a login, an access key or an invitation they sent.
     fn due(state: &State) -> Vec<&Person> {
         let Some(provider) = &site::of(state).provider else {
             return Vec::new();
@@ -26,29 +26,26 @@ impl Queue for Checks {
         let senders = state
             .invitations
             .iter()
-            .filter(|it| it.is_open(state))
-            .filter_map(|it| it.spec.sender);
-        let holders = BTreeSet::from_iter(
-            state
-                .access_keys
-                .iter()
-                .map(|it| it.principal)
-                .chain(senders),
-        );
+            .filter(|invitation| invitation.is_open(state))
+            .filter_map(|invitation| invitation.spec.sender);
+        let key_owners = state.access_keys.iter().map(|key| key.principal);
+        let holders = BTreeSet::from_iter(key_owners.chain(senders));
         let is_due = |person: &&Person| {
-            let identity = person
-                .identity
-                .as_ref()
-                .filter(|it| it.issuer == provider.issuer && it.refresh_sealed.is_some());
+            let identity = person.identity.as_ref().filter(|identity| {
+                identity.issuer == provider.issuer && identity.refresh_sealed.is_some()
+            });
             identity
-                .and_then(|it| it.confirmed_at)
+                .and_then(|identity| identity.confirmed_at)
                 .is_some_and(|at| state.time.since_ms(at) >= provider.check_ms)
                 && (holders.contains(&person.id)
-                    || person.logins.iter().any(|it| state.time < it.expires_at))
+                    || person
+                        .logins
+                        .iter()
+                        .any(|login| state.time < login.expires_at))
         };
         let mut due = Vec::from_iter(state.people.iter().filter(is_due));
         // Those whose checks keep failing must not keep the others waiting.
-        due.sort_by_key(|it| it.is_unconfirmed(state));
+        due.sort_by_key(|person| person.is_unconfirmed(state));
         due
     }
 
@@ -58,7 +55,8 @@ impl Queue for Checks {
 
     async fn attempt(context: &SharedContext, person: Person) -> Option<Command> {
         let mut identity = person.identity?;
-        let (since, before) = (identity.confirmed_at?, identity.refresh_sealed.clone());
+        let since = identity.confirmed_at?;
+        let before = identity.refresh_sealed.clone();
         let asking = async {
             Provider::discover(context)
                 .await?
@@ -67,11 +65,11 @@ impl Queue for Checks {
         };
         let answer = match asking.await {
             Ok(claims) => Ok(claims),
-            Err(Error::Refused(why)) => Err(why),
+            Err(Error::Refused(reason)) => Err(reason),
             Err(error) => {
                 context.report_refused_login(None, error.to_string()).await;
                 if identity.refresh_sealed != before {
-                    // Not returned, because the next attempt must wait.
+                    // The command is proposed here and not returned, so that the next attempt waits.
                     let change = ChangePerson::Rotated {
                         since,
                         refresh_sealed: identity.refresh_sealed,

@@ -52,54 +52,57 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
     if waiting.peek().is_none() {
         return Vec::new();
     }
-    let mut kept = hosts.at(state);
+    let mut index = hosts.at(state);
     let mut placed: Vec<(NodeId, Request)> = Vec::new();
     let mut commands = Vec::new();
     for instance in waiting {
         let request = placement::asked(state, instance);
-        let lacks = |it: &Node| {
-            uplink::lack(state, it, instance.network, &instance.instance_type).is_some()
+        let lacks = |node: &Node| {
+            uplink::lack(state, node, instance.network, &instance.instance_type).is_some()
         };
-        let skips_some = kept.any_lacks(state, lacks);
-        let fleet = &mut kept.fleet;
+        let skips_some = index.any_lacks(state, lacks);
+        let fleet = &mut index.fleet;
         fleet.start_group();
         let in_full = fleet.hosts().len() <= CHECKED_MAX;
         let backends: Vec<_> = volume::of_instance(state, instance.id)
-            .map(|it| it.backend)
+            .map(|volume| volume.backend)
             .collect();
         let is_able = |host: &&Host| {
             let node = state.nodes.get(&host.id);
-            node.is_some_and(|node| !lacks(node) && backends.iter().all(|it| it.is_on(node)))
+            node.is_some_and(|node| {
+                !lacks(node) && backends.iter().all(|backend| backend.is_on(node))
+            })
         };
         let mut able = (skips_some || !backends.is_empty())
             .then(|| Fleet::new(fleet.hosts().iter().filter(is_able).cloned()));
         let among = able.as_mut().unwrap_or(&mut *fleet);
         let best = placement::choose(state, among, &request, &avoid(&request), in_full);
-        let Some((to, why)) = best else {
-            let (name, size) = (&instance.name, &instance.instance_type);
+        let Some((to, explanation)) = best else {
+            let name = &instance.name;
+            let size = &instance.instance_type;
             tracing::debug!("no host can take {name} ({size}) in place of a lost one");
             continue;
         };
         fleet.reserve(to, &request);
         placed.push((to, request));
-        commands.push(replace(instance, to, why));
+        commands.push(replace(instance, to, explanation));
         if commands.len() == AT_ONCE {
             break;
         }
     }
     for (to, request) in &placed {
-        kept.fleet.release(*to, request);
+        index.fleet.release(*to, request);
     }
     commands
 }
 
-fn replace(instance: &Instance, to: NodeId, why: Explanation) -> Command {
+fn replace(instance: &Instance, to: NodeId, explanation: Explanation) -> Command {
     Command::ReplaceInstance(ReplaceInstance {
         instance: instance.id,
         from: instance.node,
         epoch: instance.epoch,
         to,
-        explanation: Some(placement::kept(why)),
+        explanation: Some(placement::kept(explanation)),
     })
 }
 

@@ -36,7 +36,8 @@ pub type Identify<'a> = &'a mut dyn FnMut() -> (InstanceId, String);
 pub fn write_metrics(writer: &mut MetricsWriter<'_>, state: &State) {
     let groups = state.scaling_groups.iter();
     let groups: Vec<_> = groups
-        .map(|it| convert::group_condition(state, it).0)
+        .map(|group| convert::group_condition(state, group))
+        .map(|(condition, _)| condition)
         .collect();
     let counts = [
         ("steady", ScalingGroupState::Steady),
@@ -44,8 +45,15 @@ pub fn write_metrics(writer: &mut MetricsWriter<'_>, state: &State) {
         ("blocked", ScalingGroupState::Blocked),
         ("gave_up", ScalingGroupState::GaveUp),
     ];
-    let counts =
-        counts.map(|(word, wanted)| (word, groups.iter().filter(|it| **it == wanted).count()));
+    let counts = counts.map(|(word, wanted)| {
+        (
+            word,
+            groups
+                .iter()
+                .filter(|condition| **condition == wanted)
+                .count(),
+        )
+    });
     writer.gauges(
         "nube_scaling_groups",
         "Scaling groups by state",
@@ -67,13 +75,17 @@ fn members_by_host(
     except: Option<InstanceId>,
 ) -> BTreeMap<NodeId, u32> {
     let moving: BTreeMap<InstanceId, NodeId> = moves::under_way(state).collect();
-    let (digest, mut by_host) = (group.template.digest(), BTreeMap::new());
-    let counts = |it: &&GroupMember| {
-        let serves = it.phase != Phase::Unhealthy || moving.contains_key(&it.instance);
-        it.template == digest && it.phase != Phase::Leaving && serves && Some(it.instance) != except
+    let digest = group.template.digest();
+    let mut by_host = BTreeMap::new();
+    let counts = |member: &&GroupMember| {
+        let serves = member.phase != Phase::Unhealthy || moving.contains_key(&member.instance);
+        member.template == digest
+            && member.phase != Phase::Leaving
+            && serves
+            && Some(member.instance) != except
     };
     let staying = members(state, group.id).filter(counts);
-    for instance in staying.filter_map(|it| state.instances.get(&it.instance)) {
+    for instance in staying.filter_map(|member| state.instances.get(&member.instance)) {
         let node = moving.get(&instance.id).unwrap_or(&instance.node);
         *by_host.entry(*node).or_default() += 1;
     }
@@ -96,24 +108,27 @@ fn place(
     let image = state.images.get(&template.image);
     if let Some(Ok(needed)) = project
         .zip(image)
-        .map(|(it, image)| it.isolation_of_host(image))
+        .map(|(project, image)| project.isolation_of_host(image))
     {
         request.isolation = request.isolation.max(placement::isolation(needed));
     }
-    let (by_host, avoid) = (members_by_host(state, group, None), avoid(&request));
-    let (extras, mut kept) = (template.extras(), hosts.at(state));
-    let lacks =
-        |it: &Node| uplink::lack(state, it, template.network, &template.instance_type).is_some();
+    let by_host = members_by_host(state, group, None);
+    let avoid = avoid(&request);
+    let extras = template.extras();
+    let mut kept = hosts.at(state);
+    let lacks = |node: &Node| {
+        uplink::lack(state, node, template.network, &template.instance_type).is_some()
+    };
     // If no host fits, `apply` refuses. A lack of capacity would make an update delete a member.
     let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);
-    let is_allowed = |it: &Node| !(skips_some && lacks(it)) && extras.allows(&it.facts.zone);
+    let is_allowed = |node: &Node| !(skips_some && lacks(node)) && extras.allows(&node.facts.zone);
     let is_limited = skips_some || !extras.places.is_empty();
-    let mut only = is_limited.then(|| placement::among(state, is_allowed));
-    let fleet = only.as_mut().unwrap_or(&mut kept.fleet);
+    let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
+    let fleet = allowed_fleet.as_mut().unwrap_or(&mut kept.fleet);
     spread(state, fleet, (&request, count), by_host, &avoid)
 }
 
-/// Chooses up to `count` times the zone with the fewest members, and in it the host with the fewest.
+/// Chooses, up to `count` times, the host with the fewest members in the zone with the fewest.
 pub(super) fn spread(
     state: &State,
     fleet: &mut Fleet,
@@ -131,7 +146,8 @@ pub(super) fn spread(
     for (node, count) in by_host {
         fleet.add_to_group(node, count);
     }
-    let (mut chosen, mut candidates) = (Vec::new(), BTreeMap::new());
+    let mut chosen = Vec::new();
+    let mut candidates = BTreeMap::new();
     while chosen.len() < count as usize
         && let Some((&zone, _)) = by_zone.iter().min_by_key(|(_, count)| **count)
     {
@@ -172,14 +188,14 @@ pub fn next_step(
         Ok(_) | Err(_) => (Vec::new(), 0),
     };
     let is_full = chosen.len() < wanted as usize;
-    let candidate = |(node, why)| {
+    let candidate = |(node, explanation)| {
         let (id, ssh_host_public_key) = identify();
         Some(NewInstance {
             id,
             name: step::member_name(group, id)?,
             node,
             ssh_host_public_key,
-            explanation: Some(why),
+            explanation: Some(explanation),
         })
     };
     Some(Command::StepScalingGroup(StepScalingGroup {
@@ -218,8 +234,8 @@ pub async fn run(context: SharedContext) {
         };
         let before = context.views.now().group_members.len();
         for chunk in commands.chunks(64) {
-            let each = |command: &Command| propose(&context, term, command.clone());
-            futures::future::join_all(chunk.iter().map(each)).await;
+            let propose_step = |command: &Command| propose(&context, term, command.clone());
+            futures::future::join_all(chunk.iter().map(propose_step)).await;
         }
         let launched = context
             .views
@@ -233,17 +249,19 @@ pub async fn run(context: SharedContext) {
 
 /// `None` unless most healthy members were measured. A new member's use is not representative.
 async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<Load> {
-    let healthy = members(state, group.id).filter(|it| it.phase == Phase::Healthy);
+    let healthy = members(state, group.id).filter(|member| member.phase == Phase::Healthy);
     let healthy: Vec<_> = healthy
-        .filter_map(|it| state.instances.get(&it.instance))
+        .filter_map(|member| state.instances.get(&member.instance))
         .collect();
-    let all = healthy.len();
-    let percent = |it: nube_proto::v1::InstanceMetrics| {
-        let percent =
-            u64::from(it.current?.cpu_millicores).checked_div(u64::from(it.vcpus) * 10)?;
+    let healthy_count = healthy.len();
+    let percent = |metrics: nube_proto::v1::InstanceMetrics| {
+        let percent = u64::from(metrics.current?.cpu_millicores)
+            .checked_div(u64::from(metrics.vcpus) * 10)?;
         Some(percent.min(100))
     };
-    let (asleep, awake): (Vec<_>, Vec<_>) = healthy.into_iter().partition(|it| it.is_asleep());
+    let (asleep, awake): (Vec<_>, Vec<_>) = healthy
+        .into_iter()
+        .partition(|instance| instance.is_asleep());
     let measured = measure(context, awake, false).await;
     let measured: Vec<u64> = measured
         .into_iter()
@@ -254,8 +272,8 @@ async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<
         .iter()
         .sum::<u64>()
         .checked_div(measured.len() as u64)?;
-    (measured.len() * 2 > all).then_some(Load {
-        members: u32::try_from(all).ok()?,
+    (measured.len() * 2 > healthy_count).then_some(Load {
+        members: u32::try_from(healthy_count).ok()?,
         cpu_percent: u32::try_from(average).ok()?,
     })
 }
@@ -271,9 +289,12 @@ pub async fn follow_cpu(context: SharedContext) {
         let state = context.views.now();
         let groups = state.scaling_groups.iter();
         let groups: Vec<_> = groups
-            .filter(|it| it.policy.cpu_target_percent > 0)
+            .filter(|group| group.policy.cpu_target_percent > 0)
             .collect();
-        let loads: Vec<_> = groups.iter().map(|it| load(&context, &state, it)).collect();
+        let loads: Vec<_> = groups
+            .iter()
+            .map(|group| load(&context, &state, group))
+            .collect();
         let loads: Vec<_> = futures::stream::iter(loads)
             .buffered(AT_ONCE)
             .collect()

@@ -35,7 +35,8 @@ impl Queue for Webhooks {
         let message = message(context, &context.views.now(), &delivery);
         let sent = tokio::time::timeout(TIMEOUT, send(message)).await;
         let late = |_| Err(format!("no response within {} s", TIMEOUT.as_secs()));
-        let (key, error) = (delivery.key, sent.unwrap_or_else(late).err());
+        let key = delivery.key;
+        let error = sent.unwrap_or_else(late).err();
         Some(Command::RecordDelivery(RecordDelivery { key, error }))
     }
 }
@@ -44,24 +45,28 @@ struct Message {
     url: String,
     targets: Targets,
     key: [u8; 32],
-    /// The same in every attempt.
+    /// The ID is the same in every attempt.
     id: String,
     body: String,
 }
 
 fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
     let (webhook, (project, (index, position))) = delivery.key;
+    let (_, webhook_id) = webhook;
     let (kind, mut data) = payload(state, &delivery.notice);
     data["project_id"] = project.to_string().into();
     data["project_name"] = account::project_name(state, project).into();
     data["currency"] = state.prices.currency.as_str().into();
     let body = json!({ "type": kind, "timestamp": rfc3339(delivery.created_at), "data": data });
-    let url = state.webhooks.get(&webhook).map(|it| it.spec.url.clone());
+    let url = state
+        .webhooks
+        .get(&webhook)
+        .map(|stored| stored.spec.url.clone());
     Message {
         url: url.unwrap_or_default(),
         targets: Targets::of(state),
-        key: context.secret.webhook_key(webhook.1),
-        id: format!("msg_{}_{index}_{position}", webhook.1.hex()),
+        key: context.secret.webhook_key(webhook_id),
+        id: format!("msg_{}_{index}_{position}", webhook_id.hex()),
         body: body.to_string(),
     }
 }
@@ -86,7 +91,11 @@ fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) 
         }
         Notice::Invoice(number) => {
             let mut data = json!({ "number": number.to_string() });
-            if let Some(document) = state.invoices.get(&number.0).map(|it| &it.document) {
+            if let Some(document) = state
+                .invoices
+                .get(&number.0)
+                .map(|invoice| &invoice.document)
+            {
                 data["month"] = document.month.to_string().into();
                 data["credit_note"] = document.is_credit_note().into();
                 data["gross"] = document.gross().text(2).into();

@@ -17,17 +17,20 @@ fn text(address: u32) -> String {
     Ipv4Addr::from(address).to_string()
 }
 
+/// Returns the overlay address of a host through which outside traffic passes.
 fn edge(state: &State, node: NodeId) -> Option<String> {
     state.nodes.get(&node)?.facts.overlay_address.map(text)
 }
 
-pub(super) fn of(state: &State, id: NetworkId) -> Option<Outside> {
-    let (uplink, has_ipv6) = (uplink::of(state), ipv6::is_used(state, id));
-    let lan = external::of_network(state, id).map(|it| &it.lan);
-    let ranges = uplink.port_ranges.iter().map(|it| OpenRange {
-        address: text(it.ports.address),
-        first: it.ports.first.into(),
-        last: it.ports.last.into(),
+/// Returns a network's connections to the outside, or `None` if it has none.
+pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
+    let uplink = uplink::of(state);
+    let has_ipv6 = ipv6::is_used(state, id);
+    let lan = external::of_network(state, id).map(|external| &external.lan);
+    let ranges = uplink.port_ranges.iter().map(|range| OpenRange {
+        address: text(range.ports.address),
+        first: range.ports.first.into(),
+        last: range.ports.last.into(),
     });
     let prefixes = uplink
         .prefixes
@@ -43,9 +46,13 @@ pub(super) fn of(state: &State, id: NetworkId) -> Option<Outside> {
         });
     let mut closed = BTreeSet::<IpAddr>::new();
     if has_ipv6 || lan.is_some() {
-        let hosts = uplink.survey.hosts.values().flat_map(|it| &it.addresses);
-        closed.extend(hosts.chain(&uplink.survey.controllers).filter(|it| {
-            if it.is_ipv6() {
+        let hosts = uplink
+            .survey
+            .hosts
+            .values()
+            .flat_map(|host| &host.addresses);
+        closed.extend(hosts.chain(&uplink.survey.controllers).filter(|address| {
+            if address.is_ipv6() {
                 has_ipv6
             } else {
                 lan.is_some()
@@ -53,22 +60,22 @@ pub(super) fn of(state: &State, id: NetworkId) -> Option<Outside> {
         }));
     }
     let network = state.networks.get(&id)?;
-    let denied = network.closed().map(|(way, ipv6)| Denied {
-        egress: way == Direction::Egress,
+    let denied = network.closed().map(|(direction, ipv6)| Denied {
+        egress: direction == Direction::Egress,
         ipv6,
     });
     let outside = Outside {
         denied: denied.collect(),
         nat_routes: nat_routes(state, network),
         ports: exposed_port::of(state, (Kind::Network, id.0))
-            .filter_map(|it| port(state, it))
+            .filter_map(|exposed| port(state, exposed))
             .collect(),
         open_ranges: ranges.collect(),
         prefixes: prefixes.collect(),
-        lan: lan.map(|it| Lan {
-            interface: it.interface.clone(),
-            cidr: it.whole.to_string(),
-            router: it.router.to_string(),
+        lan: lan.map(|lan| Lan {
+            interface: lan.interface.clone(),
+            cidr: lan.whole.to_string(),
+            router: lan.router.to_string(),
         }),
         closed: closed.iter().map(IpAddr::to_string).collect(),
         export_table: uplink.export_table,
@@ -76,21 +83,19 @@ pub(super) fn of(state: &State, id: NetworkId) -> Option<Outside> {
     (outside != Outside::default()).then_some(outside)
 }
 
-fn port(state: &State, it: &ExposedPort) -> Option<ForwardedPort> {
-    let (range, target) = (
-        port_range::on(state, it.address)?,
-        exposed_port::place(state, it.target)?,
-    );
+fn port(state: &State, exposed: &ExposedPort) -> Option<ForwardedPort> {
+    let range = port_range::on(state, exposed.address)?;
+    let target = exposed_port::place(state, exposed.target)?;
     let port = ForwardedPort {
-        address: text(it.address),
-        protocol: it.service.word().to_owned(),
-        port: it.public_port.into(),
+        address: text(exposed.address),
+        protocol: exposed.service.word().to_owned(),
+        port: exposed.public_port.into(),
         edge: edge(state, range.node)?,
         is_pooled: range.is_pooled,
         target: text(target.address),
-        target_port: it.service.port.into(),
+        target_port: exposed.service.port.into(),
     };
-    subnet::has_internet(state, it.network, target.address).then_some(port)
+    subnet::has_internet(state, exposed.network, target.address).then_some(port)
 }
 
 fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
@@ -102,10 +107,10 @@ fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
     }
     let routes = subnet::subnets(state, network.id)
         .into_iter()
-        .filter_map(|it| {
-            let nat = route_table::of_subnet(state, network, it.id).nat(state)?;
+        .filter_map(|subnet| {
+            let nat = route_table::of_subnet(state, network, subnet.id).nat(state)?;
             Some(NatRoute {
-                cidr: it.range.to_string(),
+                cidr: subnet.range.to_string(),
                 address: text(state.addresses.get(&nat.address)?.address),
                 edge: edge(state, nat.edge)?,
             })

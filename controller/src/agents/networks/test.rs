@@ -64,9 +64,13 @@ fn a_private_subnet_turns_off_the_gateway_that_older_agents_know() {
         public_addresses: false,
     }));
     let seen = |cluster: &ClusterFixture| {
-        let told = only(cluster, HERE);
-        let private: Vec<_> = told.subnets.iter().map(|it| it.private).collect();
-        (told.internet_gateway, told.partial_gateway, private)
+        let network = only(cluster, HERE);
+        let private: Vec<_> = network
+            .subnets
+            .iter()
+            .map(|subnet| subnet.private)
+            .collect();
+        (network.internet_gateway, network.partial_gateway, private)
     };
     assert_eq!(seen(&cluster), (true, false, vec![false, false]));
     cluster.done(Command::CreateRouteTable(PROJECT, table, NETWORK));
@@ -89,13 +93,13 @@ fn groups_come_with_those_that_their_rules_name() {
     cluster.allow(middle, (80, 80), Peer::Group(back));
     cluster.allow(unused, (80, 80), Peer::Group(front));
     cluster.launch("web", 1, NETWORK, &[front]);
-    let mut known: Vec<String> = only(&cluster, HERE)
+    let mut groups: Vec<String> = only(&cluster, HERE)
         .security_groups
         .into_iter()
         .map(|group| group.security_group_id)
         .collect();
-    known.sort();
-    assert_eq!(known, [front, middle].map(|id| id.to_string()));
+    groups.sort();
+    assert_eq!(groups, [front, middle].map(|id| id.to_string()));
 }
 
 #[test]
@@ -116,18 +120,24 @@ fn one_host_answers_for_an_elastic_address() {
         let addresses = only(&cluster, node).addresses;
         let mut seen: Vec<(bool, bool)> = addresses
             .iter()
-            .map(|one| (one.instance_id.is_empty(), one.announced))
+            .map(|elastic| (elastic.instance_id.is_empty(), elastic.announced))
             .collect();
         seen.sort_unstable();
         seen
     };
     assert_eq!(announced(HERE), [(false, true), (true, false)]);
     assert_eq!(announced(THERE), [(false, false), (true, true)]);
-    let told = only(&cluster, HERE).addresses;
-    assert!(told.iter().any(|one| one.address == address.to_string()));
+    let sent = only(&cluster, HERE).addresses;
+    assert!(
+        sent.iter()
+            .any(|elastic| elastic.address == address.to_string())
+    );
     cluster.done(Command::SetInternetGateway(PROJECT, NETWORK, false));
     let addresses = only(&cluster, HERE).addresses;
-    assert!(addresses.iter().all(|one| !one.announced), "no way in");
+    assert!(
+        addresses.iter().all(|elastic| !elastic.announced),
+        "no way in"
+    );
 }
 
 #[test]
@@ -136,9 +146,9 @@ fn targets_take_new_connections_while_they_are_healthy() {
     let web = cluster.launch("web", 1, NETWORK, &[]);
     let balancer = cluster.balancer("web", None);
     let takes = |cluster: &ClusterFixture| {
-        let told = only(cluster, HERE).load_balancers.remove(0);
-        assert_eq!(told.listeners[0].target_port, 8080);
-        told.targets.iter().map(|t| t.takes_new).collect::<Vec<_>>()
+        let sent = only(cluster, HERE).load_balancers.remove(0);
+        assert_eq!(sent.listeners[0].target_port, 8080);
+        sent.targets.iter().map(|t| t.takes_new).collect::<Vec<_>>()
     };
     assert_eq!(takes(&cluster), [false]);
     cluster.checked(balancer, web, true);

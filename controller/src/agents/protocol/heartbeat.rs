@@ -20,8 +20,8 @@ impl AgentSession {
         } else if self.confirming.is_none() {
             self.confirming = Some((sequence, controller_view.term));
             out.push(Output::Confirm);
-        } else if let Some(older) = self.beat.replace(sequence) {
-            out.push(self.ack(older, None));
+        } else if let Some(superseded) = self.beat.replace(sequence) {
+            out.push(self.ack(superseded, None));
         }
     }
 

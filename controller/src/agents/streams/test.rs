@@ -34,13 +34,15 @@ fn networks(stream: &mut NetworkStream, state: &State, cache: &Cache) -> Option<
 }
 
 fn ids(changes: &NetworkChanges) -> Vec<u64> {
-    let records = changes.networks.iter().flat_map(|it| &it.records);
-    records.map(|it| it.id).collect()
+    let records = changes.networks.iter().flat_map(|network| &network.records);
+    records.map(|record| record.id).collect()
 }
 
 fn digest(changes: &NetworkChanges) -> u64 {
-    let records = changes.networks.iter().flat_map(|it| &it.records);
-    records.map(|it| it.checksum).fold(0, u64::wrapping_add)
+    let records = changes.networks.iter().flat_map(|network| &network.records);
+    records
+        .map(|record| record.checksum)
+        .fold(0, u64::wrapping_add)
 }
 
 #[test]
@@ -70,7 +72,8 @@ fn a_host_gets_the_changes_that_other_sessions_brought_to_the_cache() {
     let island = cluster.network("island", true);
     cluster.launch("lone", 1, island, &[]);
     let [mut early, mut late] = [(); 2].map(|()| resumed(&cluster.state, 0, 0));
-    let next = |stream: &mut _, state: &_| networks(stream, state, &cache).map(|it| ids(&it));
+    let next =
+        |stream: &mut _, state: &_| networks(stream, state, &cache).map(|changes| ids(&changes));
     next(&mut early, &cluster.state);
     next(&mut late, &cluster.state);
     let mut launched = Vec::new();
@@ -108,18 +111,20 @@ fn the_digest_comes_from_the_tables_and_reveals_a_change_that_was_not_noted() {
         assert_eq!(networks(&mut stream, state, &cache), None);
         state.index += 1;
         state.time = TimestampMs(state.time.0 + DIGEST_EVERY_MS);
-        networks(&mut stream, state, &cache).and_then(|it| it.digest)
+        networks(&mut stream, state, &cache).and_then(|changes| changes.digest)
     };
     assert_eq!(next_digest(&mut state), Some(digest(&first)));
     let id = state.instances.iter().next().expect("one").id;
-    state.instances.update(&id, |it| it.mac = [2; 6]);
-    assert!(next_digest(&mut state).is_some_and(|it| it != digest(&first)));
+    state
+        .instances
+        .update(&id, |instance| instance.mac = [2; 6]);
+    assert!(next_digest(&mut state).is_some_and(|sent| sent != digest(&first)));
 }
 
 #[test]
 fn a_snapshot_waits_for_the_next_second_after_large_ones() {
     let (mut state, cache) = (cluster().state, Cache::default());
-    assert!(cache.networks(&state, |it| it.admits(1_000_000)));
+    assert!(cache.networks(&state, |shared| shared.admits(1_000_000)));
     let mut stream = resumed(&state, 0, 0);
     assert_eq!(networks(&mut stream, &state, &cache), None);
     state.index += 1;

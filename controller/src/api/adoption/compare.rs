@@ -12,9 +12,10 @@ use nube_types::{InstanceId, NodeId, VolumeId};
 
 use crate::agents::facts;
 
-/// `None` for a host that did not answer.
-pub type Held = BTreeMap<NodeId, Option<Inventory>>;
+/// The inventory of each host, or `None` for a host that did not answer.
+pub type Inventories = BTreeMap<NodeId, Option<Inventory>>;
 
+/// A disagreement between the state and a host. `disk` is `None` if the host gave no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Difference {
     kind: DifferenceKind,
@@ -22,43 +23,48 @@ pub struct Difference {
     disk: Option<Origin>,
 }
 
+/// Returns whether the disk of the instance on the host is based on the files of `image`.
 pub fn is_image_of(image: &Image, held: &HeldInstance) -> bool {
-    let layer = image.spec.layer.as_ref().map(|it| hex::encode(it.sha256));
+    let layer = image
+        .spec
+        .layer
+        .as_ref()
+        .map(|layer| hex::encode(layer.sha256));
     hex::encode(image.spec.disk.sha256) == held.disk_sha256
         && layer.unwrap_or_default() == held.layer_sha256
 }
 
-fn of_instance(
+fn instance_difference(
     state: &State,
     (node, id): (NodeId, InstanceId),
     held: &HeldInstance,
 ) -> Option<DifferenceKind> {
-    let Some(known) = state.instances.get(&id) else {
+    let Some(instance) = state.instances.get(&id) else {
         return Some(DifferenceKind::Unknown);
     };
-    let is_living = known.desired != DesiredState::Deleted;
-    if known.node != node {
-        return Some(match is_living && held.placement_epoch > known.epoch.0 {
+    let is_living = instance.desired != DesiredState::Deleted;
+    if instance.node != node {
+        return Some(match is_living && held.placement_epoch > instance.epoch.0 {
             true => DifferenceKind::Misplaced,
             false => DifferenceKind::SpareCopy,
         });
     }
-    let is_current = is_living && held.placement_epoch >= known.epoch.0;
-    let image = state.images.get(&known.image).filter(|_| is_current)?;
+    let is_current = is_living && held.placement_epoch >= instance.epoch.0;
+    let image = state.images.get(&instance.image).filter(|_| is_current)?;
     (!is_image_of(image, held)).then_some(DifferenceKind::OtherImage)
 }
 
-/// `copies` has every host's disks.
-fn of_volume(
+/// Compares one host's copy of a volume with the state. `copies` has every host's disks.
+fn volume_difference(
     state: &State,
     (node, id): (NodeId, VolumeId),
     copies: &BTreeSet<(Origin, NodeId)>,
 ) -> Option<DifferenceKind> {
-    let Some(known) = state.volumes.get(&id) else {
+    let Some(volume) = state.volumes.get(&id) else {
         return Some(DifferenceKind::Unknown);
     };
-    match known.node {
-        _ if known.backend != Backend::Local => None,
+    match volume.node {
+        _ if volume.backend != Backend::Local => None,
         Some(home) if home == node => None,
         Some(home) if copies.contains(&(Origin::Volume(id), home)) => {
             Some(DifferenceKind::SpareCopy)
@@ -68,84 +74,103 @@ fn of_volume(
 }
 
 /// The disks that the state has seen on this host.
-fn expected(state: &State, node: NodeId) -> impl Iterator<Item = Origin> {
+fn expected_disks(state: &State, node: NodeId) -> impl Iterator<Item = Origin> {
     let instances = state.instances_on(node);
-    let instances =
-        instances.filter(|it| it.applied_generation > 0 && it.desired != DesiredState::Deleted);
+    let instances = instances.filter(|instance| {
+        instance.applied_generation > 0 && instance.desired != DesiredState::Deleted
+    });
     let volumes = volume::on_node(state, node);
-    let volumes = volumes.filter(|it| it.is_filled && it.backend == Backend::Local);
-    let volumes = volumes.map(|it| Origin::Volume(it.id));
-    instances.map(|it| Origin::Instance(it.id)).chain(volumes)
+    let volumes = volumes.filter(|volume| volume.is_filled && volume.backend == Backend::Local);
+    let volumes = volumes.map(|volume| Origin::Volume(volume.id));
+    instances
+        .map(|instance| Origin::Instance(instance.id))
+        .chain(volumes)
 }
 
 fn instances(inventory: &Inventory) -> impl Iterator<Item = (InstanceId, &HeldInstance)> {
-    let all = inventory.instances.iter();
-    all.filter_map(|it| Some((it.instance_id.parse().ok()?, it)))
+    let instances = inventory.instances.iter();
+    instances.filter_map(|instance| Some((instance.instance_id.parse().ok()?, instance)))
 }
 
 fn volumes(inventory: &Inventory) -> impl Iterator<Item = VolumeId> {
-    let all = inventory.volumes.iter();
-    all.filter_map(|it| it.volume_id.parse().ok())
+    let volumes = inventory.volumes.iter();
+    volumes.filter_map(|volume| volume.volume_id.parse().ok())
 }
 
-/// Nube's images are named `VOLUME.WRITER`.
+/// Returns the Ceph images that belong to Nube, which are named `VOLUME.WRITER`.
 pub fn ceph_images(inventory: &Inventory) -> impl Iterator<Item = (VolumeId, &str)> {
     let names = inventory.ceph_images.iter().map(String::as_str);
-    names.filter_map(|name| Some((name.split_once('.')?.0.parse().ok()?, name)))
+    names.filter_map(|name| {
+        let (volume, _writer) = name.split_once('.')?;
+        Some((volume.parse().ok()?, name))
+    })
 }
 
 /// All hosts share the pool, so an image is reported only for the first that lists it.
-fn of_ceph(state: &State, held: &Held) -> Vec<Difference> {
-    let deleted = state.remnants.iter().filter(|it| it.destroy);
-    let mut skipped: BTreeSet<VolumeId> = deleted.map(|it| it.volume).collect();
-    let mut found = Vec::new();
-    for (&node, inventory) in held {
+fn ceph_differences(state: &State, inventories: &Inventories) -> Vec<Difference> {
+    let deleted = state.remnants.iter().filter(|remnant| remnant.destroy);
+    let mut skipped: BTreeSet<VolumeId> = deleted.map(|remnant| remnant.volume).collect();
+    let mut differences = Vec::new();
+    for (&node, inventory) in inventories {
         let Some(inventory) = inventory else {
             continue;
         };
         if inventory.ceph_listing_failed {
-            let (kind, disk) = (DifferenceKind::SilentHost, None);
-            found.push(Difference { kind, node, disk });
+            differences.push(Difference {
+                kind: DifferenceKind::SilentHost,
+                node,
+                disk: None,
+            });
         }
         for (id, _) in ceph_images(inventory) {
             if state.volumes.get(&id).is_none() && skipped.insert(id) {
-                let (kind, disk) = (DifferenceKind::Unknown, Some(Origin::Volume(id)));
-                found.push(Difference { kind, node, disk });
+                differences.push(Difference {
+                    kind: DifferenceKind::Unknown,
+                    node,
+                    disk: Some(Origin::Volume(id)),
+                });
             }
         }
     }
-    found
+    differences
 }
 
-/// Ceph volumes whose image is gone. They are reported for the first host that listed the pool.
-fn missing_from_ceph(state: &State, held: &Held) -> Vec<Difference> {
+/// Returns the Ceph volumes without an image, reported for the first host that listed the pool.
+fn missing_from_ceph(state: &State, inventories: &Inventories) -> Vec<Difference> {
     // A host without Ceph answers as one with an empty pool does.
-    let lister = held.iter().find(|&(node, inventory)| {
+    let lister = inventories.iter().find(|&(node, inventory)| {
         let has_ceph = state
             .nodes
             .get(node)
-            .is_some_and(|it| Backend::Ceph.is_on(it));
-        has_ceph && inventory.as_ref().is_some_and(|it| !it.ceph_listing_failed)
+            .is_some_and(|host| Backend::Ceph.is_on(host));
+        has_ceph
+            && inventory
+                .as_ref()
+                .is_some_and(|inventory| !inventory.ceph_listing_failed)
     });
     let Some((&node, _)) = lister else {
         return Vec::new();
     };
-    let images = held.values().flatten().flat_map(ceph_images);
+    let images = inventories.values().flatten().flat_map(ceph_images);
     let listed: BTreeSet<VolumeId> = images.map(|(id, _)| id).collect();
-    let all = state.volumes.iter();
-    all.filter(|it| it.backend == Backend::Ceph && it.is_filled && !listed.contains(&it.id))
-        .map(|it| Difference {
+    let volumes = state.volumes.iter();
+    volumes
+        .filter(|volume| {
+            volume.backend == Backend::Ceph && volume.is_filled && !listed.contains(&volume.id)
+        })
+        .map(|volume| Difference {
             kind: DifferenceKind::Missing,
             node,
-            disk: Some(Origin::Volume(it.id)),
+            disk: Some(Origin::Volume(volume.id)),
         })
         .collect()
 }
 
-pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
+pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Difference> {
     let answered = || {
-        held.iter()
-            .filter_map(|(node, it)| Some((*node, it.as_ref()?)))
+        inventories
+            .iter()
+            .filter_map(|(node, inventory)| Some((*node, inventory.as_ref()?)))
     };
     let mut copies = BTreeSet::new();
     for (node, inventory) in answered() {
@@ -158,61 +183,84 @@ pub fn differences(state: &State, held: &Held) -> BTreeSet<Difference> {
             .next()
             .is_some()
     };
-    let silent = held.iter().filter(|(_, inventory)| inventory.is_none());
+    let silent = inventories
+        .iter()
+        .filter(|(_, inventory)| inventory.is_none());
     let silent = silent.map(|(node, _)| Difference {
         kind: DifferenceKind::SilentHost,
         node: *node,
         disk: None,
     });
-    let mut found: BTreeSet<Difference> = silent.chain(of_ceph(state, held)).collect();
-    found.extend(missing_from_ceph(state, held));
+    let mut differences: BTreeSet<Difference> =
+        silent.chain(ceph_differences(state, inventories)).collect();
+    differences.extend(missing_from_ceph(state, inventories));
     for (node, inventory) in answered() {
-        let instances = instances(inventory)
-            .map(|(id, it)| (Origin::Instance(id), of_instance(state, (node, id), it)));
-        let volumes = volumes(inventory)
-            .map(|id| (Origin::Volume(id), of_volume(state, (node, id), &copies)));
-        let missing = expected(state, node).filter(|disk| !is_held(*disk));
+        let instances = instances(inventory).map(|(id, instance)| {
+            (
+                Origin::Instance(id),
+                instance_difference(state, (node, id), instance),
+            )
+        });
+        let volumes = volumes(inventory).map(|id| {
+            (
+                Origin::Volume(id),
+                volume_difference(state, (node, id), &copies),
+            )
+        });
+        let missing = expected_disks(state, node).filter(|disk| !is_held(*disk));
         let missing = missing.map(|disk| (disk, Some(DifferenceKind::Missing)));
         for (disk, kind) in instances.chain(volumes).chain(missing) {
             if let Some(kind) = kind.filter(|_| !adoption::is_in_transit(state, node, disk)) {
                 let disk = Some(disk);
-                found.insert(Difference { kind, node, disk });
+                differences.insert(Difference { kind, node, disk });
             }
         }
     }
-    found
+    differences
 }
 
 impl Difference {
-    pub fn describe(&self, state: &State, held: &Held) -> v1::Difference {
-        let known = match self.disk {
-            Some(Origin::Instance(id)) => state.instances.get(&id).map(|it| (&it.name, it.project)),
-            Some(Origin::Volume(id)) => state.volumes.get(&id).map(|it| (&it.name, it.project)),
+    /// Adds the names of the disk and its project, from the state or else from the host's report.
+    pub fn describe(&self, state: &State, inventories: &Inventories) -> v1::Difference {
+        let recorded = match self.disk {
+            Some(Origin::Instance(id)) => state
+                .instances
+                .get(&id)
+                .map(|instance| (&instance.name, instance.project)),
+            Some(Origin::Volume(id)) => state
+                .volumes
+                .get(&id)
+                .map(|volume| (&volume.name, volume.project)),
             None => None,
         };
         let reported = || {
-            let mut all = instances(held.get(&self.node)?.as_ref()?);
-            let (_, it) = all.find(|(id, _)| self.disk == Some(Origin::Instance(*id)))?;
-            let network = it.network_id.parse().ok();
+            let mut on_host = instances(inventories.get(&self.node)?.as_ref()?);
+            let (_, instance) = on_host.find(|(id, _)| self.disk == Some(Origin::Instance(*id)))?;
+            let network = instance.network_id.parse().ok();
             let network = network.and_then(|id| state.networks.get(&id));
-            let name = facts::cut(&it.hostname, REASON_BYTES_MAX);
-            Some((name, network.map(|it| it.project)))
+            let name = facts::cut(&instance.hostname, REASON_BYTES_MAX);
+            Some((name, network.map(|network| network.project)))
         };
         let image = || {
-            let mut all = ceph_images(held.get(&self.node)?.as_ref()?);
-            let (_, name) = all.find(|(id, _)| self.disk == Some(Origin::Volume(*id)))?;
+            let mut images = ceph_images(inventories.get(&self.node)?.as_ref()?);
+            let (_, name) = images.find(|(id, _)| self.disk == Some(Origin::Volume(*id)))?;
             Some((facts::cut(name, REASON_BYTES_MAX), None))
         };
-        let known = known.map(|(name, project)| (name.to_string(), Some(project)));
-        let (name, project) = known.or_else(reported).or_else(image).unwrap_or_default();
+        let recorded = recorded.map(|(name, project)| (name.to_string(), Some(project)));
+        let (name, project) = recorded
+            .or_else(reported)
+            .or_else(image)
+            .unwrap_or_default();
         let host = state.nodes.get(&self.node);
         v1::Difference {
             kind: self.kind.into(),
-            node_name: host.map(|it| it.facts.name.to_string()).unwrap_or_default(),
-            id: self.disk.map(|it| it.to_string()).unwrap_or_default(),
+            node_name: host
+                .map(|host| host.facts.name.to_string())
+                .unwrap_or_default(),
+            id: self.disk.map(|disk| disk.to_string()).unwrap_or_default(),
             name,
             project_name: project
-                .map(|it| account::project_name(state, it))
+                .map(|project| account::project_name(state, project))
                 .unwrap_or_default(),
         }
     }
@@ -251,22 +299,24 @@ mod test {
             ceph_listing_failed,
             ..Inventory::default()
         };
-        let found = |state: &State, answer: Option<Inventory>| -> Vec<_> {
+        let compare = |state: &State, answer: Option<Inventory>| -> Vec<_> {
             let without_ceph = (NodeId(1), Some(Inventory::default()));
-            let held = Held::from([without_ceph, (node, answer)]);
-            let all = differences(state, &held).into_iter();
-            all.map(|it| (it.kind, it.node, it.disk)).collect()
+            let held = Inventories::from([without_ceph, (node, answer)]);
+            let differences = differences(state, &held).into_iter();
+            differences
+                .map(|difference| (difference.kind, difference.node, difference.disk))
+                .collect()
         };
         let mut state = cluster.state;
-        assert!(found(&state, Some(pool(vec![], false))).is_empty());
+        assert!(compare(&state, Some(pool(vec![], false))).is_empty());
 
-        assert!(state.volumes.update(&id, |it| it.is_filled = true));
+        assert!(state.volumes.update(&id, |volume| volume.is_filled = true));
         let gone = [(DifferenceKind::Missing, node, Some(Origin::Volume(id)))];
-        assert_eq!(found(&state, Some(pool(vec![], false))), gone);
-        assert!(found(&state, Some(pool(vec![format!("{id}.9")], false))).is_empty());
+        assert_eq!(compare(&state, Some(pool(vec![], false))), gone);
+        assert!(compare(&state, Some(pool(vec![format!("{id}.9")], false))).is_empty());
         let silent = [(DifferenceKind::SilentHost, node, None)];
-        assert_eq!(found(&state, Some(pool(vec![], true))), silent);
-        assert_eq!(found(&state, None), silent);
+        assert_eq!(compare(&state, Some(pool(vec![], true))), silent);
+        assert_eq!(compare(&state, None), silent);
     }
 
     #[test]
@@ -280,21 +330,27 @@ mod test {
             };
             (NodeId(node), Some(inventory))
         };
-        let held = Held::from([
+        let held = Inventories::from([
             host(1, None),
             host(2, Some(image.as_str())),
             host(3, Some(image.as_str())),
             host(4, Some("other.1")),
         ]);
         let state = State::default();
-        let all = differences(&state, &held).into_iter();
-        let found: Vec<_> = all
-            .map(|it| (it.kind, it.node, it.describe(&state, &held).name))
+        let differences = differences(&state, &held).into_iter();
+        let reported: Vec<_> = differences
+            .map(|difference| {
+                (
+                    difference.kind,
+                    difference.node,
+                    difference.describe(&state, &held).name,
+                )
+            })
             .collect();
         let wanted = [
             (DifferenceKind::SilentHost, NodeId(1), String::new()),
             (DifferenceKind::Unknown, NodeId(2), image),
         ];
-        assert_eq!(found, wanted);
+        assert_eq!(reported, wanted);
     }
 }

@@ -13,11 +13,14 @@ use super::compare::is_image_of;
 use crate::auth::secret::{self, Secret};
 use crate::wire::{field, status};
 
-fn refuse(id: InstanceId, why: &str) -> Status {
-    status::precondition("CONFLICT", format!("instance `{id}` {why}"))
+/// The MTUs that a host may report for a guest: from the minimum of IPv6 to jumbo frames.
+const MTU_RANGE: std::ops::RangeInclusive<u32> = 1280..=9000;
+
+fn refuse(id: InstanceId, reason: &str) -> Status {
+    status::precondition("CONFLICT", format!("instance `{id}` {reason}"))
 }
 
-/// `name` may be empty.
+/// Builds the command. If `name` is empty, a new record takes the instance's host name.
 pub fn command(
     state: &State,
     secret: &Secret,
@@ -25,23 +28,23 @@ pub fn command(
     held: &HeldInstance,
     name: &str,
 ) -> Result<AdoptInstance, Status> {
-    let known = state.instances.get(&id);
+    let recorded = state.instances.get(&id);
     let network = held.network_id.parse().ok();
-    let network = known.map(|it| it.network).or(network);
+    let network = recorded.map(|instance| instance.network).or(network);
     let network = network.and_then(|id| state.networks.get(&id));
     let why = "is in a network that was created after the backup; discard it";
     let network = network.ok_or_else(|| refuse(id, why))?;
-    let own = known.and_then(|it| state.images.get(&it.image));
-    let image = image(state, network.project, own, held).ok_or_else(|| {
+    let own_image = recorded.and_then(|instance| state.images.get(&instance.image));
+    let image = image(state, network.project, own_image, held).ok_or_else(|| {
         let why = "is based on an image that its project lacks; import that image again, or \
                    rebuild or discard the instance";
         refuse(id, why)
     })?;
     let is_held = |id: &_| {
-        let mut all = inventory.volumes.iter();
-        all.any(|it| it.volume_id.parse().ok().as_ref() == Some(id))
+        let mut volumes = inventory.volumes.iter();
+        volumes.any(|volume| volume.volume_id.parse().ok().as_ref() == Some(id))
     };
-    let volumes = volume::of_instance(state, id).map(|it| it.id);
+    let volumes = volume::of_instance(state, id).map(|volume| volume.id);
     let new = || {
         let name = if name.is_empty() {
             &held.hostname
@@ -65,7 +68,7 @@ pub fn command(
         disk: Mib(held.disk_mib),
         is_running: held.running,
         volumes: volumes.filter(is_held).collect(),
-        new: known.is_none().then(new).transpose()?,
+        new: recorded.is_none().then(new).transpose()?,
     })
 }
 
@@ -76,12 +79,13 @@ fn image<'a>(
     own: Option<&'a Image>,
     held: &HeldInstance,
 ) -> Option<&'a Image> {
-    let others = state.images.iter().filter(|it| it.is_for(project));
+    let others = state.images.iter().filter(|image| image.is_for(project));
     own.into_iter()
         .chain(others)
-        .find(|it| is_image_of(it, held))
+        .find(|image| is_image_of(image, held))
 }
 
+/// Builds the record of an instance that the state does not know.
 fn record(
     state: &State,
     secret: &Secret,
@@ -110,14 +114,14 @@ fn record(
     let has_key = |line: &str| {
         held.authorized_keys
             .iter()
-            .any(|it| ssh::marker(it) == ssh::marker(line))
+            .any(|key| ssh::marker(key) == ssh::marker(line))
     };
-    let keys = ssh_key::of_project(state, project).filter(|it| has_key(&it.public_key));
+    let keys = ssh_key::of_project(state, project).filter(|key| has_key(&key.public_key));
     let launch = LaunchInstances {
         project,
         instance_type: size.name.clone(),
         image: image.id,
-        ssh_keys: keys.map(|it| it.id).collect(),
+        ssh_keys: keys.map(|key| key.id).collect(),
         user_data_sealed: secret.seal(project, &held.user_data),
         labels: Labels::new(),
         instances: vec![new],
@@ -142,7 +146,7 @@ fn record(
     Ok(NewRecord {
         launch,
         mtu: Some(held.mtu)
-            .filter(|it| *it != nube_types::limits::GUEST_MTU && (1280..=9000).contains(it)),
+            .filter(|mtu| *mtu != nube_types::limits::GUEST_MTU && MTU_RANGE.contains(mtu)),
         prefix: held
             .ipv6_address
             .parse()
@@ -153,18 +157,20 @@ fn record(
     })
 }
 
+/// Returns the type with the instance's vCPUs and memory whose disk comes closest from below.
 fn size<'a>(
     state: &'a State,
     image: &Image,
     held: &HeldInstance,
 ) -> Result<&'a nube_state::InstanceType, String> {
-    let (vcpus, memory) = (held.vcpus, Mib(held.memory_mib));
-    let sizes = state.instance_types.iter().filter(|it| {
-        (it.vcpus, it.memory) == (vcpus, memory)
-            && it.for_containers == image.is_for_containers()
-            && it.disk.0 <= held.disk_mib
+    let vcpus = held.vcpus;
+    let memory = Mib(held.memory_mib);
+    let sizes = state.instance_types.iter().filter(|size| {
+        (size.vcpus, size.memory) == (vcpus, memory)
+            && size.for_containers == image.is_for_containers()
+            && size.disk.0 <= held.disk_mib
     });
     sizes
-        .max_by_key(|it| it.disk)
+        .max_by_key(|size| size.disk)
         .ok_or_else(|| format!("needs a type with {vcpus} vCPUs and {memory}; create one"))
 }

@@ -60,7 +60,7 @@ fn lines_after(ledger: Ledger<'_>, cursor: &Cursor, count: usize) -> Vec<v1::Bil
     let rated = ledger.lines(|_| true, cursor.day.start()..cursor.day.end());
     let by_id = rated.iter().map(|line| (line.id().to_string(), line));
     let mut later: Vec<_> = by_id.filter(|(id, _)| *id > cursor.line).collect();
-    later.sort_by(|a, b| a.0.cmp(&b.0));
+    later.sort_by(|(left_id, _), (right_id, _)| left_id.cmp(right_id));
     let page = later.into_iter().take(count);
     let history = History::of(ledger);
     page.map(|(_, line)| convert::feed_line(ledger, &history, line))
@@ -70,21 +70,26 @@ fn lines_after(ledger: Ledger<'_>, cursor: &Cursor, count: usize) -> Vec<v1::Bil
 pub fn read(
     reader: &mut Reader<'_>,
     only: Option<ProjectId>,
-    asked: &v1::ReadUsageFeedRequest,
+    request: &v1::ReadUsageFeedRequest,
 ) -> Result<v1::UsageFeed, Status> {
-    let (state, size) = (reader.state, field::page_size(asked.page_size)?);
-    let created = UtcDay::from(state.cluster.map_or(state.time, |it| it.created_at));
-    let first = field::day("from_day", &asked.from_day)?.map_or(created, |day| day.max(created));
+    let state = reader.state;
+    let size = field::page_size(request.page_size)?;
+    let created = UtcDay::from(
+        state
+            .cluster
+            .map_or(state.time, |cluster| cluster.created_at),
+    );
+    let first = field::day("from_day", &request.from_day)?.map_or(created, |day| day.max(created));
     let mut cursor = Cursor::start(first, ProjectId(0));
-    if !asked.cursor.is_empty() {
+    if !request.cursor.is_empty() {
         let bad = |()| status::invalid("cursor", "the cursor of an earlier response");
-        cursor = cursor.max(asked.cursor.parse().map_err(bad)?);
+        cursor = cursor.max(request.cursor.parse().map_err(bad)?);
     }
-    let end = match asked.include_open {
+    let end = match request.include_open {
         true => state.time.day() + 1,
         false => closing::settled_until(state).day(),
     };
-    let end = field::day("to_day", &asked.to_day)?.map_or(end, |last| end.min(last.0 + 1));
+    let end = field::day("to_day", &request.to_day)?.map_or(end, |last| end.min(last.0 + 1));
     let projects = reader.projects(only, cursor.day.start());
     let mut feed = v1::UsageFeed {
         currency: state.prices.currency.clone(),
@@ -114,6 +119,7 @@ pub fn read(
         let next_project = project.0.checked_add(1).map(ProjectId);
         cursor = next_project.map_or(next_day, |next| Cursor::start(cursor.day, next));
     }
-    (feed.more, feed.cursor) = (cursor.day.0 < end, cursor.to_string());
+    feed.more = cursor.day.0 < end;
+    feed.cursor = cursor.to_string();
     Ok(feed)
 }

@@ -22,14 +22,14 @@ const ROWS_MAX: usize = 10_000;
 
 #[derive(Default)]
 struct Sums {
-    /// By key and name.
+    /// The amounts, by the row's key and name.
     rows: BTreeMap<(String, String), Nanos>,
     days: BTreeMap<UtcDay, Nanos>,
     adjustment: Nanos,
     forecast_days: BTreeMap<UtcDay, Nanos>,
     forecast: Nanos,
     saved: Nanos,
-    /// In the rest of the month.
+    /// What sleep will save in the rest of the month.
     still_saved: Nanos,
 }
 
@@ -38,8 +38,8 @@ fn add<K: Ord>(sums: &mut BTreeMap<K, Nanos>, key: K, amount: Nanos) {
     *sum = sum.saturating_add(amount);
 }
 
-fn key(ledger: Ledger<'_>, line: &RatedLine, asked: &v1::GetReportRequest) -> (String, String) {
-    let key = match asked.grouping() {
+fn key(ledger: Ledger<'_>, line: &RatedLine, request: &v1::GetReportRequest) -> (String, String) {
+    let key = match request.grouping() {
         ReportGrouping::Day => line.day.to_string(),
         ReportGrouping::Project => {
             let name = account::project_name(ledger.state, line.project);
@@ -55,16 +55,16 @@ impl Sums {
         &mut self,
         ledger: Ledger<'_>,
         range: &Range<TimestampMs>,
-        asked: &v1::GetReportRequest,
+        request: &v1::GetReportRequest,
     ) {
         let lines = ledger.lines(|_| true, range.clone());
-        let history = (asked.grouping() == ReportGrouping::Label).then(|| History::of(ledger));
+        let history = (request.grouping() == ReportGrouping::Label).then(|| History::of(ledger));
         for line in &lines {
             match &history {
-                None => add(&mut self.rows, key(ledger, line, asked), line.amount),
+                None => add(&mut self.rows, key(ledger, line, request), line.amount),
                 Some(history) => {
                     for (labels, amount) in history.shares(line) {
-                        let value = labels.and_then(|labels| labels.get(&asked.label));
+                        let value = labels.and_then(|labels| labels.get(&request.label));
                         let key = (value.cloned().unwrap_or_default(), String::new());
                         add(&mut self.rows, key, amount);
                     }
@@ -84,10 +84,14 @@ impl Sums {
     }
 
     fn add_forecast(&mut self, ledger: Ledger<'_>) {
-        let (book, now) = (&ledger.state.prices, ledger.state.time);
+        let book = &ledger.state.prices;
+        let now = ledger.state.time;
         let month = UtcMonth::of(now);
         self.forecast = self.forecast.saturating_add(ledger.forecast());
-        let open = ledger.intervals().into_iter().filter(|it| it.is_open());
+        let open = ledger
+            .intervals()
+            .into_iter()
+            .filter(|interval| interval.is_open());
         let lines = nube_billing::rate(open, book, month.end(), now..month.end());
         self.still_saved = self
             .still_saved
@@ -95,7 +99,9 @@ impl Sums {
         for line in lines {
             add(&mut self.forecast_days, line.day, line.amount);
         }
-        let price = book.price_at(INTERNET_OUT, now).map_or(0, |it| it.1);
+        let price = book
+            .price_at(INTERNET_OUT, now)
+            .map_or(0, |(_, price)| price);
         let cost = |ms| price_of(ledger.expected_traffic(ms), price, Unit::Byte).amount;
         let today = UtcDay::from(now);
         add(
@@ -110,7 +116,7 @@ impl Sums {
     }
 }
 
-/// Every day from the first to the last.
+/// Returns a row for every day from the first to the last, including days without an amount.
 fn series(days: &BTreeMap<UtcDay, Nanos>) -> Vec<v1::ReportRow> {
     let (Some(first), Some(last)) = (days.keys().next(), days.keys().next_back()) else {
         return Vec::new();
@@ -126,20 +132,22 @@ fn series(days: &BTreeMap<UtcDay, Nanos>) -> Vec<v1::ReportRow> {
 pub fn report(
     reader: &mut Reader<'_>,
     only: Option<ProjectId>,
-    asked: &v1::GetReportRequest,
+    request: &v1::GetReportRequest,
 ) -> Result<v1::Report, Status> {
     let state = reader.state;
-    let range = super::range(state, &asked.from_day, &asked.to_day)?;
-    if ReportGrouping::try_from(asked.grouping).is_err() {
+    let range = super::range(state, &request.from_day, &request.to_day)?;
+    if ReportGrouping::try_from(request.grouping).is_err() {
         return Err(status::invalid("grouping", "type, project, label or day"));
     }
-    if (asked.grouping() == ReportGrouping::Label) == asked.label.is_empty() {
+    if (request.grouping() == ReportGrouping::Label) == request.label.is_empty() {
         let rule = "a label key is required to group by label, and allowed only then";
         return Err(status::invalid("label", rule));
     }
     let mut sums = Sums::default();
     for project in reader.projects(only, range.start) {
-        reader.ledger(project, range.start, |it| sums.add(it, &range, asked))?;
+        reader.ledger(project, range.start, |ledger| {
+            sums.add(ledger, &range, request)
+        })?;
     }
     let row = |((key, name), Nanos(amount_nanos))| v1::ReportRow {
         key,
@@ -147,7 +155,7 @@ pub fn report(
         amount_nanos,
     };
     let mut rows: Vec<_> = sums.rows.into_iter().map(row).collect();
-    if asked.grouping() != ReportGrouping::Day {
+    if request.grouping() != ReportGrouping::Day {
         rows.sort_by_key(|row| Reverse(row.amount_nanos));
     }
     let omitted = rows.drain(rows.len().min(ROWS_MAX)..);

@@ -16,20 +16,26 @@ use crate::wire::{field, page};
 pub fn page(
     reader: &Reader<'_>,
     project: ProjectId,
-    asked: &v1::ListUsageRequest,
+    request: &v1::ListUsageRequest,
 ) -> Result<v1::ListUsageResponse, Status> {
-    let (state, size) = (reader.state, field::page_size(asked.page_size)?);
-    let after = page::after(&asked.page_token)?.map(|RunKey(subject, run)| (subject, run));
-    // One more than the page, to know whether another follows.
+    let state = reader.state;
+    let size = field::page_size(request.page_size)?;
+    let after = page::after(&request.page_token)?.map(|RunKey { subject, run }| (subject, run));
+    // One extra row shows whether another page follows.
     let live = Ledger::live(state, project)
         .live_after(after)
         .take(size + 1);
-    let mut runs: BTreeMap<_, _> = live.map(|it| ((it.subject, it.run), it.clone())).collect();
+    let mut runs: BTreeMap<_, _> = live
+        .map(|interval| ((interval.subject, interval.run), interval.clone()))
+        .collect();
     let floor = (project, after.unwrap_or((Subject::FIRST, 0)));
-    let reaches = |it: &&Archive| it.runs.is_none_or(|(_, last)| last > floor);
-    let files = archive::usage_since(state, TimestampMs(0)).filter(|it| it.invoices.is_none());
-    let mut files: Vec<_> = files.filter(reaches).filter(|it| it.has(project)).collect();
-    files.sort_by_key(|it| it.runs);
+    let reaches = |file: &&Archive| file.runs.is_none_or(|(_, last)| last > floor);
+    let files = archive::usage_since(state, TimestampMs(0)).filter(|file| file.invoices.is_none());
+    let mut files: Vec<_> = files
+        .filter(reaches)
+        .filter(|file| file.has(project))
+        .collect();
+    files.sort_by_key(|file| file.runs);
     for file in files {
         let last = runs.keys().nth(size).map(|key| (project, *key));
         if file
@@ -47,15 +53,18 @@ pub fn page(
         let keyed = rows
             .intervals
             .into_iter()
-            .map(|it| ((it.subject, it.run), it));
+            .map(|interval| ((interval.subject, interval.run), interval));
         runs.extend(keyed.filter(|(key, _)| Some(*key) > after));
     }
-    let key = |it: &nube_billing::UsageInterval| RunKey(it.subject, it.run);
-    let (page, next_page_token) = page::cut(runs.values(), key, asked.page_size, "")?;
+    let key = |interval: &nube_billing::UsageInterval| RunKey {
+        subject: interval.subject,
+        run: interval.run,
+    };
+    let (page, next_page_token) = page::cut(runs.values(), key, request.page_size, "")?;
     Ok(v1::ListUsageResponse {
         intervals: page
             .into_iter()
-            .map(|it| convert::interval(state, it))
+            .map(|interval| convert::interval(state, interval))
             .collect(),
         next_page_token,
         as_of_ms: state.time.0,
@@ -65,11 +74,14 @@ pub fn page(
 
 /// A ledger row as a page token.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct RunKey(Subject, u32);
+struct RunKey {
+    subject: Subject,
+    run: u32,
+}
 
 impl std::fmt::Display for RunKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.0, self.1)
+        write!(f, "{}/{}", self.subject, self.run)
     }
 }
 
@@ -77,9 +89,9 @@ impl std::str::FromStr for RunKey {
     type Err = ();
     fn from_str(text: &str) -> Result<Self, ()> {
         let (subject, run) = text.split_once('/').ok_or(())?;
-        Ok(Self(
-            subject.parse().map_err(|_| ())?,
-            run.parse().map_err(|_| ())?,
-        ))
+        Ok(Self {
+            subject: subject.parse().map_err(|_| ())?,
+            run: run.parse().map_err(|_| ())?,
+        })
     }
 }

@@ -51,15 +51,19 @@ pub fn verify(
     }
     let projects = reader.projects(only, TimestampMs(0)).into_iter();
     let mut histories: BTreeMap<_, _> = projects.map(|project| (project, Vec::new())).collect();
-    for transition in state.transitions.iter().filter(|it| is_own(it.project)) {
+    for transition in state
+        .transitions
+        .iter()
+        .filter(|transition| is_own(transition.project))
+    {
         let history = histories.entry(transition.project).or_default();
         history.push(transition);
     }
     for (project, history) in histories {
         reader.ledger(project, TimestampMs(0), |ledger| {
-            time(ledger, history, &mut result);
-            traffic(ledger, &mut result);
-            invoices(ledger, &mut result);
+            verify_time(ledger, history, &mut result);
+            verify_traffic(ledger, &mut result);
+            verify_invoices(ledger, &mut result);
         })?;
         result.findings.truncate(FINDINGS_MAX);
     }
@@ -67,45 +71,54 @@ pub fn verify(
     Ok(result)
 }
 
-fn time(ledger: Ledger<'_>, live: Vec<&Transition>, result: &mut v1::BillVerification) {
-    let (book, now) = (&ledger.state.prices, ledger.state.time);
+fn verify_time(ledger: Ledger<'_>, live: Vec<&Transition>, result: &mut v1::BillVerification) {
+    let book = &ledger.state.prices;
+    let now = ledger.state.time;
     let archived = ledger.archived.iter().flat_map(|rows| &rows.transitions);
     let mut transitions: Vec<_> = archived.chain(live).cloned().collect();
     transitions.sort_by_key(|transition| transition.index);
     let intervals: Vec<_> = ledger.intervals().into_iter().cloned().collect();
     let report = nube_billing::verify(&transitions, &intervals, book, now);
     let findings = report.findings.iter().take(FINDINGS_MAX);
-    result.findings.extend(findings.map(|it| format!("{it:?}")));
+    result
+        .findings
+        .extend(findings.map(|finding| format!("{finding:?}")));
     result.intervals += intervals.len() as u64;
     result.transitions += transitions.len() as u64;
-    result.seconds_ledger += intervals.iter().map(|it| it.seconds(now)).sum::<u64>();
+    result.seconds_ledger += intervals
+        .iter()
+        .map(|interval| interval.seconds(now))
+        .sum::<u64>();
     result.seconds_recomputed += report.seconds;
 }
 
 /// Checks that each instance's rows add up to its reported totals, and recomputes each amount
 /// independently.
-fn traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
+fn verify_traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     let mut sums: BTreeMap<InstanceId, (u64, u64)> = BTreeMap::new();
     for usage in ledger.traffic() {
-        let sum = sums.entry(usage.instance).or_default();
-        sum.0 = sum.0.saturating_add(usage.bytes_out);
-        sum.1 = sum.1.saturating_add(usage.bytes_in);
+        let (out, received) = sums.entry(usage.instance).or_default();
+        *out = out.saturating_add(usage.bytes_out);
+        *received = received.saturating_add(usage.bytes_in);
     }
     for (instance, (out, received)) in sums {
         let counter = ledger.state.traffic_counters.get(&instance);
         // The counter is removed with its instance, which leaves only the ledger.
-        let totals = counter.map_or((out, received), |it| (it.bytes_out, it.bytes_in));
+        let totals = counter.map_or((out, received), |counter| {
+            (counter.bytes_out, counter.bytes_in)
+        });
         result.bytes_ledger = result.bytes_ledger.saturating_add(out);
-        result.bytes_recomputed = result.bytes_recomputed.saturating_add(totals.0);
+        let (reported_out, _) = totals;
+        result.bytes_recomputed = result.bytes_recomputed.saturating_add(reported_out);
         if totals != (out, received) {
             result.findings.push(format!(
                 "traffic of {instance}: {totals:?} reported, {out} and {received} in the ledger"
             ));
         }
     }
-    let all = TimestampMs(0)..TimestampMs(u64::MAX);
+    let all_time = TimestampMs(0)..TimestampMs(u64::MAX);
     let rows = ledger.traffic().map(TrafficUsage::row);
-    for line in rate_traffic(rows, &ledger.state.prices, all) {
+    for line in rate_traffic(rows, &ledger.state.prices, all_time) {
         if line.amount != amount_again(line.quantity, line.price_nanos, Unit::Byte) {
             let text = format!("amount of {} differs", line.id());
             result.findings.push(text);
@@ -113,7 +126,7 @@ fn traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     }
 }
 
-fn invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
+fn verify_invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     for invoice in ledger.invoices() {
         let document = &invoice.document;
         result.invoices += 1;

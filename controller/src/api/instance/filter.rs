@@ -12,7 +12,10 @@ use crate::wire::{convert, status};
 
 const SEARCH_BYTES_MAX: usize = 255;
 
-pub fn of(request: &v1::ListInstancesRequest) -> Result<impl FnMut(&Instance) -> bool, Status> {
+/// Returns a test for whether an instance has the requested state, labels and search text.
+pub fn predicate(
+    request: &v1::ListInstancesRequest,
+) -> Result<impl FnMut(&Instance) -> bool, Status> {
     let state = v1::InstanceState::try_from(request.state);
     let state = state.map_err(|_| status::invalid("state", "a known state"))?;
     if request.search.len() > SEARCH_BYTES_MAX || request.search.contains(char::is_control) {
@@ -22,28 +25,30 @@ pub fn of(request: &v1::ListInstancesRequest) -> Result<impl FnMut(&Instance) ->
     let search = request.search.to_ascii_lowercase();
     // One buffer serves all instances.
     let mut text = String::new();
-    let mut is_in = move |value: &dyn Display| {
+    let mut matches_search = move |value: &dyn Display| {
         text.clear();
         let is_written = write!(text, "{value}").is_ok();
         text.make_ascii_lowercase();
         is_written && text.contains(&search)
     };
     // Formatting takes most of the time, and is skipped where the text cannot match.
-    let only = |allowed: fn(char) -> bool| request.search.chars().all(allowed);
-    let may_be_id = only(|it| it.is_ascii_hexdigit() || "iI-".contains(it));
-    let may_be_address = only(|it| it.is_ascii_digit() || it == '.');
-    Ok(move |it: &Instance| {
+    let search_has_only = |allowed: fn(char) -> bool| request.search.chars().all(allowed);
+    let may_be_id =
+        search_has_only(|character| character.is_ascii_hexdigit() || "iI-".contains(character));
+    let may_be_address =
+        search_has_only(|character| character.is_ascii_digit() || character == '.');
+    Ok(move |instance: &Instance| {
         let has_state = match state {
             v1::InstanceState::Unspecified => {
-                request.include_deleted || it.state != InstanceState::Deleted
+                request.include_deleted || instance.state != InstanceState::Deleted
             }
-            state => convert::instance_state(it.state) == state,
+            state => convert::instance_state(instance.state) == state,
         };
         has_state
-            && label::matches(&it.labels, &request.labels)
-            && (is_in(&it.name)
-                || may_be_id && is_in(&it.id)
-                || may_be_address && is_in(&Ipv4Addr::from(it.address)))
+            && label::matches(&instance.labels, &request.labels)
+            && (matches_search(&instance.name)
+                || may_be_id && matches_search(&instance.id)
+                || may_be_address && matches_search(&Ipv4Addr::from(instance.address)))
     })
 }
 
@@ -79,7 +84,7 @@ mod test {
         let instance = sample(InstanceState::Running);
         let finds = |search| {
             let request = request(search, v1::InstanceState::Unspecified);
-            of(&request).expect("valid")(&instance)
+            predicate(&request).expect("valid")(&instance)
         };
         for search in ["", "EB-7", "C0ffee", "I-0000000000c0ffee", "0.3.25"] {
             assert!(finds(search), "{search}");
@@ -95,7 +100,7 @@ mod test {
         let instance = sample(InstanceState::Deleted);
         for (state, is_listed) in [(Unspecified, false), (Running, false), (Deleted, true)] {
             let request = request("", state);
-            assert_eq!(of(&request).expect("valid")(&instance), is_listed);
+            assert_eq!(predicate(&request).expect("valid")(&instance), is_listed);
         }
     }
 }

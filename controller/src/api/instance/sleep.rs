@@ -28,21 +28,26 @@ pub fn command(
     ))
 }
 
-/// Its host is asked each time, so nothing enters the Raft log.
-pub async fn awake_because(context: &Context, state: &State, it: &Instance) -> String {
-    let sleeps = it
+/// Returns why an instance that sleeps when idle is awake, or an empty string for any other.
+/// The host is asked each time, so nothing enters the Raft log.
+pub async fn awake_because(context: &Context, state: &State, instance: &Instance) -> String {
+    let sleeps = instance
         .sleep_policy()
-        .is_some_and(|it| it.after_seconds.is_some());
-    if !sleeps || it.is_asleep() || it.state != InstanceState::Running {
+        .is_some_and(|policy| policy.after_seconds.is_some());
+    if !sleeps || instance.is_asleep() || instance.state != InstanceState::Running {
         return String::new();
     }
-    if let Err(refusal) = sleep::check_able(state, it) {
+    if let Err(refusal) = sleep::check_able(state, instance) {
         return refusal.to_string();
     }
     let kind = open_stream::Kind::Awake(AwakeTarget {});
     match context
         .agents
-        .ask::<AwakeReport>((it.node, it.project, it.id), kind, DEADLINE)
+        .ask::<AwakeReport>(
+            (instance.node, instance.project, instance.id),
+            kind,
+            DEADLINE,
+        )
         .await
     {
         Ok(report) => facts::cut(&report.because, REASON_BYTES_MAX),

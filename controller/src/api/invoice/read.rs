@@ -16,7 +16,7 @@ use crate::auth::Caller;
 use crate::wire::convert::{billing, invoice as convert};
 use crate::wire::{field, page, status};
 
-/// About 1.5 MiB, well below the limit of one message.
+/// A page is about 1.5 MiB, well below the limit of one message.
 const EXPORT_ROWS_PER_PAGE: usize = 10_000;
 
 pub fn number(text: &str) -> Result<InvoiceNumber, Status> {
@@ -32,30 +32,30 @@ fn month(state: &State, reference: &str) -> Option<UtcMonth> {
 }
 
 fn issued(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<Invoice, Status> {
-    let found = match (month(reader.state, reference), reference.parse()) {
+    let invoice = match (month(reader.state, reference), reference.parse()) {
         (Some(month), _) => {
-            let all = reader.invoices(Some(caller.project), Some(month), 0);
-            let mut all = all.collect::<Result<Vec<_>, _>>()?.into_iter();
-            all.rfind(|it| !it.document.is_credit_note())
+            let invoices = reader.invoices(Some(caller.project), Some(month), 0);
+            let mut invoices = invoices.collect::<Result<Vec<_>, _>>()?.into_iter();
+            invoices.rfind(|invoice| !invoice.document.is_credit_note())
         }
         (None, Ok(number @ InvoiceNumber(first))) => {
             let only = (!caller.sees_all_projects()).then_some(caller.project);
-            let found = reader.invoices(only, None, first).next().transpose()?;
-            found.filter(|it| it.document.number == number)
+            let invoice = reader.invoices(only, None, first).next().transpose()?;
+            invoice.filter(|invoice| invoice.document.number == number)
         }
         (None, Err(_)) => {
             let rule = "a number such as INV-000042, a month such as 2026-11, or `draft`";
             return Err(status::invalid("invoice", rule));
         }
     };
-    found.ok_or_else(|| status::not_found(Kind::Invoice, reference))
+    invoice.ok_or_else(|| status::not_found(Kind::Invoice, reference))
 }
 
 pub fn get(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<v1::Invoice, Status> {
     let state = reader.state;
     match month(state, reference).and_then(|month| invoice::draft(state, caller.project, month)) {
         Some(draft) => Ok(convert::draft(&draft)),
-        None => issued(reader, caller, reference).map(|it| convert::issued(state, &it)),
+        None => issued(reader, caller, reference).map(|invoice| convert::issued(state, &invoice)),
     }
 }
 
@@ -69,7 +69,7 @@ fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -
     let charged = state
         .accounts
         .range_from(ProjectId(start))
-        .map(|it| it.project);
+        .map(|account| account.project);
     let used = ledger::projects(state, ProjectId(start)).take_while(is_wanted);
     let projects = std::collections::BTreeSet::from_iter(used.chain(charged.take_while(is_wanted)))
         .into_iter();
@@ -81,12 +81,13 @@ fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -
 pub fn list(
     reader: &Reader<'_>,
     only: Option<ProjectId>,
-    asked: &v1::ListInvoicesRequest,
+    request: &v1::ListInvoicesRequest,
 ) -> Result<v1::ListInvoicesResponse, Status> {
-    let (state, size) = (reader.state, field::page_size(asked.page_size)?);
-    let first = page::after(&asked.page_token)?.unwrap_or(0);
-    let month = (!asked.month.is_empty()).then(|| field::month("month", &asked.month));
-    let all = match (asked.drafts, month.transpose()?) {
+    let state = reader.state;
+    let size = field::page_size(request.page_size)?;
+    let first = page::after(&request.page_token)?.unwrap_or(0);
+    let month = (!request.month.is_empty()).then(|| field::month("month", &request.month));
+    let invoices = match (request.drafts, month.transpose()?) {
         (true, month) => drafts(
             state,
             only,
@@ -94,11 +95,12 @@ pub fn list(
             first,
         ),
         (false, month) => {
-            let shown = |it: Invoice| (it.document.number.0, convert::issued(state, &it));
+            let shown =
+                |invoice: Invoice| (invoice.document.number.0, convert::issued(state, &invoice));
             Box::new(
                 reader
                     .invoices(only, month, first)
-                    .map(move |it| it.map(shown)),
+                    .map(move |invoice| invoice.map(shown)),
             )
         }
     };
@@ -107,9 +109,9 @@ pub fn list(
         ..v1::ListInvoicesResponse::default()
     };
     let mut bytes = 0;
-    for next in all {
+    for next in invoices {
         let (position, invoice) = next?;
-        if asked.unpaid && invoice.open_nanos() == 0 {
+        if request.unpaid && invoice.open_nanos() == 0 {
             continue;
         }
         if response.invoices.len() == size || bytes > MESSAGE_BYTES_MAX / 2 {
@@ -125,9 +127,9 @@ pub fn list(
 pub fn export(
     reader: &mut Reader<'_>,
     caller: &Caller,
-    asked: &v1::ExportInvoiceUsageRequest,
+    request: &v1::ExportInvoiceUsageRequest,
 ) -> Result<v1::InvoiceUsage, Status> {
-    let invoice = issued(reader, caller, &asked.invoice)?;
+    let invoice = issued(reader, caller, &request.invoice)?;
     let document = &invoice.document;
     if document.is_credit_note() {
         let text = format!(
@@ -136,16 +138,17 @@ pub fn export(
         );
         return Err(status::precondition("CREDIT_NOTE", text));
     }
-    let skipped = page::after(&asked.page_token)?.unwrap_or(0);
+    let skipped = page::after(&request.page_token)?.unwrap_or(0);
     let page = |ledger: Ledger<'_>| usage(ledger, &invoice, skipped);
     reader.ledger(document.project, document.month.start(), page)
 }
 
 /// The rows of a sealed month are fixed, so a page can start at a count.
 fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUsage {
-    let (state, month) = (ledger.state, invoice.document.month);
-    let overlaps = |it: &&UsageInterval| {
-        it.start < month.end() && it.end.is_none_or(|end| end >= month.start())
+    let state = ledger.state;
+    let month = invoice.document.month;
+    let overlaps = |interval: &&UsageInterval| {
+        interval.start < month.end() && interval.end.is_none_or(|end| end >= month.start())
     };
     let intervals: Vec<_> = ledger.intervals().into_iter().filter(overlaps).collect();
     let mut traffic: Vec<_> = ledger

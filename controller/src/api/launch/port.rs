@@ -32,19 +32,19 @@ fn choose(
         let text = "the network has no subnet; create one first".to_owned();
         return Err(status::precondition("NO_SUBNET", text));
     }
-    if subnets.iter().all(|it| it.zone.is_none()) {
+    if subnets.iter().all(|subnet| subnet.zone.is_none()) {
         return Ok(None);
     }
-    let suits = |it: &SubnetView| match request.ip.parse() {
-        Ok(address) => it.range.has(address),
+    let suits = |subnet: &SubnetView| match request.ip.parse() {
+        Ok(address) => subnet.range.has(address),
         Err(_) => {
             let is_near = |zone: &Name| request.zone.is_empty() || zone.as_str() == request.zone;
-            it.zone.as_ref().is_none_or(is_near)
-                && count_free(state, network, it.range) >= request.count.max(1)
+            subnet.zone.as_ref().is_none_or(is_near)
+                && count_free(state, network, subnet.range) >= request.count.max(1)
         }
     };
-    let at = subnets.iter().position(suits).unwrap_or(0);
-    Ok(Some(subnets.swap_remove(at)))
+    let position = subnets.iter().position(suits).unwrap_or(0);
+    Ok(Some(subnets.swap_remove(position)))
 }
 
 pub fn check(
@@ -52,20 +52,22 @@ pub fn check(
     project: ProjectId,
     request: &v1::LaunchInstancesRequest,
 ) -> Result<Port, Status> {
-    let named = field::optional(&request.network, |it| resolve::network(state, project, it))?;
-    let named = named.map(|it| it.id);
+    let named = field::optional(&request.network, |name| {
+        resolve::network(state, project, name)
+    })?;
+    let named = named.map(|network| network.id);
     let (network, subnet) = match request.subnet.as_str() {
         "" => {
-            let network = named.or(network::default_of(state, project).map(|it| it.id));
+            let network = named.or(network::default_of(state, project).map(|network| network.id));
             let chosen = network.map(|id| choose(state, id, request)).transpose()?;
             (named, chosen.flatten())
         }
         subnet => {
-            let (network, found) = resolve::subnet(state, project, &request.network, subnet)?;
-            (Some(network), Some(found))
+            let (network, subnet) = resolve::subnet(state, project, &request.network, subnet)?;
+            (Some(network), Some(subnet))
         }
     };
-    let zone = subnet.as_ref().and_then(|it| it.zone.clone());
+    let zone = subnet.as_ref().and_then(|subnet| subnet.zone.clone());
     if let Some(zone) = &zone
         && !["", zone.as_str()].contains(&request.zone.as_str())
     {
@@ -83,10 +85,10 @@ pub fn check(
     };
     Ok(Port {
         network,
-        subnet: subnet.map(|it| it.id),
+        subnet: subnet.map(|subnet| subnet.id),
         zone,
         address,
-        expose: exposed_port::of_launch(&request.expose)?,
+        expose: exposed_port::launch_services(&request.expose)?,
         security_groups: security_group::groups(state, project, &request.security_groups)?,
     })
 }

@@ -31,9 +31,10 @@ impl Volumes {
         self.backends.is_empty()
     }
 
+    /// Returns whether the host can attach all of the volumes.
     pub fn allow(&self, node: &Node) -> bool {
         self.home.is_none_or(|id| id == node.facts.id)
-            && self.backends.iter().all(|it| it.is_on(node))
+            && self.backends.iter().all(|backend| backend.is_on(node))
     }
 
     pub fn command(self, launch: LaunchInstances) -> Command {
@@ -65,7 +66,7 @@ impl Volumes {
     }
 }
 
-/// With a root volume, `size` gets the disk of its type.
+/// Validates the volumes of a launch. With a root volume, `size` gets the disk of its type.
 pub fn check(
     state: &State,
     caller: &Caller,
@@ -109,19 +110,19 @@ pub fn check(
     Ok(volumes)
 }
 
-fn new_volume(state: &State, caller: &Caller, it: &v1::NewVolume) -> Result<NewVolume, Status> {
-    let [iops, mib_per_s] = crate::api::volume::limits(caller, it.iops, it.mib_per_second)?;
-    let backup = (!it.backup.is_empty())
-        .then(|| resolve::owned::<nube_state::Backup>(state, caller.project, &it.backup))
+fn new_volume(state: &State, caller: &Caller, wanted: &v1::NewVolume) -> Result<NewVolume, Status> {
+    let [iops, mib_per_s] = crate::api::volume::limits(caller, wanted.iops, wanted.mib_per_second)?;
+    let backup = (!wanted.backup.is_empty())
+        .then(|| resolve::owned::<nube_state::Backup>(state, caller.project, &wanted.backup))
         .transpose()?;
-    let (min, max) = (
-        backup.map_or(0, |it| it.size.0).max(*VOLUME_MIB.start()),
-        *VOLUME_MIB.end(),
-    );
-    let size = if it.size_mib == 0 && backup.is_some() {
+    let min = backup
+        .map_or(0, |backup| backup.size.0)
+        .max(*VOLUME_MIB.start());
+    let max = *VOLUME_MIB.end();
+    let size = if wanted.size_mib == 0 && backup.is_some() {
         min
     } else {
-        it.size_mib
+        wanted.size_mib
     };
     if !(min..=max).contains(&size) {
         return Err(status::invalid(
@@ -131,10 +132,10 @@ fn new_volume(state: &State, caller: &Caller, it: &v1::NewVolume) -> Result<NewV
     }
     Ok(NewVolume {
         size: Mib(size),
-        backup: backup.map(|it| it.id),
+        backup: backup.map(|backup| backup.id),
         iops: iops.unwrap_or(VOLUME_IOPS),
         mib_per_s: mib_per_s.unwrap_or(VOLUME_MIB_PER_S),
-        is_bound: it.delete_with_instance,
-        labels: field::labels("new_volumes.labels", &it.labels)?,
+        is_bound: wanted.delete_with_instance,
+        labels: field::labels("new_volumes.labels", &wanted.labels)?,
     })
 }

@@ -14,33 +14,36 @@ use crate::auth::secret::Secret;
 /// The bits in which the ids of one address differ.
 const SEPARATE: u64 = 0xff_ffff;
 
-/// The address's own account comes first.
-pub fn of(secret: &Secret, state: &State, email: &str) -> Vec<Person> {
-    let own = secret.person("", email);
+/// Returns the password accounts of an address. The address's own account comes first.
+pub fn with_email(secret: &Secret, state: &State, email: &str) -> Vec<Person> {
+    let own_id = secret.person("", email);
     let near = state
         .people
-        .range_from(PrincipalId(own.0 & !SEPARATE))
-        .take_while(|it| it.id.0 <= own.0 | SEPARATE);
-    let mut all = Vec::from_iter(
-        near.filter(|it| it.email == email && it.identity.is_none())
+        .range_from(PrincipalId(own_id.0 & !SEPARATE))
+        .take_while(|person| person.id.0 <= own_id.0 | SEPARATE);
+    let mut accounts = Vec::from_iter(
+        near.filter(|person| person.email == email && person.identity.is_none())
             .cloned(),
     );
-    all.sort_by_key(|it| it.id != own);
-    all
+    accounts.sort_by_key(|person| person.id != own_id);
+    accounts
 }
 
-/// The account that an invitation would create.
+/// Returns the ID of the account that accepting the invitation would create.
 pub fn invited(secret: &Secret, state: &State, invite: &Invite, email: &str) -> PrincipalId {
-    let own = secret.person("", email);
+    let own_id = secret.person("", email);
     let role = |id| state.principals.get(&id)?.permissions_at(None);
     let is_proven = invite.is_mailed
         || invite
             .sender
             .is_none_or(|id| role(id) == Some(AccessRole::Admin));
-    match invite.key.0.filter(|_| !is_proven) {
+    let (scope, _) = invite.key;
+    match scope.filter(|_| !is_proven) {
         Some(project) => {
-            PrincipalId(own.0 ^ (secret.person(&project.to_string(), email).0 & SEPARATE).max(1))
+            // At least one bit differs, so the result is never the address's own account.
+            let difference = secret.person(&project.to_string(), email).0 & SEPARATE;
+            PrincipalId(own_id.0 ^ difference.max(1))
         }
-        None => own,
+        None => own_id,
     }
 }

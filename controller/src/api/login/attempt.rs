@@ -18,22 +18,24 @@ use crate::auth::{Source, person};
 use crate::context::SharedContext;
 use crate::wire::{Reply, convert, status};
 
+/// A request of a caller who has not logged in. `source` is the caller's network address.
 pub struct Attempt<'a> {
     context: &'a SharedContext,
     source: Option<String>,
 }
 
 impl<'a> Attempt<'a> {
-    pub fn of<T>(context: &'a SharedContext, request: Request<T>) -> (Self, T) {
+    pub fn begin<T>(context: &'a SharedContext, request: Request<T>) -> (Self, T) {
         let Source(source) = request.extensions().get().cloned().unwrap_or_default();
         (Self { context, source }, request.into_inner())
     }
 
-    /// The actor and the source of its log entries.
+    /// Returns the actor and the source that the attempt's log entries record.
     pub fn by(&self) -> (String, Option<String>) {
         ("anonymous".to_owned(), self.source.clone())
     }
 
+    /// Counts the attempt against the limits of its source and, if one is given, of the person.
     pub fn count(&self, person: Option<PrincipalId>) -> Result<(), Status> {
         self.context.attempts.count(self.source.as_deref(), person)
     }
@@ -44,11 +46,12 @@ impl<'a> Attempt<'a> {
         tokio::spawn(async move { context.report_refused_login(source, cause).await });
     }
 
-    /// The accounts of one address share it, so that the time of a login does not count them.
+    /// The accounts of one address share a salt, so a login's duration does not reveal how many.
     fn salt(&self, email: &str) -> String {
         format!("{:.32}", self.context.secret.digest("salt", email))
     }
 
+    /// Hashes a new password, and encrypts the hash for storage.
     pub async fn seal(&self, email: &str, password: String) -> Result<ByteVec, Status> {
         let hash = self
             .context
@@ -58,29 +61,29 @@ impl<'a> Attempt<'a> {
         Ok(self.context.secret.seal_text(&hash))
     }
 
-    /// The first of these accounts that has the password.
+    /// Returns the first of these accounts that has the password.
     pub async fn check_password(
         &self,
         mut people: Vec<Person>,
         email: &str,
         password: &str,
     ) -> Result<Option<Person>, Status> {
-        people.retain(|it| it.password_sealed.is_some());
-        let sealed = people.iter().flat_map(|it| &it.password_sealed);
+        people.retain(|person| person.password_sealed.is_some());
+        let sealed = people.iter().flat_map(|person| &person.password_sealed);
         let stored = sealed
-            .map(|it| self.context.secret.open_text(it))
+            .map(|hash| self.context.secret.open_text(hash))
             .collect::<Result<_, _>>();
         let stored = stored.map_err(|cause| status::fault("checking a password", &cause))?;
-        let found = self.context.attempts.verify(
+        let position = self.context.attempts.verify(
             self.source.as_deref(),
             password.to_owned(),
             self.salt(email),
             stored,
         );
-        Ok(found.await?.map(|at| people.swap_remove(at)))
+        Ok(position.await?.map(|at| people.swap_remove(at)))
     }
 
-    /// Like [`Self::check_password`], and tells the operator of a refusal.
+    /// Works like [`Self::check_password`], and reports a refusal to the operator.
     pub async fn require_password(
         &self,
         people: Vec<Person>,
@@ -92,21 +95,22 @@ impl<'a> Attempt<'a> {
         } else {
             "wrong password"
         };
-        let found = self.check_password(people, email, password).await?;
-        if found.is_none() {
+        let person = self.check_password(people, email, password).await?;
+        if person.is_none() {
             self.report(format!("{email}: {cause}"));
         }
-        Ok(found)
+        Ok(person)
     }
 
-    /// `None` if the person has no one-time codes, and turns none on with `new_seed`.
+    /// Checks a typed one-time code. Returns `None` if the person has no one-time codes and turns
+    /// none on with `new_seed`.
     pub fn check_code(
         &self,
         person: &Person,
         new_seed: Option<u64>,
         typed: &str,
     ) -> Result<Option<Code>, Status> {
-        let Some(seed) = person.totp.map(|it| it.seed).or(new_seed) else {
+        let Some(seed) = person.totp.map(|totp| totp.seed).or(new_seed) else {
             return Ok(None);
         };
         if typed.trim().is_empty() {
@@ -134,7 +138,8 @@ impl<'a> Attempt<'a> {
         proof: Proof,
         accepts: Option<InvitationKey>,
     ) -> Reply<v1::Login> {
-        let (context, login) = (self.context, rand::random());
+        let context = self.context;
+        let login = rand::random();
         let name = match &proof {
             Proof::Provider(claims) => claims.subject.clone(),
             _ => context
@@ -142,7 +147,7 @@ impl<'a> Attempt<'a> {
                 .now()
                 .people
                 .get(&person)
-                .map_or(person.to_string(), |it| it.email.clone()),
+                .map_or(person.to_string(), |person| person.email.clone()),
         };
         let command = Command::LogIn(LogIn {
             person,
@@ -151,23 +156,27 @@ impl<'a> Attempt<'a> {
             accepts,
         });
         let committed = context.proposer.submit(self.by(), None, command).await;
-        if let Outcome::Refused(refusal) = committed.map_err(|it| it.status())?.outcome {
+        if let Outcome::Refused(refusal) = committed.map_err(|error| error.status())?.outcome {
             self.report(format!("{name}: {refusal}"));
             return Err(status::from_refusal(&refusal));
         }
         let state = context.views.now();
-        let made = state
+        let stored_login = state
             .people
             .get(&person)
-            .and_then(|it| it.login(&state, login));
+            .and_then(|person| person.login(&state, login));
         let project = accepts
-            .and_then(|it| it.0)
+            .and_then(|(project, _)| project)
             .or(person::default_project(&state, person));
+        let token =
+            Token::Login { person, login }.sign(&context.secret, &context.config.cluster_id);
         Ok(Response::new(v1::Login {
-            token: LOGIN_PREFIX.to_owned()
-                + &Token::Login(person, login).sign(&context.secret, &context.config.cluster_id),
-            ttl_seconds: made.map_or(0, |it| it.expires_at.since_ms(state.time) / 1000),
-            project_name: convert::id_or_empty(project.map(|it| account::project_name(&state, it))),
+            token: LOGIN_PREFIX.to_owned() + &token,
+            ttl_seconds: stored_login
+                .map_or(0, |login| login.expires_at.since_ms(state.time) / 1000),
+            project_name: convert::id_or_empty(
+                project.map(|project| account::project_name(&state, project)),
+            ),
             controllers: redeem::addresses(&state, v1::JoinRole::Controller),
             ca: context.issuer.ca_pem().to_owned(),
         }))

@@ -47,24 +47,25 @@ pub(super) fn own_address(instance: &Instance) -> Ipv4Addr {
 
 /// The project's live instances that have this address.
 fn holders(state: &State, project: ProjectId, address: IpAddr) -> Vec<&Instance> {
-    let all = state.instances_of(project, None);
-    all.filter(|one| one.state != InstanceState::Deleted)
-        .filter(|one| match address {
-            IpAddr::V4(address) => own_address(one) == address,
-            IpAddr::V6(_) => one.ipv6() == address,
+    let instances = state.instances_of(project, None);
+    instances
+        .filter(|instance| instance.state != InstanceState::Deleted)
+        .filter(|instance| match address {
+            IpAddr::V4(address) => own_address(instance) == address,
+            IpAddr::V6(_) => instance.ipv6() == address,
         })
         .collect()
 }
 
-/// Whether a client outside can have it.
+/// Returns whether a client outside the project's networks can have this address.
 fn is_outside(state: &State, project: ProjectId, address: IpAddr) -> bool {
     let IpAddr::V4(address) = address else {
         return net::is_public(address);
     };
-    let mut lans =
-        network::of_project(state, project).filter_map(|it| external::of_network(state, it.id));
+    let mut lans = network::of_project(state, project)
+        .filter_map(|network| external::of_network(state, network.id));
     !(address.is_private() || address.is_link_local() || net::TRANSIT.has(address))
-        || lans.any(|it| it.lan.whole.has(address))
+        || lans.any(|external| external.lan.whole.has(address))
 }
 
 fn instance<'a>(
@@ -94,7 +95,7 @@ impl<'a> From<'a> {
             return instance(state, project, FIELD, reference).map(Self::Port);
         };
         match (holders(state, project, address).as_slice(), address) {
-            ([one], _) => Ok(Self::Port(one)),
+            ([instance], _) => Ok(Self::Port(instance)),
             ([], _) if is_outside(state, project, address) => Ok(Self::Internet(Some(address))),
             ([], _) => Err(status::not_found("instance", reference)),
             (several, _) => {
@@ -138,9 +139,9 @@ impl<'a> To<'a> {
             }
             (From::Internet(_), Err(_)) => {
                 if resolve::instance(state, project, reference).is_err()
-                    && let Ok(it) = resolve::load_balancer(state, project, reference)
+                    && let Ok(balancer) = resolve::load_balancer(state, project, reference)
                 {
-                    return Ok(Self::Balancer(it));
+                    return Ok(Self::Balancer(balancer));
                 }
                 let to = instance(state, project, FIELD, reference)?;
                 Ok(Self::Outside(to, address::of_instance(state, to.id)))
@@ -150,15 +151,15 @@ impl<'a> To<'a> {
 
     /// Resolves an address within the network of `from`.
     fn from_port(state: &'a State, from: &Instance, address: IpAddr) -> Self {
-        let Some(place) = state.networks.get(&from.network) else {
+        let Some(network) = state.networks.get(&from.network) else {
             return Self::Nobody(address);
         };
-        let own = network::instances(state, place.id).find(|one| match address {
-            IpAddr::V4(address) => own_address(one) == address,
-            IpAddr::V6(_) => one.ipv6() == address,
+        let instance = network::instances(state, network.id).find(|instance| match address {
+            IpAddr::V4(address) => own_address(instance) == address,
+            IpAddr::V6(_) => instance.ipv6() == address,
         });
-        if let Some(own) = own {
-            return Self::Port(own, address);
+        if let Some(instance) = instance {
+            return Self::Port(instance, address);
         }
         let IpAddr::V4(v4) = address else {
             let service = address == IpAddr::V6(net::METADATA_V6);
@@ -168,18 +169,20 @@ impl<'a> To<'a> {
                 false => Self::Nobody(address),
             };
         };
-        let mut balancers = load_balancer::of_network(state, place.id);
-        if let Some(own) = balancers.find(|one| one.address == v4.to_bits()) {
-            return Self::Balancer(own);
+        let mut balancers = load_balancer::of_network(state, network.id);
+        if let Some(balancer) = balancers.find(|balancer| balancer.address == v4.to_bits()) {
+            return Self::Balancer(balancer);
         }
         match v4 {
             net::METADATA | net::RESOLVER => Self::Service(address),
-            _ if port_range::on(state, v4.to_bits()).is_some() => Self::Shared(place.project, v4),
-            _ if is_inside(state, place, v4) && external::of_network(state, place.id).is_none() => {
+            _ if port_range::on(state, v4.to_bits()).is_some() => Self::Shared(network.project, v4),
+            _ if is_inside(state, network, v4)
+                && external::of_network(state, network.id).is_none() =>
+            {
                 Self::Nobody(address)
             }
             _ if v4.is_link_local() || net::TRANSIT.has(v4) => Self::Nobody(address),
-            _ => Self::elastic(state, place.project, v4)
+            _ => Self::elastic(state, network.project, v4)
                 .map_or(Self::Internet(Some(address)), Self::Elastic),
         }
     }
@@ -188,7 +191,9 @@ impl<'a> To<'a> {
         let IpAddr::V4(v4) = address else {
             return holders(state, project, address)
                 .first()
-                .map_or(Self::Nobody(address), |it| Self::Port(it, address));
+                .map_or(Self::Nobody(address), |instance| {
+                    Self::Port(instance, address)
+                });
         };
         match (
             Self::elastic(state, project, v4),
@@ -224,7 +229,7 @@ impl<'a> To<'a> {
     }
 }
 
-fn is_inside(state: &State, place: &Network, address: Ipv4Addr) -> bool {
-    let subnets = network::subnets(state, place.id);
+fn is_inside(state: &State, network: &Network, address: Ipv4Addr) -> bool {
+    let subnets = network::subnets(state, network.id);
     subnets.iter().any(|subnet| subnet.range.has(address))
 }

@@ -10,7 +10,7 @@ use nube_types::SecurityGroupId;
 use super::Packet;
 
 /// Mismatches listed individually. The rest are only counted.
-const TOLD_MAX: usize = 8;
+const LISTED_MAX: usize = 8;
 
 /// The peer that a rule is matched against.
 pub(super) struct Other {
@@ -28,7 +28,7 @@ impl Other {
         Self {
             address,
             host: None,
-            is_ipv6: address.is_some_and(|it| it.is_ipv6()),
+            is_ipv6: address.is_some_and(|address| address.is_ipv6()),
             groups: Vec::new(),
         }
     }
@@ -82,22 +82,23 @@ pub(super) fn check(
                         detail,
                     };
                 }
-                Some(why) => refusals.push(format!("{id} ({words}): {why}")),
+                Some(reason) => refusals.push(format!("{id} ({words}): {reason}")),
             }
         }
     }
-    let (towards, names) = (towards(direction), names.join(", "));
+    let towards = towards(direction);
+    let names = names.join(", ");
     let mut detail = format!(
         "no rule of group {names} allows {} {towards} {}",
         packet.words(),
         other.words()
     );
-    let untold = refusals.len().saturating_sub(TOLD_MAX);
-    for refusal in refusals.iter().take(TOLD_MAX) {
+    let unlisted = refusals.len().saturating_sub(LISTED_MAX);
+    for refusal in refusals.iter().take(LISTED_MAX) {
         detail.push_str(&format!("; {refusal}"));
     }
-    if untold > 0 {
-        detail.push_str(&format!("; and {untold} more do not match"));
+    if unlisted > 0 {
+        detail.push_str(&format!("; and {unlisted} more do not match"));
     }
     Verdict {
         passes: false,
@@ -143,8 +144,8 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
         Some(Only::IcmpType(..)) => return Some("another ICMP type"),
         Some(Only::Number(_) | Only::Icmpv4(..)) => return Some("another protocol"),
     }
-    let all = (rule.port_min, rule.port_max) == (0, 0);
-    if !all && !(rule.port_min..=rule.port_max).contains(&packet.port) {
+    let has_all_ports = (rule.port_min, rule.port_max) == (0, 0);
+    if !has_all_ports && !(rule.port_min..=rule.port_max).contains(&packet.port) {
         return Some("another port");
     }
     match (rule.peer, other.address.or(other.host)) {

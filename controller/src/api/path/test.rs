@@ -7,8 +7,8 @@ use nube_types::{InstanceId, NodeId};
 use super::*;
 use crate::fixture::{ClusterFixture, NETWORK, PROJECT};
 
-fn ask(from: &str, to: &str, what: &str) -> v1::ExplainPathRequest {
-    let (protocol, port) = what.split_once(' ').unwrap_or((what, "0"));
+fn ask(from: &str, to: &str, packet: &str) -> v1::ExplainPathRequest {
+    let (protocol, port) = packet.split_once(' ').unwrap_or((packet, "0"));
     v1::ExplainPathRequest {
         from: from.to_owned(),
         to: to.to_owned(),
@@ -17,13 +17,13 @@ fn ask(from: &str, to: &str, what: &str) -> v1::ExplainPathRequest {
     }
 }
 
-fn explained(cluster: &ClusterFixture, from: &str, to: &str, what: &str) -> v1::PathExplanation {
-    explain(&cluster.state, PROJECT, &ask(from, to, what)).expect("an answer")
+fn explained(cluster: &ClusterFixture, from: &str, to: &str, packet: &str) -> v1::PathExplanation {
+    explain(&cluster.state, PROJECT, &ask(from, to, packet)).expect("an answer")
 }
 
 /// `yes`, or `no` with the blocking stage.
-fn verdict(cluster: &ClusterFixture, from: &str, to: &str, what: &str) -> String {
-    let answer = explained(cluster, from, to, what);
+fn verdict(cluster: &ClusterFixture, from: &str, to: &str, packet: &str) -> String {
+    let answer = explained(cluster, from, to, packet);
     let last = answer.steps.last().expect("a step");
     assert_eq!(answer.passes, last.passes, "{answer:?}");
     let before = &answer.steps[..answer.steps.len() - 1];
@@ -74,8 +74,8 @@ fn neighbours_of_the_default_group_reach_each_other_and_the_stages_are_named() {
         "{}",
         answer.steps[1].detail
     );
-    for what in ["icmp", "udp 53", "tcp 22"] {
-        assert_eq!(verdict(&cluster, "db", "web", what), "yes");
+    for packet in ["icmp", "udp 53", "tcp 22"] {
+        assert_eq!(verdict(&cluster, "db", "web", packet), "yes");
     }
     let v6 = nube_types::net::address_v6(NETWORK, cluster.instance(db).address.into());
     assert_eq!(verdict(&cluster, "web", &v6.to_string(), "tcp 22"), "yes");
@@ -205,7 +205,7 @@ fn a_load_balancer_needs_a_listener_and_a_healthy_target() {
         assert_eq!(verdict(&cluster, from, to, "udp 80"), "no: load balancer");
     }
     let networks = &mut cluster.state.networks;
-    networks.update(&NETWORK, |it| it.acl = Some(Default::default()));
+    networks.update(&NETWORK, |network| network.acl = Some(Default::default()));
     for ((from, to), expected) in ends.iter().zip(["no: network ACL", "yes"]) {
         assert_eq!(verdict(&cluster, from, to, "tcp 80"), expected);
     }
@@ -231,7 +231,7 @@ fn every_target_of_a_load_balancer_is_checked() {
         cluster
             .state
             .instances
-            .update(&db, |it| it.labels.clone_from(&labels));
+            .update(&db, |instance| instance.labels.clone_from(&labels));
         let balancer = cluster.balancer("web", None);
         cluster.checked(balancer, web, true);
         cluster.checked(balancer, db, true);
@@ -289,7 +289,7 @@ fn cloud_and_unassigned_addresses_are_distinguished() {
 #[test]
 fn questions_that_make_no_sense_are_refused_by_field() {
     let (cluster, ..) = pair();
-    for (from, to, what, field) in [
+    for (from, to, packet, field) in [
         ("web", "web", "tcp 80", "to: the same"),
         ("internet", "internet", "tcp 80", "to: `from` is"),
         ("web", "db", "tcp 0", "port: 0 is not"),
@@ -302,7 +302,7 @@ fn questions_that_make_no_sense_are_refused_by_field() {
         ("nobody", "db", "icmp", "instance `nobody` not found"),
         ("10.0.0.77", "db", "icmp", "instance `10.0.0.77` not found"),
     ] {
-        let error = explain(&cluster.state, PROJECT, &ask(from, to, what));
+        let error = explain(&cluster.state, PROJECT, &ask(from, to, packet));
         let text = error.expect_err(field).message().to_owned();
         assert!(text.starts_with(field), "{field} | {text}");
     }

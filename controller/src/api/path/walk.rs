@@ -21,6 +21,7 @@ pub(super) struct Blocked;
 
 type Step<T = ()> = Result<T, Blocked>;
 
+/// The stages that a packet has gone through so far.
 pub(super) struct Walk<'a> {
     state: &'a State,
     packet: Packet,
@@ -50,14 +51,14 @@ impl<'a> Walk<'a> {
         match from {
             From::Port(instance) => self.guest_sends(instance, to),
             From::Internet(source) => {
-                let from = source.map_or("any address".to_owned(), |it| it.to_string());
-                self.yes("source", format!("{from} of the internet"));
+                let from = source.map_or("any address".to_owned(), |address| address.to_string());
+                self.pass("source", format!("{from} of the internet"));
                 self.enter(source, to)
             }
         }
     }
 
-    fn yes(&mut self, stage: &str, detail: impl Into<String>) {
+    fn pass(&mut self, stage: &str, detail: impl Into<String>) {
         self.steps.push(v1::PathStep {
             stage: stage.to_owned(),
             passes: true,
@@ -65,7 +66,7 @@ impl<'a> Walk<'a> {
         });
     }
 
-    fn no<T>(
+    fn block<T>(
         &mut self,
         stage: &str,
         detail: impl Into<String>,
@@ -89,21 +90,26 @@ impl<'a> Walk<'a> {
                 let address = Ipv4Addr::from_bits(held.address);
                 let state = self.state;
                 // Hairpin NAT: the packet stays in its network, with its private source.
-                let has_gateway = self.network(from.network).is_some_and(|it| !it.isolated);
+                let has_gateway = self
+                    .network(from.network)
+                    .is_some_and(|network| !network.isolated);
                 let is_near = |network| has_gateway && network == from.network;
-                let turns = format!("{address} is translated inside the network");
+                let detail = format!("{address} is translated inside the network");
                 match held.target {
                     Some(AddressTarget::Instance(id)) => {
-                        if let Some(to) = state.instances.get(&id).filter(|it| is_near(it.network))
+                        if let Some(to) = state
+                            .instances
+                            .get(&id)
+                            .filter(|instance| is_near(instance.network))
                         {
-                            self.yes("elastic address", turns);
+                            self.pass("elastic address", detail);
                             return self.guest_receives(from, to, own_address(to).into());
                         }
                     }
                     Some(AddressTarget::LoadBalancer(id)) => {
                         let balancer = state.load_balancers.get(&id);
-                        if let Some(to) = balancer.filter(|it| is_near(it.network)) {
-                            self.yes("elastic address", turns);
+                        if let Some(to) = balancer.filter(|balancer| is_near(balancer.network)) {
+                            self.pass("elastic address", detail);
                             return self.balancer_receives(from, to);
                         }
                     }
@@ -119,26 +125,27 @@ impl<'a> Walk<'a> {
             To::Internet(address) => {
                 let leaves = self.leave(from, address)?;
                 // It may be the public IPv6 address of an instance in another network.
-                let mut own = self
+                let mut instances = self
                     .state
                     .instances_of(from.project, None)
-                    .filter(|it| it.holds_place());
-                let to =
-                    own.find(|it| address.is_some() && it.public_ipv6.map(IpAddr::from) == address);
-                to.map_or(Ok(()), |it| {
-                    self.enter(leaves, To::Port(it, it.ipv6().into()))
+                    .filter(|instance| instance.holds_place());
+                let to = instances.find(|instance| {
+                    address.is_some() && instance.public_ipv6.map(IpAddr::from) == address
+                });
+                to.map_or(Ok(()), |instance| {
+                    self.enter(leaves, To::Port(instance, instance.ipv6().into()))
                 })
             }
             // From inside, an instance is reached by its private address.
             To::Outside(to, _) => self.guest_receives(from, to, own_address(to).into()),
             To::Service(address) => {
                 let detail = format!("{address} is answered by {}'s own host", from.name);
-                self.yes("route", detail);
+                self.pass("route", detail);
                 Ok(())
             }
             To::Nobody(address) => {
                 let detail = format!("no instance of the network has {address}");
-                self.no("route", detail, "that address is not in use")
+                self.block("route", detail, "that address is not in use")
             }
         }
     }
@@ -182,10 +189,10 @@ impl<'a> Walk<'a> {
         );
         match from.state {
             InstanceState::Running => {
-                self.yes(STAGE, detail);
+                self.pass(STAGE, detail);
                 Ok(())
             }
-            _ => self.no(STAGE, detail, format!("{} does not run", from.name)),
+            _ => self.block(STAGE, detail, format!("{} does not run", from.name)),
         }
     }
 
@@ -198,25 +205,27 @@ impl<'a> Walk<'a> {
     }
 
     /// An ACL has no state, so a connection needs both of its directions.
-    fn acl(&mut self, of: &Instance, other: &Other) -> Step {
-        let Some(network) = self
-            .network(of.network)
-            .filter(|it| it.closed().any(|it| it.1 == other.is_ipv6))
-        else {
+    fn acl(&mut self, instance: &Instance, other: &Other) -> Step {
+        let Some(network) = self.network(instance.network).filter(|network| {
+            network
+                .closed()
+                .any(|(_, is_ipv6)| is_ipv6 == other.is_ipv6)
+        }) else {
             return Ok(());
         };
         let subnet = |address| convert::subnet_of(self.state, network, address);
         // A guest's IPv6 address ends in its IPv4 address.
-        let near = other
-            .address
-            .filter(|_| !other.groups.is_empty())
-            .map(|it| match it {
-                IpAddr::V4(it) => it.to_bits(),
-                IpAddr::V6(it) => it.to_bits() as u32,
-            });
-        match near.map(subnet) == Some(subnet(of.address)) {
+        let near =
+            other
+                .address
+                .filter(|_| !other.groups.is_empty())
+                .map(|address| match address {
+                    IpAddr::V4(address) => address.to_bits(),
+                    IpAddr::V6(address) => address.to_bits() as u32,
+                });
+        match near.map(subnet) == Some(subnet(instance.address)) {
             true => Ok(()),
-            false => self.no(
+            false => self.block(
                 "network ACL",
                 "it lacks an entry for this family",
                 format!("`cloudctl network open {}`", network.name()),
@@ -224,20 +233,26 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn rules(&mut self, of: &Instance, way: Direction, packet: Packet, other: &Other) -> Step {
-        self.acl(of, other)?;
-        let mut groups = security_group::of_instance(self.state, of);
+    fn rules(
+        &mut self,
+        instance: &Instance,
+        direction: Direction,
+        packet: Packet,
+        other: &Other,
+    ) -> Step {
+        self.acl(instance, other)?;
+        let mut groups = security_group::of_instance(self.state, instance);
         groups
             .iter_mut()
-            .for_each(|it| it.rules = it.expanded(self.state));
-        let checked = rules::check(&groups, way, packet, other);
-        let (word, side, peer) = match way {
+            .for_each(|group| group.rules = group.expanded(self.state));
+        let checked = rules::check(&groups, direction, packet, other);
+        let (word, side, peer) = match direction {
             Direction::Ingress => ("ingress", "--ingress", "--from"),
             Direction::Egress => ("egress", "--egress", "--to"),
         };
-        let stage = format!("{word} rules of {}", of.name);
+        let stage = format!("{word} rules of {}", instance.name);
         if checked.passes {
-            self.yes(&stage, checked.detail);
+            self.pass(&stage, checked.detail);
             return Ok(());
         }
         let group = groups.first().map_or("GROUP", |group| group.name.as_str());
@@ -254,27 +269,25 @@ impl<'a> Walk<'a> {
             "`cloudctl security-group add-rule {group} {side} --protocol {protocol}{port} \
              {peer} {range}` would let it pass"
         );
-        self.no(&stage, checked.detail, advice)
+        self.block(&stage, checked.detail, advice)
     }
 
     /// Two guests need a common network and an overlay between their hosts.
     fn route(&mut self, from: &Instance, to: &Instance) -> Step {
         const STAGE: &str = "route";
-        let (here, there) = (
-            self.network_name(from.network),
-            self.network_name(to.network),
-        );
+        let here = self.network_name(from.network);
+        let there = self.network_name(to.network);
         if from.network != to.network {
             let detail = format!(
                 "{} is in network {here}, {} in {there}: networks have no route to each other",
                 from.name, to.name
             );
             let advice = "use an elastic address, or put both into one network";
-            return self.no(STAGE, detail, advice);
+            return self.block(STAGE, detail, advice);
         }
         if from.node == to.node {
             let detail = format!("both are in network {here} on one host");
-            self.yes(STAGE, detail);
+            self.pass(STAGE, detail);
             return Ok(());
         }
         let overlay = |instance: &Instance| {
@@ -283,17 +296,17 @@ impl<'a> Walk<'a> {
                 node.facts.overlay_address.is_some() && node.facts.overlay_key.is_some()
             })
         };
-        let lacking = [from, to].into_iter().find(|one| !overlay(one));
+        let lacking = [from, to].into_iter().find(|instance| !overlay(instance));
         if let Some(lacking) = lacking {
             let detail = format!(
                 "the host of {} has no overlay address or key of its own",
                 lacking.name
             );
             let advice = "an operator has to give every host an overlay address of its own";
-            return self.no(STAGE, detail, advice);
+            return self.block(STAGE, detail, advice);
         }
         let detail = format!("both are in network {here}, on two hosts, by VXLAN in WireGuard");
-        self.yes(STAGE, detail);
+        self.pass(STAGE, detail);
         Ok(())
     }
 
@@ -303,24 +316,24 @@ impl<'a> Walk<'a> {
         let isolated = self.network(network).is_none_or(|network| network.isolated);
         if isolated {
             let advice = format!("`cloudctl network attach-gateway {name}`");
-            return self.no(STAGE, format!("network {name} has none"), advice);
+            return self.block(STAGE, format!("network {name} has none"), advice);
         }
         if nube_state::uplink::external::is_revoked(self.state, network) {
-            return self.no(
+            return self.block(
                 STAGE,
                 format!("network {name} was revoked"),
                 "ask the operator",
             );
         }
-        self.yes(STAGE, format!("network {name} has one"));
+        self.pass(STAGE, format!("network {name} has one"));
         let state = self.state;
-        let table = self
-            .network(network)
-            .map(|it| route_table::of_subnet(state, it, convert::subnet_of(state, it, address)));
-        if let Some(table) = table.filter(|it| !it.has_internet(state)) {
+        let table = self.network(network).map(|network| {
+            route_table::of_subnet(state, network, convert::subnet_of(state, network, address))
+        });
+        if let Some(table) = table.filter(|table| !table.has_internet(state)) {
             let detail = format!("{} has no default route to that gateway", table.id);
             let advice = format!("`cloudctl route-table set-route {}`", table.id);
-            return self.no("route table", detail, advice);
+            return self.block("route table", detail, advice);
         }
         Ok(())
     }
@@ -333,22 +346,24 @@ impl<'a> Walk<'a> {
         reach: impl Fn(&mut Self, &Instance, Packet) -> Step,
     ) -> Step {
         const STAGE: &str = "load balancer";
-        let (name, packet) = (&balancer.name, self.packet);
-        let listens = |one: &&nube_state::load_balancer::Listener| {
-            (one.protocol, one.port) == (packet.protocol, packet.port)
+        let name = &balancer.name;
+        let packet = self.packet;
+        let listens = |listener: &&nube_state::load_balancer::Listener| {
+            (listener.protocol, listener.port) == (packet.protocol, packet.port)
         };
         let Some(listener) = balancer.listeners.iter().find(listens) else {
-            let known = balancer.listeners.iter().map(|one| {
-                let word = convert::protocol_word(one.protocol);
-                format!("{word} {}", one.port)
+            let listening = balancer.listeners.iter().map(|listener| {
+                let word = convert::protocol_word(listener.protocol);
+                format!("{word} {}", listener.port)
             });
-            let known: Vec<String> = known.collect();
-            let detail = format!("{name} listens on {} only", known.join(", "));
+            let listening: Vec<String> = listening.collect();
+            let detail = format!("{name} listens on {} only", listening.join(", "));
             let advice = format!("nothing listens for {} there", packet.words());
-            return self.no(STAGE, detail, advice);
+            return self.block(STAGE, detail, advice);
         };
         let targets = load_balancer::targets(self.state, balancer);
-        let (state, packet) = (self.state, packet.to_port(listener.target_port));
+        let state = self.state;
+        let packet = packet.to_port(listener.target_port);
         let taking: Vec<&Instance> = targets
             .iter()
             .filter(|target| target.takes_new)
@@ -362,16 +377,17 @@ impl<'a> Walk<'a> {
                 targets.len()
             );
             let advice = format!("`cloudctl load-balancer show {name}` says why");
-            return self.no(STAGE, detail, advice);
+            return self.block(STAGE, detail, advice);
         };
-        let (taking, blocked) = (taking.len(), blocked.len());
+        let taking = taking.len();
+        let blocked = blocked.len();
         let detail = format!(
             "{name} spreads it over {taking} of {} targets, port {}; {blocked} blocked, showing {}",
             targets.len(),
             listener.target_port,
             shown.name
         );
-        self.yes(STAGE, detail);
+        self.pass(STAGE, detail);
         let step = reach(self, shown, packet);
         if blocked < taking
             && let Some(advice) = &mut self.advice
@@ -383,24 +399,25 @@ impl<'a> Walk<'a> {
 
     fn alive(&mut self, to: &Instance) -> Step {
         const STAGE: &str = "state";
-        let (name, word) = (&to.name, to.state.word());
+        let name = &to.name;
+        let word = to.state.word();
         if to.state != InstanceState::Running {
             let advice = format!("`cloudctl start {name}`");
-            return self.no(STAGE, format!("{name} is {word}"), advice);
+            return self.block(STAGE, format!("{name} is {word}"), advice);
         }
         let node = self.state.nodes.get(&to.node);
         if !node.is_some_and(|node| node.reachable) {
             let detail = format!("{name} was {word}, and its host is silent");
-            return self.no(STAGE, detail, "it is unknown whether it still runs");
+            return self.block(STAGE, detail, "it is unknown whether it still runs");
         }
-        self.yes(STAGE, format!("{name} is {word}"));
+        self.pass(STAGE, format!("{name} is {word}"));
         Ok(())
     }
 
     fn target(&mut self, id: nube_types::InstanceId) -> Step<&'a Instance> {
         match self.state.instances.get(&id) {
             Some(instance) => Ok(instance),
-            None => self.no(
+            None => self.block(
                 "state",
                 format!("{id} is gone"),
                 "it does not exist any more",

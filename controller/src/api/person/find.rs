@@ -6,7 +6,7 @@ use tonic::Status;
 use crate::api::resolve;
 use crate::wire::status;
 
-/// Only principals that are `eligible` count. An address never selects one of several accounts.
+/// Finds an `eligible` principal. An address that several such accounts share is refused.
 pub fn user<'a>(
     state: &'a State,
     typed: &str,
@@ -40,7 +40,7 @@ pub fn user<'a>(
     }
 }
 
-/// A person of the identity provider may have the same address, and has no password here.
+/// Finds a user, but never by the address of an identity provider's account, which has no password.
 pub fn password_user<'a>(state: &'a State, typed: &str) -> Result<&'a Principal, Status> {
     let is_address = nube_types::email::parse(typed).is_ok();
     user(state, typed, |principal| {

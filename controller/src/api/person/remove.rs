@@ -10,6 +10,7 @@ use super::{find, shown, visible};
 use crate::api::principal;
 use crate::auth::Caller;
 
+/// Builds the command that ends a membership or, if there is none, cancels an invitation.
 pub fn command(state: &State, caller: &Caller, typed: &str) -> Result<Command, Status> {
     let project = Some(caller.project);
     match find::user(state, typed, |principal| {
@@ -36,7 +37,7 @@ pub fn command(state: &State, caller: &Caller, typed: &str) -> Result<Command, S
     }
 }
 
-/// What else ends with the member.
+/// Returns notes on what else ends with the membership.
 pub fn notes(state: &State, caller: &Caller, typed: &str) -> Vec<String> {
     let Ok(Command::SetRole(change)) = command(state, caller, typed) else {
         return Vec::new();

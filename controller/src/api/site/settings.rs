@@ -20,21 +20,20 @@ use crate::wire::status::invalid;
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const SECRET_BYTES_MAX: usize = 1024;
 const ROLES_MAX: usize = 1_000;
-/// Two checks may fail before a person's confirmation runs out.
+/// This interval lets two checks fail before a person's confirmation runs out.
 const CHECK_SECONDS_MAX: u32 = 300;
 
-pub fn of(
+/// Validates the settings that the request changes.
+pub fn validate(
     secret: &Secret,
     state: &State,
-    asked: &v1::UpdateSiteRequest,
+    request: &v1::UpdateSiteRequest,
 ) -> Result<Vec<Setting>, Status> {
     let old = site::of(state);
-    let (url, acme) = (
-        asked.url.as_deref().map(site_url).transpose()?,
-        asked.acme.as_deref().map(directory).transpose()?,
-    );
-    let is_address =
-        Url::parse(url.as_ref().unwrap_or(&old.url)).is_ok_and(|it| it.domain().is_none());
+    let url = request.url.as_deref().map(site_url).transpose()?;
+    let acme = request.acme.as_deref().map(directory).transpose()?;
+    let effective_url = Url::parse(url.as_ref().unwrap_or(&old.url));
+    let is_address = effective_url.is_ok_and(|url| url.domain().is_none());
     if is_address && !acme.as_ref().unwrap_or(&old.acme).is_empty() {
         return Err(invalid(
             "url",
@@ -42,26 +41,26 @@ pub fn of(
         ));
     }
     let settings = [
-        asked
+        request
             .name
             .as_ref()
-            .map(|it| field::line("name", it).map(Setting::Name)),
-        asked
+            .map(|name| field::line("name", name).map(Setting::Name)),
+        request
             .support
             .as_ref()
-            .map(|it| field::line("support", it).map(Setting::Support)),
-        asked.logo.as_deref().map(logo),
+            .map(|support| field::line("support", support).map(Setting::Support)),
+        request.logo.as_deref().map(logo),
         url.map(Setting::Url).map(Ok),
         acme.map(Setting::Acme).map(Ok),
-        acme_binding(secret, asked).transpose(),
-        asked
+        acme_binding(secret, request).transpose(),
+        request
             .mail
             .as_ref()
-            .map(|it| mail(secret, old.mail.as_ref(), it).map(Setting::Mail)),
-        asked
+            .map(|server| mail(secret, old.mail.as_ref(), server).map(Setting::Mail)),
+        request
             .provider
             .as_ref()
-            .map(|it| provider(secret, state, it).map(Setting::Provider)),
+            .map(|requested| provider(secret, state, requested).map(Setting::Provider)),
     ];
     if settings.iter().all(Option::is_none) {
         return Err(invalid("name", "this or another setting is required"));
@@ -69,10 +68,13 @@ pub fn of(
     settings.into_iter().flatten().collect()
 }
 
-fn acme_binding(secret: &Secret, asked: &v1::UpdateSiteRequest) -> Result<Option<Setting>, Status> {
-    let key_id = field::line("acme_key_id", &asked.acme_key_id)?;
+fn acme_binding(
+    secret: &Secret,
+    request: &v1::UpdateSiteRequest,
+) -> Result<Option<Setting>, Status> {
+    let key_id = field::line("acme_key_id", &request.acme_key_id)?;
     // Some authorities show the key in plain base64.
-    let hmac_key = asked
+    let hmac_key = request
         .acme_hmac_key
         .trim()
         .trim_end_matches('=')
@@ -81,7 +83,7 @@ fn acme_binding(secret: &Secret, asked: &v1::UpdateSiteRequest) -> Result<Option
     if key_id.is_empty() && hmac_key.is_empty() {
         return Ok(None);
     }
-    if key_id.is_empty() || asked.acme().is_empty() {
+    if key_id.is_empty() || request.acme().is_empty() {
         return Err(invalid(
             "acme_key_id",
             "give it together with `acme` and `acme_hmac_key`",
@@ -117,8 +119,8 @@ fn logo(bytes: &[u8]) -> Result<Setting, Status> {
     }
 }
 
-/// `None` for an empty text. The scheme of `example` may be left out. The error does not quote the
-/// text, which may hold a password.
+/// Parses a URL, or returns `None` for an empty text. The scheme of `example` may be left out. The
+/// error does not quote the text, which may hold a password.
 fn parse(
     name: &'static str,
     text: &str,
@@ -131,25 +133,25 @@ fn parse(
         Some((scheme, _)) if !text.contains("://") => format!("{scheme}://{text}"),
         _ => text,
     };
-    let is_plain = |it: &Url| {
-        let host = it.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_plain = |url: &Url| {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         ServerName::try_from(host).is_ok()
-            && it.username().is_empty()
-            && it.password().or(it.query()).or(it.fragment()).is_none()
+            && url.username().is_empty()
+            && url.password().or(url.query()).or(url.fragment()).is_none()
     };
     let url = Url::parse(&whole).ok().filter(is_plain).filter(fits);
     url.map(Some)
         .ok_or_else(|| invalid(name, format!("an address such as {example}")))
 }
 
-fn text(url: Option<Url>) -> String {
-    url.map(|it| it.as_str().trim_end_matches('/').to_owned())
+fn url_text(url: Option<Url>) -> String {
+    url.map(|url| url.as_str().trim_end_matches('/').to_owned())
         .unwrap_or_default()
 }
 
 fn site_url(typed: &str) -> Result<String, Status> {
-    parse("url", typed, "https://cloud.example.com", |it| {
-        it.scheme() == "https" && it.path() == "/"
+    parse("url", typed, "https://cloud.example.com", |url| {
+        url.scheme() == "https" && url.path() == "/"
     })
     .map(text)
 }
@@ -164,17 +166,18 @@ fn directory(typed: &str) -> Result<String, Status> {
         "acme",
         typed,
         "https://ca.example.com/directory, or `letsencrypt`",
-        |it| it.scheme() == "https" && it.path() != "/",
+        |url| url.scheme() == "https" && url.path() != "/",
     )?;
     Ok(url.map(String::from).unwrap_or_default())
 }
 
-/// `kept` is only for the same server and user, so that a stored secret cannot be sent elsewhere.
+/// Seals `given`, or keeps `stored` if nothing is given. Callers pass `stored` only for the same
+/// server and user, so that a stored secret cannot be sent elsewhere.
 fn sealed(
     secret: &Secret,
     name: &str,
     given: &str,
-    kept: Option<&ByteVec>,
+    stored: Option<&ByteVec>,
 ) -> Result<ByteVec, Status> {
     if given.len() > SECRET_BYTES_MAX || given.contains(char::is_control) {
         return Err(invalid(
@@ -182,7 +185,7 @@ fn sealed(
             format!("one line of at most {SECRET_BYTES_MAX} bytes"),
         ));
     }
-    Ok(kept
+    Ok(stored
         .filter(|_| given.is_empty())
         .cloned()
         .unwrap_or_else(|| secret.seal_text(given)))
@@ -191,68 +194,65 @@ fn sealed(
 fn mail(
     secret: &Secret,
     old: Option<&MailServer>,
-    asked: &v1::MailServer,
+    request: &v1::MailServer,
 ) -> Result<Option<MailServer>, Status> {
-    let example = match asked.url.trim().ends_with(":465") {
+    let example = match request.url.trim().ends_with(":465") {
         true => "smtps://mail.example.com:465",
         false => "smtp://mail.example.com:587, or with smtps:// or smtp+plain://",
     };
-    let fits =
-        |it: &Url| ["smtp", "smtps", "smtp+plain"].contains(&it.scheme()) && it.path().len() <= 1;
-    let (url, user) = (
-        text(parse("url", &asked.url, example, fits)?),
-        field::line("user", &asked.user)?,
-    );
+    let fits = |url: &Url| {
+        ["smtp", "smtps", "smtp+plain"].contains(&url.scheme()) && url.path().len() <= 1
+    };
+    let url = url_text(parse("url", &request.url, example, fits)?);
+    let user = field::line("user", &request.user)?;
     if url.is_empty() {
         return Ok(None);
     }
-    let kept = old
-        .filter(|it| (&it.url, &it.user) == (&url, &user))
-        .map(|it| &it.password_sealed);
+    let stored = old
+        .filter(|old| (&old.url, &old.user) == (&url, &user))
+        .map(|old| &old.password_sealed);
     if !user.is_empty() && url.starts_with("smtp+plain") {
         return Err(invalid(
             "user",
             "a password is only sent over TLS; use smtp:// or smtps://",
         ));
     }
-    if user.is_empty() != asked.password.is_empty() && (kept.is_none() || user.is_empty()) {
+    if user.is_empty() != request.password.is_empty() && (stored.is_none() || user.is_empty()) {
         return Err(invalid(
             "password",
             "a user and a password belong together; give both for a new server",
         ));
     }
     Ok(Some(MailServer {
-        from: field::email("from", &asked.from)?,
-        password_sealed: sealed(secret, "password", &asked.password, kept)?,
+        from: field::email("from", &request.from)?,
+        password_sealed: sealed(secret, "password", &request.password, stored)?,
         url,
         user,
-        reminds: !asked.no_reminders,
+        reminds: !request.no_reminders,
     }))
 }
 
 fn provider(
     secret: &Secret,
     state: &State,
-    asked: &v1::IdentityProvider,
+    request: &v1::IdentityProvider,
 ) -> Result<Option<Provider>, Status> {
-    let issuer = asked
+    let issuer = request
         .issuer
         .trim()
         .trim_end_matches("/.well-known/openid-configuration");
-    let issuer = text(parse(
+    let issuer = url_text(parse(
         "issuer",
         issuer,
         "https://id.example.com",
         outbound::is_private,
     )?);
-    let (client_id, claim) = (
-        field::line("client_id", &asked.client_id)?,
-        field::line("groups_claim", &asked.groups_claim)?,
-    );
-    let seconds = match asked.check_seconds {
+    let client_id = field::line("client_id", &request.client_id)?;
+    let claim = field::line("groups_claim", &request.groups_claim)?;
+    let seconds = match request.check_seconds {
         _ if issuer.is_empty() => return Ok(None),
         _ if client_id.is_empty() => return Err(invalid("client_id", "required")),
-        _ if !(1..=ROLES_MAX).contains(&asked.roles.len()) => {
+        _ if !(1..=ROLES_MAX).contains(&request.roles.len()) => {
             return Err(invalid(
                 "roles",
                 format!("1 to {ROLES_MAX}, such as developers=web:member"),
@@ -270,13 +270,13 @@ fn provider(
     let old = site::of(state)
         .provider
         .as_ref()
-        .filter(|it| (&it.issuer, &it.client_id) == (&issuer, &client_id));
+        .filter(|old| (&old.issuer, &old.client_id) == (&issuer, &client_id));
     Ok(Some(Provider {
         secret_sealed: sealed(
             secret,
             "client_secret",
-            &asked.client_secret,
-            old.map(|it| &it.secret_sealed),
+            &request.client_secret,
+            old.map(|old| &old.secret_sealed),
         )?,
         issuer,
         client_id,
@@ -285,32 +285,32 @@ fn provider(
         } else {
             claim
         },
-        roles: asked
+        roles: request
             .roles
             .iter()
-            .map(|it| mapping(state, it))
+            .map(|text| mapping(state, text))
             .collect::<Result<_, _>>()?,
         check_ms: u64::from(seconds) * 1000,
     }))
 }
 
-/// A group's name may contain `=`, as those from LDAP do.
+/// Parses `GROUP=PROJECT:ROLE` or `GROUP=ROLE`. A group's name may contain `=`, as in LDAP.
 fn mapping(state: &State, text: &str) -> Result<(String, RoleBinding), Status> {
     let text = field::line("roles", text)?;
     let (group, target) = text.rsplit_once('=').unwrap_or_default();
     let (project, word) = target.split_once(':').unzip();
     let project = project
-        .map(|it| resolve::project(state, it.trim()))
+        .map(|name| resolve::project(state, name.trim()))
         .transpose()?
-        .map(|it| it.id);
-    let all = [
+        .map(|project| project.id);
+    let roles = [
         AccessRole::Viewer,
         AccessRole::Member,
         AccessRole::Operator,
         AccessRole::Admin,
     ];
-    let role = all.into_iter().find(|it| {
-        it.word()
+    let role = roles.into_iter().find(|role| {
+        role.word()
             .eq_ignore_ascii_case(word.unwrap_or(target).trim())
     });
     let rule = || {
@@ -319,7 +319,7 @@ fn mapping(state: &State, text: &str) -> Result<(String, RoleBinding), Status> {
         )
     };
     let role = role
-        .filter(|it| it.is_legal(project) && !group.is_empty())
+        .filter(|role| role.is_legal(project) && !group.is_empty())
         .ok_or_else(|| invalid("roles", rule()))?;
     Ok((group.trim().to_owned(), RoleBinding { project, role }))
 }
@@ -352,24 +352,24 @@ mod test {
     #[test]
     fn a_stored_password_stays_with_its_server() {
         let secret = Secret::new([1; 32]);
-        let asked = |url: &str, password: &str| v1::MailServer {
+        let server = |url: &str, password: &str| v1::MailServer {
             url: url.into(),
             from: "a@example.com".into(),
             user: "a".into(),
             password: password.into(),
             no_reminders: false,
         };
-        let old = mail(&secret, None, &asked("mail.example.com:465", "word")).expect("valid");
+        let old = mail(&secret, None, &server("mail.example.com:465", "word")).expect("valid");
         assert_eq!(
             mail(
                 &secret,
                 old.as_ref(),
-                &asked("smtps://mail.example.com:465", "")
+                &server("smtps://mail.example.com:465", "")
             )
             .expect("kept"),
             old
         );
-        assert!(mail(&secret, old.as_ref(), &asked("other.example.com", "")).is_err());
-        assert!(mail(&secret, None, &asked("smtp+plain://example.com", "word")).is_err());
+        assert!(mail(&secret, old.as_ref(), &server("other.example.com", "")).is_err());
+        assert!(mail(&secret, None, &server("smtp+plain://example.com", "word")).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! Imports an image for a caller that cannot convert it. The controller only relays the bytes: a host
-//! converts them in a sandbox, and its result is checked like any client's upload.
+//! Imports an image for a caller that cannot convert it. The controller only relays the bytes: a
+//! host converts them in a sandbox, and its result is checked like any client's upload.
 
 use std::sync::Arc;
 
@@ -34,10 +34,11 @@ struct Import {
     version: String,
     memory_mib_min: u64,
     target: ConvertTarget,
-    /// Of the source.
+    /// The limit on the size of the source file.
     bytes_max: u64,
 }
 
+/// Validates an import, and starts it as a task. Returns the task's operation.
 pub async fn start(
     context: &SharedContext,
     permit: &Permit,
@@ -49,7 +50,7 @@ pub async fn start(
     }
     let state = context.views.now();
     let name = match (change.name.trim(), &source) {
-        ("", Source::Catalog(name, _)) => name.clone(),
+        ("", Source::Catalog { name, .. }) => name.clone(),
         ("", _) => nube_image::name_of_file(&change.source)
             .map_err(|_| status::invalid("name", "required: the source gives none"))?,
         (name, _) => name.to_owned(),
@@ -70,7 +71,7 @@ pub async fn start(
     let quota_mib = state
         .projects
         .get(&permit.project)
-        .map_or(0, |it| it.quota.image_mib_max());
+        .map_or(0, |project| project.quota.image_mib_max());
     let import = Import {
         context: Arc::clone(context),
         permit: permit.detached(),
@@ -83,21 +84,22 @@ pub async fn start(
         bytes_max: quota_mib.saturating_mul(1 << 20).min(IMAGE_FILE_BYTES_MAX),
     };
     match source {
-        Source::Catalog(..) => {}
+        Source::Catalog { .. } => {}
         Source::Url(_) => import.check(0)?,
-        Source::Upload(0, _) => return Err(status::invalid("size_bytes", "the file is empty")),
-        Source::Upload(size, _) => import.check(size)?,
+        Source::Upload { size_bytes: 0, .. } => {
+            return Err(status::invalid("size_bytes", "the file is empty"));
+        }
+        Source::Upload { size_bytes, .. } => import.check(size_bytes)?,
     }
-    let subject = (TaskKind::Import, None, import.name.clone());
-    run::start(
-        context,
-        (permit, change),
-        subject,
-        import.run(source).boxed(),
-    )
-    .await
+    let subject = run::Subject {
+        kind: TaskKind::Import,
+        instance: None,
+        name: import.name.clone(),
+    };
+    run::start(context, permit, change, subject, import.run(source).boxed()).await
 }
 
+/// Chooses at random among the reachable hosts that are not drained and can convert images.
 fn host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
     let converts = |id: &NodeId| {
         context
@@ -105,13 +107,16 @@ fn host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
             .health(*id)
             .capabilities
             .iter()
-            .any(|it| it == nube_proto::host::CONVERTS)
+            .any(|capability| capability == nube_proto::host::CONVERTS)
     };
     let hosts = state
         .hosts()
-        .filter(|it| it.reachable && !it.drained)
-        .map(|it| it.facts.id);
-    hosts.filter(converts).choose(&mut rand::rng()).ok_or_else(|| failed("no host can convert images now; one needs release 0.3.0 and the package qemu-utils"))
+        .filter(|host| host.reachable && !host.drained)
+        .map(|host| host.facts.id);
+    let chosen = hosts.filter(converts).choose(&mut rand::rng());
+    chosen.ok_or_else(|| {
+        failed("no host can convert images now; one needs release 0.3.0 and the package qemu-utils")
+    })
 }
 
 fn lost() -> Status {
@@ -119,6 +124,7 @@ fn lost() -> Status {
 }
 
 impl Import {
+    /// Checks that the image's name and version can be registered, and that the size is allowed.
     fn check(&self, size: u64) -> Result<(), Status> {
         image::edition(
             &self.context.views.now(),
@@ -126,7 +132,7 @@ impl Import {
             &self.name,
             &self.version,
         )
-        .map_err(|it| status::from_refusal(&it))?;
+        .map_err(|refusal| status::from_refusal(&refusal))?;
         self.check_size(size)
     }
 
@@ -140,21 +146,21 @@ impl Import {
         }
     }
 
+    /// supplies the settings that the request has left out.
+    /// Returns the source's size, or 0 if it is unknown, and its bytes. A catalog entry also
     async fn open(&mut self, source: Source) -> Result<(u64, Data), Status> {
         let entry = match source {
-            Source::Upload(size, data) => return Ok((size, data)),
+            Source::Upload { size_bytes, data } => return Ok((size_bytes, data)),
             Source::Url(url) => return source::download(&self.context, url, false).await,
-            Source::Catalog(_, entry) => entry,
+            Source::Catalog { entry, .. } => entry,
         };
         self.memory_mib_min = entry.memory_mib;
         let catalog = source::catalog()?;
-        let found =
+        let lookup =
             tokio::task::spawn_blocking(move || catalog.release(&entry, &nube_image::Silent)).await;
-        let release = found.map_err(failed)?.map_err(failed)?;
-        let (listed, typed) = (
-            nube_image::conversion::request(&release.options),
-            std::mem::take(&mut self.target),
-        );
+        let release = lookup.map_err(failed)?.map_err(failed)?;
+        let listed = nube_image::conversion::request(&release.options);
+        let typed = std::mem::take(&mut self.target);
         let or = |typed: String, listed| if typed.is_empty() { listed } else { typed };
         self.version = or(self.version.clone(), release.version);
         self.target = ConvertTarget {
@@ -170,20 +176,20 @@ impl Import {
         .await
     }
 
-    /// Ends early if the host has left, which then says why.
-    async fn relay(&self, (size, mut data): (u64, Data), down: &Down) -> Result<(), Status> {
-        let mut done = 0;
+    /// Sends the source to the host. Ends early if the host has left, whose answer has the cause.
+    async fn relay(&self, size: u64, mut data: Data, down: &Down) -> Result<(), Status> {
+        let mut received = 0;
         while let Some(bytes) = in_time(data.next()).await?.transpose()? {
-            done += bytes.len() as u64;
-            self.check_size(done)?;
-            progress(TaskStep::Receiving, done, size);
+            received += bytes.len() as u64;
+            self.check_size(received)?;
+            progress(TaskStep::Receiving, received, size);
             if !down.send_in_chunks(bytes).await {
                 return Ok(());
             }
         }
-        if size != 0 && done != size {
+        if size != 0 && received != size {
             return Err(failed(format!(
-                "{done} of {size} bytes arrived; start the import again"
+                "{received} of {size} bytes arrived; start the import again"
             )));
         }
         down.send(Bytes::new()).await;
@@ -193,26 +199,26 @@ impl Import {
 
     async fn run(mut self, source: Source) -> Result<(), Status> {
         progress(TaskStep::Receiving, 0, 0);
-        let source = self.open(source).await?;
-        self.check(source.0)?;
-        let (context, project) = (&self.context, self.permit.project);
-        let (place, kind) = (
-            (self.node, project, InstanceId(project.0)),
-            open_stream::Kind::Convert(self.target.clone()),
-        );
+        let (size, data) = self.open(source).await?;
+        self.check(size)?;
+        let context = &self.context;
+        let project = self.permit.project;
+        let place = (self.node, project, InstanceId(project.0));
+        let kind = open_stream::Kind::Convert(self.target.clone());
         let Attached { up, down } = context
             .agents
             .open_stream_to(place, kind, Default::default())
             .await?;
         let mut up = up.map(|part| match part {
             Ok(FromGuest::Data(data)) => Ok(data),
-            Ok(FromGuest::Failed(why)) => Err(failed(why)),
+            Ok(FromGuest::Failed(reason)) => Err(failed(reason)),
             _ => Err(lost()),
         });
         let first = async { up.next().await.ok_or_else(lost)? };
-        let ((), first) = tokio::try_join!(self.relay(source, &down), first)?;
+        let ((), first) = tokio::try_join!(self.relay(size, data, &down), first)?;
         let mut image = v1::Image::decode(first).map_err(|_| lost())?;
-        (image.name, image.version) = (self.name.to_string(), self.version.clone());
+        image.name = self.name.to_string();
+        image.version = self.version.clone();
         image.memory_mib_min = image.memory_mib_min.max(self.memory_mib_min);
         let disk = images::announced("disk", &image.disk.clone().unwrap_or_default())?;
         upload::take(context, &self.permit, &disk, up).await?;

@@ -18,7 +18,7 @@ use crate::auth::Permit;
 use crate::context::SharedContext;
 use crate::wire::Reply;
 
-const EVERY: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_millis(SILENCE_MS);
 
 type Work = BoxFuture<'static, Result<(), Status>>;
@@ -27,26 +27,35 @@ tokio::task_local! {
     static PROGRESS: watch::Sender<Report>;
 }
 
-/// Has no effect outside a task.
+/// Records the progress of the current task. Outside a task, it has no effect.
 pub fn progress(step: TaskStep, done_bytes: u64, total_bytes: u64) {
-    let _outside =
-        PROGRESS.try_with(|it| it.send_replace(Report::Progress(step, done_bytes, total_bytes)));
+    let _outside = PROGRESS
+        .try_with(|sender| sender.send_replace(Report::Progress(step, done_bytes, total_bytes)));
 }
 
-/// A repeated request gets the first one's operation, and its work is dropped.
+/// What a task does, and to which resource.
+pub struct Subject {
+    pub kind: TaskKind,
+    pub instance: Option<InstanceId>,
+    pub name: Name,
+}
+
+/// Records the task and spawns its work. A repeated request gets the first one's operation, and
+/// its work is dropped.
 pub async fn start<T: Sync>(
     context: &SharedContext,
-    (permit, change): (&Permit, &Change<T>),
-    (kind, instance, name): (TaskKind, Option<InstanceId>, Name),
+    permit: &Permit,
+    change: &Change<T>,
+    subject: Subject,
     work: Work,
 ) -> Reply<v1::Operation> {
     let id = OperationId(rand::random());
     let command = Command::StartTask(StartTask {
         operation: id,
         project: permit.project,
-        kind,
-        instance,
-        name,
+        kind: subject.kind,
+        instance: subject.instance,
+        name: subject.name,
     });
     let done = mutate(context, change, permit, |_| Ok(command.clone())).await?;
     if done.digits()? == id.0 {
@@ -57,39 +66,39 @@ pub async fn start<T: Sync>(
 
 async fn run(context: SharedContext, permit: Permit, id: OperationId, work: Work) {
     let (sender, mut progress) = watch::channel(Report::Progress(TaskStep::Copying, 0, 0));
-    let report = |it| mutate::submit(&context, &permit, Command::ReportTask(id, it), false);
+    let report = |report| mutate::submit(&context, &permit, Command::ReportTask(id, report), false);
     let is_running = || {
         context
             .views
             .now()
             .operations
             .get(&id)
-            .is_some_and(|it| it.is_running())
+            .is_some_and(|operation| operation.is_running())
     };
     let reporting = async {
-        let mut last = Instant::now();
+        let mut reported_at = Instant::now();
         while is_running() && permit.still_holds(&context.views.now()) {
-            if progress.has_changed().unwrap_or(false) || last.elapsed() > SILENCE / 4 {
-                let now = progress.borrow_and_update().clone();
-                // The next round repeats one that failed.
-                last = report(now).await.map_or(last, |()| Instant::now());
+            if progress.has_changed().unwrap_or(false) || reported_at.elapsed() > SILENCE / 4 {
+                let current = progress.borrow_and_update().clone();
+                // If the report fails, the time stays old, so a later round reports again.
+                reported_at = report(current)
+                    .await
+                    .map_or(reported_at, |()| Instant::now());
             }
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(REPORT_EVERY).await;
         }
     };
     let result = tokio::select! {
-        done = PROGRESS.scope(sender, work) => done.map_err(|it| it.message().to_owned()),
+        done = PROGRESS.scope(sender, work) => done.map_err(|status| status.message().to_owned()),
         () = reporting => Err("the permission that it was started with has ended".to_owned()),
     };
-    let (last, ended) = (
-        result.map_or_else(Report::Failed, |()| Report::Succeeded),
-        Instant::now(),
-    );
-    while report(last.clone())
+    let outcome = result.map_or_else(Report::Failed, |()| Report::Succeeded);
+    let ended = Instant::now();
+    while report(outcome.clone())
         .await
-        .is_err_and(|it| it.code() == Code::Unavailable)
+        .is_err_and(|status| status.code() == Code::Unavailable)
         && ended.elapsed() < SILENCE
     {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(REPORT_EVERY).await;
     }
 }

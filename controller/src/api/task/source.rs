@@ -1,4 +1,4 @@
-//! Where an import's bytes come from. A tenant's URL is restricted like a webhook's, at every redirect.
+//! The sources of an import. A tenant's URL is restricted like a webhook's, at every redirect.
 
 use std::time::Duration;
 
@@ -20,28 +20,36 @@ const REDIRECTS_MAX: usize = 10;
 pub type Data = BoxStream<'static, Result<Bytes, Status>>;
 
 pub enum Source {
-    /// With its name there.
-    Catalog(String, Box<Entry>),
+    /// An entry of the image catalog, with its name there.
+    Catalog {
+        name: String,
+        entry: Box<Entry>,
+    },
     Url(Url),
-    /// With its size.
-    Upload(u64, Data),
+    /// A file that the client sends with the request.
+    Upload {
+        size_bytes: u64,
+        data: Data,
+    },
 }
 
 pub fn failed(text: impl ToString) -> Status {
     status::precondition("IMPORT_FAILED", text.to_string())
 }
 
+/// Fails the import if `step` takes longer than an upload may be idle.
 pub async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
     let done = tokio::time::timeout(Duration::from_millis(UPLOAD_IDLE_MS), step).await;
     done.map_err(|_| failed(format!("no data arrived for {} s", UPLOAD_IDLE_MS / 1000)))
 }
 
-/// With the same files as `cloudctl` on this machine.
+/// Loads the catalog from the same files as `cloudctl` on this machine.
 pub fn catalog() -> Result<Catalog, Status> {
     let own = std::env::var("NUBE_CATALOG")
         .ok()
-        .filter(|it| !it.is_empty());
-    let operators = Some(OPERATORS_FILE.to_owned()).filter(|it| std::path::Path::new(it).exists());
+        .filter(|path| !path.is_empty());
+    let operators =
+        Some(OPERATORS_FILE.to_owned()).filter(|path| std::path::Path::new(path).exists());
     let read = |path: String| {
         Ok((
             path.clone(),
@@ -57,12 +65,17 @@ pub fn catalog() -> Result<Catalog, Status> {
 impl Source {
     pub fn parse(state: &State, text: &str) -> Result<Self, Status> {
         if let Some((name, entry)) = catalog()?.find(text.get(..200).unwrap_or(text)) {
-            return Ok(Self::Catalog(name.to_owned(), Box::new(entry.clone())));
+            return Ok(Self::Catalog {
+                name: name.to_owned(),
+                entry: Box::new(entry.clone()),
+            });
         }
         let url = outbound::parse_url(text).map_err(|_| {
             status::invalid("source", "a name from the catalog, or an http or https URL")
         })?;
-        if let Some(Err(rule)) = outbound::literal(&url).map(|it| Targets::of(state).check(it)) {
+        if let Some(Err(rule)) =
+            outbound::literal(&url).map(|address| Targets::of(state).check(address))
+        {
             return Err(status::precondition(
                 "INTERNAL_ADDRESS",
                 format!("source: {rule}"),
@@ -72,7 +85,7 @@ impl Source {
     }
 }
 
-/// The size, or 0 if it is not known, and the bytes. The operator's mirror may be internal.
+/// Returns the size, or 0 if it is not known, and the bytes. The operator's mirror may be internal.
 pub async fn download(
     context: &Context,
     mut url: Url,
@@ -100,9 +113,9 @@ pub async fn download(
         let next = response
             .headers()
             .get("location")
-            .and_then(|it| url.join(it.to_str().ok()?).ok());
-        let next = next.filter(|it| {
-            response.status().is_redirection() && ["https", url.scheme()].contains(&it.scheme())
+            .and_then(|location| url.join(location.to_str().ok()?).ok());
+        let next = next.filter(|next| {
+            response.status().is_redirection() && ["https", url.scheme()].contains(&next.scheme())
         });
         url = next.ok_or_else(|| broken(format!("HTTP {}", response.status())))?;
     }

@@ -9,9 +9,9 @@ use nube_state::{State, address};
 use nube_types::limits::LINK_MTU_MIN;
 use nube_types::net::IpPrefix;
 
-use crate::agents::links::Seen;
+use crate::agents::links::HostLinks;
 
-/// Kept free also while nothing listens: SSH, VXLAN, the API, the console, and WireGuard.
+/// These ports stay free even while nothing listens: SSH, VXLAN, the API, the console, WireGuard.
 const RESERVED: [u16; 5] = [22, 4789, 7101, 8101, 61789];
 
 pub fn problem(check: &str, cause: String, advice: &str) -> HostProblem {
@@ -24,33 +24,38 @@ pub fn problem(check: &str, cause: String, advice: &str) -> HostProblem {
     }
 }
 
-/// The current settings that the host no longer fits.
-pub fn problems(state: &State, host: &Seen<'_>) -> Vec<HostProblem> {
-    let now = uplink::of(state);
-    let mut settings = Vec::from_iter(host.peer.map(|_| Change::LinkMtu(now.link_mtu())));
+/// Returns a problem for each current setting that the host no longer fits.
+pub fn problems(state: &State, host: &HostLinks<'_>) -> Vec<HostProblem> {
+    let current = uplink::of(state);
+    let mut settings = Vec::from_iter(host.peer.map(|_| Change::LinkMtu(current.link_mtu())));
     settings.extend(
-        now.port_ranges
+        current
+            .port_ranges
             .iter()
-            .map(|it| Change::AddPorts(it.ports, it.node)),
+            .map(|range| Change::AddPorts(range.ports, range.node)),
     );
     settings.extend(
-        now.prefixes
+        current
+            .prefixes
             .iter()
-            .map(|it| Change::AddPrefix(*it.0, *it.1)),
+            .map(|(prefix, node)| Change::AddPrefix(*prefix, *node)),
     );
     settings.extend(
-        now.external
+        current
+            .external
             .iter()
-            .map(|it| Change::AddExternal(it.0.clone(), it.1.lan.clone())),
+            .map(|(name, external)| Change::AddExternal(name.clone(), external.lan.clone())),
     );
     settings
         .iter()
-        .filter_map(|it| conflict(state, host, it))
+        .filter_map(|setting| conflict(state, host, setting))
         .collect()
 }
 
-pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostProblem> {
-    let (id, name) = (host.node.facts.id, &host.node.facts.name);
+/// Returns the problem that the change would cause on this host, if there is one.
+pub fn conflict(state: &State, host: &HostLinks<'_>, change: &Change) -> Option<HostProblem> {
+    let id = host.node.facts.id;
+    let name = &host.node.facts.name;
     let (check, cause, advice) = match change {
         Change::LinkMtu(wanted) => return mtu(host, *wanted),
         Change::AddPorts(ports, node)
@@ -58,7 +63,7 @@ pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostP
         {
             (
                 "port ranges",
-                format!("{ports}: host `{name}` {}", port_user(host, *ports)?),
+                format!("{ports}: host `{name}` {}", port_conflict(host, *ports)?),
                 "choose other ports",
             )
         }
@@ -66,7 +71,7 @@ pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostP
             if *node == id
                 && host
                     .addresses()
-                    .any(|it| it.0 == Ipv4Addr::from(ports.address)) =>
+                    .any(|(own, _)| own == Ipv4Addr::from(ports.address)) =>
         {
             (
                 "port ranges",
@@ -75,7 +80,8 @@ pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostP
             )
         }
         Change::AddPrefix(prefix, node)
-            if node.is_none_or(|it| it == id) && !host.addresses().any(|it| it.0.is_ipv6()) =>
+            if node.is_none_or(|node| node == id)
+                && !host.addresses().any(|(own, _)| own.is_ipv6()) =>
         {
             (
                 "IPv6",
@@ -101,7 +107,7 @@ pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostP
         Change::AddExternal(_, lan) => {
             let (own, _) = host
                 .addresses()
-                .find(|it| IpPrefix::from(lan.range).has(it.0))?;
+                .find(|&(own, _)| IpPrefix::from(lan.range).has(own))?;
             (
                 "external networks",
                 format!("{} contains {own} of host `{name}`", lan.range),
@@ -113,38 +119,41 @@ pub fn conflict(state: &State, host: &Seen<'_>, change: &Change) -> Option<HostP
     Some(problem(check, cause, advice))
 }
 
-fn mtu(host: &Seen<'_>, wanted: u32) -> Option<HostProblem> {
-    let (found, name) = (host.mtu().filter(|it| *it < wanted)?, &host.node.facts.name);
+fn mtu(host: &HostLinks<'_>, wanted: u32) -> Option<HostProblem> {
+    let actual = host.mtu().filter(|mtu| *mtu < wanted)?;
+    let name = &host.node.facts.name;
     let to = host
         .peer
-        .map(|it| format!(" to `{}`", it.facts.name))
+        .map(|peer| format!(" to `{}`", peer.facts.name))
         .unwrap_or_default();
-    let cause = format!("the path from `{name}`{to} carries {found} bytes, not {wanted}");
-    let advice = match found < LINK_MTU_MIN {
+    let cause = format!("the path from `{name}`{to} carries {actual} bytes, not {wanted}");
+    let advice = match actual < LINK_MTU_MIN {
         true => format!("the guests' IPv6 needs links of {LINK_MTU_MIN}, so enlarge them"),
-        false => format!("run `cloudctl uplink set-mtu {found}`"),
+        false => format!("run `cloudctl uplink set-mtu {actual}`"),
     };
     Some(problem("path MTU", cause, &advice))
 }
 
-/// Why the host cannot offer these ports on its own address.
-pub fn port_user(host: &Seen<'_>, ports: Ports) -> Option<String> {
-    let (address, report) = (Ipv4Addr::from(ports.address), &host.report);
-    let (first, last) = (report.ephemeral_first, report.ephemeral_last);
+/// Returns why the host cannot offer these ports on its own address, or `None` if it can.
+pub fn port_conflict(host: &HostLinks<'_>, ports: Ports) -> Option<String> {
+    let address = Ipv4Addr::from(ports.address);
+    let report = &host.report;
+    let first = report.ephemeral_first;
+    let last = report.ephemeral_last;
     let mut sockets = report
         .listening
         .iter()
-        .filter_map(|it| it.parse::<SocketAddrV4>().ok());
-    if let Some(it) =
-        sockets.find(|it| ports.has(it.port()) && (it.ip().is_unspecified() || *it.ip() == address))
-    {
-        Some(format!("listens on port {}", it.port()))
-    } else if let Some(port) = RESERVED.into_iter().find(|it| ports.has(*it)) {
+        .filter_map(|text| text.parse::<SocketAddrV4>().ok());
+    if let Some(socket) = sockets.find(|socket| {
+        ports.has(socket.port()) && (socket.ip().is_unspecified() || *socket.ip() == address)
+    }) {
+        Some(format!("listens on port {}", socket.port()))
+    } else if let Some(port) = RESERVED.into_iter().find(|port| ports.has(*port)) {
         Some(format!("needs port {port} for SSH or for Nube"))
     } else if first <= u32::from(ports.last) && last >= u32::from(ports.first) {
         Some(format!("uses {first}-{last} for its own connections"))
     } else {
-        let is_lost = !report.links.is_empty() && host.addresses().all(|it| it.0 != address);
+        let is_lost = !report.links.is_empty() && host.addresses().all(|(own, _)| own != address);
         is_lost.then(|| "does not have this address".to_owned())
     }
 }

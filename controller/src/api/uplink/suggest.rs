@@ -6,15 +6,15 @@ use nube_state::uplink::port_range::Ports;
 use nube_types::limits::LINK_MTU_MIN;
 use nube_types::net::{Ipv4Prefix, PublicPrefix, is_interface_name, is_public};
 
-use super::check::port_user;
-use crate::agents::links::{Seen, addresses};
+use super::check::port_conflict;
+use crate::agents::links::{HostLinks, addresses};
 
-/// Each is a comment and its commands.
-pub fn commands(host: &Seen<'_>) -> Vec<String> {
-    let mut all = Vec::new();
-    let mut add = |why: &str, commands: &[String]| {
-        all.push(format!(
-            "# {why}\ncloudctl {}",
+/// Returns suggestions, each of which is a shell comment followed by its commands.
+pub fn commands(host: &HostLinks<'_>) -> Vec<String> {
+    let mut suggestions = Vec::new();
+    let mut add = |comment: &str, commands: &[String]| {
+        suggestions.push(format!(
+            "# {comment}\ncloudctl {}",
             commands.join("\ncloudctl ")
         ))
     };
@@ -22,10 +22,10 @@ pub fn commands(host: &Seen<'_>) -> Vec<String> {
         .report
         .links
         .iter()
-        .find(|it| !it.router.is_empty())
+        .find(|link| !link.router.is_empty())
         .or(host.main_link());
-    let Some(link) = outward.filter(|it| is_interface_name(&it.name)) else {
-        return all;
+    let Some(link) = outward.filter(|link| is_interface_name(&link.name)) else {
+        return suggestions;
     };
     if let Some(mtu @ LINK_MTU_MIN..1500) = host.mtu() {
         add(
@@ -33,13 +33,17 @@ pub fn commands(host: &Seen<'_>) -> Vec<String> {
             &[format!("uplink set-mtu {mtu}")],
         );
     }
-    if let Some((IpAddr::V4(own), length)) = addresses(link).find(|it| it.0.is_ipv4()) {
+    if let Some((IpAddr::V4(own), length)) = addresses(link).find(|(address, _)| address.is_ipv4())
+    {
         let ranges = [20_000, 10_000].map(|first| Ports {
             address: own.to_bits(),
             first,
             last: first + 9_999,
         });
-        if let Some(free) = ranges.into_iter().find(|it| port_user(host, *it).is_none()) {
+        if let Some(free) = ranges
+            .into_iter()
+            .find(|ports| port_conflict(host, *ports).is_none())
+        {
             add(
                 "Let tenants expose ports on this host's address.",
                 &[format!("uplink add-ports {own} {}", free.numbers())],
@@ -58,30 +62,30 @@ pub fn commands(host: &Seen<'_>) -> Vec<String> {
             );
         }
     }
-    if let Some((IpAddr::V6(own), _)) =
-        addresses(link).find(|it| it.0.is_ipv6() && it.1 <= 64 && is_public(it.0))
+    if let Some((IpAddr::V6(own), _)) = addresses(link)
+        .find(|&(address, length)| address.is_ipv6() && length <= 64 && is_public(address))
     {
-        let why = format!(
+        let comment = format!(
             "Public IPv6. If the prefix is routed to this host, add --node {}.",
             host.node.facts.name
         );
         add(
-            &why,
+            &comment,
             &[
                 format!("uplink add-ipv6 {}", PublicPrefix::of(own).whole()),
                 "subnet update default --public-ipv6".to_owned(),
             ],
         );
     }
-    all
+    suggestions
 }
 
-/// A /27 near the end of a private LAN.
+/// Returns a /27 near the end of a private LAN that contains neither the host nor the router.
 fn spare_range(own: Ipv4Addr, length: u8, router: Ipv4Addr) -> Option<Ipv4Prefix> {
     let lan = (own.is_private() && length <= 25).then(|| Ipv4Prefix::around(own, length))?;
     let ranges =
         [0, 32, 64].map(|back| Ipv4Prefix::around((lan.last().to_bits() - back).into(), 27));
     ranges
         .into_iter()
-        .find(|it| !it.has(own) && !it.has(router))
+        .find(|range| !range.has(own) && !range.has(router))
 }

@@ -38,12 +38,10 @@ pub struct FromAcme {
 }
 
 impl FromAcme {
-    /// The self-signed certificate of RFC 8737.
+    /// Returns the self-signed certificate that answers a challenge, as RFC 8737 defines it.
     pub fn answer(name: &str, digest: &[u8; 32]) -> anyhow::Result<Arc<CertifiedKey>> {
-        let (key, mut params) = (
-            rcgen::KeyPair::generate()?,
-            rcgen::CertificateParams::new([name.to_owned()])?,
-        );
+        let key = rcgen::KeyPair::generate()?;
+        let mut params = rcgen::CertificateParams::new([name.to_owned()])?;
         params
             .custom_extensions
             .push(rcgen::CustomExtension::new_acme_identifier(digest));
@@ -58,7 +56,7 @@ impl FromAcme {
 
 struct Supplied {
     files: ApiCertificate,
-    /// Of both files, at the last attempt to read them.
+    /// The modification times of both files, at the last attempt to read them.
     modified: [Option<SystemTime>; 2],
     key: Arc<CertifiedKey>,
 }
@@ -84,7 +82,11 @@ pub fn certified(chain: &str, key: &str) -> anyhow::Result<Arc<CertifiedKey>> {
 }
 
 fn modified(files: &ApiCertificate) -> [Option<SystemTime>; 2] {
-    [&files.chain, &files.key].map(|file| file.metadata().and_then(|it| it.modified()).ok())
+    [&files.chain, &files.key].map(|file| {
+        file.metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    })
 }
 
 fn read(files: &ApiCertificate) -> anyhow::Result<Arc<CertifiedKey>> {
@@ -99,10 +101,8 @@ fn read(files: &ApiCertificate) -> anyhow::Result<Arc<CertifiedKey>> {
 fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
     let leaf = key.cert.first()?;
     if let Some(name) = name {
-        let (leaf, name) = (
-            ParsedCertificate::try_from(leaf).ok()?,
-            ServerName::try_from(name).ok()?,
-        );
+        let leaf = ParsedCertificate::try_from(leaf).ok()?;
+        let name = ServerName::try_from(name).ok()?;
         return Some(rustls::client::verify_server_name(&leaf, &name).is_ok());
     }
     let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
@@ -123,9 +123,9 @@ fn names(config: &Config) -> Vec<String> {
     let hosts = addresses
         .chain(&config.listen)
         .chain(&config.console_listen)
-        .filter_map(|it| it.rsplit_once(':'));
+        .filter_map(|address| address.rsplit_once(':'));
     let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']']));
-    // Without it, the host name is only missing from the list.
+    // If the file cannot be read, the host name is only missing from the list.
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let usual = [
         SERVER_NAME,
@@ -210,7 +210,7 @@ impl ResolvesServerCert for Certificates {
         let acme = self.acme.load();
         if hello
             .alpn()
-            .is_some_and(|mut all| all.any(|it| it == super::ACME))
+            .is_some_and(|mut protocols| protocols.any(|protocol| protocol == super::ACME))
         {
             return acme.answer.clone();
         }

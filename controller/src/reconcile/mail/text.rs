@@ -24,7 +24,7 @@ pub struct Letter {
     pub to: Vec<String>,
     pub subject: String,
     pub body: String,
-    /// With its file name.
+    /// The attachment's file name and bytes.
     pub pdf: Option<(String, Vec<u8>)>,
 }
 
@@ -32,18 +32,19 @@ struct Writer<'a> {
     context: &'a Context,
     state: &'a State,
     project: Option<ProjectId>,
-    /// The project's.
+    /// The project's name.
     name: String,
 }
 
-/// `None` if there is nothing to say any more. The error is why it cannot be sent.
+/// Returns `None` if there is nothing to say any more. The error is why the mail cannot be sent.
 pub async fn write(
     context: &Context,
     state: &State,
     mail: &Mail,
 ) -> Result<Option<Letter>, String> {
-    let (project, site) = (mail.id.0, site::of(state));
-    let name = convert::id_or_empty(project.map(|it| account::project_name(state, it)));
+    let project = mail.id.0;
+    let site = site::of(state);
+    let name = convert::id_or_empty(project.map(|project| account::project_name(state, project)));
     let writer = Writer {
         context,
         state,
@@ -57,9 +58,9 @@ pub async fn write(
         Topic::Reminder(number) => writer.invoice(*number, true).await?,
         Topic::Notice(notice) => Some(writer.limit(notice)),
         Topic::LowFunds(funds) => Some(writer.low_funds(*funds)),
-        Topic::Suspension(Some(why)) => Some(writer.notice(
+        Topic::Suspension(Some(reason)) => Some(writer.notice(
             format!("{name} is suspended"),
-            format!("The project {name} was suspended: {why}\n\n{STOPPED}"),
+            format!("The project {name} was suspended: {reason}\n\n{STOPPED}"),
             "/bill/payment",
         )),
         Topic::Suspension(None) => Some(writer.notice(
@@ -67,9 +68,11 @@ pub async fn write(
             format!("You can start the servers of {name} again."),
             "/instances",
         )),
-        Topic::BackupFailed(disk, why) => Some(writer.notice(
+        Topic::BackupFailed(disk, reason) => Some(writer.notice(
             format!("A backup of {disk} has failed"),
-            format!("A backup of {disk} in {name} has failed: {why}\n\nEarlier backups are kept."),
+            format!(
+                "A backup of {disk} in {name} has failed: {reason}\n\nEarlier backups are kept."
+            ),
             "/volumes/schedules",
         )),
         Topic::CodesReset(id) => writer.codes_reset(*id),
@@ -122,7 +125,7 @@ impl Writer<'_> {
         nube_types::email::parse(&account::of(self.state, self.project?).buyer?.email).ok()
     }
 
-    /// To the admins, who can act on it. `page` is where they do.
+    /// Writes to the admins, who can act on it. `page` is the console's page on which they do so.
     fn notice(&self, subject: String, mut body: String, page: &str) -> Letter {
         let mut to = self.admins();
         to.extend(self.billing_address().filter(|_| to.is_empty()));
@@ -139,13 +142,14 @@ impl Writer<'_> {
 
     fn invitation(&self, id: u64) -> Option<Letter> {
         let invitation = invitation::open(self.state, (self.project, id))?;
-        let (spec, site) = (&invitation.spec, site::of(self.state).title());
+        let spec = &invitation.spec;
+        let site = site::of(self.state).title();
         let sender = spec
             .sender
-            .and_then(|it| self.state.people.get(&it))
-            .map(|it| it.email.as_str());
+            .and_then(|id| self.state.people.get(&id))
+            .map(|person| person.email.as_str());
         let sender = sender
-            .filter(|it| !it.is_empty())
+            .filter(|email| !email.is_empty())
             .unwrap_or("An administrator");
         let place = self
             .project
@@ -170,7 +174,13 @@ impl Writer<'_> {
         let body = format!(
             "Open this link to choose a new password:\n\n{}\n\nIt works once, until {}, and ends your logins and access keys. If you did not \
              ask for it, ignore this message; your password stays as it is.",
-            self.context.link(self.state, Token::Reset(id, reset.id)),
+            self.context.link(
+                self.state,
+                Token::Reset {
+                    person: id,
+                    link: reset.id
+                }
+            ),
             minute(reset.expires_at.0)
         );
         Some(letter(
@@ -231,7 +241,8 @@ impl Writer<'_> {
             ),
             Action::Stop => (", and its servers were stopped", STOPPED),
         };
-        let (spent, monthly) = (self.money(*spent), self.money(*monthly));
+        let spent = self.money(*spent);
+        let monthly = self.money(*monthly);
         self.notice(
             format!(
                 "{name} has reached {}% of its budget{end}",
@@ -243,44 +254,51 @@ impl Writer<'_> {
     }
 
     fn low_funds(&self, funds: LowFunds) -> Letter {
-        let (name, left, time) = (&self.name, self.money(funds.left), roughly(funds.seconds));
-        let (what, advice, page) = match funds.is_credit {
+        let name = &self.name;
+        let left = self.money(funds.left);
+        let time = roughly(funds.seconds);
+        let (funding, advice, page) = match funds.is_credit {
             true => ("credit", "Add credit", "/bill/payment"),
             false => ("budget", "Raise the budget", "/bill/budget"),
         };
         let body = format!(
-            "{name} has {left} of {what} left. At the current cost, its servers stop in about {time}. \
+            "{name} has {left} of {funding} left. At the current cost, its servers stop in about {time}. \
              {advice} to keep them running:"
         );
-        self.notice(format!("The {what} of {name} is running low"), body, page)
+        self.notice(
+            format!("The {funding} of {name} is running low"),
+            body,
+            page,
+        )
     }
 
-    /// To the billing address, or else to the admins.
+    /// Writes to the billing address, or else to the admins.
     async fn invoice(
         &self,
         number: InvoiceNumber,
         is_reminder: bool,
     ) -> Result<Option<Letter>, String> {
-        let found = self
+        let stored = self
             .state
             .invoices
             .get(&number.0)
             .ok_or("it is archived; download it and send it yourself")?;
-        let it = convert::invoice::issued(self.state, found);
-        let (title, day) = (document::title(&it), &it.due_day);
+        let invoice = convert::invoice::issued(self.state, stored);
+        let title = document::title(&invoice);
+        let day = &invoice.due_day;
         let open = format!(
             "{} {}",
-            document::rounded(&it, it.open_nanos()),
-            it.currency
+            document::rounded(&invoice, invoice.open_nanos()),
+            invoice.currency
         );
         let mut body = format!(
             "{title} {number} for {} in {} is attached. ",
-            self.name, it.month
+            self.name, invoice.month
         );
-        body += &match (is_reminder, it.open_nanos()) {
+        body += &match (is_reminder, invoice.open_nanos()) {
             (true, 0) => return Ok(None),
-            _ if it.kind() == InvoiceKind::CreditNote => {
-                format!("It credits invoice {}.", it.corrects)
+            _ if invoice.kind() == InvoiceKind::CreditNote => {
+                format!("It credits invoice {}.", invoice.corrects)
             }
             (false, 0) => "There is nothing to pay.".to_owned(),
             (false, _) => format!("Please pay {open} by {day}.\n"),
@@ -289,13 +307,13 @@ impl Writer<'_> {
             }
         };
         let details = [
-            ("Payment", &it.payment_terms),
-            ("IBAN", &it.iban),
-            ("Reference", &it.number),
+            ("Payment", &invoice.payment_terms),
+            ("IBAN", &invoice.iban),
+            ("Reference", &invoice.number),
         ];
         for (label, value) in details
             .iter()
-            .filter(|(_, value)| !value.is_empty() && it.open_nanos() > 0)
+            .filter(|(_, value)| !value.is_empty() && invoice.open_nanos() > 0)
         {
             body += &format!("\n{label}: {value}");
         }
@@ -304,8 +322,10 @@ impl Writer<'_> {
             false => format!("{title} {number} from {}", site::of(self.state).title()),
         };
         let mut letter = self.notice(subject, body, &format!("/bill/invoices/{number}"));
-        letter.to = self.billing_address().map_or(letter.to, |it| vec![it]);
-        let pdf = nube_report::invoice::pdf(it, None)
+        letter.to = self
+            .billing_address()
+            .map_or(letter.to, |address| vec![address]);
+        let pdf = nube_report::invoice::pdf(invoice, None)
             .await
             .map_err(|error| error.render())?;
         letter.pdf = Some((format!("{number}.pdf"), pdf));

@@ -46,8 +46,8 @@ const FOLLOWER_AHEAD_MS_MAX: u64 = 5_000;
 /// A new member that no leader has contacted yet knows no voters, and uses the members from its
 /// join response. If it was removed in the meantime, their rejection is its only way to learn that
 /// and exit.
-pub fn whom_to_ask(voters: &[u64], told_of: &[u64]) -> Vec<u64> {
-    let asked = if voters.is_empty() { told_of } else { voters };
+pub fn whom_to_ask(voters: &[u64], from_join: &[u64]) -> Vec<u64> {
+    let asked = if voters.is_empty() { from_join } else { voters };
     asked.to_vec()
 }
 
@@ -162,10 +162,10 @@ impl ClusterClock {
     /// has passed since the backup, so it has none until a quorum of clocks agrees.
     pub fn stamp(&self, mono_ms: u64, state: &State) -> Option<TimestampMs> {
         let now = self.now(mono_ms);
-        if state.cluster.and_then(|it| it.restored_at) != Some(state.index) {
+        if state.cluster.and_then(|cluster| cluster.restored_at) != Some(state.index) {
             return Some(now);
         }
-        let agreed = self.guide.filter(|it| mono_ms < it.until_ms)?;
+        let agreed = self.guide.filter(|guide| mono_ms < guide.until_ms)?;
         Some(now.max(TimestampMs(mono_ms.saturating_add_signed(agreed.offset_ms))))
     }
 
@@ -223,7 +223,8 @@ impl ClusterClock {
 
     /// The majority's time, if its samples are still valid.
     pub fn agreement(&self, mono_ms: u64) -> Option<Agreement> {
-        self.agreement.filter(|known| mono_ms < known.until_ms)
+        self.agreement
+            .filter(|agreement| mono_ms < agreement.until_ms)
     }
 
     /// How far a member's wall clock is from the majority's; positive: ahead.
@@ -243,18 +244,18 @@ fn agreement(
     mono_ms: u64,
     life_ms: u64,
 ) -> Option<Agreement> {
-    let known = voters.iter().filter_map(|id| samples.get(id));
-    let mut known: Vec<&Sample> = known
+    let valid = voters.iter().filter_map(|id| samples.get(id));
+    let mut valid: Vec<&Sample> = valid
         .filter(|sample| mono_ms < sample.ends_ms(life_ms))
         .collect();
-    known.sort_by_key(|sample| sample.offset_ms);
+    valid.sort_by_key(|sample| sample.offset_ms);
     let spread = |group: &&[&Sample]| {
         let (first, last) = (group[0].offset_ms, group[group.len() - 1].offset_ms);
         last.saturating_sub(first)
     };
     let quorum = voters.len() / 2 + 1;
-    let group = (quorum..=known.len()).rev().find_map(|size| {
-        let groups = known.windows(size);
+    let group = (quorum..=valid.len()).rev().find_map(|size| {
+        let groups = valid.windows(size);
         let agreeing = groups.filter(|group| spread(group) <= AGREE_MS);
         agreeing.min_by_key(spread)
     })?;

@@ -17,7 +17,10 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 
 /// The stream to the member that was last taken for the leader.
 #[derive(Default)]
-pub struct Forwarder(Mutex<Option<(u64, Link)>>);
+pub struct Forwarder {
+    /// The member's ID, and the stream to it.
+    current: Mutex<Option<(u64, Link)>>,
+}
 
 #[derive(Clone)]
 struct Link {
@@ -51,12 +54,10 @@ impl Forwarder {
                 .boxed()
         };
         let link = {
-            let mut current = lock(&self.0);
+            let mut current = lock(&self.current);
             current.take_if(|(member, link)| *member != leader || lock(&link.waiting).is_none());
-            current
-                .get_or_insert_with(|| (leader, Link::open(call)))
-                .1
-                .clone()
+            let (_, link) = current.get_or_insert_with(|| (leader, Link::open(call)));
+            link.clone()
         };
         link.propose(proposal).await
     }
@@ -73,8 +74,12 @@ impl Link {
         let waiting = Arc::clone(&shared);
         tokio::spawn(async move {
             let ended = |status: &Status| tracing::debug!("forwarding to the leader: {status}");
-            while let Some(Ok(response)) = responses.next().await.map(|it| it.inspect_err(ended)) {
-                let take = |it: &mut Waiting| it.callers.remove(&response.ticket);
+            while let Some(Ok(response)) = responses
+                .next()
+                .await
+                .map(|result| result.inspect_err(ended))
+            {
+                let take = |waiting: &mut Waiting| waiting.callers.remove(&response.ticket);
                 let caller = lock(&shared).as_mut().and_then(take);
                 if let Some(caller) = caller {
                     // The caller may have given up.
@@ -94,7 +99,8 @@ impl Link {
             let mut waiting = lock(&self.waiting);
             let waiting = waiting.as_mut().ok_or_else(broken)?;
             waiting.last_ticket += 1;
-            let (ticket, proposal) = (waiting.last_ticket, Some(proposal));
+            let ticket = waiting.last_ticket;
+            let proposal = Some(proposal);
             waiting.callers.insert(ticket, caller);
             room.send(ForwardRequest { ticket, proposal });
         }
@@ -134,7 +140,9 @@ mod test {
         let propose = async |length| {
             let envelope = vec![0; length].into();
             let answer = link.clone().propose(ProposeRequest { envelope }).await;
-            answer.map(|it| it.index).map_err(|status| status.code())
+            answer
+                .map(|response| response.index)
+                .map_err(|status| status.code())
         };
         let (lost, refused) = (Err(Code::Unavailable), Err(Code::ResourceExhausted));
         assert_eq!(

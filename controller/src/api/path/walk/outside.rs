@@ -21,31 +21,26 @@ impl Walk<'_> {
     /// Leaves the network. Returns the source address, if that is the guest's own.
     pub(super) fn leave(&mut self, from: &Instance, to: Option<IpAddr>) -> Step<Option<IpAddr>> {
         self.egress(from, self.packet, &Other::internet(to))?;
-        let (state, network) = (
-            self.state,
-            self.network(from.network)
-                .filter(|_| to.is_none_or(|it| it.is_ipv4())),
-        );
-        let table = network.map(|it| {
-            nube_state::route_table::of_subnet(
-                state,
-                it,
-                convert::subnet_of(state, it, from.address),
-            )
+        let state = self.state;
+        let is_ipv4 = to.is_none_or(|address| address.is_ipv4());
+        let network = self.network(from.network).filter(|_| is_ipv4);
+        let table = network.map(|network| {
+            let subnet = convert::subnet_of(state, network, from.address);
+            nube_state::route_table::of_subnet(state, network, subnet)
         });
-        if let Some(nat) = table.and_then(|it| it.nat(state))
-            && let Some(held) = state.addresses.get(&nat.address)
+        if let Some(nat) = table.and_then(|table| table.nat(state))
+            && let Some(elastic) = state.addresses.get(&nat.address)
         {
-            let address = Ipv4Addr::from_bits(held.address);
+            let address = Ipv4Addr::from_bits(elastic.address);
             self.edge("NAT gateway", Some(nat.edge))?;
-            self.yes(
+            self.pass(
                 "NAT gateway",
                 format!("{} leaves through {} as {address}", from.name, nat.name),
             );
             return Ok(Some(address.into()));
         }
         self.gateway(from.network, from.address)?;
-        if to.is_some_and(|it| it.is_ipv6()) {
+        if to.is_some_and(|address| address.is_ipv6()) {
             return self.public_ipv6(from).map(|()| Some(from.ipv6().into()));
         }
         let in_lan = external::of_network(self.state, from.network).map(|_| own_address(from));
@@ -54,43 +49,47 @@ impl Walk<'_> {
             Some(address) => format!("{} leaves as {address}", from.name),
             None => format!("{} has none and leaves as its host", from.name),
         };
-        self.yes(if in_lan.is_some() { "LAN" } else { ELASTIC }, detail);
+        self.pass(if in_lan.is_some() { "LAN" } else { ELASTIC }, detail);
         self.left_as = own.is_none().then_some(from.node);
         Ok(own.map(IpAddr::from))
     }
 
-    /// The sender of a packet that enters at the host `entry`. One that was masqueraded there has
-    /// crossed no link, and has the address `local`.
+    /// Returns the sender of a packet that enters at the host `entry`. A packet that was
+    /// masqueraded on that host has crossed no link, and has the address `local`.
     fn client(&self, source: Option<IpAddr>, entry: Option<NodeId>, local: Option<u32>) -> Other {
         let host = self.left_as.and_then(|id| match Some(id) == entry {
             true => local,
             false => self.state.nodes.get(&id)?.facts.overlay_address,
         });
         Other {
-            host: host.map(|it| Ipv4Addr::from_bits(it).into()),
+            host: host.map(|address| Ipv4Addr::from_bits(address).into()),
             ..Other::internet(source)
         }
     }
 
+    /// Follows a packet from outside to its destination.
     pub(super) fn enter(&mut self, source: Option<IpAddr>, to: To<'_>) -> Step {
-        let (state, packet) = (self.state, self.packet);
+        let state = self.state;
+        let packet = self.packet;
         match to {
-            To::Outside(to, _) if source.is_some_and(|it| it.is_ipv6()) => {
+            To::Outside(to, _) if source.is_some_and(|address| address.is_ipv6()) => {
                 self.enter_ipv6(source, to)
             }
             To::Port(to, _) => self.enter_ipv6(source, to),
-            To::Elastic(held) | To::Outside(_, Some(held)) => self.arrive(held, source),
+            To::Elastic(elastic) | To::Outside(_, Some(elastic)) => self.arrive(elastic, source),
             To::Outside(to, None) => self.enter_otherwise(source, AddressTarget::Instance(to.id)),
             To::Balancer(to) => match address::of_load_balancer(state, to.id) {
-                Some(held) => self.arrive(held, source),
+                Some(elastic) => self.arrive(elastic, source),
                 None => self.enter_otherwise(source, AddressTarget::LoadBalancer(to.id)),
             },
             To::Shared(project, address) => {
-                let mut own = exposed_port::of(state, (Kind::Project, project.0));
+                let mut ports = exposed_port::of(state, (Kind::Project, project.0));
                 let wanted = (address.to_bits(), packet.protocol, packet.port);
-                match own.find(|it| (it.address, it.service.protocol(), it.public_port) == wanted) {
+                match ports.find(|port| {
+                    (port.address, port.service.protocol(), port.public_port) == wanted
+                }) {
                     Some(port) => self.exposed(source, port),
-                    None => self.no(
+                    None => self.block(
                         EXPOSED,
                         format!("{} of {address} is not this project's", packet.words()),
                         "see `cloudctl expose`",
@@ -100,23 +99,23 @@ impl Walk<'_> {
             To::Internet(_) => Ok(()),
             To::Service(address) | To::Nobody(address) => {
                 let detail = format!("{address} is not an elastic address of this project");
-                self.no(ELASTIC, detail, "that address is not in use here")
+                self.block(ELASTIC, detail, "that address is not in use here")
             }
         }
     }
 
     /// Enters a network through an elastic address.
-    pub(super) fn arrive(&mut self, held: &Address, source: Option<IpAddr>) -> Step {
-        let address = Ipv4Addr::from_bits(held.address);
-        let Some((target, place)) = held
+    pub(super) fn arrive(&mut self, elastic: &Address, source: Option<IpAddr>) -> Step {
+        let address = Ipv4Addr::from_bits(elastic.address);
+        let Some((target, place)) = elastic
             .target
-            .and_then(|it| Some((it, exposed_port::place(self.state, it)?)))
+            .and_then(|target| Some((target, exposed_port::place(self.state, target)?)))
         else {
-            let detail = format!("{address} ({}) points at nothing", held.name);
-            return self.no(
+            let detail = format!("{address} ({}) points at nothing", elastic.name);
+            return self.block(
                 ELASTIC,
                 detail,
-                format!("`cloudctl address associate {} INSTANCE`", held.name),
+                format!("`cloudctl address associate {} INSTANCE`", elastic.name),
             );
         };
         let kind = if place.node.is_none() {
@@ -124,23 +123,29 @@ impl Walk<'_> {
         } else {
             ""
         };
-        self.yes(ELASTIC, format!("{address} points at {kind}{}", place.name));
+        self.pass(ELASTIC, format!("{address} points at {kind}{}", place.name));
         let client = self.client(source, place.node, None);
         self.deliver(target, &client)
     }
 
+    /// Reaches a target without an elastic address, through its LAN address or an exposed port.
     fn enter_otherwise(&mut self, source: Option<IpAddr>, target: AddressTarget) -> Step {
-        let (state, packet) = (self.state, self.packet);
+        let state = self.state;
+        let packet = self.packet;
         let Some(place) = exposed_port::place(state, target) else {
             return self.deliver(target, &Other::internet(source));
         };
-        let (name, mut ports) = (place.name, exposed_port::of(state, target.key()));
-        if let Some(it) = external::of_network(state, place.network) {
-            self.yes("LAN", format!("{name} has an address in {}", it.lan.whole));
+        let name = place.name;
+        let mut ports = exposed_port::of(state, target.key());
+        if let Some(external) = external::of_network(state, place.network) {
+            self.pass(
+                "LAN",
+                format!("{name} has an address in {}", external.lan.whole),
+            );
             self.deliver(target, &Other::internet(source))
-        } else if let Some(port) = ports
-            .find(|it| (it.service.protocol(), it.service.port) == (packet.protocol, packet.port))
-        {
+        } else if let Some(port) = ports.find(|port| {
+            (port.service.protocol(), port.service.port) == (packet.protocol, packet.port)
+        }) {
             self.exposed(source, port)
         } else {
             let mut advice = match place.node {
@@ -156,7 +161,7 @@ impl Walk<'_> {
                     convert::protocol_word(packet.protocol)
                 );
             }
-            self.no(
+            self.block(
                 ELASTIC,
                 format!("{name} has none: nothing from outside finds it"),
                 advice,
@@ -165,9 +170,9 @@ impl Walk<'_> {
     }
 
     fn exposed(&mut self, source: Option<IpAddr>, port: &ExposedPort) -> Step {
-        let edge = port_range::on(self.state, port.address).map(|it| it.node);
+        let edge = port_range::on(self.state, port.address).map(|range| range.node);
         self.edge(EXPOSED, edge)?;
-        self.yes(
+        self.pass(
             EXPOSED,
             format!("{} leads to {}", port.public(), port.service),
         );
@@ -189,27 +194,26 @@ impl Walk<'_> {
         let Some(address) = instance.public_ipv6 else {
             let advice =
                 "`cloudctl subnet update SUBNET --public-ipv6`, then launch a new instance";
-            return self.no(
+            return self.block(
                 IPV6,
                 format!("{} has only a private address", instance.name),
                 advice,
             );
         };
-        self.edge(
-            IPV6,
-            uplink::of(self.state)
-                .prefixes
-                .get(&PublicPrefix::of(address))
-                .copied()
-                .flatten(),
-        )?;
-        self.yes(IPV6, format!("{} has {address}", instance.name));
+        let edge = uplink::of(self.state)
+            .prefixes
+            .get(&PublicPrefix::of(address))
+            .copied()
+            .flatten();
+        self.edge(IPV6, edge)?;
+        self.pass(IPV6, format!("{} has {address}", instance.name));
         Ok(())
     }
 
+    /// Blocks the packet if the host that owns the public address is silent or gone.
     fn edge(&mut self, stage: &str, node: Option<NodeId>) -> Step {
         match node.and_then(|id| self.state.nodes.get(&id)) {
-            Some(it) if !it.reachable || it.trust.gone => self.no(
+            Some(host) if !host.reachable || host.trust.gone => self.block(
                 stage,
                 "the host that owns the public address is silent",
                 "ask the operator",
@@ -228,7 +232,7 @@ impl Walk<'_> {
             }
             AddressTarget::LoadBalancer(id) => {
                 let Some(balancer) = self.state.load_balancers.get(&id) else {
-                    return self.no(
+                    return self.block(
                         "state",
                         format!("{id} is gone"),
                         "it does not exist any more",

@@ -324,6 +324,10 @@ fn the_first_entry_after_a_restore_waits_for_the_clocks_and_has_their_time() {
     };
     let index = state.index + 1;
     nube_state::apply(&mut state, index, &envelope);
-    assert!(state.cluster.is_some_and(|it| it.awaits_invoice_number));
+    assert!(
+        state
+            .cluster
+            .is_some_and(|cluster| cluster.awaits_invoice_number)
+    );
     assert!(clock.stamp(FRESH_MS, &state).is_some());
 }
