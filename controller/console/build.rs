@@ -29,7 +29,7 @@ fn main() -> ExitCode {
 fn unpack_all() -> Result<()> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let list = fs::read_to_string("npm.txt")?;
-    for line in list.lines().filter(|it| !it.starts_with('#')) {
+    for line in list.lines().filter(|line| !line.starts_with('#')) {
         let [name, version, sha512] = line.split(' ').collect::<Vec<_>>()[..] else {
             return Err(format!("npm.txt: `{line}` is not NAME VERSION SHA512").into());
         };
@@ -45,14 +45,15 @@ fn unpack_all() -> Result<()> {
     Ok(fs::write(out.join("novnc.rs"), format!("&[{rows}]"))?)
 }
 
-/// A row of the asset table for each script below this path.
+/// Returns a row of the asset table for each script below this path.
 fn modules(out: &Path, name: &Path) -> Result<String> {
-    let (path, mut rows) = (out.join(name), Vec::new());
+    let path = out.join(name);
+    let mut rows = Vec::new();
     if path.is_dir() {
         for entry in fs::read_dir(path)? {
             rows.push(modules(out, &name.join(entry?.file_name()))?);
         }
-    } else if name.extension().is_some_and(|it| it == "js") {
+    } else if name.extension().is_some_and(|extension| extension == "js") {
         rows.push(format!("({name:?}, SCRIPT, &[package!({name:?})]),\n"));
     }
     rows.sort();
@@ -66,12 +67,14 @@ fn obtain(out: &Path, name: &str, file: &str, sha512: &str) -> Result<PathBuf> {
     let url = format!("{}/{name}/-/{file}", registry.trim_end_matches('/'));
     if let Some(directory) = env::var_os(OFFLINE) {
         let given = Path::new(&directory).join(file);
-        verify(&given, sha512).map_err(|it| format!("{OFFLINE}: {it}\nnext: put {url} there"))?;
+        verify(&given, sha512)
+            .map_err(|error| format!("{OFFLINE}: {error}\nnext: put {url} there"))?;
         return Ok(given);
     }
     // OUT_DIR is TARGET/PROFILE/build/PACKAGE/out.
     let cache = out.ancestors().nth(4).unwrap_or(out).join("npm");
-    let (cached, partial) = (cache.join(file), out.join(file));
+    let cached = cache.join(file);
+    let partial = out.join(file);
     if verify(&cached, sha512).is_err() {
         let fetched = download(&url, &partial).and_then(|()| verify(&partial, sha512));
         fetched.map_err(|error| {

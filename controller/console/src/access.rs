@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, header};
 use nube_client::error::{Error, Result};
 use nube_client::{Client, InProcess};
 
-/// Limit on one call with its retries. It covers an election.
+/// The time limit of one call with its retries. It is long enough to cover an election.
 pub const CALL_MAX: Duration = Duration::from_secs(15);
 
 pub enum Access {
@@ -35,12 +35,12 @@ enum Secret {
     LoggedOut,
 }
 
-/// 16 random bytes in hexadecimal.
+/// Returns 16 random bytes in hexadecimal.
 pub fn random() -> String {
     hex::encode(rand::random::<[u8; 16]>())
 }
 
-/// In constant time.
+/// Compares two secrets in constant time.
 pub fn is_same(a: &str, b: &str) -> bool {
     blake3::hash(a.as_bytes()) == blake3::hash(b.as_bytes())
 }
@@ -98,11 +98,11 @@ impl Access {
     pub(crate) fn cookie_name(&self, purpose: &str) -> String {
         match self {
             Self::Sessions => format!("__Host-nube-{purpose}"),
-            Self::Loopback(own) => format!("nube-{purpose}-{}", own.port),
+            Self::Loopback(loopback) => format!("nube-{purpose}-{}", loopback.port),
         }
     }
 
-    /// A `Set-Cookie` header.
+    /// Returns a `Set-Cookie` header.
     pub(crate) fn set_cookie(
         &self,
         purpose: &str,
@@ -119,29 +119,31 @@ impl Access {
     }
 
     pub(crate) fn session<'a>(&self, request: &'a Parts) -> Option<&'a str> {
-        let found = cookie(&request.headers, &self.cookie_name("session"));
-        found.filter(|it| self.is_open(it))
+        let session = cookie(&request.headers, &self.cookie_name("session"));
+        session.filter(|session| self.is_open(session))
     }
 
-    /// False after a logout from `cloudctl web`. The API checks every other session.
+    /// Returns false after a logout from `cloudctl web`. The API checks every other session.
     pub(crate) fn is_open(&self, session: &str) -> bool {
         match self {
             Self::Sessions => {
-                !session.is_empty() && session.bytes().all(|it| it.is_ascii_graphic())
+                !session.is_empty() && session.bytes().all(|byte| byte.is_ascii_graphic())
             }
-            Self::Loopback(own) => own.accepts(session),
+            Self::Loopback(loopback) => loopback.accepts(session),
         }
     }
 
     pub(crate) fn client(&self, request: &Parts, token: &str) -> Result<Client> {
         match (self, request.extensions.get::<Services>()) {
-            (Self::Loopback(own), _) => Ok(own.client.clone()),
-            (Self::Sessions, Some(it)) => Client::in_process(it.0.clone(), token, CALL_MAX),
+            (Self::Loopback(loopback), _) => Ok(loopback.client.clone()),
+            (Self::Sessions, Some(Services(services))) => {
+                Client::in_process(services.clone(), token, CALL_MAX)
+            }
             (Self::Sessions, None) => Err(Error::failed("the listener provides no services")),
         }
     }
 
-    /// The console's origin under this `Host`. On loopback, any other name is DNS rebinding.
+    /// Returns the console's origin under this `Host`. On loopback, other names are DNS rebinding.
     pub(crate) fn origin(&self, host: &str) -> Option<String> {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         match self {

@@ -14,17 +14,22 @@ use crate::visit::Visit;
 
 /// The redirect follows at once.
 const NOTICE_SECONDS: u64 = 30;
+/// A notice travels in a cookie, which has at most 4 KiB.
+const NOTICE_CHARS_MAX: usize = 300;
 
 pub enum Done {
-    /// Go to this path, and show this notice there.
-    Go(String, String),
-    /// For a secret that is shown only once.
+    /// Redirects to the path, and shows the notice there.
+    Go { path: String, notice: String },
+    /// Shows a page in the response itself, for a secret that is shown only once.
     Show(Box<Page>),
 }
 
 impl Done {
     pub fn go(path: impl Display, notice: impl Display) -> Self {
-        Self::Go(path.to_string(), notice.to_string())
+        Self::Go {
+            path: path.to_string(),
+            notice: notice.to_string(),
+        }
     }
 
     /// The notice is followed by the server's warnings.
@@ -45,8 +50,8 @@ impl Done {
 }
 
 pub async fn run(visit: Visit, form: Call<Form>, submit: Call<Done>) -> Result<Response> {
-    let sent = visit.request_id();
-    let token = visit.form_token(&visit.link(&visit.path), &sent);
+    let submitted_id = visit.request_id();
+    let token = visit.form_token(&visit.link(&visit.path), &submitted_id);
     let is_own = is_same(visit.values.get("_token"), &token);
     let (status, problem, request_id) = if !visit.is_posted {
         (StatusCode::OK, None, random())
@@ -54,19 +59,21 @@ pub async fn run(visit: Visit, form: Call<Form>, submit: Call<Done>) -> Result<R
         let text = "This form is from an earlier login, so nothing was changed. Check it, and submit it again.";
         (
             StatusCode::FORBIDDEN,
-            Some(Problem::of(&Error::failed(text))),
+            Some(Problem::from_error(&Error::failed(text))),
             random(),
         )
     } else if visit.is_checked("_preview") {
-        (StatusCode::OK, None, sent)
+        (StatusCode::OK, None, submitted_id)
     } else {
         match submit(visit.clone()).await {
             Ok(done) => return Ok(finish(&visit, done)),
             Err(error) if error.is_unauthenticated() => return Err(error),
             // The change may have been committed, and only the same id makes a retry safe.
-            Err(error) if error.exit() == Exit::Unavailable => {
-                (view::status_of(&error), Some(Problem::of(&error)), sent)
-            }
+            Err(error) if error.exit() == Exit::Unavailable => (
+                view::status_of(&error),
+                Some(Problem::from_error(&error)),
+                submitted_id,
+            ),
             Err(error) => (view::status_of(&error), Some(explain(&error)), random()),
         }
     };
@@ -78,19 +85,18 @@ pub async fn run(visit: Visit, form: Call<Form>, submit: Call<Done>) -> Result<R
 
 fn explain(error: &Error) -> Problem {
     match error.reason() {
-        "REQUEST_ID_REUSED" => Problem::of(&Error::failed(
+        "REQUEST_ID_REUSED" => Problem::from_error(&Error::failed(
             "This form was already submitted with other values. Submit it again to make a second change.",
         )),
-        _ => Problem::of(error),
+        _ => Problem::from_error(error),
     }
 }
 
 fn finish(visit: &Visit, done: Done) -> Response {
     match done {
         Done::Show(page) => view::respond(visit, StatusCode::OK, &page),
-        Done::Go(path, notice) => {
-            // A cookie has at most 4 KiB.
-            let notice: String = notice.chars().take(300).collect();
+        Done::Go { path, notice } => {
+            let notice: String = notice.chars().take(NOTICE_CHARS_MAX).collect();
             let notice = segment(&notice).to_string();
             let cookie = visit.access.set_cookie("notice", &notice, NOTICE_SECONDS);
             (cookie, Redirect::to(&visit.link(&path))).into_response()

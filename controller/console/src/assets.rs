@@ -19,7 +19,7 @@ macro_rules! package {
     };
 }
 
-/// Name, type, and the parts of the content.
+/// A file's name, its content type, and the parts of its content.
 type File = (&'static str, &'static str, &'static [&'static str]);
 
 const NOVNC: &[File] = include!(concat!(env!("OUT_DIR"), "/novnc.rs"));
@@ -77,10 +77,10 @@ const FILES: &[File] = &[
 
 static COMPRESSED: [OnceLock<Option<Vec<u8>>>; COUNT] = [const { OnceLock::new() }; COUNT];
 
-/// It changes with any content, so browsers may cache an asset's URL for ever.
+/// A hash of all assets, so that browsers may cache an asset's URL for ever.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
-    for part in FILES.iter().chain(NOVNC).flat_map(|it| it.2) {
+    for part in FILES.iter().chain(NOVNC).flat_map(|(_, _, parts)| *parts) {
         hasher.update(part.as_bytes());
     }
     hasher.finalize().to_hex().chars().take(12).collect()
@@ -90,7 +90,7 @@ pub fn url(name: &str) -> String {
     format!("/assets/{name}?v={}", *VERSION)
 }
 
-/// For a script that imports others: a relative URL keeps the directory, but not the query.
+/// Returns the URL of a script that imports others. Relative URLs keep a directory, not a query.
 pub fn module(name: &str) -> String {
     format!("/modules/{}/{name}", *VERSION)
 }
@@ -106,12 +106,12 @@ fn compress(text: &str) -> Option<Vec<u8>> {
 }
 
 pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    let found = FILES
+    let asset = FILES
         .iter()
         .chain(NOVNC)
         .zip(&COMPRESSED)
-        .find(|it| it.0.0 == name);
-    let Some(((_, content_type, parts), compressed)) = found else {
+        .find(|((file_name, _, _), _)| *file_name == name);
+    let Some(((_, content_type, parts), compressed)) = asset else {
         return crate::route::not_found().await;
     };
     let common = [
@@ -121,9 +121,9 @@ pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
     ];
     let accepted = headers
         .get(header::ACCEPT_ENCODING)
-        .and_then(|it| it.to_str().ok());
+        .and_then(|value| value.to_str().ok());
     match compressed.get_or_init(|| compress(&parts.concat())) {
-        Some(bytes) if accepted.is_some_and(|it| it.contains("gzip")) => (
+        Some(bytes) if accepted.is_some_and(|encodings| encodings.contains("gzip")) => (
             common,
             [(header::CONTENT_ENCODING, "gzip")],
             bytes.as_slice(),

@@ -24,8 +24,10 @@ pub fn routes() -> Vec<Route> {
 
 async fn stream(visit: Visit, request: Parts) -> Result<Response> {
     let resumed = request.headers.get("last-event-id");
-    let resumed = resumed.and_then(|it| it.to_str().ok()?.parse().ok());
-    let after = resumed.or(visit.number("after")?).filter(|it| *it > 0);
+    let resumed = resumed.and_then(|id| id.to_str().ok()?.parse().ok());
+    let after = resumed
+        .or(visit.number("after")?)
+        .filter(|revision| *revision > 0);
     let watch = WatchRequest {
         after_revision: after.unwrap_or(visit.who.revision),
         kinds: visit.all("kind"),
@@ -54,7 +56,7 @@ fn named(name: &str) -> Event {
     Event::default().event(name).data(name)
 }
 
-/// The name of a stream's last event.
+/// Returns the name of the last event of a stream that fails with this error.
 fn ending(error: &Error) -> &'static str {
     if error.is_unauthenticated() {
         "expired"
@@ -68,9 +70,9 @@ fn changes(visit: Visit, watch: WatchRequest) -> impl Stream<Item = Result<Event
         if !watch.kinds.is_empty() {
             let mut changes = Changes::new(&visit.client, watch);
             loop {
-                match changes.next().await.map_err(|it| ending(&it))? {
-                    News::Message(it) if it.changes.is_empty() && !it.initial => {}
-                    News::Message(it) => yield named("change").id(it.revision.to_string()),
+                match changes.next().await.map_err(|error| ending(&error))? {
+                    News::Message(batch) if batch.changes.is_empty() && !batch.initial => {}
+                    News::Message(batch) => yield named("change").id(batch.revision.to_string()),
                     // The script reloads the page's content, and watches from its revision.
                     News::Compacted { .. } => Err("compacted")?,
                 }

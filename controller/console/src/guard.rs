@@ -55,16 +55,28 @@ pub async fn check(State(access): State<Arc<Access>>, request: Request, next: Ne
 }
 
 fn refusal(access: &Access, request: &Request) -> Option<&'static str> {
-    let text = |name| request.headers().get(name).and_then(|it| it.to_str().ok());
-    let host = request.uri().authority().map(|it| it.as_str());
-    let Some(own) = host.or(text(header::HOST)).and_then(|it| access.origin(it)) else {
+    let text = |name| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+    };
+    let host = request
+        .uri()
+        .authority()
+        .map(|authority| authority.as_str());
+    let Some(own_origin) = host
+        .or(text(header::HOST))
+        .and_then(|host| access.origin(host))
+    else {
         return Some(
             "The console is not served under this host name. Open the URL that `cloudctl web` printed.",
         );
     };
     let only_reads = matches!(*request.method(), Method::GET | Method::HEAD)
         && !request.headers().contains_key(header::UPGRADE);
-    let is_own = text(header::ORIGIN).is_some_and(|it| it.eq_ignore_ascii_case(&own));
+    let is_own =
+        text(header::ORIGIN).is_some_and(|origin| origin.eq_ignore_ascii_case(&own_origin));
     (!only_reads && !is_own)
         .then_some("This request came from another site, so nothing was changed. Open the console and try there.")
 }

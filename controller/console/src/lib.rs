@@ -33,7 +33,7 @@ use axum::routing::{get, post};
 
 pub use access::{Access, Loopback, Services};
 
-/// The console's address in a new configuration: the API's `host:port`, 1000 ports higher.
+/// Returns the console's address for a new configuration: the API's host, 1000 ports higher.
 pub fn address_beside(api: &str) -> Option<String> {
     let (host, port) = api.rsplit_once(':')?;
     let port = port.parse::<u16>().ok()?.checked_add(1_000)?;

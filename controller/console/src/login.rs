@@ -25,31 +25,34 @@ const LOOPBACK_SECONDS: u64 = 12 * 3600;
 
 /// The request to continue with after a login or a failure.
 #[derive(Default)]
-pub struct Asked {
+pub struct PendingRequest {
     pub url: String,
     /// The fields of a submitted form.
     pub kept: Vec<(String, String)>,
 }
 
-impl Asked {
-    pub fn of(request: &Parts, values: &Values) -> Self {
-        let url = request.uri.path_and_query().map(|it| it.as_str());
-        let mut asked = Self::with(url.unwrap_or_default(), values);
+impl PendingRequest {
+    pub fn from_request(request: &Parts, values: &Values) -> Self {
+        let url = request.uri.path_and_query().map(|path| path.as_str());
+        let mut pending = Self::with(url.unwrap_or_default(), values);
         if request.method != Method::POST {
-            asked.kept.clear();
+            pending.kept.clear();
         }
-        asked
+        pending
     }
 
+    /// Replaces a URL of another site with `/`, and leaves out the login's fields and all secrets.
     fn with(url: &str, values: &Values) -> Self {
         let is_local = url.starts_with('/')
             && !url.starts_with("//")
-            && url.bytes().all(|it| it.is_ascii_graphic() && it != b'\\');
-        let kept = values.pairs().filter(|it| {
+            && url
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+        let kept = values.pairs().filter(|(name, _)| {
             !matches!(
-                it.0,
+                *name,
                 "_key" | "_next" | "_email" | "_code" | "client_secret"
-            ) && !it.0.ends_with("password")
+            ) && !name.ends_with("password")
         });
         Self {
             url: if is_local { url } else { "/" }.to_owned(),
@@ -72,7 +75,7 @@ enum Step {
 struct Login<'a> {
     site: SiteProfile,
     step: Step,
-    asked: &'a Asked,
+    asked: &'a PendingRequest,
     values: &'a Values,
     problem: Option<Problem>,
 }
@@ -93,14 +96,14 @@ async fn profile(access: &Access, request: &Parts, with_logo: bool) -> Result<Si
 async fn page(
     (access, request): (&Access, &Parts),
     step: Step,
-    (asked, values): (&Asked, &Values),
+    (pending, values): (&PendingRequest, &Values),
     error: Option<Error>,
 ) -> Response {
     // Without its name and logo, the page still works.
     let site = profile(access, request, false)
         .await
         .unwrap_or_else(|_| view::default_site());
-    let mut problem = error.as_ref().map(Problem::of);
+    let mut problem = error.as_ref().map(Problem::from_error);
     if let Some(problem) = problem
         .as_mut()
         .filter(|_| error.as_ref().is_some_and(Error::is_unauthenticated))
@@ -118,23 +121,23 @@ async fn page(
         &Login {
             site,
             step,
-            asked,
+            asked: pending,
             values,
             problem,
         },
     )
 }
 
-/// The login page before anything is typed.
-async fn blank(access: &Access, request: &Parts, asked: &Asked) -> Response {
+/// Returns the login page before anything is typed.
+async fn blank(access: &Access, request: &Parts, pending: &PendingRequest) -> Response {
     let values = Values::default();
-    page((access, request), Step::Password, (asked, &values), None).await
+    page((access, request), Step::Password, (pending, &values), None).await
 }
 
-pub async fn ask(access: &Access, request: &Parts, asked: &Asked) -> Response {
+pub async fn ask(access: &Access, request: &Parts, pending: &PendingRequest) -> Response {
     let status = StatusCode::UNAUTHORIZED;
     match access {
-        Access::Sessions => (status, blank(access, request, asked).await).into_response(),
+        Access::Sessions => (status, blank(access, request, pending).await).into_response(),
         Access::Loopback(_) => {
             let text = "The link of `cloudctl web` works once, and only while its credentials are valid. Run `cloudctl web` again for a new one.";
             view::plain(status, "Not logged in", text)
@@ -143,18 +146,18 @@ pub async fn ask(access: &Access, request: &Parts, asked: &Asked) -> Response {
 }
 
 pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response {
-    let asked = Asked::with("/", &Values::default());
-    let Access::Loopback(own) = &*access else {
-        return blank(&access, &request, &asked).await;
+    let pending = PendingRequest::with("/", &Values::default());
+    let Access::Loopback(loopback) = &*access else {
+        return blank(&access, &request, &pending).await;
     };
     let query = Values::parse(request.uri.query().unwrap_or_default().as_bytes());
-    match own.redeem(query.get("token")) {
+    match loopback.redeem(query.get("token")) {
         Some(session) => {
             let cookie = access.set_cookie("session", &session, LOOPBACK_SECONDS);
             (cookie, Redirect::to("/")).into_response()
         }
         None if access.session(&request).is_some() => Redirect::to("/").into_response(),
-        None => ask(&access, &request, &asked).await,
+        None => ask(&access, &request, &pending).await,
     }
 }
 
@@ -164,17 +167,17 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
         Ok(values) => values,
         Err(refusal) => return *refusal,
     };
-    let asked = Asked::with(values.get("_next"), &values);
+    let pending = PendingRequest::with(values.get("_next"), &values);
     if matches!(*access, Access::Loopback(_)) {
-        return ask(&access, &parts, &asked).await;
+        return ask(&access, &parts, &pending).await;
     }
     match open(&access, &parts, &values).await {
         Ok((token, seconds)) => {
             let cookie = access.set_cookie("session", &token, seconds);
             // 307 repeats the POST. Its token is the old session's, so the form is only shown.
-            let next = match asked.kept.is_empty() {
-                true => Redirect::to(&asked.url),
-                false => Redirect::temporary(&asked.url),
+            let next = match pending.kept.is_empty() {
+                true => Redirect::to(&pending.url),
+                false => Redirect::temporary(&pending.url),
             };
             (cookie, next).into_response()
         }
@@ -182,7 +185,7 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
             page(
                 (&access, &parts),
                 Step::Password,
-                (&asked, &values),
+                (&pending, &values),
                 Some(error),
             )
             .await
@@ -193,12 +196,15 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
 /// Returns the cookie's value and its lifetime in seconds.
 async fn open(access: &Access, request: &Parts, values: &Values) -> Result<(String, u64)> {
     if values.get("_key").is_empty() {
-        let asked = LogInRequest {
+        let login_request = LogInRequest {
             email: values.get("_email").into(),
             password: values.raw("_password").into(),
             code: values.get("_code").into(),
         };
-        let login = access.client(request, "")?.call("log in", asked).await?;
+        let login = access
+            .client(request, "")?
+            .call("log in", login_request)
+            .await?;
         return Ok((login.token, login.ttl_seconds));
     }
     let key = key_in(values.get("_key")).ok_or_else(|| {
@@ -212,11 +218,11 @@ async fn open(access: &Access, request: &Parts, values: &Values) -> Result<(Stri
 
 /// Finds the key in a credentials file, a shell line, or by itself.
 fn key_in(text: &str) -> Option<&str> {
-    let is_part = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
-    let mut words = text.split(|it| !is_part(it));
+    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+    let mut words = text.split(|letter| !is_part(letter));
     words
-        .find(|it| it.starts_with("nube1.ak-"))
-        .map(|it| it.trim_end_matches('.'))
+        .find(|word| word.starts_with("nube1.ak-"))
+        .map(|word| word.trim_end_matches('.'))
 }
 
 pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Response {
@@ -232,7 +238,7 @@ pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Respo
         }
         match end(&access, &parts, session).await {
             Err(error) if !error.is_unauthenticated() => {
-                return view::failure(None, &error, &Asked::of(&parts, &values));
+                return view::failure(None, &error, &PendingRequest::from_request(&parts, &values));
             }
             _ => {}
         }
@@ -241,8 +247,8 @@ pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Respo
 }
 
 async fn end(access: &Access, request: &Parts, session: &str) -> Result<()> {
-    if let Access::Loopback(own) = access {
-        own.log_out();
+    if let Access::Loopback(loopback) = access {
+        loopback.log_out();
         return Ok(());
     }
     let client = access.client(request, session)?;
@@ -273,7 +279,7 @@ mod test {
 
     #[test]
     fn a_login_never_leads_to_another_site() {
-        let next = |url| Asked::with(url, &Values::default()).url;
+        let next = |url| PendingRequest::with(url, &Values::default()).url;
         for url in [
             "//example.org",
             "/\\example.org",

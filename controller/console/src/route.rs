@@ -30,7 +30,7 @@ pub struct Route {
     path: &'static str,
     methods: MethodFilter,
     handler: Handler,
-    /// With its section and its position there.
+    /// The page's menu entry, after its section and its position there.
     pub menu_entry: Option<(Menu, u16, Entry)>,
     /// Kinds of resources, and the path of a link to one. `{id}` stands for its id.
     pub places: Vec<(&'static str, String)>,
@@ -88,10 +88,10 @@ impl Route {
     where
         F: Future<Output = Result<Page>> + Send + 'static,
     {
-        Self::of_page(path, boxed(page))
+        Self::from_page(path, boxed(page))
     }
 
-    fn of_page(path: &'static str, page: Call<Page>) -> Self {
+    fn from_page(path: &'static str, page: Call<Page>) -> Self {
         Self::raw(path, move |visit, _| {
             page(visit.clone()).map(move |page| Ok(view::respond(&visit, StatusCode::OK, &page?)))
         })
@@ -103,10 +103,10 @@ impl Route {
         F: Future<Output = Result<Form>> + Send + 'static,
         S: Future<Output = Result<Done>> + Send + 'static,
     {
-        Self::of_action(path, boxed(form), boxed(submit))
+        Self::from_action(path, boxed(form), boxed(submit))
     }
 
-    /// One of several actions that share their functions and differ in `variant`.
+    /// Binds one of several actions that share their functions and differ in `variant`.
     pub fn variant<V: Copy + Send + Sync + 'static, F, S>(
         path: &'static str,
         variant: V,
@@ -117,14 +117,14 @@ impl Route {
         S: Future<Output = Result<Done>> + Send + 'static,
     {
         let form = Arc::new(move |visit| form(visit, variant).boxed());
-        Self::of_action(
+        Self::from_action(
             path,
             form,
             Arc::new(move |visit| submit(visit, variant).boxed()),
         )
     }
 
-    fn of_action(path: &'static str, form: Call<Form>, submit: Call<Done>) -> Self {
+    fn from_action(path: &'static str, form: Call<Form>, submit: Call<Done>) -> Self {
         let run = move |visit, _| action::run(visit, Arc::clone(&form), Arc::clone(&submit));
         Self {
             methods: MethodFilter::GET.or(MethodFilter::POST),
@@ -137,7 +137,7 @@ impl Route {
         F: Future<Output = Result<Download>> + Send + 'static,
     {
         Self::raw(path, move |visit, _| {
-            file(visit).map(|it| it.map(attachment))
+            file(visit).map(|result| result.map(attachment))
         })
     }
 
@@ -153,7 +153,7 @@ impl Route {
         self
     }
 
-    /// The same for a kind whose id names a project: links lead to this page in that project.
+    /// Like [`Self::shows`], for a kind whose id names a project: links lead into that project.
     pub fn shows_project(mut self, kind: &'static str) -> Self {
         let path = format!("/p/{{id}}{}", self.path.trim_end_matches('/'));
         self.places.push((kind, path));
@@ -172,8 +172,8 @@ impl Route {
 }
 
 fn attachment(file: Download) -> Response {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
-    let name = file.name.replace(|it| !is_plain(it), "_");
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    let name = file.name.replace(|letter| !is_plain(letter), "_");
     let headers = [
         (header::CONTENT_TYPE, file.content_type.to_owned()),
         (
@@ -193,23 +193,23 @@ async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Respo
         },
         _ => Values::parse(parts.uri.query().unwrap_or_default().as_bytes()),
     };
-    let asked = login::Asked::of(&parts, &values);
+    let pending = login::PendingRequest::from_request(&parts, &values);
     let visit = match identify(&access, &mut parts, values).await {
         Ok(Some(visit)) => visit,
-        Ok(None) => return login::ask(&access, &parts, &asked).await,
+        Ok(None) => return login::ask(&access, &parts, &pending).await,
         Err(error) if error.is_unauthenticated() => {
-            return login::ask(&access, &parts, &asked).await;
+            return login::ask(&access, &parts, &pending).await;
         }
-        Err(error) => return view::failure(None, &error, &asked),
+        Err(error) => return view::failure(None, &error, &pending),
     };
     match handler(visit.clone(), Request::from_parts(parts.clone(), body)).await {
         Ok(response) => response,
-        Err(error) if error.is_unauthenticated() => login::ask(&access, &parts, &asked).await,
-        Err(error) => view::failure(Some(&visit), &error, &asked),
+        Err(error) if error.is_unauthenticated() => login::ask(&access, &parts, &pending).await,
+        Err(error) => view::failure(Some(&visit), &error, &pending),
     }
 }
 
-/// `None` without a session.
+/// Authenticates a request. Returns `None` if it has no session.
 async fn identify(
     access: &Arc<Access>,
     parts: &mut Parts,
@@ -223,16 +223,16 @@ async fn identify(
     let parameters = parameters.map_err(|_| absent())?;
     let project = parameters
         .iter()
-        .find(|it| it.0 == "in_project")
-        .map(|it| it.1);
+        .find(|(name, _)| *name == "in_project")
+        .map(|(_, value)| value);
     let client = access.client(parts, &session)?;
     let client = client.in_project(project).map_err(|_| absent())?;
     let who = client.call("log in", WhoAmIRequest {}).await?;
     let skipped = if project.is_some() { 3 } else { 1 };
     let path = parts.uri.path().splitn(skipped + 1, '/').nth(skipped);
     let notice = access::cookie(&parts.headers, &access.cookie_name("notice"));
-    let decode = |it| {
-        percent_encoding::percent_decode_str(it)
+    let decode = |text| {
+        percent_encoding::percent_decode_str(text)
             .decode_utf8_lossy()
             .into_owned()
     };

@@ -32,11 +32,11 @@ impl Menu {
     }
 }
 
-/// Label and path.
+/// The label and the path of a menu entry.
 pub type Entry = (&'static str, &'static str);
 
 static MENU: LazyLock<BTreeMap<Menu, Vec<Entry>>> = LazyLock::new(|| {
-    let mut declared = Vec::from_iter(pages::routes().iter().filter_map(|it| it.menu_entry));
+    let mut declared = Vec::from_iter(pages::routes().iter().filter_map(|route| route.menu_entry));
     declared.sort_unstable();
     let mut sections = BTreeMap::<Menu, Vec<Entry>>::new();
     for (section, _, entry) in declared {
@@ -45,12 +45,13 @@ static MENU: LazyLock<BTreeMap<Menu, Vec<Entry>>> = LazyLock::new(|| {
     sections
 });
 
+/// The path of a link to a resource, by the resource's kind.
 static PLACES: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
     let routes = pages::routes().into_iter();
-    routes.flat_map(|it| it.places).collect()
+    routes.flat_map(|route| route.places).collect()
 });
 
-/// The headings that the caller sees, with their entries.
+/// Returns the headings that the caller sees, with their entries.
 pub fn menu(is_operator: bool) -> Vec<(&'static str, &'static [Entry])> {
     MENU.iter()
         .filter(|(section, _)| is_operator || !matches!(section, Menu::Business | Menu::Cluster))
@@ -58,7 +59,7 @@ pub fn menu(is_operator: bool) -> Vec<(&'static str, &'static [Entry])> {
         .collect()
 }
 
-/// The page that shows a resource: its own, or else its list.
+/// Returns the path of the page that shows a resource: its own, or else its list.
 pub fn place_of(kind: &str, id: &str) -> String {
     let path = PLACES.get(kind).map_or("/", String::as_str);
     path.replace("{id}", &segment(id).to_string())

@@ -154,11 +154,12 @@ async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::I
     };
     send(socket, Message::text("connected")).await?;
     let mut beats = tokio::time::interval(BEAT);
-    let (mut heard, mut unshown) = (Instant::now(), 0_usize);
+    let mut last_message_at = Instant::now();
+    let mut unshown = 0_usize;
     loop {
         tokio::select! {
             message = socket.recv() => {
-                heard = Instant::now();
+                last_message_at = Instant::now();
                 let input = match message.and_then(Result::ok).ok_or(End::Lost)? {
                     Message::Binary(keys) => Input::Keys(keys),
                     Message::Text(text) if text.as_str() == "shown" => {
@@ -177,7 +178,7 @@ async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::I
                 send(socket, Message::Binary(output.ok_or(End::Lost)??)).await?;
             }
             _ = beats.tick() => {
-                if heard.elapsed() > SILENCE_MAX {
+                if last_message_at.elapsed() > SILENCE_MAX {
                     return Err(End::Lost);
                 }
                 // A script cannot see pings.
@@ -199,8 +200,10 @@ fn invalid() -> End {
 
 fn size(text: &str) -> Option<TerminalSize> {
     let (columns, rows) = text.strip_prefix("size ")?.split_once(' ')?;
-    let (columns, rows) = (columns.parse().ok()?, rows.parse().ok()?);
-    Some(TerminalSize { columns, rows })
+    Some(TerminalSize {
+        columns: columns.parse().ok()?,
+        rows: rows.parse().ok()?,
+    })
 }
 
 async fn open(visit: &Visit, inputs: ReceiverStream<Input>) -> Result<Guest> {
@@ -234,7 +237,7 @@ fn console(open: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
         // A serial line has no size.
         Input::Size(_) => None,
     };
-    let accepted = inputs.then(move |it| pass(open.to_guest.clone(), request(it)));
+    let accepted = inputs.then(move |input| pass(open.to_guest.clone(), request(input)));
     let output = open.from_guest.err_into().try_filter_map(|response| {
         ready(Ok(match response.message {
             Some(console_response::Message::Data(data)) => Some(data),
@@ -248,8 +251,8 @@ fn console(open: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
 }
 
 async fn shell(open: guest::Exec, inputs: ReceiverStream<Input>) -> Result<Guest> {
-    use exec_request::Message as Asked;
-    use exec_response::Message as Answer;
+    use exec_request::Message as ToGuest;
+    use exec_response::Message as FromGuest;
 
     if open.is_machine {
         return Err(Error::usage("a virtual machine has only a serial console"));
@@ -264,24 +267,24 @@ async fn shell(open: guest::Exec, inputs: ReceiverStream<Input>) -> Result<Guest
         }),
         ..ExecCommand::default()
     };
-    let ask = move |asked| {
-        let message = Some(asked);
+    let send_to_guest = move |message| {
+        let message = Some(message);
         pass(open.to_guest.clone(), Some(ExecRequest { message }))
     };
-    ask(Asked::Command(command)).await;
+    send_to_guest(ToGuest::Command(command)).await;
     let accepted = inputs.then(move |input| match input {
-        Input::Keys(keys) => ask(Asked::Input(keys)),
-        Input::Size(size) => ask(Asked::TerminalSize(size)),
+        Input::Keys(keys) => send_to_guest(ToGuest::Input(keys)),
+        Input::Size(size) => send_to_guest(ToGuest::TerminalSize(size)),
     });
     let output = open.from_guest.err_into().try_filter_map(|response| {
         ready(match response.message {
-            Some(Answer::Output(data) | Answer::Errors(data)) => Ok(Some(data)),
-            Some(Answer::Exit(exit)) if exit.reason.is_empty() => Err(End::Closed(format!(
+            Some(FromGuest::Output(data) | FromGuest::Errors(data)) => Ok(Some(data)),
+            Some(FromGuest::Exit(exit)) if exit.reason.is_empty() => Err(End::Closed(format!(
                 "the shell exited with code {}",
                 exit.code
             ))),
-            Some(Answer::Exit(exit)) => Err(End::Closed(exit.reason)),
-            Some(Answer::Opened(_)) | None => Ok(None),
+            Some(FromGuest::Exit(exit)) => Err(End::Closed(exit.reason)),
+            Some(FromGuest::Opened(_)) | None => Ok(None),
         })
     });
     Ok(Guest {
@@ -309,7 +312,7 @@ mod test {
     #[test]
     fn a_size_is_two_numbers() {
         assert_eq!(
-            size("size 120 40").map(|it| (it.columns, it.rows)),
+            size("size 120 40").map(|size| (size.columns, size.rows)),
             Some((120, 40))
         );
         for text in [

@@ -30,7 +30,7 @@ impl Values {
         let reading = tokio::time::timeout(BODY_WAIT, axum::body::to_bytes(body, BODY_BYTES_MAX));
         let read = reading.await.ok().and_then(Result::ok);
         let values = read.map(|bytes| Self::parse(&bytes));
-        values.filter(|it| it.0.len() <= FIELDS_MAX).ok_or_else(|| {
+        values.filter(|values| values.0.len() <= FIELDS_MAX).ok_or_else(|| {
             let text = format!(
                 "A form has at most {} KiB and {FIELDS_MAX} fields, and must arrive within {} s. \
                  Nothing was changed. Go back and shorten it.",
@@ -54,29 +54,31 @@ impl Values {
         pairs.filter_map(move |(key, value)| (key == name).then_some(value))
     }
 
-    /// As typed; empty if absent.
+    /// Returns a field as it was typed, or an empty text if it is absent.
     pub fn raw(&self, name: &str) -> &str {
         let mut pairs = self.pairs();
-        pairs.find(|(key, _)| *key == name).map_or("", |it| it.1)
+        pairs
+            .find(|(key, _)| *key == name)
+            .map_or("", |(_, value)| value)
     }
 
-    /// Without the spaces and byte order mark that pasting adds.
+    /// Returns a field without the spaces and byte order mark that pasting adds.
     pub fn get(&self, name: &str) -> &str {
         let text = self.raw(name);
-        text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
+        text.trim_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}')
     }
 }
 
-/// Text as one path segment or query value.
+/// Encodes text as one path segment or query value.
 pub fn segment(text: &str) -> impl Display {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
     utf8_percent_encode(text, RESERVED)
 }
 
-/// Leaves out empty values.
+/// Appends a query to the path. Empty values are left out.
 pub fn with_query<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
-    query.extend_pairs(pairs.into_iter().filter(|it| !it.1.is_empty()));
+    query.extend_pairs(pairs.into_iter().filter(|(_, value)| !value.is_empty()));
     match query.finish() {
         query if query.is_empty() => path.to_owned(),
         query => format!("{path}?{query}"),

@@ -20,7 +20,7 @@ pub use self::form::{Command, Filled, Form};
 pub use self::frame::respond;
 pub use self::page::{Button, Card, Page};
 pub use self::part::{Meter, Part, Table, Tile, Tone, Value, class};
-use crate::login::Asked;
+use crate::login::PendingRequest;
 use crate::visit::Visit;
 
 /// An error as people read it.
@@ -33,7 +33,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub fn of(error: &Error) -> Self {
+    pub fn from_error(error: &Error) -> Self {
         Self {
             lines: error.lines().map(for_browser).collect(),
             next_step: for_browser(error.next_step().unwrap_or_default()),
@@ -54,10 +54,10 @@ pub fn spans(text: &str) -> impl Iterator<Item = (bool, &str)> {
 struct Plain<'a> {
     title: &'a str,
     problem: Problem,
-    asked: &'a Asked,
+    asked: &'a PendingRequest,
 }
 
-/// The URL of the site's logo, or else of Nube's.
+/// Returns the URL of the site's logo, or else of Nube's.
 pub fn logo(site: &nube_proto::v1::SiteProfile) -> String {
     match site.logo_etag.as_str() {
         "" => crate::assets::url("icon.svg").to_string(),
@@ -65,7 +65,7 @@ pub fn logo(site: &nube_proto::v1::SiteProfile) -> String {
     }
 }
 
-/// The site of a controller that names none.
+/// Returns the site of a controller that names none.
 pub fn default_site() -> nube_proto::v1::SiteProfile {
     nube_proto::v1::SiteProfile {
         name: "Nube".to_owned(),
@@ -84,15 +84,20 @@ pub fn html(status: StatusCode, template: &impl Template) -> Response {
 }
 
 pub fn plain(status: StatusCode, title: &str, text: &str) -> Response {
-    let problem = Problem::of(&Error::failed(text));
-    without_frame(status, title, problem, &Asked::default())
+    let problem = Problem::from_error(&Error::failed(text));
+    without_frame(status, title, problem, &PendingRequest::default())
 }
 
-fn without_frame(status: StatusCode, title: &str, problem: Problem, asked: &Asked) -> Response {
+fn without_frame(
+    status: StatusCode,
+    title: &str,
+    problem: Problem,
+    pending: &PendingRequest,
+) -> Response {
     let page = Plain {
         title,
         problem,
-        asked,
+        asked: pending,
     };
     html(status, &page)
 }
@@ -109,28 +114,26 @@ pub fn status_of(error: &Error) -> StatusCode {
 }
 
 /// A submitted form is kept, with a button that sends it again.
-pub fn failure(visit: Option<&Visit>, error: &Error, asked: &Asked) -> Response {
+pub fn failure(visit: Option<&Visit>, error: &Error, pending: &PendingRequest) -> Response {
     let title = match error.exit() {
         Exit::Forbidden => "Not permitted",
         Exit::NotFound => "Not found",
         Exit::Unavailable => "The cluster does not answer",
         _ => "That did not work",
     };
-    let (status, problem) = (status_of(error), Problem::of(error));
-    match visit.filter(|_| asked.kept.is_empty()) {
+    let status = status_of(error);
+    let problem = Problem::from_error(error);
+    match visit.filter(|_| pending.kept.is_empty()) {
         Some(visit) => {
             let page = Page::new(title).card(Card::untitled().with(Part::Problem(problem)));
-            let is_brief = error.exit() == Exit::Unavailable;
-            respond(
-                visit,
-                status,
-                &if is_brief {
-                    page.every(5)
-                } else {
-                    page.fixed()
-                },
-            )
+            // An outage usually ends by itself, so its page refreshes.
+            let page = if error.exit() == Exit::Unavailable {
+                page.every(5)
+            } else {
+                page.fixed()
+            };
+            respond(visit, status, &page)
         }
-        None => without_frame(status, title, problem, asked),
+        None => without_frame(status, title, problem, pending),
     }
 }

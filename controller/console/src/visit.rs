@@ -14,7 +14,7 @@ use crate::Access;
 use crate::values::{Values, segment, with_query};
 use crate::view::Button;
 
-/// Rows on one page of a list.
+/// The number of rows on one page of a list.
 pub const PAGE_SIZE: u32 = 50;
 
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Context {
     pub is_posted: bool,
     /// `/p/PROJECT` if the URL names a project.
     pub base: String,
-    /// Without `base`.
+    /// The URL's path, without `base`.
     pub path: String,
     pub parameters: Vec<(String, String)>,
     /// What the last action reported.
@@ -57,20 +57,22 @@ pub enum Role {
 }
 
 impl Context {
-    /// A `{name}` of the route's path.
+    /// Returns the value of a `{name}` in the route's path.
     pub fn parameter(&self, name: &str) -> String {
-        let found = self.parameters.iter().find(|it| it.0 == name);
-        found.map(|it| it.1.clone()).unwrap_or_default()
+        let parameter = self.parameters.iter().find(|(key, _)| key == name);
+        parameter
+            .map(|(_, value)| value.clone())
+            .unwrap_or_default()
     }
 
-    /// A field of the form or query, trimmed; empty if absent.
+    /// Returns a field of the form or query, trimmed. An absent field is empty.
     pub fn get(&self, name: &str) -> String {
         self.values.get(name).to_owned()
     }
 
-    /// The checked choices of a field.
+    /// Returns the checked choices of a field.
     pub fn all(&self, name: &str) -> Vec<String> {
-        let given = self.values.all(name).filter(|it| !it.is_empty());
+        let given = self.values.all(name).filter(|choice| !choice.is_empty());
         given.map(str::to_owned).collect()
     }
 
@@ -78,7 +80,7 @@ impl Context {
         !self.values.get(name).is_empty()
     }
 
-    /// `None` if the field is empty. The error is shown at the field.
+    /// Parses a field, or returns `None` if it is empty. The error is shown at the field.
     pub fn parse<T, E: Display>(
         &self,
         name: &str,
@@ -95,25 +97,25 @@ impl Context {
         })
     }
 
-    /// A whole number; `None` if the field is empty.
+    /// Parses a whole number, or returns `None` if the field is empty.
     pub fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>> {
         self.parse(name, |text| {
             text.parse().or(Err("not a whole number in range"))
         })
     }
 
-    /// A bare number is GiB. 0 if the field is empty.
+    /// Parses a size, in which a bare number is GiB. An empty field gives 0.
     pub fn size_mib(&self, name: &str) -> Result<u64> {
         let size = self.parse(name, |text| Mib::parse(text, Mib::GIB))?;
-        Ok(size.map_or(0, |it| it.0))
+        Ok(size.map_or(0, |size| size.0))
     }
 
-    /// Generated when the form was rendered, so that a repeated submission has one effect.
+    /// Returns the form's own request id, so that a repeated submission has one effect.
     pub fn request_id(&self) -> String {
         self.get("_request")
     }
 
-    /// For an action that makes several mutations.
+    /// Returns the request id for one step of an action that makes several mutations.
     pub fn request_id_of(&self, step: &str) -> String {
         let hash = blake3::hash(format!("{} {step}", self.request_id()).as_bytes());
         hash.to_hex().chars().take(32).collect()
@@ -124,7 +126,7 @@ impl Context {
         form_token(&self.session, path, request_id)
     }
 
-    /// A link within the page's project. A path that names a project is kept.
+    /// Returns a link within the page's project. A path that names a project is kept.
     pub fn link(&self, path: &str) -> String {
         match path {
             _ if path.starts_with("/p/") => path.to_owned(),
@@ -133,32 +135,33 @@ impl Context {
         }
     }
 
-    /// The page of a list that the URL asks for.
-    pub async fn list<R: Paged>(&self, what: &str, mut request: R) -> Result<R::Response> {
+    /// Fetches the page of a list that the URL asks for.
+    pub async fn list<R: Paged>(&self, operation: &str, mut request: R) -> Result<R::Response> {
         request.set_page(PAGE_SIZE, self.get("page"));
-        self.client.call(what, request).await
+        self.client.call(operation, request).await
     }
 
-    /// The page of a whole list that the URL asks for, and the next page's token.
-    pub fn cut<'a, T>(&self, all: &'a [T]) -> Result<(&'a [T], String)> {
+    /// Returns the page of a whole list that the URL asks for, and the next page's token.
+    pub fn cut<'a, T>(&self, rows: &'a [T]) -> Result<(&'a [T], String)> {
         let start: usize = self.number("page")?.unwrap_or(0);
-        let end = start.saturating_add(PAGE_SIZE as usize).min(all.len());
-        let next = if end < all.len() {
+        let end = start.saturating_add(PAGE_SIZE as usize).min(rows.len());
+        let next = if end < rows.len() {
             end.to_string()
         } else {
             String::new()
         };
-        Ok((all.get(start..end).unwrap_or_default(), next))
+        Ok((rows.get(start..end).unwrap_or_default(), next))
     }
 
-    /// This page with its filters, at another page token. `None` for an empty token.
+    /// Returns this page's URL with another page token, or `None` for an empty token.
     pub fn next_page(&self, token: &str) -> Option<String> {
-        let filters = self.values.pairs().filter(|it| it.0 != "page");
+        let filters = self.values.pairs().filter(|(name, _)| *name != "page");
         (!token.is_empty()).then(|| with_query(&self.path, filters.chain([("page", token)])))
     }
 
     pub fn has(&self, role: Role) -> bool {
-        let (project, cluster) = (self.who.project_role(), self.who.cell_role());
+        let project = self.who.project_role();
+        let cluster = self.who.cell_role();
         match role {
             Role::Member => matches!(project, AccessRole::Member | AccessRole::Admin),
             Role::Admin => project == AccessRole::Admin,
@@ -167,7 +170,7 @@ impl Context {
         }
     }
 
-    /// A button that is disabled, with the reason, for a caller without the role.
+    /// Returns a button that is disabled, with the reason, for a caller without the role.
     pub fn button(&self, role: Role, label: impl Display, path: impl Display) -> Button {
         let needed = match role {
             Role::Member => "Needs the member role in this project",
@@ -185,7 +188,7 @@ pub fn form_token(session: &str, path: &str, request_id: &str) -> String {
     blake3::keyed_hash(&key, message.as_bytes()).to_string()
 }
 
-/// The prefix of a project's pages.
+/// Returns the path prefix of a project's pages.
 pub fn base_of(project: &str) -> String {
     format!("/p/{}", segment(project))
 }

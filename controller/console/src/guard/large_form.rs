@@ -17,7 +17,7 @@ use crate::view::plain;
 /// Logins and most forms are smaller, so a flood of large ones does not delay them.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 const TURN_WAIT: Duration = Duration::from_secs(15);
-/// By the address that the listener has put into the request; `cloudctl web` has none.
+/// Turns are shared out by the client address, which the listener adds. `cloudctl web` has none.
 static TURNS: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(24, 8));
 
 /// Keeps the turn until the connection has written the page or is closed.
@@ -34,7 +34,7 @@ impl AsRef<[u8]> for Unsent {
 
 pub async fn limit(request: Request, next: Next) -> Response {
     let length = request.body().size_hint().upper();
-    if request.method() != Method::POST || length.is_some_and(|it| it <= SMALL_BYTES_MAX) {
+    if request.method() != Method::POST || length.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX) {
         return next.run(request).await;
     }
     let address = request.extensions().get().copied();

@@ -17,13 +17,17 @@ use nube_proto::v1::{
     LogInTerminalRequest, Login, RequestResetRequest,
 };
 
-use super::{Asked, Step, page, profile};
+use super::{PendingRequest, Step, page, profile};
 use crate::values::{Values, segment, with_query};
 use crate::visit::base_of;
 use crate::{Access, access, route, view};
 
 const ATTEMPT_SECONDS: u64 = 600;
+/// The URL to return to travels in a cookie, whose size is limited.
+const NEXT_URL_CHARS_MAX: usize = 300;
+const ERROR_CODE_CHARS_MAX: usize = 30;
 
+/// A request from a browser that need not be logged in.
 struct Guest {
     access: Arc<Access>,
     request: Parts,
@@ -35,13 +39,17 @@ type Handler = for<'a> fn(&'a Guest) -> BoxFuture<'a, Result<Response>>;
 
 pub fn routes() -> Router<Arc<Access>> {
     let with = |handler: Handler| move |State(access), request| serve(access, request, handler);
-    let (link, reset) = (with(|it| it.link().boxed()), with(|it| it.reset().boxed()));
+    let link = with(|guest| guest.link().boxed());
+    let reset = with(|guest| guest.reset().boxed());
     Router::new()
         .route("/login/link", get(link).post(link))
         .route("/login/reset", get(reset).post(reset))
-        .route("/login/provider", get(with(|it| it.begin().boxed())))
-        .route("/login/callback", get(with(|it| it.finish().boxed())))
-        .route("/login/terminal", post(with(|it| it.terminal().boxed())))
+        .route("/login/provider", get(with(|guest| guest.begin().boxed())))
+        .route("/login/callback", get(with(|guest| guest.finish().boxed())))
+        .route(
+            "/login/terminal",
+            post(with(|guest| guest.terminal().boxed())),
+        )
         .route("/logo", get(logo))
 }
 
@@ -50,14 +58,13 @@ async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Respo
         return route::not_found().await;
     }
     let (request, body) = request.into_parts();
-    // Only a POST has passed the limit on large forms.
-    let form = match Values::read(if request.method == Method::POST {
+    // Only a POST has passed the limit on large forms, so any other body is ignored.
+    let body = if request.method == Method::POST {
         body
     } else {
         Default::default()
-    })
-    .await
-    {
+    };
+    let form = match Values::read(body).await {
         Ok(values) => values,
         Err(refusal) => return *refusal,
     };
@@ -97,26 +104,28 @@ impl Guest {
         page(
             (&self.access, &self.request),
             step,
-            (&Asked::with(url, &Values::default()), &self.form),
+            (&PendingRequest::with(url, &Values::default()), &self.form),
             error,
         )
         .await
     }
 
+    /// Sets the session's cookie, and redirects to `url` if that is on this site.
     fn enter(&self, login: &Login, url: &str) -> Response {
         let cookie = self
             .access
             .set_cookie("session", &login.token, login.ttl_seconds);
         (
             cookie,
-            Redirect::to(&Asked::with(url, &Values::default()).url),
+            Redirect::to(&PendingRequest::with(url, &Values::default()).url),
         )
             .into_response()
     }
 
     /// Mail filters open links, so only a POST uses one up.
     async fn link(&self) -> Result<Response> {
-        let (client, token) = (self.client()?, self.query.get("token"));
+        let client = self.client()?;
+        let token = self.query.get("token");
         let request = GetLinkRequest {
             token: token.into(),
         };
@@ -134,13 +143,8 @@ impl Guest {
                 Err(refusal) => error = Some(refusal),
             }
         }
-        Ok(self
-            .show(
-                Step::Link(link),
-                &with_query("/login/link", [("token", token)]),
-                error,
-            )
-            .await)
+        let url = with_query("/login/link", [("token", token)]);
+        Ok(self.show(Step::Link(link), &url, error).await)
     }
 
     async fn reset(&self) -> Result<Response> {
@@ -151,31 +155,33 @@ impl Guest {
             email: self.form.get("_email").into(),
         };
         let error = self.client()?.call("reset", request).await.err();
-        Ok(self
-            .show(
-                if error.is_some() {
-                    Step::Reset
-                } else {
-                    Step::ResetSent
-                },
-                "/",
-                error,
-            )
-            .await)
+        let step = if error.is_some() {
+            Step::Reset
+        } else {
+            Step::ResetSent
+        };
+        Ok(self.show(step, "/", error).await)
     }
 
+    /// Redirects to the identity provider.
     async fn begin(&self) -> Result<Response> {
         let request = BeginProviderLoginRequest {};
-        let begun = self.client()?.call("log in", request).await?;
-        let next: String = self.query.get("next").chars().take(300).collect();
-        let kept = format!("attempt={}&next={}", begun.attempt, segment(&next));
+        let attempt = self.client()?.call("log in", request).await?;
+        let next_url: String = self
+            .query
+            .get("next")
+            .chars()
+            .take(NEXT_URL_CHARS_MAX)
+            .collect();
+        let kept = format!("attempt={}&next={}", attempt.attempt, segment(&next_url));
         Ok((
             self.access.set_cookie("attempt", &kept, ATTEMPT_SECONDS),
-            Redirect::to(&begun.url),
+            Redirect::to(&attempt.url),
         )
             .into_response())
     }
 
+    /// Handles the browser's return from the identity provider.
     async fn finish(&self) -> Result<Response> {
         if self.query.get("code").is_empty() {
             // Anyone can write this URL, so it must not put a sentence on the page.
@@ -183,8 +189,8 @@ impl Guest {
                 .query
                 .get("error")
                 .chars()
-                .take_while(|it| it.is_ascii_lowercase() || *it == '_')
-                .take(30)
+                .take_while(|letter| letter.is_ascii_lowercase() || *letter == '_')
+                .take(ERROR_CODE_CHARS_MAX)
                 .collect();
             return Err(Error::failed(format!(
                 "The identity provider did not log you in (`{code}`)."
@@ -197,19 +203,25 @@ impl Guest {
             state: self.query.get("state").into(),
             code: self.query.get("code").into(),
         };
-        Ok(self.enter(
-            &self.client()?.call("log in", request).await?,
-            kept.get("next"),
-        ))
+        let login = self.client()?.call("log in", request).await?;
+        Ok(self.enter(&login, kept.get("next")))
     }
 
-    /// For `cloudctl login URL`, which knows neither the API's address nor its CA yet.
+    /// Serves `cloudctl login URL`, which knows neither the API's address nor its CA yet.
     async fn terminal(&self) -> Result<Response> {
         let request = LogInTerminalRequest {
             secret: self.form.get("secret").into(),
         };
         Ok(match self.client()?.call("log in", request).await {
-            Ok(it) => serde_json::json!({"endpoints": it.controllers, "project": it.project_name, "token": it.token, "ca": it.ca}).to_string().into_response(),
+            Ok(login) => {
+                let credentials = serde_json::json!({
+                    "endpoints": login.controllers,
+                    "project": login.project_name,
+                    "token": login.token,
+                    "ca": login.ca,
+                });
+                credentials.to_string().into_response()
+            }
             Err(error) if error.reason() == "NOT_APPROVED" => StatusCode::ACCEPTED.into_response(),
             Err(error) => view::status_of(&error).into_response(),
         })

@@ -86,24 +86,25 @@ pub fn secret(key: &AccessKey, token: &str) -> Card {
         .with(key.details())
 }
 
-fn show_new(made: CreateAccessKeyResponse) -> Done {
+fn show_new(created: CreateAccessKeyResponse) -> Done {
     let page = Page::new("New access key").parent("Access keys", PATH);
-    let card = secret(&made.access_key.unwrap_or_default(), &made.token);
+    let card = secret(&created.access_key.unwrap_or_default(), &created.token);
     let add_warning = |card: Card, warning| card.note(Tone::Warning, warning);
-    Done::show(page.card(made.warnings.into_iter().fold(card, add_warning)))
+    Done::show(page.card(created.warnings.into_iter().fold(card, add_warning)))
 }
 
 pub fn role_field(with_operator: bool) -> Field {
     let offered = ROLES
         .iter()
-        .filter(|it| with_operator || it.0 != AccessRole::Operator);
-    Field::new(Control::Radios, "role", "Role")
-        .choices(offered.map(|(it, detail)| Choice::plain(role(*it)).detail(detail)))
+        .filter(|(access_role, _)| with_operator || *access_role != AccessRole::Operator);
+    Field::new(Control::Radios, "role", "Role").choices(
+        offered.map(|(access_role, detail)| Choice::plain(role(*access_role)).detail(detail)),
+    )
 }
 
 pub fn chosen_role(visit: &Visit) -> Result<AccessRole> {
-    let mut roles = ROLES.iter().map(|it| it.0);
-    let chosen = roles.find(|it| role(*it) == visit.get("role"));
+    let mut roles = ROLES.iter().map(|(access_role, _)| *access_role);
+    let chosen = roles.find(|access_role| role(*access_role) == visit.get("role"));
     chosen.ok_or_else(|| Error::invalid("role", "Choose a role."))
 }
 
@@ -149,22 +150,23 @@ async fn create(visit: Visit) -> Result<Done> {
         role: chosen_role(&visit)?.into(),
         ttl_seconds: lifetime_seconds(&visit)?,
     };
-    let made = visit.client.call("create access key", request).await?;
-    Ok(show_new(made))
+    let created = visit.client.call("create access key", request).await?;
+    Ok(show_new(created))
 }
 
 async fn get(visit: &Visit) -> Result<AccessKey> {
     let request = ListAccessKeysRequest::default();
-    let all = visit.client.all("list access keys", request).await?;
-    let key = all
+    let list = visit.client.all("list access keys", request).await?;
+    let key = list
         .access_keys
         .into_iter()
-        .find(|it| it.id == visit.parameter("id"));
+        .find(|key| key.id == visit.parameter("id"));
     key.ok_or_else(|| Error::new(Exit::NotFound, "This access key does not exist."))
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let (id, key) = (visit.parameter("id"), get(&visit).await?);
+    let id = visit.parameter("id");
+    let key = get(&visit).await?;
     let loss = match id == visit.who.access_key_id {
         true => {
             "You are logged in with this key. It and all keys that were created with it stop working at once."
@@ -204,6 +206,6 @@ async fn rotate(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         access_key: visit.parameter("id"),
     };
-    let made = visit.client.call("rotate access key", request).await?;
-    Ok(show_new(made))
+    let created = visit.client.call("rotate access key", request).await?;
+    Ok(show_new(created))
 }

@@ -29,22 +29,25 @@ async fn get(visit: &Visit) -> Result<LoginSettings> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let it = get(&visit).await?;
+    let settings = get(&visit).await?;
     let roles = visit
         .who
         .person
         .iter()
-        .flat_map(|it| &it.roles)
-        .filter(|it| !it.project_id.is_empty());
-    let projects = Table::new("Projects", &["Project", "Role"]).rows(roles.map(|it| {
+        .flat_map(|person| &person.roles)
+        .filter(|membership| !membership.project_id.is_empty());
+    let projects = Table::new("Projects", &["Project", "Role"]).rows(roles.map(|membership| {
         vec![
-            Value::link(&it.project_name, base_of(&it.project_name)),
-            role(it.role()).into(),
+            Value::link(&membership.project_name, base_of(&membership.project_name)),
+            role(membership.role()).into(),
         ]
     }));
-    let (codes, switch) = match it.totp {
+    let (codes, switch) = match settings.totp {
         true => (
-            format!("On, with {} recovery codes left", it.recovery_codes_left),
+            format!(
+                "On, with {} recovery codes left",
+                settings.recovery_codes_left
+            ),
             Button::new("Turn codes off", "/account/totp/off"),
         ),
         false => (
@@ -52,17 +55,18 @@ async fn show(visit: Visit) -> Result<Page> {
             Button::new("Turn codes on", "/account/totp").primary(),
         ),
     };
-    let login = match it.issuer.is_empty() {
+    let login = match settings.issuer.is_empty() {
         true => Card::new("Login")
             .button(Button::new("Change password", "/account/password"))
             .button(switch)
             .with(Part::facts([
-                ("E-mail address", it.email.into()),
+                ("E-mail address", settings.email.into()),
                 ("One-time codes", codes.into()),
             ])),
-        false => {
-            Card::new("Login").with(Part::text(format!("You log in through `{}`.", it.issuer)))
-        }
+        false => Card::new("Login").with(Part::text(format!(
+            "You log in through `{}`.",
+            settings.issuer
+        ))),
     };
     Ok(Page::new("Your account")
         .button(Button::new("Log in a terminal", "/account/terminal"))
@@ -74,9 +78,9 @@ async fn show(visit: Visit) -> Result<Page> {
         .command(Command::new("whoami")))
 }
 
-/// `totp` is `None` for the password.
+/// `totp` turns one-time codes on or off. With `None`, the form changes the password.
 async fn change_form(visit: Visit, totp: Option<bool>) -> Result<Form> {
-    let it = get(&visit).await?;
+    let settings = get(&visit).await?;
     let title = match totp {
         None => "Change password",
         Some(true) => "Turn one-time codes on",
@@ -92,19 +96,17 @@ async fn change_form(visit: Visit, totp: Option<bool>) -> Result<Form> {
                 .required()
                 .help("At least 10 characters."),
         );
-    } else if !it.totp_secret.is_empty() {
-        let (label, svg) = (
-            "QR code of the secret".to_owned(),
-            nube_present::qr::svg(&it.totp_uri).unwrap_or_default(),
-        );
+    } else if !settings.totp_secret.is_empty() {
+        let label = "QR code of the secret".to_owned();
+        let svg = nube_present::qr::svg(&settings.totp_uri).unwrap_or_default();
         form = form
             .note(Part::text(
                 "Scan this code with an authenticator app, or type the secret into it.",
             ))
             .note(Part::Picture { label, svg })
-            .note(Part::code("Secret", it.totp_secret));
+            .note(Part::code("Secret", settings.totp_secret));
     }
-    Ok(match it.totp || totp.is_some() {
+    Ok(match settings.totp || totp.is_some() {
         true => form.field(Field::text("code", "Code from the app").required()),
         false => form,
     })
@@ -112,7 +114,7 @@ async fn change_form(visit: Visit, totp: Option<bool>) -> Result<Form> {
 
 async fn change(visit: Visit, totp: Option<bool>) -> Result<Done> {
     let [password, new_password] =
-        ["password", "new_password"].map(|it| visit.values.raw(it).to_owned());
+        ["password", "new_password"].map(|name| visit.values.raw(name).to_owned());
     let request = ChangeLoginSettingsRequest {
         request_id: visit.request_id(),
         password,

@@ -44,8 +44,10 @@ async fn list(visit: Visit) -> Result<Page> {
     let allocate = visit.button(Role::Member, "Allocate an address", "/addresses/create");
     let next =
         "Allocate an address, so that the internet can reach an instance or a load balancer.";
-    let table = Table::with_actions("Addresses", &list.addresses, |it| actions(&visit, it))
-        .paged(&visit, &list.next_page_token);
+    let table = Table::with_actions("Addresses", &list.addresses, |address| {
+        actions(&visit, address)
+    })
+    .paged(&visit, &list.next_page_token);
     Ok(Page::new("Addresses")
         .summary("Public IPv4 addresses. Each is billed until you release it.")
         .list(table, allocate, "No addresses yet", next)
@@ -53,31 +55,32 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["address", "instance", "load_balancer"]))
 }
 
-fn actions(visit: &Visit, held: &Address) -> Vec<Button> {
+fn actions(visit: &Visit, address: &Address) -> Vec<Button> {
     let button =
-        |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", held.id));
-    let (disassociate, release) = (
-        button("Disassociate", "disassociate"),
-        button("Release", "release"),
-    );
-    let mut buttons = match (held.instance_id.as_str(), held.load_balancer_id.as_str()) {
-        _ if !held.nat_gateway_id.is_empty() => {
+        |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", address.id));
+    let disassociate = button("Disassociate", "disassociate");
+    let release = button("Release", "release");
+    let mut buttons = match (
+        address.instance_id.as_str(),
+        address.load_balancer_id.as_str(),
+    ) {
+        _ if !address.nat_gateway_id.is_empty() => {
             vec![disassociate.disabled_if(true, "A NAT gateway uses it")]
         }
         ("", "") => vec![button("Associate", "associate"), release],
         ("", _) => vec![disassociate.disabled_if(true, "A load balancer listens on it")],
-        _ if held.ephemeral => vec![release],
+        _ if address.ephemeral => vec![release],
         _ => vec![button("Move", "associate?move=1"), disassociate],
     };
-    buttons.push(label::button(visit, "address", &held.id));
+    buttons.push(label::button(visit, "address", &address.id));
     buttons
 }
 
 async fn form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
-    let held = get(visit).await?;
-    let command = Command::new(command).argument(&held.name);
+    let address = get(visit).await?;
+    let command = Command::new(command).argument(&address.name);
     Ok(Form::new(
-        format!("{verb} {}", held.address),
+        format!("{verb} {}", address.address),
         format!("{verb} address"),
         command,
     )
@@ -111,8 +114,8 @@ fn allocate_request(visit: &Visit) -> AllocateAddressRequest {
 
 async fn allocate(visit: Visit) -> Result<Done> {
     let request = allocate_request(&visit);
-    let held = visit.client.call("allocate address", request).await?;
-    Ok(Done::go(LIST, format!("Allocated `{}`.", held.address)))
+    let address = visit.client.call("allocate address", request).await?;
+    Ok(Done::go(LIST, format!("Allocated `{}`.", address.address)))
 }
 
 async fn associate_form(visit: Visit) -> Result<Form> {
@@ -131,10 +134,10 @@ async fn associate(visit: Visit) -> Result<Done> {
         instance: visit.get("instance"),
         r#move: visit.is_checked("move"),
     };
-    let held = visit.client.call("associate address", request).await?;
+    let address = visit.client.call("associate address", request).await?;
     Ok(Done::go(
         LIST,
-        format!("`{}` points at `{}`.", held.address, held.target_name),
+        format!("`{}` points at `{}`.", address.address, address.target_name),
     ))
 }
 
@@ -150,8 +153,11 @@ async fn disassociate(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         address: visit.parameter("id"),
     };
-    let held = visit.client.call("disassociate address", request).await?;
-    Ok(Done::go(LIST, format!("Disassociated `{}`.", held.address)))
+    let address = visit.client.call("disassociate address", request).await?;
+    Ok(Done::go(
+        LIST,
+        format!("Disassociated `{}`.", address.address),
+    ))
 }
 
 async fn release_form(visit: Visit) -> Result<Form> {

@@ -13,13 +13,14 @@ pub fn routes() -> Vec<Route> {
     vec![Route::page("/audit", list).menu(Menu::Account, 40, "Audit")]
 }
 
-/// The events of a resource that belongs to the cluster.
+/// Returns the path of the events of a resource that belongs to the cluster.
 pub fn cluster_path(resource: &str) -> String {
     with_query("/audit", [("resource", resource), ("all", "1")])
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let (resource, all_projects) = (visit.get("resource"), visit.is_checked("all"));
+    let resource = visit.get("resource");
+    let all_projects = visit.is_checked("all");
     let mut command = Command::new("events")
         .option("--actor", visit.get("actor"))
         .switch("--all-projects", all_projects);
@@ -44,7 +45,7 @@ async fn list(visit: Visit) -> Result<Page> {
         Field::text("resource", "Resource").example("Name or id"),
         Field::text("actor", "Actor").example("user/alice"),
     ];
-    let table = Table::of("Events", &list.events).paged(&visit, &list.next_page_token);
+    let table = Table::from_views("Events", &list.events).paged(&visit, &list.next_page_token);
     let mut card = Card::untitled().with(Part::filter(&visit, filters.into_iter().chain(scope)));
     // A page of archived events may be empty although more follow.
     card = match list.next_page_token.is_empty() {

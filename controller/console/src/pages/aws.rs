@@ -23,15 +23,16 @@ pub fn routes() -> Vec<Route> {
 async fn show(visit: Visit) -> Result<Page> {
     require_operator(&visit).await?;
     let request = GetAwsSettingsRequest {};
-    let it = visit.client.call("show AWS settings", request).await?;
+    let settings = visit.client.call("show AWS settings", request).await?;
     let rows = KINDS
         .into_iter()
-        .zip([it.zones, it.owners, it.images])
-        .flat_map(|(kind, all)| {
-            all.into_iter()
+        .zip([settings.zones, settings.owners, settings.images])
+        .flat_map(|(kind, aliases)| {
+            aliases
+                .into_iter()
                 .map(move |(alias, target)| vec![Value::code(alias), kind.into(), target.into()])
         });
-    let none = Part::empty(
+    let empty = Part::empty(
         "No aliases yet",
         "`cloudctl aws prepare` adds the common ones.",
         None,
@@ -43,7 +44,7 @@ async fn show(visit: Visit) -> Result<Page> {
             Card::untitled().with(
                 Table::new(TITLE, &["Alias", "Kind", "Target"])
                     .rows(rows)
-                    .or(none),
+                    .or(empty),
             ),
         )
         .command(Command::new("aws alias")))
@@ -80,13 +81,13 @@ async fn alias_form(visit: Visit) -> Result<Form> {
 
 async fn alias(visit: Visit) -> Result<Done> {
     let mut settings = AwsSettings::default();
-    let all = match visit.get("kind").as_str() {
+    let aliases = match visit.get("kind").as_str() {
         "zone" => &mut settings.zones,
         "owner" => &mut settings.owners,
         "image" => &mut settings.images,
         _ => return Err(Error::invalid("kind", "Choose zone, owner or image.")),
     };
-    all.insert(visit.get("alias"), visit.get("target"));
+    aliases.insert(visit.get("alias"), visit.get("target"));
     let request = UpdateAwsSettingsRequest {
         request_id: visit.request_id(),
         settings: Some(settings),

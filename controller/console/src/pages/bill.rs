@@ -30,7 +30,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// The heading and tabs that the billing pages share.
+/// Returns the heading and tabs that the billing pages share.
 pub fn section() -> Page {
     Page::new("Bill")
         .tab("Usage", "/bill")
@@ -44,7 +44,7 @@ pub fn cost(nanos: i64, currency: &str) -> String {
     format!("{} {currency}", amount(nanos))
 }
 
-/// A cost in a table, where long runs of zeros make the rows hard to compare.
+/// Formats a cost for a table, where long runs of zeros make the rows hard to compare.
 pub fn listed_cost(nanos: i64, currency: &str) -> String {
     match nanos {
         1..LISTED_NANOS_MIN => format!("< {}", cost(LISTED_NANOS_MIN, currency)),
@@ -67,7 +67,7 @@ async fn show(visit: Visit) -> Result<Page> {
         ..Default::default()
     };
     let report = nube_client::bill::report(&visit.client, request).await?;
-    // The report's days, so that both agree if the month ends in between.
+    // The bill uses the report's days, so that both agree if the month ends in between.
     let request = GetBillRequest {
         from_day: report.from_day.clone(),
         to_day: report.to_day.clone(),
@@ -85,7 +85,8 @@ async fn show(visit: Visit) -> Result<Page> {
     let mut summary = Card::untitled().with(Part::filter(&visit, filter));
     summary = summary.with(totals(&report));
     if report.total_nanos != 0 {
-        let (from, to) = (&report.from_day, &report.to_day);
+        let from = &report.from_day;
+        let to = &report.to_day;
         let label = format!("Cost per day from {from} to {to}, and the largest costs");
         let svg = chart::svg_without_totals(&report);
         summary = summary.with(Part::Picture { label, svg });
@@ -102,20 +103,21 @@ fn is_by_line(visit: &Visit) -> bool {
     visit.get("by") == "line"
 }
 
-/// Counts back from the cluster's time.
+/// Returns the choice of months, which counts back from the cluster's time.
 fn months(now_ms: u64, chosen: Option<Date>) -> Field {
     let now = Timestamp::from_millisecond(now_ms.cast_signed()).unwrap_or_default();
     let first = now.to_zoned(TimeZone::UTC).date().first_of_month();
     let earlier = first.series((-1).months()).skip(1);
     let mut months: Vec<Date> = earlier.take(MONTHS_OFFERED).collect();
-    months.extend(chosen.filter(|it| !months.contains(it)));
+    months.extend(chosen.filter(|month| !months.contains(month)));
     let choice = |month: Date| Choice::new(month.strftime("%Y-%m"), month.strftime("%B %Y"));
     Field::select("month", "Month", [Choice::new("", "This month")])
         .choices(months.into_iter().map(choice))
 }
 
 fn totals(report: &Report) -> Part {
-    let (total, currency) = (report.total_nanos, &report.currency);
+    let total = report.total_nanos;
+    let currency = &report.currency;
     let tile = |label, nanos, detail: &str| {
         Tile::new(label, Value::from(cost(nanos, currency)).detail(detail))
     };
@@ -194,14 +196,16 @@ fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
 
 /// The API returns the whole month, so the page token is the number of rows to skip.
 fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
-    let (by_line, month) = (is_by_line(visit), visit.get("month"));
-    let (instance, resource) = (visit.get("instance"), visit.get("resource"));
+    let by_line = is_by_line(visit);
+    let month = visit.get("month");
+    let instance = visit.get("instance");
+    let resource = visit.get("resource");
     let mut sums = match by_line {
         true => bill::sums(bill, |line| line.id.clone()),
         false => bill::sums(bill, bill::thing),
     };
-    sums.retain(|it| resource.is_empty() || it.last.resource_id == resource);
-    sums.sort_by_key(|it| Reverse((by_line.then(|| it.last.day.clone()), it.amount_nanos)));
+    sums.retain(|sum| resource.is_empty() || sum.last.resource_id == resource);
+    sums.sort_by_key(|sum| Reverse((by_line.then(|| sum.last.day.clone()), sum.amount_nanos)));
     let row = |sum: &Sum<'_>| line_row(sum, &month, &bill.currency);
     let (shown, next) = visit.cut(&sums)?;
     let headings = ["Name", "Billed as", "Day", ">Price", ">Used", ">Amount"];
@@ -214,9 +218,9 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     let card = match [instance, resource].concat().as_str() {
         "" => Card::new("Lines"),
         id => {
-            let name = sums.first().map_or(id, |it| name_of(it.last));
-            let all = Button::new("Show all", with_query("/bill", [("month", &*month)]));
-            Card::new(format!("Lines of {name}")).button(all)
+            let name = sums.first().map_or(id, |sum| name_of(sum.last));
+            let show_all = Button::new("Show all", with_query("/bill", [("month", &*month)]));
+            Card::new(format!("Lines of {name}")).button(show_all)
         }
     };
     Ok(card.with(table))
@@ -226,15 +230,18 @@ async fn explain(visit: Visit) -> Result<Page> {
     let line_id = visit.parameter("id");
     let command = Command::new("bill explain").argument(&line_id);
     let request = ExplainBillLineRequest { line_id };
-    let found = visit.client.call("bill explain", request).await?;
-    let line = found.line.clone().unwrap_or_default();
-    let steps = found.steps.iter().map(|step| Part::text(capitalized(step)));
+    let explanation = visit.client.call("bill explain", request).await?;
+    let line = explanation.line.clone().unwrap_or_default();
+    let steps = explanation
+        .steps
+        .iter()
+        .map(|step| Part::text(capitalized(step)));
     let calculation = steps.fold(Card::new("Calculation").half(), Card::with);
-    let details = Part::details(bill::explained(&line, found.price_effective_from_ms));
+    let details = Part::details(bill::explained(&line, explanation.price_effective_from_ms));
     let page = Page::new(format!("{} on {}", name_of(&line), line.day))
         .parent("Bill", "/bill")
         .card(Card::new("Details").half().with(details))
-        .card(calculation.with(Part::code("Formula", bill::formula(&found))))
+        .card(calculation.with(Part::code("Formula", bill::formula(&explanation))))
         .command(command)
         .every(if line.open { 30 } else { 0 });
     if bill::is_traffic(&line) {
@@ -254,11 +261,11 @@ async fn explain(visit: Visit) -> Result<Page> {
         ]
     };
     let headings = ["Run", "From", "To", ">Seconds", ">Added by the minimum"];
-    let runs = Table::new("Runs", &headings).rows(found.parts.iter().map(row));
+    let runs = Table::new("Runs", &headings).rows(explanation.parts.iter().map(row));
     Ok(page.card(Card::new("Runs").with(runs.or(Part::text("No usage fell on this line.")))))
 }
 
-/// It replays the log, so the page is never refreshed.
+/// A verification replays the log, so the page is never refreshed.
 async fn verify(visit: Visit) -> Result<Page> {
     let verdict = nube_client::bill::verify(&visit.client.without_deadline()).await?;
     let (status, tone, text) = match verdict.exact {
@@ -273,7 +280,10 @@ async fn verify(visit: Visit) -> Result<Page> {
             "The results differ. Send this page to your operator.",
         ),
     };
-    let findings = verdict.findings.iter().map(|it| Part::note(Tone::Bad, it));
+    let findings = verdict
+        .findings
+        .iter()
+        .map(|finding| Part::note(Tone::Bad, finding));
     let card = findings.fold(Card::untitled().note(tone, text), Card::with);
     Ok(Page::new("Verification")
         .summary(

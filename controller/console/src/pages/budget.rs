@@ -30,7 +30,7 @@ pub async fn get(visit: &Visit) -> Result<Budget> {
     visit.client.call("budget", GetBudgetRequest {}).await
 }
 
-/// The month's spending, after the spending limit that is in force, if any.
+/// Returns the card with the month's spending, below the spending limit that is in force, if any.
 pub fn spending(budget: &Budget) -> Card {
     let tile = |label, nanos, detail| {
         Tile::new(
@@ -50,7 +50,7 @@ pub fn spending(budget: &Budget) -> Card {
                 .note(Tone::Bad, text)
         }
     };
-    // Rounded to the four decimals of hourly prices, because storage adds many more.
+    // The cost is rounded to the four decimals of hourly prices, because storage adds many more.
     let steps = budget.cost_nanos_per_hour.saturating_add(50_000) / 100_000;
     let hourly = money(steps.saturating_mul(100_000), 4);
     let hourly = Value::from(format!("{hourly} {}", budget.currency));
@@ -71,13 +71,15 @@ pub fn card(visit: &Visit, budget: &Budget) -> Card {
             Some(set_button(visit, "Set a budget")),
         ));
     } else {
-        let [spent, monthly] = [budget.spent_nanos, budget.monthly_nanos];
+        let spent = budget.spent_nanos;
+        let monthly = budget.monthly_nanos;
         let text = format!(
             "{} of {}",
             cost(spent, &budget.currency),
             cost(monthly, &budget.currency)
         );
-        let (spent, monthly) = (spent.max(0).unsigned_abs(), monthly.unsigned_abs());
+        let spent = spent.max(0).unsigned_abs();
+        let monthly = monthly.unsigned_abs();
         let thresholds = Value {
             chips: budget.thresholds.iter().map(threshold).collect(),
             ..Value::default()
@@ -112,7 +114,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .command(Command::new("budget show"))
         .watch(&["event"])
         .every(30);
-    let (paid, granted) = (budget.paid_credit_nanos, budget.granted_credit_nanos);
+    let paid = budget.paid_credit_nanos;
+    let granted = budget.granted_credit_nanos;
     if !budget.prepaid && (paid, granted) == (0, 0) {
         return Ok(page);
     }
@@ -132,17 +135,20 @@ async fn show(visit: Visit) -> Result<Page> {
 async fn set_form(visit: Visit) -> Result<Form> {
     let budget = get(&visit).await?;
     let percents = |action: BudgetAction| {
-        let all = budget.thresholds.iter();
-        all.filter(move |it| it.action() == action)
-            .map(|it| it.percent)
+        let thresholds = budget.thresholds.iter();
+        thresholds
+            .filter(move |threshold| threshold.action() == action)
+            .map(|threshold| threshold.percent)
     };
     // The API accepts several limits of one kind, of which the lowest acts first.
     let limit = |action: BudgetAction| {
         let lowest = percents(action).min();
-        lowest.map(|it| it.to_string()).unwrap_or_default()
+        lowest
+            .map(|percent| percent.to_string())
+            .unwrap_or_default()
     };
     let warnings: Vec<String> = percents(BudgetAction::Warn)
-        .map(|it| it.to_string())
+        .map(|percent| percent.to_string())
         .collect();
     let (amount, warn) = match budget.monthly_nanos {
         0 => (String::new(), "80,100".to_owned()),
@@ -191,15 +197,13 @@ async fn set(visit: Visit) -> Result<Done> {
     let amount = amount.ok_or_else(|| Error::invalid("amount", "An amount is required."))?;
     let warn: Option<Vec<u32>> =
         visit.parse("warn", |text| text.split(',').map(parse_percent).collect())?;
-    let (refuse, stop) = (
-        visit.parse("refuse", parse_percent)?,
-        visit.parse("stop", parse_percent)?,
-    );
+    let refuse = visit.parse("refuse", parse_percent)?;
+    let stop = visit.parse("stop", parse_percent)?;
     let warn = warn.into_iter().flatten();
     let mut thresholds: Vec<BudgetThreshold> = warn
-        .map(|it| (it, BudgetAction::Warn))
-        .chain(refuse.map(|it| (it, BudgetAction::Refuse)))
-        .chain(stop.map(|it| (it, BudgetAction::Stop)))
+        .map(|percent| (percent, BudgetAction::Warn))
+        .chain(refuse.map(|percent| (percent, BudgetAction::Refuse)))
+        .chain(stop.map(|percent| (percent, BudgetAction::Stop)))
         .map(|(percent, action)| BudgetThreshold {
             percent,
             action: action.into(),
@@ -208,8 +212,9 @@ async fn set(visit: Visit) -> Result<Done> {
         .collect();
     or_warnings(&mut thresholds);
     let currency = replace(&visit, amount, thresholds).await?.currency;
-    let doubt = doubt_about_amount(&visit.get("amount")).map(|it| format!(" {it}."));
-    let (amount, doubt) = (money(amount, 2), doubt.unwrap_or_default());
+    let doubt = doubt_about_amount(&visit.get("amount")).map(|doubt| format!(" {doubt}."));
+    let amount = money(amount, 2);
+    let doubt = doubt.unwrap_or_default();
     let notice = format!("The budget is {amount} {currency} per month.{doubt}");
     Ok(Done::go(PATH, notice))
 }

@@ -12,7 +12,7 @@ use crate::visit::Visit;
 
 pub const CHOICES_MAX: u32 = 200;
 
-/// A list, or a text field if the names have another page. `none` labels the empty choice.
+/// Returns a list, or a text field if there are more pages. `none` labels the empty choice.
 pub fn field(
     name: &'static str,
     label: &str,
@@ -36,14 +36,14 @@ pub async fn first_instances(visit: &Visit) -> Result<ListInstancesResponse> {
     visit.client.call("list instances", request).await
 }
 
-/// A required argument of the form's command.
+/// Returns the choice of an instance, as a required argument of the form's command.
 pub async fn instance(visit: &Visit) -> Result<Field> {
     let list = first_instances(visit).await?;
     let none = match list.instances.is_empty() {
         true => "Launch an instance first",
         false => "Choose an instance",
     };
-    let names = list.instances.into_iter().map(|it| it.name);
+    let names = list.instances.into_iter().map(|instance| instance.name);
     Ok(
         field("instance", "Instance", none, names, &list.next_page_token)
             .required()
@@ -57,12 +57,15 @@ pub async fn image(visit: &Visit, none: &str) -> Result<Field> {
         ..Default::default()
     };
     let list = visit.client.call("list images", request).await?;
-    let offered = list.images.into_iter().filter(|it| it.clones_of.is_empty());
+    let offered = list
+        .images
+        .into_iter()
+        .filter(|image| image.clones_of.is_empty());
     Ok(field(
         "image",
         "Image",
         none,
-        offered.map(|it| it.name),
+        offered.map(|image| image.name),
         &list.next_page_token,
     ))
 }
@@ -73,6 +76,6 @@ pub async fn network(visit: &Visit, none: &str) -> Result<Field> {
         ..Default::default()
     };
     let list = visit.client.call("list networks", request).await?;
-    let names = list.networks.into_iter().map(|it| it.name);
+    let names = list.networks.into_iter().map(|network| network.name);
     Ok(field("network", "Network", none, names, &list.next_page_token).flag("--network"))
 }

@@ -48,14 +48,15 @@ async fn show(visit: Visit) -> Result<Page> {
         .status(word);
     Ok(with_advice(page, &[quorum])
         .card(Card::untitled().with(tiles(headline)))
-        .card(Card::untitled().with(Table::of("Controllers", &controllers)))
+        .card(Card::untitled().with(Table::from_views("Controllers", &controllers)))
         .card(Card::new("Cluster").with(details))
         .command(Command::new("cluster status --stale"))
         .every(10))
 }
 
 fn tiles(fields: Fields) -> Part {
-    let all = fields.0.into_iter();
-    let all = all.filter_map(|(name, value)| Some(Tile::new(name.label()?, Value::of(value))));
-    Part::Tiles(all.collect())
+    let pairs = fields.0.into_iter();
+    let pairs =
+        pairs.filter_map(|(name, value)| Some(Tile::new(name.label()?, Value::from_view(value))));
+    Part::Tiles(pairs.collect())
 }

@@ -23,8 +23,8 @@ use crate::view::{
 use crate::visit::{Role, Visit};
 
 const LIST: &str = "/customers";
-/// The customer is the page's project.
-const ONE: &str = "/customer";
+/// The page of one customer, who is the project in the URL.
+const CUSTOMER: &str = "/customer";
 
 #[derive(Clone, Copy)]
 enum Change {
@@ -46,16 +46,18 @@ pub fn routes() -> Vec<Route> {
         ("/customer/approve", Change::Approved(true)),
         ("/customer/reject", Change::Approved(false)),
     ];
-    let mut all = vec![
+    let mut routes = vec![
         Route::page(LIST, list).menu(Menu::Business, 10, "Customers"),
-        Route::page(ONE, show).shows_project("customer"),
+        Route::page(CUSTOMER, show).shows_project("customer"),
         Route::action("/customers/invite", invite_form, invite),
     ];
-    all.extend(changes.map(|(path, it)| Route::variant(path, it, (change_form, change))));
-    all
+    routes.extend(
+        changes.map(|(path, variant)| Route::variant(path, variant, (change_form, change))),
+    );
+    routes
 }
 
-/// All of them for an empty id.
+/// Returns the account of a project, or all accounts for an empty id.
 pub async fn accounts(visit: &Visit, project_id: &str) -> Result<ListAccountsResponse> {
     let request = ListAccountsRequest {
         project_id: project_id.to_owned(),
@@ -66,19 +68,14 @@ pub async fn accounts(visit: &Visit, project_id: &str) -> Result<ListAccountsRes
 }
 
 pub fn totals(list: &ListAccountsResponse) -> Part {
-    let amounts = list
-        .accounts
-        .iter()
-        .map(|it| [it.balance_nanos, it.open_nanos, it.overdue_nanos]);
-    let [balance, open, overdue] = amounts
-        .fold([0_i64; 3], |[a, b, c], [x, y, z]| {
-            [
-                a.saturating_add(x),
-                b.saturating_add(y),
-                c.saturating_add(z),
-            ]
-        })
-        .map(|it| Value::from(cost(it, &list.currency)));
+    let total = |amounts: Vec<i64>| {
+        let nanos = amounts.into_iter().fold(0_i64, i64::saturating_add);
+        Value::from(cost(nanos, &list.currency))
+    };
+    let accounts = || list.accounts.iter();
+    let balance = total(accounts().map(|account| account.balance_nanos).collect());
+    let open = total(accounts().map(|account| account.open_nanos).collect());
+    let overdue = total(accounts().map(|account| account.overdue_nanos).collect());
     Part::Tiles(vec![
         Tile::new("Balance", balance.detail("Credit less uninvoiced usage")),
         Tile::new("Unpaid invoices", open),
@@ -90,7 +87,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let mut list = accounts(&visit, "").await?;
     select(&mut list.accounts, &visit.get("search"));
     let (shown, next) = visit.cut(&list.accounts)?;
-    let table = Table::of("Customers", shown)
+    let table = Table::from_views("Customers", shown)
         .paged(&visit, &next)
         .or(Part::text("No customer matches."));
     Ok(Page::new("Customers")
@@ -114,30 +111,29 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let (list, details) = (
-        accounts(&visit, &visit.who.project_id).await?,
-        party::get(&visit).await?,
-    );
-    let it = list.accounts.first().cloned().unwrap_or_default();
-    let button = |(label, verb)| visit.button(Role::ClusterAdmin, label, format!("{ONE}/{verb}"));
+    let list = accounts(&visit, &visit.who.project_id).await?;
+    let details = party::get(&visit).await?;
+    let account = list.accounts.first().cloned().unwrap_or_default();
+    let button =
+        |(label, verb)| visit.button(Role::ClusterAdmin, label, format!("{CUSTOMER}/{verb}"));
     let mut funds = Card::new("Money")
         .button(button(("Add credit", "credit")))
         .button(button(("Add a charge", "charge")))
-        .button(button(if it.prepaid {
+        .button(button(if account.prepaid {
             ("End prepayment", "postpaid")
         } else {
             ("Require prepayment", "prepaid")
         }))
         .with(totals(&list));
-    if !it.suspension.is_empty() {
-        funds = funds.note(Tone::Bad, format!("Suspended: {}", it.suspension));
+    if !account.suspension.is_empty() {
+        funds = funds.note(Tone::Bad, format!("Suspended: {}", account.suspension));
     }
-    let mut page = Page::new(&it.project_name)
+    let mut page = Page::new(&account.project_name)
         .parent("Customers", LIST)
-        .status(Value::of(it.summary()))
+        .status(Value::from_view(account.summary()))
         .button(Button::new("Members", "/members"))
         .button(Button::new("This month's draft", "/bill/invoices/draft"))
-        .button(button(if it.suspension.is_empty() {
+        .button(button(if account.suspension.is_empty() {
             ("Suspend", "suspend")
         } else {
             ("Resume", "resume")
@@ -192,9 +188,23 @@ async fn invite(visit: Visit) -> Result<Done> {
     })
 }
 
-/// An approval is for the details that were shown, which the customer can replace at any time.
+/// Returns a hash of the details, so that an approval covers only the ones that were shown.
 fn etag(party: Option<&Party>) -> String {
     blake3::hash(format!("{party:?}").as_bytes()).to_string()
+}
+
+fn amount_field() -> Field {
+    Field::text("amount_nanos", "Amount")
+        .required()
+        .example("50")
+        .argument()
+}
+
+fn reason_field() -> Field {
+    Field::text("reason", "Reason")
+        .required()
+        .help("The customer sees it.")
+        .flag("--reason")
 }
 
 async fn change_form(visit: Visit, change: Change) -> Result<Form> {
@@ -203,35 +213,73 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     let form = |label, command, summary| {
         Form::new(format!("{label}: {name}"), label, command)
             .summary(summary)
-            .parent(name, ONE)
-    };
-    let amount = || {
-        Field::text("amount_nanos", "Amount")
-            .required()
-            .example("50")
-            .argument()
+            .parent(name, CUSTOMER)
     };
     Ok(match change {
-        Change::Credit => form("Add credit", Command::new("credit add"), "A payment includes VAT. Future invoices use the credit.").field(amount())
-            .field(Field::checkbox("granted", "It is a gift, not a payment").flag("--granted")).field(Field::text("note", "Note").flag("--note")),
-        Change::Charge => form("Add a charge", Command::new("invoice charge"), "It appears on this month's invoice, plus VAT. The same description replaces a charge, and the amount 0 removes it.").field(amount())
-            .field(Field::text("description", "Description").required().example("Setup").argument()),
-        Change::Prepaid(true) => form("Require prepayment", Command::new("credit prepaid on"), "Instances stop when the balance reaches zero, so add credit first."),
-        Change::Prepaid(false) => form("End prepayment", Command::new("credit prepaid off"), "Instances keep running without credit."),
-        Change::Suspended(true) => form("Suspend", Command::new("customer suspend").argument(name), "All instances stop, and nothing can be started or created. Disks are kept and billed.")
-            .field(Field::text("reason", "Reason").required().help("The customer sees it.").flag("--reason")).danger(),
-        Change::Suspended(false) => form("Resume", Command::new("customer resume").argument(name), "The customer can start the instances again."),
-        Change::Approved(false) => form("Reject", Command::new("invoice buyer --reject"), "The earlier details stay."),
+        Change::Credit => {
+            let summary = "A payment includes VAT. Future invoices use the credit.";
+            form("Add credit", Command::new("credit add"), summary)
+                .field(amount_field())
+                .field(Field::checkbox("granted", "It is a gift, not a payment").flag("--granted"))
+                .field(Field::text("note", "Note").flag("--note"))
+        }
+        Change::Charge => {
+            let summary = "It appears on this month's invoice, plus VAT. The same description \
+                           replaces a charge, and the amount 0 removes it.";
+            let description = Field::text("description", "Description")
+                .required()
+                .example("Setup");
+            form("Add a charge", Command::new("invoice charge"), summary)
+                .field(amount_field())
+                .field(description.argument())
+        }
+        Change::Prepaid(true) => {
+            let summary = "Instances stop when the balance reaches zero, so add credit first.";
+            let command = Command::new("credit prepaid on");
+            form("Require prepayment", command, summary)
+        }
+        Change::Prepaid(false) => {
+            let summary = "Instances keep running without credit.";
+            let command = Command::new("credit prepaid off");
+            form("End prepayment", command, summary)
+        }
+        Change::Suspended(true) => {
+            let summary = "All instances stop, and nothing can be started or created. Disks are \
+                           kept and billed.";
+            let command = Command::new("customer suspend").argument(name);
+            form("Suspend", command, summary)
+                .field(reason_field())
+                .danger()
+        }
+        Change::Suspended(false) => {
+            let command = Command::new("customer resume").argument(name);
+            form(
+                "Resume",
+                command,
+                "The customer can start the instances again.",
+            )
+        }
+        Change::Approved(false) => {
+            let command = Command::new("invoice buyer --reject");
+            form("Reject", command, "The earlier details stay.")
+        }
         Change::Approved(true) => {
             let pending = party::get(&visit).await?.pending_buyer;
-            form("Approve", Command::new("invoice buyer --approve"), "Check the VAT ID and the address first.")
-                .field(Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref()))).note(party::facts(pending))
+            let command = Command::new("invoice buyer --approve");
+            form(
+                "Approve",
+                command,
+                "Check the VAT ID and the address first.",
+            )
+            .field(Field::new(Control::Hidden, "etag", "").initially(etag(pending.as_ref())))
+            .note(party::facts(pending))
         }
     })
 }
 
 async fn change(visit: Visit, change: Change) -> Result<Done> {
-    let (client, request_id) = (&visit.client, visit.request_id());
+    let client = &visit.client;
+    let request_id = visit.request_id();
     let required = || Error::invalid("amount_nanos", "An amount is required.");
     let mut notice = "Saved.".to_owned();
     match change {
@@ -268,19 +316,20 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
             };
             client.call("prepayment", request).await?;
         }
-        Change::Suspended(it) => {
+        Change::Suspended(is_suspended) => {
             let request = SetSuspendedRequest {
                 request_id,
-                suspended: Some(it),
+                suspended: Some(is_suspended),
                 reason: visit.get("reason"),
             };
             client.call("suspend", request).await?;
         }
         Change::Approved(is_approved) => decide(&visit, is_approved).await?,
     }
-    Ok(Done::go(ONE, notice))
+    Ok(Done::go(CUSTOMER, notice))
 }
 
+/// Approves or rejects the customer's pending billing details.
 async fn decide(visit: &Visit, is_approved: bool) -> Result<()> {
     let details = party::get(visit).await?;
     let buyer = details

@@ -37,14 +37,14 @@ pub fn button(visit: &Visit, target: &str) -> Button {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListExposedPortsRequest::default();
     let list = visit.list("list exposed ports", request).await?;
-    let actions = |it: &ExposedPort| {
+    let actions = |exposed: &ExposedPort| {
         vec![
             visit.button(
                 Role::Member,
                 "Unexpose",
-                format!("{LIST}/{}/unexpose", it.id),
+                format!("{LIST}/{}/unexpose", exposed.id),
             ),
-            label::button(&visit, "exposed_port", &it.id),
+            label::button(&visit, "exposed_port", &exposed.id),
         ]
     };
     let add = button(&visit, "");
@@ -100,35 +100,35 @@ fn expose_request(visit: &Visit) -> Result<ExposePortRequest> {
 
 async fn expose(visit: Visit) -> Result<Done> {
     let request = expose_request(&visit)?;
-    let made = visit.client.call("expose", request).await?;
+    let exposed = visit.client.call("expose", request).await?;
     Ok(Done::go(
         LIST,
         format!(
             "`{}` leads to port {} of `{}`.",
-            public(&made),
-            port(&made),
-            made.target_name
+            public(&exposed),
+            port(&exposed),
+            exposed.target_name
         ),
     ))
 }
 
 async fn get(visit: &Visit) -> Result<ExposedPort> {
     let request = ListExposedPortsRequest::default();
-    let all = visit.client.all("list exposed ports", request).await?;
-    let found = all
+    let list = visit.client.all("list exposed ports", request).await?;
+    let exposed = list
         .exposed_ports
         .into_iter()
-        .find(|it| it.id == visit.parameter("id"));
-    found.ok_or_else(|| Error::new(Exit::NotFound, "this port is not exposed"))
+        .find(|exposed| exposed.id == visit.parameter("id"));
+    exposed.ok_or_else(|| Error::new(Exit::NotFound, "this port is not exposed"))
 }
 
 async fn unexpose_form(visit: Visit) -> Result<Form> {
-    let it = get(&visit).await?;
+    let exposed = get(&visit).await?;
     let command = Command::new("unexpose")
-        .argument(&it.target_id)
-        .argument(port(&it));
+        .argument(&exposed.target_id)
+        .argument(port(&exposed));
     Ok(Form::new(
-        format!("Unexpose {}", public(&it)),
+        format!("Unexpose {}", public(&exposed)),
         "Unexpose port",
         command,
     )
@@ -138,11 +138,11 @@ async fn unexpose_form(visit: Visit) -> Result<Form> {
 }
 
 async fn unexpose(visit: Visit) -> Result<Done> {
-    let it = get(&visit).await?;
+    let exposed = get(&visit).await?;
     let request = UnexposePortRequest {
         request_id: visit.request_id(),
-        port: port(&it),
-        target: it.target_id,
+        port: port(&exposed),
+        target: exposed.target_id,
     };
     visit.client.call("unexpose", request).await?;
     Ok(Done::go(LIST, "The port is no longer exposed or billed."))

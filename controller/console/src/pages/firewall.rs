@@ -44,19 +44,19 @@ pub async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     Ok(list.security_groups)
 }
 
-/// For a form that launches instances.
+/// Returns the choice of groups for a form that launches instances.
 pub fn field(groups: &[SecurityGroup]) -> Field {
     Field::new(Control::Checkboxes, "security_groups", "Security groups")
-        .choices(groups.iter().map(|it| Choice::plain(&it.name)))
+        .choices(groups.iter().map(|group| Choice::plain(&group.name)))
         .flag("--security-group")
 }
 
-/// The group's rules, with the names of groups instead of their ids.
+/// Returns the group's rules, with the names of groups instead of their ids.
 fn named_rules(group: &SecurityGroup, groups: &[SecurityGroup]) -> Vec<SecurityRule> {
     let mut rules = group.rules.clone();
     for rule in &mut rules {
-        if let Some(found) = groups.iter().find(|it| it.id == rule.group) {
-            rule.group.clone_from(&found.name);
+        if let Some(peer) = groups.iter().find(|other| other.id == rule.group) {
+            rule.group.clone_from(&peer.name);
         }
     }
     rules
@@ -65,7 +65,7 @@ fn named_rules(group: &SecurityGroup, groups: &[SecurityGroup]) -> Vec<SecurityR
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListSecurityGroupsRequest::default();
     let list = visit.list("list security groups", request).await?;
-    let add = |it: &SecurityGroup| [button(&visit, it, "Add a rule", "rules/add")];
+    let add = |group: &SecurityGroup| [button(&visit, group, "Add a rule", "rules/add")];
     let create = visit.button(Role::Member, "Create a group", "/firewall/create");
     let next = "Create a group, add rules, and apply it to instances.";
     let table = Table::with_actions("Security groups", &list.security_groups, add)
@@ -108,13 +108,13 @@ fn rules(
         _ => ("Inbound rules", "inbound"),
     };
     let mut rules = named_rules(group, groups);
-    rules.retain(|it| it.direction() == direction);
-    let remove = |it: &SecurityRule| {
+    rules.retain(|rule| rule.direction() == direction);
+    let remove = |rule: &SecurityRule| {
         [button(
             visit,
             group,
             "Remove",
-            &format!("rules/{}/remove", it.id),
+            &format!("rules/{}/remove", rule.id),
         )]
     };
     let next = format!("This group allows no {word} traffic. Add a rule to allow some.");
@@ -131,19 +131,19 @@ fn rules(
 
 /// The API has no filter by group, so this looks only at the project's first instances.
 async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
-    let mut found = choice::first_instances(visit).await?.instances;
-    found.retain(|it| it.security_groups.contains(&group.name));
-    let table = Table::with_actions("Instances", &found, |it| {
-        let remove = with_query("remove", [("instance", it.name.as_str())]);
-        let is_last = is_default(group) && it.security_groups.len() == 1;
+    let mut instances = choice::first_instances(visit).await?.instances;
+    instances.retain(|instance| instance.security_groups.contains(&group.name));
+    let table = Table::with_actions("Instances", &instances, |instance| {
+        let remove = with_query("remove", [("instance", instance.name.as_str())]);
+        let is_last = is_default(group) && instance.security_groups.len() == 1;
         [button(visit, group, "Remove", &remove)
             .disabled_if(is_last, "Apply another group to it first")]
     });
     let card = Card::new("Instances").button(button(visit, group, "Apply to an instance", "apply"));
-    if found.len() < group.instances as usize {
+    if instances.len() < group.instances as usize {
         let text = format!(
             "{} of its {} instances are shown.",
-            found.len(),
+            instances.len(),
             group.instances
         );
         let remove = button(visit, group, "Remove from an instance", "remove");

@@ -29,11 +29,12 @@ pub fn routes() -> Vec<Route> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListGatewaysRequest::default();
     let list = visit.list("list gateways", request).await?;
-    let actions = |it: &Gateway| {
-        let button =
-            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
-        let labels = label::button(&visit, "gateway", &it.id);
-        match it.network_id.is_empty() {
+    let actions = |gateway: &Gateway| {
+        let button = |label, verb| {
+            visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", gateway.id))
+        };
+        let labels = label::button(&visit, "gateway", &gateway.id);
+        match gateway.network_id.is_empty() {
             true => vec![
                 button("Attach", "attach"),
                 labels,
@@ -65,8 +66,8 @@ async fn create(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         ..Default::default()
     };
-    let made = visit.client.call("create gateway", request).await?;
-    Ok(Done::created(LIST, &made.id))
+    let gateway = visit.client.call("create gateway", request).await?;
+    Ok(Done::created(LIST, &gateway.id))
 }
 
 async fn form(visit: &Visit, verb: &str, words: &'static str) -> Result<Form> {
@@ -90,15 +91,15 @@ async fn detach_form(visit: Visit) -> Result<Form> {
     Ok(form.warning(warning).danger())
 }
 
-/// Without a network, it detaches.
+/// Attaches the gateway, or detaches it if the form has no network.
 async fn attach(visit: Visit) -> Result<Done> {
     let request = AttachGatewayRequest {
         request_id: visit.request_id(),
         gateway: visit.parameter("id"),
         network: visit.get("network"),
     };
-    let now = visit.client.call("change the gateway", request).await?;
-    Ok(match now.network_name.as_str() {
+    let gateway = visit.client.call("change the gateway", request).await?;
+    Ok(match gateway.network_name.as_str() {
         "" => Done::go(LIST, "The gateway is detached."),
         name => Done::go(LIST, format!("Attached the gateway to `{name}`.")),
     })

@@ -51,7 +51,7 @@ fn range(group: &ScalingGroup) -> String {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListScalingGroupsRequest::default();
     let list = visit.list("list scaling groups", request).await?;
-    let scale = |it: &ScalingGroup| [button(&visit, it, "Scale", "scale")];
+    let scale = |group: &ScalingGroup| [button(&visit, group, "Scale", "scale")];
     let create = visit.button(Role::Member, "Create a group", "/groups/create");
     let next = "Create a group to keep a number of identical instances running.";
     let table = Table::with_actions("Scaling groups", &list.scaling_groups, scale)
@@ -68,7 +68,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let group = get(&visit).await?;
     Ok(Page::new(&group.name)
         .parent("Scaling groups", "/groups")
-        .status(Value::of(words::state(&group)))
+        .status(Value::from_view(words::state(&group)))
         .button(button(&visit, &group, "Scale", "scale").primary())
         .button(button(&visit, &group, "Change", "change"))
         .button(button(&visit, &group, "Delete", "delete").danger())
@@ -99,7 +99,7 @@ async fn members(visit: &Visit, group: &ScalingGroup) -> Result<Card> {
         0 => "Scale the group to launch some.",
         _ => "They are listed as soon as the group has launched them.",
     };
-    let table = Table::of("Members", &list.members)
+    let table = Table::from_views("Members", &list.members)
         .paged(visit, &list.next_page_token)
         .or_empty("No members", next, None);
     if group.desired > 0 || !list.members.is_empty() {

@@ -37,11 +37,14 @@ fn badge(verdict: Verdict) -> Value {
 
 /// Adds a card with the suggested fixes, worst first, if there are any.
 pub fn with_advice(page: Page, checks: &[Check]) -> Page {
-    let mut open: Vec<&Check> = checks.iter().filter(|it| !it.todo.is_empty()).collect();
+    let mut open: Vec<&Check> = checks
+        .iter()
+        .filter(|check| !check.todo.is_empty())
+        .collect();
     if open.is_empty() {
         return page;
     }
-    open.sort_by_key(|it| Reverse(it.verdict));
+    open.sort_by_key(|check| Reverse(check.verdict));
     let mut card = Card::new("What to do");
     for check in open {
         let text = format!("{}: {}", capitalized(&check.name), check.todo);
@@ -73,7 +76,7 @@ async fn show(visit: Visit) -> Result<Page> {
         true => checks.extend(survey::check_usage(&visit.client, |_| {}).await),
         false => checks.push(load::unchecked()),
     }
-    checks.sort_by_key(|it| Reverse(it.verdict));
+    checks.sort_by_key(|check| Reverse(check.verdict));
     let row = |check: &Check| {
         vec![
             Value::from(capitalized(&check.name)),

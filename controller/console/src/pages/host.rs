@@ -42,8 +42,11 @@ fn drain_button(host: &Node) -> Button {
 
 fn capacity(hosts: &[Node]) -> Part {
     let meter = |label, part: fn(&Node) -> (u64, u64), text: fn(u64) -> String| {
-        let add = |sum: (u64, u64), it: (u64, u64)| {
-            (sum.0.saturating_add(it.0), sum.1.saturating_add(it.1))
+        let add = |(used, total): (u64, u64), (host_used, host_total): (u64, u64)| {
+            (
+                used.saturating_add(host_used),
+                total.saturating_add(host_total),
+            )
         };
         let (used, total) = hosts.iter().map(part).fold((0, 0), add);
         Meter::new(
@@ -56,17 +59,17 @@ fn capacity(hosts: &[Node]) -> Part {
     Part::Meters(vec![
         meter(
             "vCPUs",
-            |it| (it.vcpus_used.into(), node::vcpus_max(it)),
-            |it| it.to_string(),
+            |host| (host.vcpus_used.into(), node::vcpus_max(host)),
+            |count| count.to_string(),
         ),
         meter(
             "Memory",
-            |it| (it.memory_mib_used, it.memory_mib_total),
+            |host| (host.memory_mib_used, host.memory_mib_total),
             amount_mib,
         ),
         meter(
             "Disk",
-            |it| (it.disk_mib_used, it.disk_mib_total),
+            |host| (host.disk_mib_used, host.disk_mib_total),
             amount_mib,
         ),
     ])
@@ -76,7 +79,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListNodesRequest::default();
     let list = visit.list("list nodes", request).await?;
     let next = "Run `cloudctl node add NAME`, which prints the command that joins a host.";
-    let table = Table::with_actions("Hosts", &list.nodes, |it| [drain_button(it)])
+    let table = Table::with_actions("Hosts", &list.nodes, |host| [drain_button(host)])
         .paged(&visit, &list.next_page_token)
         .or_empty("No hosts yet", next, None);
     let mut page = Page::new("Hosts").summary("The hosts that run instances.");
@@ -104,11 +107,12 @@ async fn get(visit: &Visit) -> Result<Node> {
 async fn show(visit: Visit) -> Result<Page> {
     let host = get(&visit).await?;
     let evacuate = Button::new("Evacuate", path(&host.id) + "/drain?instances=move");
-    let problem = |it: &nube_proto::v1::HostProblem| Check::problem("host", &it.check, it);
+    let problem =
+        |problem: &nube_proto::v1::HostProblem| Check::problem("host", &problem.check, problem);
     let problems: Vec<Check> = host.problems.iter().map(problem).collect();
     let page = Page::new(&host.name)
         .parent("Hosts", "/hosts")
-        .status(Value::of(node::status(&host)))
+        .status(Value::from_view(node::status(&host)))
         .button(Button::new("Events", audit::cluster_path(&host.id)))
         .button(evacuate)
         .button(drain_button(&host));
@@ -126,14 +130,17 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
-    let mut all = super::operation::all(visit, true).await?;
-    all.retain(|it| it.source_node_name == host.name);
-    all.sort_by_key(|it| std::cmp::Reverse((operation::is_running(it), it.created_at_ms)));
-    all.truncate(PAGE_SIZE as usize);
-    Ok(Table::of("Moves", &all).in_projects(all.iter().map(|it| it.project_id.as_str())))
+    let mut moves = super::operation::all(visit, true).await?;
+    moves.retain(|operation| operation.source_node_name == host.name);
+    moves.sort_by_key(|operation| {
+        std::cmp::Reverse((operation::is_running(operation), operation.created_at_ms))
+    });
+    moves.truncate(PAGE_SIZE as usize);
+    Ok(Table::from_views("Moves", &moves)
+        .in_projects(moves.iter().map(|operation| operation.project_id.as_str())))
 }
 
-/// Whether to evacuate, and whether to stop VMs for it.
+/// Returns whether to evacuate, and whether to stop VMs for it.
 fn evacuation(visit: &Visit) -> (bool, bool) {
     let chosen = visit.values.get("instances");
     (matches!(chosen, "move" | "cold"), chosen == "cold")
@@ -161,8 +168,10 @@ async fn drain_form(visit: Visit) -> Result<Form> {
 }
 
 async fn drain(visit: Visit) -> Result<Done> {
-    let (request_id, node) = (visit.request_id(), visit.parameter("id"));
-    let (back, (evacuates, cold)) = (path(&node), evacuation(&visit));
+    let request_id = visit.request_id();
+    let node = visit.parameter("id");
+    let back = path(&node);
+    let (evacuates, cold) = evacuation(&visit);
     if !evacuates {
         let request = ChangeNodeRequest { request_id, node };
         let host = visit.client.call("drain", rpc::DrainNode(request)).await?;
@@ -173,8 +182,8 @@ async fn drain(visit: Visit) -> Result<Done> {
         node,
         cold,
     };
-    let begun = visit.client.call("evacuate", request).await?;
-    let moves = plural(begun.operations.len(), "move");
+    let evacuation = visit.client.call("evacuate", request).await?;
+    let moves = plural(evacuation.operations.len(), "move");
     Ok(Done::go(
         back,
         format!("Drained the host, and started {moves}."),

@@ -39,15 +39,15 @@ pub async fn get(visit: &Visit, image: &str) -> Result<Image> {
     visit.client.call("show image", request).await
 }
 
-/// Without the images that hold snapshots and clones.
+/// Returns the images, without those that hold snapshots and clones.
 pub async fn launchable(visit: &Visit) -> Result<Vec<Image>> {
     let request = ListImagesRequest::default();
-    let mut all = visit.client.all("list images", request).await?;
-    all.images.retain(|it| it.clones_of.is_empty());
-    Ok(all.images)
+    let mut list = visit.client.all("list images", request).await?;
+    list.images.retain(|image| image.clones_of.is_empty());
+    Ok(list.images)
 }
 
-/// One choice for each name, because the API selects the version.
+/// Returns one choice for each name, because the API selects the version.
 pub fn choices(images: &[Image]) -> Vec<Choice> {
     let mut kinds = BTreeMap::<&str, Vec<&str>>::new();
     for image in images {
@@ -95,7 +95,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let mut list = visit.list("list images", request).await?;
     list.images.sort_by_cached_key(title);
     let currency = launch::prices(&visit).await?.currency;
-    let launch = |it: &Image| [launch::button(&visit, "Launch", &it.id)];
+    let launch = |image: &Image| [launch::button(&visit, "Launch", &image.id)];
     let table = Table::with_actions("Images", &list.images, launch)
         .paged(&visit, &list.next_page_token)
         .or(none());
@@ -110,21 +110,21 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let it = get(&visit, &visit.parameter("id")).await?;
-    let is_foreign = !it.offered_by.is_empty();
-    let labels = label::button(&visit, "image", &it.id).disabled_if(is_foreign, FOREIGN);
-    let delete = visit.button(Role::Member, "Delete", path(&it, "/delete"));
-    let page = Page::new(title(&it))
+    let image = get(&visit, &visit.parameter("id")).await?;
+    let is_foreign = !image.offered_by.is_empty();
+    let labels = label::button(&visit, "image", &image.id).disabled_if(is_foreign, FOREIGN);
+    let delete = visit.button(Role::Member, "Delete", path(&image, "/delete"));
+    let page = Page::new(title(&image))
         .parent("Images", "/images")
-        .button(launch::button(&visit, "Launch", &it.id).primary())
+        .button(launch::button(&visit, "Launch", &image.id).primary())
         .button(delete.danger().disabled_if(is_foreign, FOREIGN))
-        .card(Card::new("Image").button(labels).with(it.details()))
-        .command(Command::new("image show").argument(&it.id))
+        .card(Card::new("Image").button(labels).with(image.details()))
+        .command(Command::new("image show").argument(&image.id))
         .watch(&["image"]);
     Ok(if is_foreign {
         page
     } else {
-        page.card(shares(&visit, &it))
+        page.card(shares(&visit, &image))
     })
 }
 
@@ -183,10 +183,10 @@ async fn share(visit: Visit, shared: bool) -> Result<Done> {
         project: visit.get("project"),
         shared,
     };
-    let now = visit.client.call("share image", request).await?;
+    let image = visit.client.call("share image", request).await?;
     let verb = if shared { "Shared" } else { "No longer shared" };
     Ok(Done::go(
-        path(&now, ""),
+        path(&image, ""),
         format!("{verb} with `{}`.", visit.get("project")),
     ))
 }
@@ -207,13 +207,13 @@ async fn publish(visit: Visit, public: bool) -> Result<Done> {
         image: visit.parameter("id"),
         public,
     };
-    let now = visit.client.call("publish image", request).await?;
+    let image = visit.client.call("publish image", request).await?;
     let notice = if public {
         "The image is public."
     } else {
         "The image is no longer public."
     };
-    Ok(Done::go(path(&now, ""), notice))
+    Ok(Done::go(path(&image, ""), notice))
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {

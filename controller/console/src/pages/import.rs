@@ -33,12 +33,17 @@ pub fn routes() -> Vec<Route> {
 }
 
 pub fn card(visit: &Visit) -> Card {
-    Card::new("Add an image").button(visit.button(Role::Member, "From the catalog", "/images/pull").primary())
-        .button(visit.button(Role::Member, "From a URL", "/images/import")).button(visit.button(Role::Member, "From a file", UPLOAD))
-        .with(Part::text("The catalog has the cloud images of common systems. `cloudctl image import` also reads container registries."))
+    let button = |label, path| visit.button(Role::Member, label, path);
+    let text = "The catalog has the cloud images of common systems. `cloudctl image import` also \
+                reads container registries.";
+    Card::new("Add an image")
+        .button(button("From the catalog", "/images/pull").primary())
+        .button(button("From a URL", "/images/import"))
+        .button(button("From a file", UPLOAD))
+        .with(Part::text(text))
 }
 
-fn named(form: Form) -> Form {
+fn with_name(form: Form) -> Form {
     form.parent("Images", "/images").field(
         Field::text("name", "Name")
             .help("Empty takes it from the source.")
@@ -47,7 +52,7 @@ fn named(form: Form) -> Form {
 }
 
 fn with_options(form: Form) -> Form {
-    named(form.summary(FORMATS))
+    with_name(form.summary(FORMATS))
         .field(Field::text("user", "Login user").advanced().flag("--user"))
         .field(
             Field::text("version", "Version")
@@ -63,20 +68,18 @@ fn with_options(form: Form) -> Form {
 
 async fn pull_form(visit: Visit) -> Result<Form> {
     let request = GetCatalogRequest {};
-    let all = visit.client.call("catalog", request).await?.images;
-    let choices = all.iter().map(|it| {
-        Choice::new(
-            &it.name,
-            if it.title.is_empty() {
-                &it.name
-            } else {
-                &it.title
-            },
-        )
+    let images = visit.client.call("catalog", request).await?.images;
+    let choices = images.iter().map(|image| {
+        let label = if image.title.is_empty() {
+            &image.name
+        } else {
+            &image.title
+        };
+        Choice::new(&image.name, label)
     });
     let form = Form::new("Add an image from the catalog", "Add image", "image pull")
         .summary("It is downloaded from its vendor. Its storage is billed.");
-    Ok(named(form.field(
+    Ok(with_name(form.field(
         Field::select("source", "System", choices).argument(),
     )))
 }
@@ -112,17 +115,14 @@ fn request(visit: &Visit) -> ImportImageRequest {
 }
 
 async fn import(visit: Visit) -> Result<Done> {
-    Ok(operation::started(
-        &visit.client.call("import image", request(&visit)).await?,
-    ))
+    let import = visit.client.call("import image", request(&visit)).await?;
+    Ok(operation::started(&import))
 }
 
 /// Answers with the URL of the operation's page.
 async fn upload(visit: Visit, body: Body) -> Result<Response> {
-    if !is_same(
-        &visit.get("_token"),
-        &visit.form_token(&visit.link(UPLOAD), &visit.request_id()),
-    ) {
+    let token = visit.form_token(&visit.link(UPLOAD), &visit.request_id());
+    if !is_same(&visit.get("_token"), &token) {
         return Err(Error::failed(
             "This form is from an earlier login. Reload the page.",
         ));
@@ -139,6 +139,7 @@ async fn upload(visit: Visit, body: Body) -> Result<Response> {
             ..Default::default()
         })
     });
+    // The body can be read only once, so a retry fails.
     let mut parts = Some(stream::iter([first]).chain(rest));
     let send = move |link| -> futures::future::BoxFuture<'static, _> {
         let parts = parts.take().ok_or_else(|| {

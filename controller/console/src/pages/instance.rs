@@ -135,7 +135,7 @@ fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button
     button.disabled_if(is_deleted, "It was deleted")
 }
 
-/// The heading, buttons and tabs of an instance's pages.
+/// Returns the heading, buttons and tabs of an instance's pages.
 fn frame(visit: &Visit, instance: &Instance) -> Page {
     let offer = |label, rest| action(visit, instance, label, rest);
     let is_off = instance.desired_state() != DesiredState::Running
@@ -155,7 +155,7 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
     };
     let page = Page::new(&instance.name)
         .parent("Instances", "/instances")
-        .status(Value::of(state(instance)))
+        .status(Value::from_view(state(instance)))
         .button(power)
         .button(sleep)
         .button(offer("Reboot", "/reboot").disabled_if(!is_running, "It is not running"))
@@ -175,7 +175,7 @@ fn frame(visit: &Visit, instance: &Instance) -> Page {
 async fn list(visit: Visit) -> Result<Page> {
     let wanted = STATES
         .into_iter()
-        .find(|it| word(*it) == visit.values.get("state"));
+        .find(|state| word(*state) == visit.values.get("state"));
     let include_deleted = wanted == Some(InstanceState::Deleted);
     let request = ListInstancesRequest {
         search: visit.get("search"),
@@ -189,11 +189,11 @@ async fn list(visit: Visit) -> Result<Page> {
     let launch = launch::button(&visit, "Launch an instance", "").primary();
     let empty = match is_narrowed {
         true => {
-            let all = Button::new("Show all instances", "/instances");
+            let show_all = Button::new("Show all instances", "/instances");
             Part::empty(
                 "No instance matches",
                 "Change the search or the state.",
-                Some(all),
+                Some(show_all),
             )
         }
         false => {
@@ -205,10 +205,10 @@ async fn list(visit: Visit) -> Result<Page> {
     if is_narrowed || !list.instances.is_empty() {
         let search = Field::text("search", "Search").example("Name, id or address");
         let states = Field::select("state", "State", [Choice::new("", "any")])
-            .choices(STATES.map(|it| Choice::plain(word(it))));
+            .choices(STATES.map(|state| Choice::plain(word(state))));
         card = card.with(Part::filter(&visit, [search, states]));
     }
-    let table = Table::of("Instances", &list.instances)
+    let table = Table::from_views("Instances", &list.instances)
         .paged(&visit, &list.next_page_token)
         .or(empty);
     Ok(Page::new("Instances")

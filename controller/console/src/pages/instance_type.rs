@@ -45,18 +45,18 @@ async fn create_form(visit: Visit) -> Result<Form> {
 }
 
 async fn create(visit: Visit) -> Result<Done> {
+    let kind = if visit.is_checked("containers") {
+        InstanceKind::Container
+    } else {
+        InstanceKind::Machine
+    };
     let request = CreateInstanceTypeRequest {
         request_id: visit.request_id(),
         name: visit.get("name"),
         vcpus: visit.number("vcpus")?.unwrap_or(0),
         memory_mib: visit.size_mib("memory_mib")?,
         disk_mib: visit.size_mib("disk_mib")?,
-        kind: if visit.is_checked("containers") {
-            InstanceKind::Container
-        } else {
-            InstanceKind::Machine
-        }
-        .into(),
+        kind: kind.into(),
         price_nanos_per_hour: visit
             .parse("price", Nanos::parse)?
             .ok_or_else(|| Error::invalid("price", "A price is required."))?
@@ -69,14 +69,12 @@ async fn create(visit: Visit) -> Result<Done> {
 
 async fn retire_form(visit: Visit, retired: bool) -> Result<Form> {
     require_operator(&visit).await?;
-    let ((label, words), name) = (
-        if retired {
-            ("Retire", "type retire")
-        } else {
-            ("Offer", "type offer")
-        },
-        visit.parameter("id"),
-    );
+    let (label, words) = if retired {
+        ("Retire", "type retire")
+    } else {
+        ("Offer", "type offer")
+    };
+    let name = visit.parameter("id");
     Ok(Form::new(
         format!("{label} {name}"),
         label,

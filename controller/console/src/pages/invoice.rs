@@ -27,7 +27,7 @@ fn path(id: &str) -> String {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListInvoicesRequest::default();
     let list = visit.list("list invoices", request).await?;
-    let pdf = |it: &Invoice| [Button::new("PDF", path(&it.number) + "/pdf")];
+    let pdf = |invoice: &Invoice| [Button::new("PDF", path(&invoice.number) + "/pdf")];
     let draft = Button::new("This month's draft", path("draft"));
     let next = "An invoice is issued after each month with usage. Until then, there is a draft.";
     let table = Table::with_actions("Invoices", &list.invoices, pdf)
@@ -48,7 +48,8 @@ pub async fn get(visit: &Visit) -> Result<Invoice> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let (id, invoice) = (visit.parameter("id"), get(&visit).await?);
+    let id = visit.parameter("id");
+    let invoice = get(&visit).await?;
     let document = Document::new(&invoice);
     let party = |(role, lines): &(&'static str, Vec<String>)| {
         let (name, rest) = lines.split_first()?;
@@ -59,7 +60,10 @@ async fn show(visit: Visit) -> Result<Page> {
         0 => Value::default(),
         nanos => Value::from(invoice::rounded(&invoice, nanos)).detail("Without VAT"),
     };
-    let facts = document.facts.iter().map(|(name, it)| (*name, it.into()));
+    let facts = document
+        .facts
+        .iter()
+        .map(|(name, text)| (*name, text.into()));
     let marks = [
         ("Marked as paid", Value::time(invoice.paid_at_ms)),
         ("Credited since", credited),
@@ -73,7 +77,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let obstacle = invoice::ubl(&invoice).err();
     Ok(Page::new(document.heading())
         .parent("Invoices", "/bill/invoices")
-        .status(Value::of(status(&invoice)))
+        .status(Value::from_view(status(&invoice)))
         .button(ubl.disabled_if(obstacle.is_some(), obstacle.unwrap_or_default()))
         .button(Button::new("Download PDF", path(&id) + "/pdf").primary())
         .card(Card::new("Parties").half().with(parties))
@@ -88,10 +92,10 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 fn lines(document: &Document) -> Table {
-    let line = |[what, count, unit, price, amount]: &[String; 5]| {
+    let line = |[description, count, unit, price, amount]: &[String; 5]| {
         let quantity = format!("{count} {unit}");
         vec![
-            what.into(),
+            description.into(),
             quantity.trim().into(),
             price.into(),
             amount.into(),

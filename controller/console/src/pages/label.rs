@@ -19,12 +19,12 @@ pub fn routes() -> Vec<Route> {
     vec![Route::action("/labels/{kind}/{id}", edit_form, edit)]
 }
 
-/// For a create form whose command has `--label`.
+/// Returns the field for a create form whose command has `--label`.
 pub fn field() -> Field {
     area().flag("--label").advanced()
 }
 
-/// The value of [`field`].
+/// Parses the value of [`field`].
 pub fn parse(visit: &Visit) -> Result<Labels> {
     read(lines(visit.values.get("labels")))
 }
@@ -34,16 +34,18 @@ pub fn button(visit: &Visit, kind: &str, id: &str) -> Button {
     visit.button(Role::Member, "Edit labels", path)
 }
 
-/// A resource's details, with the button that edits its labels.
-pub fn details(visit: &Visit, kind: &str, id: &str, one: &impl View) -> Card {
+/// Returns a resource's details, with the button that edits its labels.
+pub fn details(visit: &Visit, kind: &str, id: &str, resource: &impl View) -> Card {
     let card = Card::new("Details").button(button(visit, kind, id));
-    card.with(one.details())
+    card.with(resource.details())
 }
 
-/// The id in the URL, if the project has such a resource. For kinds without a call that gets one.
+/// Returns the URL's id if the project has such a resource. It serves kinds without a `Get` call.
 pub async fn existing(visit: &Visit, kind: &str) -> Result<String> {
-    let (kind, resource) = (kind.to_owned(), visit.parameter("id"));
-    let request = GetLabelsRequest { kind, resource };
+    let request = GetLabelsRequest {
+        kind: kind.to_owned(),
+        resource: visit.parameter("id"),
+    };
     Ok(visit.client.call("show", request).await?.id)
 }
 
@@ -54,7 +56,7 @@ fn area() -> Field {
 }
 
 fn lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().map(str::trim).filter(|it| !it.is_empty())
+    text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
 fn read<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Labels> {
@@ -72,14 +74,16 @@ fn line(key: &str, value: &str) -> String {
     format!("{key}={}", value.replace(',', "\\,"))
 }
 
-/// The labels to set and the keys to remove. Unchanged lines are left out, so that a concurrent
-/// change of another label stays.
+/// Returns the labels to set and the keys to remove. Unchanged lines are left out, so that a
+/// concurrent change of another label stays.
 fn changes(before: &str, after: &str) -> Result<(Labels, Vec<String>)> {
     let old: BTreeSet<&str> = lines(before).collect();
     let new: BTreeSet<&str> = lines(after).collect();
-    let set = read(lines(after).filter(|it| !old.contains(it)))?;
-    let keys = old.difference(&new).filter_map(|it| it.split_once('='));
-    let gone = keys.map(|it| it.0).filter(|key| !set.contains_key(*key));
+    let set = read(lines(after).filter(|line| !old.contains(line)))?;
+    let keys = old.difference(&new).filter_map(|line| line.split_once('='));
+    let gone = keys
+        .map(|(key, _)| key)
+        .filter(|key| !set.contains_key(*key));
     let remove = gone.map(str::to_owned).collect();
     Ok((set, remove))
 }
@@ -89,29 +93,34 @@ async fn edit_form(visit: Visit) -> Result<Form> {
         kind: visit.parameter("kind"),
         resource: visit.parameter("id"),
     };
-    let now = visit.client.call("show labels", request).await?;
-    let text: Vec<String> = now.labels.iter().map(|it| line(it.0, it.1)).collect();
+    let current = visit.client.call("show labels", request).await?;
+    let text: Vec<String> = current
+        .labels
+        .iter()
+        .map(|(key, value)| line(key, value))
+        .collect();
     let text = text.join("\n");
     let (set, remove) = changes(&visit.get("before"), &visit.get("labels")).unwrap_or_default();
-    let edits = set.iter().map(|it| line(it.0, it.1));
+    let edits = set.iter().map(|(key, value)| line(key, value));
     let edits = edits.chain(remove.iter().map(|key| format!("{key}-")));
     let command = Command::new("label")
-        .argument(now.kind.replace('_', "-"))
-        .argument(&now.id);
+        .argument(current.kind.replace('_', "-"))
+        .argument(&current.id);
     let command = edits.fold(command, Command::argument);
-    let back = match now.kind.as_str() {
+    let back = match current.kind.as_str() {
         "ssh_key" => "SSH keys".to_owned(),
         kind => capitalized(&kind.replace('_', " ")),
     };
     Ok(Form::new("Edit labels", "Save labels", command)
         .summary("Past usage keeps the labels that it had.")
-        .parent(back, place_of(&now.kind, &now.id))
+        .parent(back, place_of(&current.kind, &current.id))
         .field(area().initially(&text))
         .field(Field::new(Control::Hidden, "before", "").initially(text)))
 }
 
 async fn edit(visit: Visit) -> Result<Done> {
-    let (kind, resource) = (visit.parameter("kind"), visit.parameter("id"));
+    let kind = visit.parameter("kind");
+    let resource = visit.parameter("id");
     let path = place_of(&kind, &resource);
     let (labels, remove) = changes(&visit.get("before"), &visit.get("labels"))?;
     if labels.is_empty() && remove.is_empty() {

@@ -82,10 +82,10 @@ pub fn expiry_field() -> Field {
 /// One instance leads to its page, and several to the list.
 pub fn launched(instances: &[Instance]) -> Done {
     match instances {
-        [one] => instance::done(one, "Launched"),
-        all => Done::go(
+        [only] => instance::done(only, "Launched"),
+        several => Done::go(
             "/instances",
-            format!("Launched {}.", plural(all.len(), "instance")),
+            format!("Launched {}.", plural(several.len(), "instance")),
         ),
     }
 }
@@ -109,8 +109,8 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
         ssh_keys: visit.all("ssh_keys"),
         count: count(visit)?,
         disk_mib: visit.size_mib("disk_mib")?,
-        new_volumes: Vec::from_iter(volume.map(|it| nube_proto::v1::NewVolume {
-            size_mib: it.0,
+        new_volumes: Vec::from_iter(volume.map(|size| nube_proto::v1::NewVolume {
+            size_mib: size.0,
             delete_with_instance: true,
             ..Default::default()
         })),
@@ -124,8 +124,8 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
         expires_at_ms: expiry.at_ms,
         sleep_policy: visit
             .parse("sleep_after", nube_present::sleep::parse_after)?
-            .map(|it| nube_proto::v1::SleepPolicy {
-                after_seconds: Some(it),
+            .map(|seconds| nube_proto::v1::SleepPolicy {
+                after_seconds: Some(seconds),
                 ..Default::default()
             }),
         expires_in_seconds: expiry.in_seconds,
@@ -134,12 +134,12 @@ fn request(visit: &Visit) -> Result<LaunchInstancesRequest> {
 }
 
 async fn launch(visit: Visit) -> Result<Done> {
-    let made = visit
+    let response = visit
         .client
         .slow(LAUNCH_ATTEMPT_MAX)
         .call("launch", request(&visit)?)
         .await?;
-    Ok(launched(&made.instances))
+    Ok(launched(&response.instances))
 }
 
 /// If some field is not valid yet, the preview has only the sizes, and the error as its refusal.
@@ -216,20 +216,21 @@ async fn form(visit: Visit) -> Result<Form> {
     let chosen = image.clone().filled(&visit).value().to_owned();
     if chosen.is_empty() {
         form = form.note(image::none());
-    } else if images.iter().all(|it| it.name != chosen) {
+    } else if images.iter().all(|candidate| candidate.name != chosen) {
         // A link names one version, or the image of a snapshot.
         let named = image::get(&visit, &chosen).await.ok();
         let title = named.as_ref().map_or_else(|| chosen.clone(), image::title);
         image = image.choices([Choice::new(&chosen, title)]);
         images = named.into_iter().collect();
     } else {
-        images.retain(|it| it.name == chosen);
+        images.retain(|candidate| candidate.name == chosen);
     }
     let preview = match chosen.as_str() {
         "" => LaunchPreview::default(),
         chosen => preview(&visit, chosen).await,
     };
-    let size = size::of_launch(&visit, &images, &preview.quota, count(&visit).unwrap_or(1)).await?;
+    let size =
+        size::field_for_launch(&visit, &images, &preview.quota, count(&visit).unwrap_or(1)).await?;
     let name = Field::text("name", "Name")
         .example("web")
         .help("Also the guest's host name. Empty for a generated one.")
@@ -246,7 +247,7 @@ async fn form(visit: Visit) -> Result<Form> {
     Ok(summary(&preview).into_iter().fold(form, Form::preview))
 }
 
-/// `None` if the project has no key.
+/// Returns the choice of SSH keys, or `None` if the project has no key.
 async fn keys(visit: &Visit) -> Result<Option<Field>> {
     let keys = ssh_key::all(visit).await?;
     let field = Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
@@ -259,15 +260,22 @@ async fn keys(visit: &Visit) -> Result<Option<Field>> {
                 .initially(&only.name)
                 .help("A project's only key is always installed."),
         ),
-        all if all.len() > SSH_KEYS_PER_INSTANCE_MAX => Some(field),
-        all => Some(all.iter().map(|it| &it.name).fold(field, Field::initially)),
+        many if many.len() > SSH_KEYS_PER_INSTANCE_MAX => Some(field),
+        few => Some(
+            few.iter()
+                .map(|key| &key.name)
+                .fold(field, Field::initially),
+        ),
     })
 }
 
 async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
     let request = ListNetworksRequest::default();
     let networks = visit.client.all("list networks", request).await?;
-    let networks = networks.networks.iter().filter(|it| it.name != "default");
+    let networks = networks
+        .networks
+        .iter()
+        .filter(|network| network.name != "default");
     let request = ListSecurityGroupsRequest::default();
     let groups = visit.client.all("list security groups", request).await?;
     let policies = [
@@ -278,7 +286,7 @@ async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
         count_field(),
         disk_field().help("Such as `20G`. Empty for the size of the type."),
         Field::select("network", "Network", [Choice::new("", "default")])
-            .choices(networks.map(|it| Choice::plain(&it.name)))
+            .choices(networks.map(|network| Choice::plain(&network.name)))
             .flag("--network"),
         firewall::field(&groups.security_groups)
             .help("Without a choice, the group `default` applies."),

@@ -27,7 +27,7 @@ pub fn routes() -> Vec<Route> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListLaunchTemplatesRequest::default();
     let list = visit.list("list launch templates", request).await?;
-    let table = Table::of(TITLE, &list.launch_templates)
+    let table = Table::from_views(TITLE, &list.launch_templates)
         .paged(&visit, &list.next_page_token)
         .or_empty(
             "No launch templates yet",
@@ -50,8 +50,9 @@ async fn show(visit: Visit) -> Result<Page> {
                 ..Default::default()
             };
             let list = visit.list("show launch template", request).await?;
-            Card::untitled()
-                .with(Table::of("Versions", &list.versions).paged(&visit, &list.next_page_token))
+            Card::untitled().with(
+                Table::from_views("Versions", &list.versions).paged(&visit, &list.next_page_token),
+            )
         }
         false => Card::untitled().with(Part::text(
             "Only members see the versions, which contain user-data.",

@@ -45,8 +45,8 @@ async fn list(visit: Visit) -> Result<Page> {
         "/load-balancers/create",
     );
     let next = "Create one to serve a port from several instances.";
-    let table =
-        Table::of("Load balancers", &list.load_balancers).paged(&visit, &list.next_page_token);
+    let table = Table::from_views("Load balancers", &list.load_balancers)
+        .paged(&visit, &list.next_page_token);
     Ok(Page::new("Load balancers")
         .summary(
             "They spread TCP and UDP connections over the healthy instances that have a label.",
@@ -61,7 +61,7 @@ async fn show(visit: Visit) -> Result<Page> {
     let balancer = get(&visit).await?;
     let next = "Give the target labels to instances in this network, or create a scaling \
         group with this load balancer.";
-    let drain = |it: &Target| [drain_button(&visit, &balancer, it)];
+    let drain = |target: &Target| [drain_button(&visit, &balancer, target)];
     let targets =
         Table::with_actions("Targets", &balancer.targets, drain).or_empty("No targets", next, None);
     let delete = visit.button(
@@ -71,7 +71,7 @@ async fn show(visit: Visit) -> Result<Page> {
     );
     Ok(Page::new(&balancer.name)
         .parent("Load balancers", LIST)
-        .status(Value::of(health(&balancer)))
+        .status(Value::from_view(health(&balancer)))
         .button(delete.danger())
         .card(Card::new("Targets").with(targets))
         .card(label::details(

@@ -48,36 +48,38 @@ pub fn routes() -> Vec<Route> {
 
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListPrincipalsRequest::default();
-    let all = visit.client.all("list members", request).await?.principals;
+    let principals = visit.client.all("list members", request).await?.principals;
     let button =
         |label, id: &str, verb| visit.button(Role::Admin, label, format!("{PATH}/{id}/{verb}"));
     let table = Table::with_actions(
         "Members",
-        &Member::all(&all, &visit.who.project_id),
-        |Member(it, _)| {
+        &Member::all(&principals, &visit.who.project_id),
+        |Member(member, _)| {
             let is_own = visit
                 .who
                 .actor
                 .split_once('/')
-                .is_some_and(|(_, name)| name == it.name);
+                .is_some_and(|(_, name)| name == member.name);
             let changes = [
-                button("Change role", &it.id, "role"),
-                button("Remove", &it.id, "remove"),
+                button("Change role", &member.id, "role"),
+                button("Remove", &member.id, "remove"),
             ];
-            let changes = changes.map(|one| {
-                one.disabled_if(is_own, "Another admin can do this")
+            let changes = changes.map(|change| {
+                change
+                    .disabled_if(is_own, "Another admin can do this")
                     .disabled_if(
-                        !it.issuer.is_empty(),
+                        !member.issuer.is_empty(),
                         "The identity provider sets this role",
                     )
             });
-            let resets =
-                visit.has(Role::ClusterAdmin) && !it.email.is_empty() && it.issuer.is_empty();
+            let can_reset = visit.has(Role::ClusterAdmin)
+                && !member.email.is_empty()
+                && member.issuer.is_empty();
             Vec::from_iter(
                 changes
                     .into_iter()
-                    .chain(resets.then(|| button("Reset password", &it.id, "reset")))
-                    .chain(resets.then(|| button("Reset codes", &it.id, "reset-codes"))),
+                    .chain(can_reset.then(|| button("Reset password", &member.id, "reset")))
+                    .chain(can_reset.then(|| button("Reset codes", &member.id, "reset-codes"))),
             )
         },
     );
@@ -95,13 +97,13 @@ async fn list(visit: Visit) -> Result<Page> {
         return Ok(page);
     }
     let request = ListInvitationsRequest {};
-    let open = visit
+    let invitations = visit
         .client
         .call("list invitations", request)
         .await?
         .invitations;
-    let table = Table::with_actions("Invitations", &open, |it| {
-        [button("Cancel", &it.id, "cancel")]
+    let table = Table::with_actions("Invitations", &invitations, |invitation| {
+        [button("Cancel", &invitation.id, "cancel")]
     });
     Ok(page.card(Card::new("Open invitations").with(table.or(Part::text("There are none.")))))
 }
@@ -135,6 +137,7 @@ async fn invite(visit: Visit) -> Result<Done> {
     .await
 }
 
+/// Invites the form's e-mail address to a project. `back` is the label and path to return to.
 pub async fn send(
     visit: &Visit,
     project: &str,
@@ -147,20 +150,22 @@ pub async fn send(
         role: role.into(),
         ..Default::default()
     };
-    let made = visit
+    let invitation = visit
         .client
         .in_project(Some(project))?
         .call("invite", request)
         .await?;
-    Ok(match made.url.as_str() {
+    let (_, back_path) = back;
+    Ok(match invitation.url.as_str() {
         "" => Done::go(
-            back.1,
-            format!("The invitation is on its way to {}.", made.email),
+            back_path,
+            format!("The invitation is on its way to {}.", invitation.email),
         ),
-        url => link(url, made.expires_at_ms, back),
+        url => link(url, invitation.expires_at_ms, back),
     })
 }
 
+/// Shows a link that was not mailed, so that the caller can pass it on.
 fn link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
     let text = format!(
         "No mail was sent. Pass this link on privately. It works once, until {}.",
@@ -176,9 +181,14 @@ fn link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
 }
 
 async fn cancel_form(visit: Visit) -> Result<Form> {
-    let (id, request) = (visit.parameter("id"), ListInvitationsRequest {});
+    let id = visit.parameter("id");
+    let request = ListInvitationsRequest {};
     let open = visit.client.call("list invitations", request).await?;
-    if open.invitations.iter().all(|it| it.id != id) {
+    if open
+        .invitations
+        .iter()
+        .all(|invitation| invitation.id != id)
+    {
         return Err(Error::new(Exit::NotFound, "This invitation is not open."));
     }
     let command = Command::new("user remove").argument(visit.parameter("id"));
@@ -203,12 +213,12 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
     let request = GetPrincipalRequest {
         principal: visit.parameter("id"),
     };
-    let it = visit.client.call("show member", request).await?;
+    let member = visit.client.call("show member", request).await?;
     let form = |label, words| {
         Form::new(
-            format!("{label}: {}", title(&it)),
+            format!("{label}: {}", title(&member)),
             label,
-            Command::new(words).argument(&it.name),
+            Command::new(words).argument(&member.name),
         )
         .parent("Members", PATH)
     };
@@ -227,7 +237,8 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
 }
 
 async fn change(visit: Visit, change: Change) -> Result<Done> {
-    let (request_id, principal) = (visit.request_id(), visit.parameter("id"));
+    let request_id = visit.request_id();
+    let principal = visit.parameter("id");
     let role = match change {
         Change::Role => chosen_role(&visit)?,
         Change::Remove => {
@@ -257,8 +268,8 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
                 request_id,
                 principal,
             };
-            let made = visit.client.call("reset", request).await?;
-            return Ok(link(&made.url, made.expires_at_ms, ("Members", PATH)));
+            let reset = visit.client.call("reset", request).await?;
+            return Ok(link(&reset.url, reset.expires_at_ms, ("Members", PATH)));
         }
     };
     let request = SetRoleRequest {

@@ -37,10 +37,14 @@ pub async fn all(visit: &Visit) -> Result<Vec<NatGateway>> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListNatGatewaysRequest::default();
     let list = visit.list("list NAT gateways", request).await?;
-    let actions = |it: &NatGateway| {
+    let actions = |gateway: &NatGateway| {
         [
-            label::button(&visit, "nat_gateway", &it.id),
-            visit.button(Role::Member, "Delete", format!("{LIST}/{}/delete", it.id)),
+            label::button(&visit, "nat_gateway", &gateway.id),
+            visit.button(
+                Role::Member,
+                "Delete",
+                format!("{LIST}/{}/delete", gateway.id),
+            ),
         ]
     };
     let add = visit.button(Role::Member, "Create a NAT gateway", "/nat-gateways/create");
@@ -59,16 +63,16 @@ async fn create_form(visit: Visit) -> Result<Form> {
     let addresses = visit.client.all("list addresses", request).await?.addresses;
     let free = addresses
         .iter()
-        .filter(|it| it.target_name.is_empty())
-        .map(|it| Choice::new(&it.name, &it.address));
+        .filter(|address| address.target_name.is_empty())
+        .map(|address| Choice::new(&address.name, &address.address));
     let request = ListNetworksRequest::default();
     let networks = visit.client.all("list networks", request).await?.networks;
     let subnets = networks.iter().flat_map(|network| {
         network
             .subnets
             .iter()
-            .filter(|it| it.has_internet)
-            .map(|it| Choice::new(&it.id, format!("{} in {}", it.name, network.name)))
+            .filter(|subnet| subnet.has_internet)
+            .map(|subnet| Choice::new(&subnet.id, format!("{} in {}", subnet.name, network.name)))
     });
     Ok(Form::new(
         "Create a NAT gateway",
@@ -98,12 +102,12 @@ async fn create(visit: Visit) -> Result<Done> {
         address: visit.get("address"),
         ..Default::default()
     };
-    let made = visit.client.call("create NAT gateway", request).await?;
+    let gateway = visit.client.call("create NAT gateway", request).await?;
     Ok(Done::go(
         LIST,
         format!(
             "Created `{}`. Now set it as a route table's default route.",
-            made.name
+            gateway.name
         ),
     ))
 }

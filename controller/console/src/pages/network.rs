@@ -76,7 +76,7 @@ async fn list(visit: Visit) -> Result<Page> {
     let list = visit.list("list networks", request).await?;
     let create = visit.button(Role::Member, "Create a network", "/networks/create");
     let next = "Create a network for instances that must reach each other.";
-    let table = Table::of("Networks", &list.networks).paged(&visit, &list.next_page_token);
+    let table = Table::from_views("Networks", &list.networks).paged(&visit, &list.next_page_token);
     let page = Page::new("Networks")
         .summary("Private address ranges that reach across hosts.")
         .list(table, create, "No networks", next)
@@ -86,7 +86,11 @@ async fn list(visit: Visit) -> Result<Page> {
     if visit.is_checked("page") || !list.next_page_token.is_empty() {
         return Ok(page);
     }
-    let instances = list.networks.iter().map(|it| u64::from(it.instances)).sum();
+    let instances = list
+        .networks
+        .iter()
+        .map(|network| u64::from(network.instances))
+        .sum();
     Ok(page.card(map(&visit, "", instances).await?))
 }
 
@@ -106,7 +110,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .disabled_if(network.subnets.len() > own, obstacle);
     Ok(Page::new(&network.name)
         .parent("Networks", "/networks")
-        .status(Value::of(resource::network::gateway(&network)))
+        .status(Value::from_view(resource::network::gateway(&network)))
         .button(gateway)
         .button(
             button(&visit, &network, "Open its ACL", "open")
@@ -125,15 +129,15 @@ fn subnets(visit: &Visit, network: &Network) -> Card {
         .subnets
         .first()
         .filter(|_| has_first_subnet(network));
-    let table = Table::with_actions("Subnets", &network.subnets, |it| {
+    let table = Table::with_actions("Subnets", &network.subnets, |subnet| {
         let delete = button(
             visit,
             network,
             "Delete",
-            &format!("subnets/{}/delete", it.id),
+            &format!("subnets/{}/delete", subnet.id),
         );
         [delete.disabled_if(
-            first == Some(it),
+            first == Some(subnet),
             "The first subnet is deleted with its network",
         )]
     })

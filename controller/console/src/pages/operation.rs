@@ -27,17 +27,17 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-pub fn path(it: &Operation) -> String {
-    format!("{PATH}/{}", segment(&it.id))
+pub fn path(operation: &Operation) -> String {
+    format!("{PATH}/{}", segment(&operation.id))
 }
 
-fn title(it: &Operation) -> String {
-    format!("{} of {}", capitalized(&kind(it)), name(it))
+fn title(operation: &Operation) -> String {
+    format!("{} of {}", capitalized(&kind(operation)), name(operation))
 }
 
-pub fn progress(it: &Operation) -> Part {
-    let total = Some(it.total_bytes).filter(|it| *it > 0);
-    let meter = Meter::new("Progress", it.done_bytes, total, summary(it));
+pub fn progress(operation: &Operation) -> Part {
+    let total = Some(operation.total_bytes).filter(|bytes| *bytes > 0);
+    let meter = Meter::new("Progress", operation.done_bytes, total, summary(operation));
     Part::Meters(vec![meter])
 }
 
@@ -50,8 +50,11 @@ pub async fn all(visit: &Visit, all_projects: bool) -> Result<Vec<Operation>> {
     Ok(list.operations)
 }
 
-pub fn started(it: &Operation) -> Done {
-    Done::go(path(it), "Started. It continues if you leave this page.")
+pub fn started(operation: &Operation) -> Done {
+    Done::go(
+        path(operation),
+        "Started. It continues if you leave this page.",
+    )
 }
 
 pub async fn copy(visit: &Visit, work: Work) -> Result<Done> {
@@ -70,10 +73,10 @@ async fn get(visit: &Visit) -> Result<Operation> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let mut all = all(&visit, false).await?;
-    all.sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
-    let (shown, next) = visit.cut(&all)?;
-    let table = Table::of("Operations", shown).paged(&visit, &next);
+    let mut operations = all(&visit, false).await?;
+    operations.sort_by_key(|operation| std::cmp::Reverse(operation.created_at_ms));
+    let (shown, next) = visit.cut(&operations)?;
+    let table = Table::from_views("Operations", shown).paged(&visit, &next);
     Ok(Page::new("Operations")
         .summary("Imports, copies, backups and moves of the last day.")
         .card(Card::untitled().with(table.or(Part::text("There were none."))))
@@ -82,41 +85,41 @@ async fn list(visit: Visit) -> Result<Page> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let it = get(&visit).await?;
-    let next = match it.kind() {
+    let operation = get(&visit).await?;
+    let next = match operation.kind() {
         OperationKind::Import => Button::new("Show images", "/images"),
         OperationKind::Snapshot => Button::new("Show snapshots", "/snapshots"),
         OperationKind::Backup => Button::new("Show backups", "/volumes/backups"),
         _ => Button::new("Show instances", "/instances"),
     };
-    let progress = match it.state() {
-        OperationState::Running => progress(&it),
+    let progress = match operation.state() {
+        OperationState::Running => progress(&operation),
         OperationState::Succeeded => Part::note(Tone::Good, "It has finished."),
-        OperationState::Failed => Part::note(Tone::Bad, capitalized(&it.problem)),
+        OperationState::Failed => Part::note(Tone::Bad, capitalized(&operation.problem)),
         _ => Part::text("It was cancelled."),
     };
     let cancel = visit
-        .button(Role::Member, "Cancel", path(&it) + "/cancel")
-        .disabled_if(!is_running(&it), "It has ended");
-    Ok(Page::new(title(&it))
+        .button(Role::Member, "Cancel", path(&operation) + "/cancel")
+        .disabled_if(!is_running(&operation), "It has ended");
+    Ok(Page::new(title(&operation))
         .parent("Operations", PATH)
-        .status(Value::of(it.summary()))
+        .status(Value::from_view(operation.summary()))
         .button(cancel)
         .button(next.primary())
         .card(Card::untitled().with(progress))
-        .card(Card::new("Details").with(it.details()))
-        .command(Command::new("operation show").argument(&it.id))
+        .card(Card::new("Details").with(operation.details()))
+        .command(Command::new("operation show").argument(&operation.id))
         .watch(&["operation"]))
 }
 
 async fn cancel_form(visit: Visit) -> Result<Form> {
-    let it = get(&visit).await?;
+    let operation = get(&visit).await?;
     Ok(Form::new(
-        format!("Cancel: {}", title(&it)),
+        format!("Cancel: {}", title(&operation)),
         "End the operation",
-        Command::new("operation cancel").argument(&it.id),
+        Command::new("operation cancel").argument(&operation.id),
     )
-    .parent(title(&it), path(&it))
+    .parent(title(&operation), path(&operation))
     .danger())
 }
 
@@ -125,6 +128,6 @@ async fn cancel(visit: Visit) -> Result<Done> {
         request_id: visit.request_id(),
         operation: visit.parameter("id"),
     };
-    let it = visit.client.call("cancel", request).await?;
-    Ok(Done::go(path(&it), "It has ended."))
+    let operation = visit.client.call("cancel", request).await?;
+    Ok(Done::go(path(&operation), "It has ended."))
 }

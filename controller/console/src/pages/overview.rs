@@ -50,7 +50,9 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let activity = Card::new("Recent activity")
         .button(Button::new("All events", "/audit"))
-        .with(Table::of("Events", &events.events).or(Part::text("Nothing has happened yet.")));
+        .with(
+            Table::from_views("Events", &events.events).or(Part::text("Nothing has happened yet.")),
+        );
     Ok(page
         .card(budget::card(&visit, &budget).half())
         .card(Card::new("Quota").half().with(project::meters(&project)))
@@ -60,7 +62,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .every(30))
 }
 
-/// The owner's checklist until it is done, and what customers owe.
+/// Returns the owner's checklist until it is done, and what customers owe.
 async fn business(visit: &Visit) -> Result<Vec<Card>> {
     let (site, details, images, accounts) = tokio::try_join!(
         site::get(visit),
@@ -90,7 +92,7 @@ async fn business(visit: &Visit) -> Result<Vec<Card>> {
         (
             "Offer an image",
             "Add one, and publish it to all customers.",
-            images.iter().any(|it| it.public),
+            images.iter().any(|image| image.public),
             "/images",
         ),
         (
@@ -102,7 +104,7 @@ async fn business(visit: &Visit) -> Result<Vec<Card>> {
     ];
     let rows = steps
         .map(|(title, why, is_done, path)| step(title, why, is_done, Button::new("Open", path)));
-    let checklist = steps.iter().any(|it| !it.2).then(|| {
+    let checklist = steps.iter().any(|(_, _, is_done, _)| !is_done).then(|| {
         Card::new("Set up renting")
             .with(Table::new("Setup", &["Step", "State", "Actions"]).rows(rows))
     });
@@ -154,13 +156,14 @@ fn first_steps(visit: &Visit, used: Quota) -> Card {
 async fn instances(visit: &Visit) -> Result<Card> {
     let request = ListInstancesRequest::default();
     let mut list = visit.client.call("list", request).await?;
-    list.instances.sort_by_key(|it| Reverse(it.created_at_ms));
+    list.instances
+        .sort_by_key(|instance| Reverse(instance.created_at_ms));
     let title = match list.next_page_token.is_empty() {
         true => "Recent instances",
         false => "Instances",
     };
     list.instances.truncate(ROWS);
-    let table = Table::of(title, &list.instances);
+    let table = Table::from_views(title, &list.instances);
     Ok(Card::new(title)
         .button(Button::new("All instances", "/instances"))
         .with(table))

@@ -18,7 +18,7 @@ use crate::visit::{Role, Visit};
 
 const PATH: &str = "/bill/payment";
 
-/// The field, its label, its flag, and its place in a party.
+/// A detail's field name, its label, its flag, and the function that finds it in a party.
 type Detail = (
     &'static str,
     &'static str,
@@ -27,24 +27,31 @@ type Detail = (
 );
 
 const DETAILS: [Detail; 10] = [
-    ("name", "Name or company", "--name", |it| &mut it.name),
-    ("street", "Street and number", "--street", |it| {
-        &mut it.street
+    ("name", "Name or company", "--name", |party| &mut party.name),
+    ("street", "Street and number", "--street", |party| {
+        &mut party.street
     }),
-    ("postal_code", "Postal code", "--postal-code", |it| {
-        &mut it.postal_code
+    ("postal_code", "Postal code", "--postal-code", |party| {
+        &mut party.postal_code
     }),
-    ("city", "City", "--city", |it| &mut it.city),
-    ("country", "Country", "--country", |it| &mut it.country),
-    ("vat_id", "VAT ID", "--vat-id", |it| &mut it.vat_id),
-    ("email", "E-mail for invoices", "--email", |it| {
-        &mut it.email
+    ("city", "City", "--city", |party| &mut party.city),
+    ("country", "Country", "--country", |party| {
+        &mut party.country
     }),
-    ("phone", "Phone", "--phone", |it| &mut it.phone),
-    ("registration", "Trade register", "--registration", |it| {
-        &mut it.registration
+    ("vat_id", "VAT ID", "--vat-id", |party| &mut party.vat_id),
+    ("email", "E-mail for invoices", "--email", |party| {
+        &mut party.email
     }),
-    ("endpoint", "Peppol ID", "--endpoint", |it| &mut it.endpoint),
+    ("phone", "Phone", "--phone", |party| &mut party.phone),
+    (
+        "registration",
+        "Trade register",
+        "--registration",
+        |party| &mut party.registration,
+    ),
+    ("endpoint", "Peppol ID", "--endpoint", |party| {
+        &mut party.endpoint
+    }),
 ];
 
 pub fn routes() -> Vec<Route> {
@@ -75,17 +82,17 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let unpaid = visit.client.all("list invoices", request);
     let (details, budget, unpaid) = tokio::try_join!(get(&visit), budget::get(&visit), unpaid)?;
-    let mut own = Card::new("Billing details")
+    let mut billing = Card::new("Billing details")
         .half()
         .button(visit.button(Role::Admin, "Edit", "/bill/details"))
         .with(facts(details.buyer));
     if details.pending_buyer.is_some() {
-        own = own.note(
+        billing = billing.note(
             Tone::Warning,
             "Your new details lower VAT, so they apply once the operator has approved them.",
         );
     }
-    let how = match budget.prepaid {
+    let instructions = match budget.prepaid {
         true => format!(
             "You pay in advance, and your balance is {}. Send any amount with the reference `{}`. It is added when it has arrived.",
             cost(budget.balance_nanos, &budget.currency),
@@ -94,25 +101,24 @@ async fn show(visit: Visit) -> Result<Page> {
         false => "You get an invoice after each month. Use its number as the payment's reference."
             .to_owned(),
     };
-    let (seller, site) = (
-        details.seller.unwrap_or_default(),
-        visit.who.site.clone().unwrap_or_default(),
-    );
+    let seller = details.seller.unwrap_or_default();
+    let site = visit.who.site.clone().unwrap_or_default();
     let payee = [
         ("Pay to", seller.party.unwrap_or_default().name),
         ("IBAN", seller.iban),
         ("Terms", seller.payment_terms),
         ("Questions", site.support),
     ];
-    let table = Table::of("Unpaid invoices", &unpaid.invoices).or(Part::text("Nothing is due."));
+    let table =
+        Table::from_views("Unpaid invoices", &unpaid.invoices).or(Part::text("Nothing is due."));
     Ok(section()
         .card(
             Card::new("How to pay")
                 .half()
-                .with(Part::text(how))
+                .with(Part::text(instructions))
                 .with(Part::details(payee)),
         )
-        .card(own)
+        .card(billing)
         .card(Card::new("Unpaid invoices").with(table))
         .command(Command::new("invoice buyer"))
         .watch(&["event"]))
@@ -126,6 +132,7 @@ fn with_fields(form: Form, party: Option<Party>) -> Form {
             let field = match name {
                 "name" | "street" | "city" => Field::text(name, label).required(),
                 "country" => {
+                    // A stored country without a name, even an empty one, must remain a choice.
                     let unnamed = (country(&party.country) == party.country)
                         .then(|| Choice::plain(&party.country));
                     Field::select(name, label, unnamed)

@@ -31,12 +31,17 @@ pub fn routes() -> Vec<Route> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListPrefixListsRequest::default();
     let list = visit.list("list prefix lists", request).await?;
-    let actions = |it: &PrefixList| {
-        let button =
-            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
+    let actions = |prefix_list: &PrefixList| {
+        let button = |label, verb| {
+            visit.button(
+                Role::Member,
+                label,
+                format!("{LIST}/{}/{verb}", prefix_list.id),
+            )
+        };
         [
             button("Edit", "edit"),
-            label::button(&visit, "prefix_list", &it.id),
+            label::button(&visit, "prefix_list", &prefix_list.id),
             button("Delete", "delete"),
         ]
     };
@@ -71,8 +76,8 @@ async fn create(visit: Visit) -> Result<Done> {
         entries: entries(&visit.get("entries")),
         ..Default::default()
     };
-    let made = visit.client.call("create prefix list", request).await?;
-    Ok(Done::created(LIST, &made.name))
+    let list = visit.client.call("create prefix list", request).await?;
+    Ok(Done::created(LIST, &list.name))
 }
 
 async fn form(visit: &Visit, title: &str, words: &'static str) -> Result<Form> {

@@ -39,8 +39,8 @@ async fn read(visit: &Visit) -> Result<PriceBook> {
     visit.client.call("price", GetPricesRequest {}).await
 }
 
-/// What a request would add to the bill, from its dry run. While the form is incomplete, it is the
-/// list price of `resource`.
+/// Returns what a request would add to the bill, from its dry run. While the form is incomplete,
+/// it returns the list price of `resource`.
 pub async fn quote<R>(visit: &Visit, request: Result<R>, resource: &str) -> Result<Part>
 where
     R: Rpc<Request: Mutation>,
@@ -71,11 +71,15 @@ fn added(answer: &Error) -> Option<Value> {
     Some(Value::from(month).detail(hour))
 }
 
-/// The price in effect, which tenants may read too.
+/// Returns the price in effect, which tenants may read too.
 async fn current(visit: &Visit, resource: &str) -> Result<Value> {
     let book = read(visit).await?;
     Ok(
-        match book.versions.first().and_then(|it| find(it, resource)) {
+        match book
+            .versions
+            .first()
+            .and_then(|version| find(version, resource))
+        {
             None => Value::from("Free"),
             price => describe(price, &book.currency),
         },
@@ -83,7 +87,10 @@ async fn current(visit: &Visit, resource: &str) -> Result<Value> {
 }
 
 fn find<'a>(version: &'a PriceVersion, resource: &str) -> Option<&'a Price> {
-    version.prices.iter().find(|it| it.resource == resource)
+    version
+        .prices
+        .iter()
+        .find(|price| price.resource == resource)
 }
 
 fn unit(price: &Price, currency: &str) -> String {
@@ -95,7 +102,7 @@ fn unit(price: &Price, currency: &str) -> String {
     format!("{currency}/{per}")
 }
 
-/// A price with its unit, and its monthly rules below it.
+/// Formats a price with its unit, and its monthly rules below it.
 fn describe(price: Option<&Price>, currency: &str) -> Value {
     let Some(price) = price else {
         return Value::badge("no price", Tone::Warning);
@@ -121,7 +128,7 @@ fn describe(price: Option<&Price>, currency: &str) -> Value {
     Value::from(text).detail(rules.join(", "))
 }
 
-/// The instance types and the other resources, with the owner's buttons or without.
+/// Returns the tables of instance types and of other resources. Only the owner's have buttons.
 async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Table; 2]> {
     let types = super::launch::size::all(visit).await?;
     let current = book.versions.first().cloned().unwrap_or_default();
@@ -134,20 +141,20 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
         )
     };
     let change = |resource: &str| Value::buttons([button("Change", resource)]);
-    let actions = |it: &InstanceType| {
-        let labels = ["Change", if it.retired { "Offer" } else { "Retire" }];
-        Value::buttons(labels.map(|label| button(label, &it.name)))
+    let actions = |size: &InstanceType| {
+        let labels = ["Change", if size.retired { "Offer" } else { "Retire" }];
+        Value::buttons(labels.map(|label| button(label, &size.name)))
     };
     // A type's own hourly price is discounted, and lacks the book's caps and tiers.
-    let type_table = Table::of("Instance types", &types)
-        .column(">Price", types.iter().map(|it| price(&it.name)))
+    let type_table = Table::from_views("Instance types", &types)
+        .column(">Price", types.iter().map(|size| price(&size.name)))
         .column("Actions", types.iter().map(actions));
-    let all = current
+    let resources = current
         .prices
         .iter()
-        .map(|it| &it.resource)
+        .map(|price| &price.resource)
         .chain(&book.unpriced);
-    let others = all.filter(|name| types.iter().all(|it| it.name != **name));
+    let others = resources.filter(|name| types.iter().all(|size| size.name != **name));
     let others = Table::new("Other resources", &["Resource", ">Price", "Actions"])
         .rows(others.map(|name| vec![resource_title(name).into(), price(name), change(name)]));
     Ok([type_table, others].map(|mut table| {
@@ -212,7 +219,7 @@ fn terms(version: &PriceVersion) -> [(&'static str, Value); 4] {
     let discounts = version.discounts.iter();
     let discounts = Value {
         chips: discounts
-            .map(|it| format!("{} {}", it.project, percent(it.basis_points)))
+            .map(|discount| format!("{} {}", discount.project, percent(discount.basis_points)))
             .collect(),
         ..Value::default()
     };
@@ -227,7 +234,7 @@ fn terms(version: &PriceVersion) -> [(&'static str, Value); 4] {
     ]
 }
 
-/// What each scheduled version changes in the one before it.
+/// Returns what each scheduled version changes in the one before it.
 fn scheduled(book: &PriceBook) -> Table {
     let mut rows = Vec::new();
     for (old, new) in book.versions.iter().zip(book.versions.iter().skip(1)) {
@@ -235,7 +242,8 @@ fn scheduled(book: &PriceBook) -> Table {
         for price in &new.prices {
             let before = find(old, &price.resource);
             if before != Some(price) {
-                let [before, after] = [before, Some(price)].map(|it| describe(it, &book.currency));
+                let [before, after] =
+                    [before, Some(price)].map(|price| describe(price, &book.currency));
                 rows.push(vec![
                     from.clone(),
                     Value::from(&price.resource),
@@ -257,7 +265,7 @@ fn scheduled(book: &PriceBook) -> Table {
     .rows(rows)
 }
 
-/// The newest version with the form's price. Applying the result does not change it, so a
+/// Returns the newest version with the form's price. Applying the result does not change it, so a
 /// repeated submission sends the same request.
 fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     let price = visit.parse("price", Nanos::parse)?;
@@ -266,7 +274,7 @@ fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     let mut version = book.versions.last().cloned().unwrap_or_default();
     let resource = visit.parameter("id");
     let old = find(&version, &resource).cloned().unwrap_or_default();
-    version.prices.retain(|it| it.resource != resource);
+    version.prices.retain(|price| price.resource != resource);
     version.prices.push(Price {
         resource,
         price_nanos,
@@ -281,13 +289,20 @@ fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
 }
 
 async fn change_form(visit: Visit) -> Result<Form> {
-    let (book, resource) = (get(&visit).await?, visit.parameter("id"));
+    let book = get(&visit).await?;
+    let resource = visit.parameter("id");
     let newest = book.versions.last().cloned().unwrap_or_default();
     let old = find(&newest, &resource);
-    let per = old.map_or_else(|| book.currency.clone(), |it| unit(it, &book.currency));
+    let per = old.map_or_else(
+        || book.currency.clone(),
+        |price| unit(price, &book.currency),
+    );
     let price = Field::text("price", format!("New price ({per})"))
         .required()
-        .initially(old.map(|it| money(it.price_nanos, 2)).unwrap_or_default());
+        .initially(
+            old.map(|price| money(price.price_nanos, 2))
+                .unwrap_or_default(),
+        );
     let when = match book.versions.len() {
         0 | 1 => "A UTC date or time. Leave it empty to change the price now.".to_owned(),
         _ => format!(
@@ -310,7 +325,7 @@ async fn change_form(visit: Visit) -> Result<Form> {
         let refusal = |error| {
             vec![Part::note(
                 Tone::Warning,
-                Problem::of(&error).lines.join(" "),
+                Problem::from_error(&error).lines.join(" "),
             )]
         };
         let parts = preview(&visit, version).await.unwrap_or_else(refusal);
@@ -329,7 +344,13 @@ async fn preview(visit: &Visit, version: PriceVersion) -> Result<Vec<Part>> {
     let preview = visit.client.call("price", request).await?;
     let row =
         |name: &str, before, after| vec![name.into(), amount(before).into(), amount(after).into()];
-    let project = |it: &PriceChange| row(&it.project_name, it.before_nanos, it.after_nanos);
+    let project = |change: &PriceChange| {
+        row(
+            &change.project_name,
+            change.before_nanos,
+            change.after_nanos,
+        )
+    };
     let table = Table::new("Effect of the change", &["Project", ">Before", ">After"])
         .rows(preview.changes.iter().take(PROJECTS_PREVIEWED).map(project))
         .rows([row(
@@ -337,7 +358,8 @@ async fn preview(visit: &Visit, version: PriceVersion) -> Result<Vec<Part>> {
             preview.before_nanos,
             preview.after_nanos,
         )]);
-    let (month, currency) = (preview.month, preview.currency);
+    let month = preview.month;
+    let currency = preview.currency;
     let text = format!("The usage of {month} in {currency}, if today's resources stay:");
     Ok(vec![Part::text(text), table.into()])
 }

@@ -20,7 +20,7 @@ use crate::visit::{Role, Visit};
 
 const PATH: &str = "/projects";
 
-/// The field, its label, its flag, and its place in a quota.
+/// A limit's field name, its label, its flag, and the function that finds it in a quota.
 type Limit = (
     &'static str,
     &'static str,
@@ -29,25 +29,32 @@ type Limit = (
 );
 
 const LIMITS: [Limit; 9] = [
-    ("instances", "Instances", "--instances", |it| {
-        &mut it.instances
+    ("instances", "Instances", "--instances", |quota| {
+        &mut quota.instances
     }),
-    ("vcpus", "vCPUs", "--vcpus", |it| &mut it.vcpus),
-    ("memory_mib", "Memory", "--memory-mib", |it| {
-        &mut it.memory_mib
+    ("vcpus", "vCPUs", "--vcpus", |quota| &mut quota.vcpus),
+    ("memory_mib", "Memory", "--memory-mib", |quota| {
+        &mut quota.memory_mib
     }),
-    ("disk_mib", "Disk", "--disk-mib", |it| &mut it.disk_mib),
-    ("ssh_keys", "SSH keys", "--ssh-keys", |it| &mut it.ssh_keys),
-    ("images", "Images", "--images", |it| &mut it.images),
-    ("image_mib", "Image files", "--image-mib", |it| {
-        &mut it.image_mib
+    ("disk_mib", "Disk", "--disk-mib", |quota| {
+        &mut quota.disk_mib
     }),
-    ("addresses", "Addresses", "--addresses", |it| {
-        &mut it.addresses
+    ("ssh_keys", "SSH keys", "--ssh-keys", |quota| {
+        &mut quota.ssh_keys
     }),
-    ("exposed_ports", "Exposed ports", "--exposed-ports", |it| {
-        &mut it.exposed_ports
+    ("images", "Images", "--images", |quota| &mut quota.images),
+    ("image_mib", "Image files", "--image-mib", |quota| {
+        &mut quota.image_mib
     }),
+    ("addresses", "Addresses", "--addresses", |quota| {
+        &mut quota.addresses
+    }),
+    (
+        "exposed_ports",
+        "Exposed ports",
+        "--exposed-ports",
+        |quota| &mut quota.exposed_ports,
+    ),
 ];
 
 pub fn routes() -> Vec<Route> {
@@ -58,7 +65,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// The page's project for an empty name.
+/// Returns a project. An empty name stands for the page's project.
 pub async fn get(visit: &Visit, project: String) -> Result<Project> {
     let request = GetProjectRequest { project };
     visit.client.call("show project", request).await
@@ -73,14 +80,19 @@ fn used(usage: &Usage) -> String {
 }
 
 pub fn meters(project: &Project) -> Part {
-    let meter = |it: Usage| match it.limit {
+    let meter = |usage: Usage| match usage.limit {
         UNLIMITED => Meter::new(
-            capitalized(it.name),
-            it.used,
+            capitalized(usage.name),
+            usage.used,
             None,
-            used(&it) + " used (no limit)",
+            used(&usage) + " used (no limit)",
         ),
-        limit => Meter::new(capitalized(it.name), it.used, Some(limit), used(&it)),
+        limit => Meter::new(
+            capitalized(usage.name),
+            usage.used,
+            Some(limit),
+            used(&usage),
+        ),
     };
     Part::Meters(quota::usage(project).map(meter).into())
 }
@@ -101,14 +113,14 @@ async fn list(visit: Visit) -> Result<Page> {
     let list = visit.list("list projects", request).await?;
     let money = |nanos| Value::from(cost(nanos, &report.currency));
     let revenue = list.projects.iter().map(|project| {
-        let row = report.rows.iter().find(|it| it.key == project.id);
-        listed_cost(row.map_or(0, |it| it.amount_nanos), &report.currency).into()
+        let row = report.rows.iter().find(|row| row.key == project.id);
+        listed_cost(row.map_or(0, |row| row.amount_nanos), &report.currency).into()
     });
     let actions = list
         .projects
         .iter()
-        .map(|it| Value::buttons([quota_button(&visit, it)]));
-    let table = Table::of("Projects", &list.projects)
+        .map(|project| Value::buttons([quota_button(&visit, project)]));
+    let table = Table::from_views("Projects", &list.projects)
         .column(">This month", revenue)
         .column("Actions", actions)
         .paged(&visit, &list.next_page_token);
@@ -165,9 +177,9 @@ async fn create(visit: Visit) -> Result<Done> {
         ttl_seconds: access_key::lifetime_seconds(&visit)?,
         ..Default::default()
     };
-    let made = visit.client.call("onboard", request).await?;
-    let project = made.project.unwrap_or_default();
-    let key = access_key::secret(&made.access_key.unwrap_or_default(), &made.token);
+    let onboarded = visit.client.call("onboard", request).await?;
+    let project = onboarded.project.unwrap_or_default();
+    let key = access_key::secret(&onboarded.access_key.unwrap_or_default(), &onboarded.token);
     Ok(Done::show(
         Page::new(&project.name)
             .summary("Send the token to the user privately. It logs in to this console.")
@@ -185,12 +197,12 @@ async fn quota_form(visit: Visit) -> Result<Form> {
     require_operator(&visit).await?;
     let project = get(&visit, visit.parameter("id")).await?;
     let field = |(name, label, flag, place): Limit| {
-        let now = match *place(&mut project.quota.unwrap_or_default()) {
+        let current = match *place(&mut project.quota.unwrap_or_default()) {
             UNLIMITED => "unlimited".to_owned(),
             limit if is_size(name) => mib(limit),
             limit => limit.to_string(),
         };
-        Field::text(name, label).initially(now).flag(flag)
+        Field::text(name, label).initially(current).flag(flag)
     };
     let command = Command::new("project quota").argument(&project.name);
     let form = Form::new(format!("Quota of {}", project.name), "Set quota", command)

@@ -33,24 +33,25 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn get(visit: &Visit) -> Result<RouteTable> {
-    let (request, id) = (ListRouteTablesRequest::default(), visit.parameter("id"));
-    let all = visit.client.all("list route tables", request).await?;
-    let found = all.route_tables.into_iter().find(|it| it.id == id);
-    found.ok_or_else(|| Error::new(Exit::NotFound, "This route table does not exist."))
+    let id = visit.parameter("id");
+    let request = ListRouteTablesRequest::default();
+    let list = visit.client.all("list route tables", request).await?;
+    let table = list.route_tables.into_iter().find(|table| table.id == id);
+    table.ok_or_else(|| Error::new(Exit::NotFound, "This route table does not exist."))
 }
 
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListRouteTablesRequest::default();
     let list = visit.list("list route tables", request).await?;
-    let actions = |it: &RouteTable| {
+    let actions = |table: &RouteTable| {
         let button =
-            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
-        let route = match it.has_internet || it.has_nat {
+            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", table.id));
+        let route = match table.has_internet || table.has_nat {
             true => button("Remove route", "remove-route"),
             false => button("Set route", "set-route"),
         };
-        let delete = button("Delete", "delete").disabled_if(it.is_main, "It is a main table");
-        let labels = label::button(&visit, "route_table", &it.id);
+        let delete = button("Delete", "delete").disabled_if(table.is_main, "It is a main table");
+        let labels = label::button(&visit, "route_table", &table.id);
         [route, button("Add a subnet", "associate"), labels, delete]
     };
     let create = visit.button(Role::Member, "Create a table", "/route-tables/create");
@@ -75,8 +76,8 @@ async fn create(visit: Visit) -> Result<Done> {
         network: visit.get("network"),
         ..Default::default()
     };
-    let made = visit.client.call("create route table", request).await?;
-    Ok(Done::created(LIST, &made.id))
+    let table = visit.client.call("create route table", request).await?;
+    Ok(Done::created(LIST, &table.id))
 }
 
 fn form(table: &RouteTable, title: &str, words: &'static str) -> Form {
@@ -92,12 +93,13 @@ async fn route_form(visit: Visit, is_set: bool) -> Result<Form> {
     let table = get(&visit).await?;
     Ok(match is_set {
         true => {
-            let all = super::nat_gateway::all(&visit).await?;
-            let own = all
+            let gateways = super::nat_gateway::all(&visit).await?;
+            let nat_choices = gateways
                 .iter()
-                .filter(|it| it.network_id == table.network_id)
-                .map(|it| Choice::new(&it.name, format!("NAT gateway {}", it.name)));
-            let choices = std::iter::once(Choice::new("", "The internet gateway")).chain(own);
+                .filter(|gateway| gateway.network_id == table.network_id)
+                .map(|gateway| Choice::new(&gateway.name, format!("NAT gateway {}", gateway.name)));
+            let choices =
+                std::iter::once(Choice::new("", "The internet gateway")).chain(nat_choices);
             form(&table, "Set the default route", "route-table set-route")
                 .field(Field::select("gateway", "Target", choices).flag("--gateway"))
         }
@@ -111,16 +113,19 @@ async fn route_form(visit: Visit, is_set: bool) -> Result<Form> {
 }
 
 async fn route(visit: Visit, is_set: bool) -> Result<Done> {
-    let (table, request) = (get(&visit).await?, ListGatewaysRequest::default());
+    let table = get(&visit).await?;
     let mut gateway = if is_set {
         visit.get("gateway")
     } else {
         String::new()
     };
     if is_set && gateway.is_empty() {
-        let all = visit.client.all("list gateways", request).await?.gateways;
-        let found = all.into_iter().find(|it| it.network_id == table.network_id);
-        gateway = found
+        let request = ListGatewaysRequest::default();
+        let gateways = visit.client.all("list gateways", request).await?.gateways;
+        let attached = gateways
+            .into_iter()
+            .find(|gateway| gateway.network_id == table.network_id);
+        gateway = attached
             .ok_or_else(|| Error::failed("Attach a gateway to its network first."))?
             .id;
     }
@@ -136,7 +141,10 @@ async fn route(visit: Visit, is_set: bool) -> Result<Done> {
 async fn associate_form(visit: Visit) -> Result<Form> {
     let table = get(&visit).await?;
     let network = network::find(&visit, table.network_id.clone()).await?;
-    let subnets = network.subnets.iter().map(|it| Choice::plain(&it.name));
+    let subnets = network
+        .subnets
+        .iter()
+        .map(|subnet| Choice::plain(&subnet.name));
     let subnet = Field::select("subnet", "Subnet", subnets).required();
     Ok(form(&table, "Add a subnet", "route-table associate").field(subnet.argument()))
 }

@@ -31,7 +31,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Those that the URL's filters select, newest first.
+/// Returns the invoices that the URL's filters select, newest first.
 pub async fn fetch(visit: &Visit, all_projects: bool) -> Result<Vec<Invoice>> {
     let request = ListInvoicesRequest {
         all_projects,
@@ -39,34 +39,42 @@ pub async fn fetch(visit: &Visit, all_projects: bool) -> Result<Vec<Invoice>> {
         unpaid: visit.is_checked("only"),
         ..Default::default()
     };
-    let all = visit.client.all("list invoices", request).await?.invoices;
-    Ok(all
+    let invoices = visit.client.all("list invoices", request).await?.invoices;
+    Ok(invoices
         .into_iter()
         .rev()
-        .filter(|it| it.overdue || visit.get("only") != "overdue")
+        .filter(|invoice| invoice.overdue || visit.get("only") != "overdue")
         .collect())
 }
 
-pub fn table(visit: &Visit, all: &[Invoice]) -> Result<Part> {
-    let (shown, next) = visit.cut(all)?;
-    let actions = |it: &Invoice| {
+pub fn table(visit: &Visit, invoices: &[Invoice]) -> Result<Part> {
+    let (shown, next) = visit.cut(invoices)?;
+    let actions = |invoice: &Invoice| {
         let verbs = [
-            (it.open_nanos() > 0, "Mark paid", "paid"),
-            (it.paid_at_ms > 0, "Mark unpaid", "unpaid"),
-            (it.kind() == InvoiceKind::Invoice, "Credit note", "credit"),
+            (invoice.open_nanos() > 0, "Mark paid", "paid"),
+            (invoice.paid_at_ms > 0, "Mark unpaid", "unpaid"),
+            (
+                invoice.kind() == InvoiceKind::Invoice,
+                "Credit note",
+                "credit",
+            ),
         ];
-        Value::buttons(verbs.iter().filter(|it| it.0).map(|(_, label, verb)| {
-            visit.button(
-                Role::ClusterAdmin,
-                label,
-                format!("{PATH}/{}/{verb}", it.number),
-            )
-        }))
+        Value::buttons(verbs.iter().filter(|(is_offered, _, _)| *is_offered).map(
+            |(_, label, verb)| {
+                visit.button(
+                    Role::ClusterAdmin,
+                    label,
+                    format!("{PATH}/{}/{verb}", invoice.number),
+                )
+            },
+        ))
     };
-    let table = Table::of("Invoices", shown)
+    let table = Table::from_views("Invoices", shown)
         .column(
             "Customer",
-            shown.iter().map(|it| Value::from(&it.project_name)),
+            shown
+                .iter()
+                .map(|invoice| Value::from(&invoice.project_name)),
         )
         .column("Actions", shown.iter().map(actions));
     Ok(table.paged(visit, &next).or(Part::text(
@@ -75,7 +83,8 @@ pub fn table(visit: &Visit, all: &[Invoice]) -> Result<Part> {
 }
 
 async fn list(visit: Visit) -> Result<Page> {
-    let (month, only) = (visit.get("month"), visit.get("only"));
+    let month = visit.get("month");
+    let only = visit.get("only");
     let states = [
         Choice::new("", "All"),
         Choice::new("unpaid", "Unpaid"),
@@ -106,7 +115,7 @@ async fn list(visit: Visit) -> Result<Page> {
 async fn csv(visit: Visit) -> Result<Download> {
     let bytes = spreadsheet::csv(invoice::spreadsheet(&fetch(&visit, true).await?))
         .map_err(Error::failed)?;
-    // Without the mark, Excel does not read it as UTF-8.
+    // Without the byte order mark, Excel does not read the file as UTF-8.
     Ok(Download {
         name: "invoices.csv".to_owned(),
         content_type: "text/csv; charset=utf-8",
@@ -116,18 +125,18 @@ async fn csv(visit: Visit) -> Result<Download> {
 
 async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
     require_operator(visit).await?;
-    let it = super::invoice::get(visit).await?;
+    let invoice = super::invoice::get(visit).await?;
     let summary = format!(
         "{} {} for {} in {}.",
-        invoice::rounded(&it, it.gross_nanos),
-        it.currency,
-        it.project_name,
-        it.month
+        invoice::rounded(&invoice, invoice.gross_nanos),
+        invoice.currency,
+        invoice.project_name,
+        invoice.month
     );
     Ok(Form::new(
-        format!("{label}: {}", it.number),
+        format!("{label}: {}", invoice.number),
         label,
-        Command::new(words).argument(&it.number),
+        Command::new(words).argument(&invoice.number),
     )
     .summary(summary)
     .parent("Invoices", PATH))
@@ -148,11 +157,9 @@ async fn set_paid(visit: Visit, paid: bool) -> Result<Done> {
         number: visit.parameter("id"),
         paid,
     };
-    let it = visit.client.call("invoice", request).await?;
-    Ok(Done::go(
-        PATH,
-        format!("{} is {}.", it.number, invoice::status(&it).0),
-    ))
+    let invoice = visit.client.call("invoice", request).await?;
+    let (status, _) = invoice::status(&invoice);
+    Ok(Done::go(PATH, format!("{} is {status}.", invoice.number)))
 }
 
 async fn credit_form(visit: Visit) -> Result<Form> {
@@ -187,12 +194,12 @@ async fn credit(visit: Visit) -> Result<Done> {
         reason: visit.get("reason"),
         reissue: visit.is_checked("reissue"),
     };
-    let made = visit.client.call("credit invoice", request).await?.invoices;
+    let issued = visit.client.call("credit invoice", request).await?.invoices;
     Ok(Done::go(
         PATH,
         format!(
             "Issued {}.",
-            Vec::from_iter(made.into_iter().map(|it| it.number)).join(" and ")
+            Vec::from_iter(issued.into_iter().map(|invoice| invoice.number)).join(" and ")
         ),
     ))
 }
@@ -206,16 +213,22 @@ async fn instances(visit: Visit) -> Result<Page> {
     let list = visit.list("list", request).await?;
     let request = ListProjectsRequest::default();
     let projects = visit.client.all("list projects", request).await?.projects;
-    let names = BTreeMap::from_iter(projects.iter().map(|it| (&it.id, &it.name)));
-    let owners = list.instances.iter().map(|it| {
+    let names = BTreeMap::from_iter(projects.iter().map(|project| (&project.id, &project.name)));
+    let owners = list.instances.iter().map(|instance| {
         Value::link(
-            names.get(&it.project_id).unwrap_or(&&it.project_id),
+            names
+                .get(&instance.project_id)
+                .unwrap_or(&&instance.project_id),
             "/customer",
         )
     });
-    let table = Table::of("All instances", &list.instances)
+    let table = Table::from_views("All instances", &list.instances)
         .column("Customer", owners)
-        .in_projects(list.instances.iter().map(|it| it.project_id.as_str()))
+        .in_projects(
+            list.instances
+                .iter()
+                .map(|instance| instance.project_id.as_str()),
+        )
         .paged(&visit, &list.next_page_token)
         .or(Part::text("No instance matches."));
     let filter = Part::filter(

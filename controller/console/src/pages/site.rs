@@ -61,21 +61,22 @@ async fn show(visit: Visit) -> Result<Page> {
         |label, rest: &str| visit.button(Role::ClusterAdmin, label, format!("{PATH}/{rest}"));
     let card = |title, rest| Card::new(title).half().button(button("Edit", rest));
     let mut facts = site.details();
-    let (mail, provider) = (
-        facts.take(&["mail server", "sender", "reminders", "failing mail"]),
-        facts.take(&["provider", "client", "redirect", "roles"]),
-    );
-    let table = Table::with_actions("Mail", &list.mail, |it| {
+    let mail = facts.take(&["mail server", "sender", "reminders", "failing mail"]);
+    let provider = facts.take(&["provider", "client", "redirect", "roles"]);
+    let table = Table::with_actions("Mail", &list.mail, |message| {
         [
-            button("Retry", &format!("mail/{}/retry", it.id)),
-            button("Discard", &format!("mail/{}/discard", it.id)),
+            button("Retry", &format!("mail/{}/retry", message.id)),
+            button("Discard", &format!("mail/{}/discard", message.id)),
         ]
     });
     Ok(Page::new(TITLE)
         .summary("How your customers reach the service, and how it reaches them.")
         .button(Button::new("Refused logins", audit::cluster_path("login")))
         .card(card("Name and address", "profile").with(facts))
-        .card(card("Seller", "seller").with(party::facts(details.seller.and_then(|it| it.party))))
+        .card(
+            card("Seller", "seller")
+                .with(party::facts(details.seller.and_then(|seller| seller.party))),
+        )
         .card(
             card("Mail server", "mail")
                 .button(button("Send a test", "mail/test"))
@@ -130,23 +131,76 @@ fn profile_form(site: Site) -> Form {
         )
 }
 
-fn server_form(it: MailServer) -> Form {
-    Form::new("Mail server", "Save", "site mail").summary("It sends invitations, invoices, reminders and warnings.")
-        .field(Field::text("url", "Server").example("smtp://mail.example.com:587").help("`smtp://` uses STARTTLS, `smtps://` TLS, and `smtp+plain://` neither. Empty turns mail off.").initially(it.url).needed_argument())
-        .field(Field::text("from", "Sender's address").initially(it.from).flag("--from"))
-        .field(Field::text("user", "User").initially(it.user).flag("--user"))
-        .field(Field::new(Control::Password, "password", "Password").help("Empty keeps it. The command takes `--password-file`."))
-        .field(Field::checkbox("no_reminders", "Send no reminders of overdue invoices").initially(if it.no_reminders { "1" } else { "" }).flag("--no-reminders"))
+fn server_form(server: MailServer) -> Form {
+    let url_help = "`smtp://` uses STARTTLS, `smtps://` TLS, and `smtp+plain://` neither. Empty \
+                    turns mail off.";
+    Form::new("Mail server", "Save", "site mail")
+        .summary("It sends invitations, invoices, reminders and warnings.")
+        .field(
+            Field::text("url", "Server")
+                .example("smtp://mail.example.com:587")
+                .help(url_help)
+                .initially(server.url)
+                .needed_argument(),
+        )
+        .field(
+            Field::text("from", "Sender's address")
+                .initially(server.from)
+                .flag("--from"),
+        )
+        .field(
+            Field::text("user", "User")
+                .initially(server.user)
+                .flag("--user"),
+        )
+        .field(
+            Field::new(Control::Password, "password", "Password")
+                .help("Empty keeps it. The command takes `--password-file`."),
+        )
+        .field(
+            Field::checkbox("no_reminders", "Send no reminders of overdue invoices")
+                .initially(if server.no_reminders { "1" } else { "" })
+                .flag("--no-reminders"),
+        )
 }
 
-fn provider_form(url: &str, it: IdentityProvider) -> Form {
-    Form::new("Single sign-on", "Save", "site oidc").summary(format!("Register an OpenID Connect client with refresh tokens and the redirect URI `{url}/login/callback`."))
-        .field(Field::text("issuer", "Issuer").example("https://id.example.com").help("Empty removes the provider, which locks its people out.").initially(it.issuer).needed_argument())
-        .field(Field::text("client_id", "Client ID").initially(it.client_id).flag("--client-id"))
-        .field(Field::new(Control::Password, "client_secret", "Client secret").help("Empty keeps it. The command takes `--secret-file`."))
-        .field(Field::new(Control::Area, "roles", "Roles of groups").example("developers=web:member").help("One `GROUP=PROJECT:ROLE` per line, or `GROUP=ROLE` for the cluster.").initially(it.roles.join("\n")).flag("--role"))
-        .field(Field::text("groups_claim", "Claim with the groups").advanced().initially(it.groups_claim).flag("--groups-claim"))
-        .field(Field::new(Control::Hidden, "check_seconds", "").initially(it.check_seconds))
+fn provider_form(url: &str, provider: IdentityProvider) -> Form {
+    let summary = format!(
+        "Register an OpenID Connect client with refresh tokens and the redirect URI \
+         `{url}/login/callback`."
+    );
+    Form::new("Single sign-on", "Save", "site oidc")
+        .summary(summary)
+        .field(
+            Field::text("issuer", "Issuer")
+                .example("https://id.example.com")
+                .help("Empty removes the provider, which locks its people out.")
+                .initially(provider.issuer)
+                .needed_argument(),
+        )
+        .field(
+            Field::text("client_id", "Client ID")
+                .initially(provider.client_id)
+                .flag("--client-id"),
+        )
+        .field(
+            Field::new(Control::Password, "client_secret", "Client secret")
+                .help("Empty keeps it. The command takes `--secret-file`."),
+        )
+        .field(
+            Field::new(Control::Area, "roles", "Roles of groups")
+                .example("developers=web:member")
+                .help("One `GROUP=PROJECT:ROLE` per line, or `GROUP=ROLE` for the cluster.")
+                .initially(provider.roles.join("\n"))
+                .flag("--role"),
+        )
+        .field(
+            Field::text("groups_claim", "Claim with the groups")
+                .advanced()
+                .initially(provider.groups_claim)
+                .flag("--groups-claim"),
+        )
+        .field(Field::new(Control::Hidden, "check_seconds", "").initially(provider.check_seconds))
 }
 
 async fn form(visit: Visit, section: Section) -> Result<Form> {
@@ -160,20 +214,22 @@ async fn form(visit: Visit, section: Section) -> Result<Form> {
 }
 
 async fn save(visit: Visit, section: Section) -> Result<Done> {
-    let mut it = UpdateSiteRequest {
+    let mut request = UpdateSiteRequest {
         request_id: visit.request_id(),
         ..Default::default()
     };
     match section {
         Section::Profile => {
-            [it.name, it.support, it.url, it.acme] =
-                ["name", "support", "url", "acme"].map(|name| Some(visit.get(name)));
+            request.name = Some(visit.get("name"));
+            request.support = Some(visit.get("support"));
+            request.url = Some(visit.get("url"));
+            request.acme = Some(visit.get("acme"));
             let logo = hex::decode(visit.get("logo"))
                 .map_err(|_| Error::invalid("logo", "Choose the file again."))?;
-            it.logo = (!logo.is_empty() || visit.is_checked("no_logo")).then(|| logo.into());
+            request.logo = (!logo.is_empty() || visit.is_checked("no_logo")).then(|| logo.into());
         }
         Section::Mail => {
-            it.mail = Some(MailServer {
+            request.mail = Some(MailServer {
                 url: visit.get("url"),
                 from: visit.get("from"),
                 user: visit.get("user"),
@@ -182,20 +238,20 @@ async fn save(visit: Visit, section: Section) -> Result<Done> {
             })
         }
         Section::Provider => {
-            it.provider = Some(IdentityProvider {
+            request.provider = Some(IdentityProvider {
                 issuer: visit.get("issuer"),
                 client_id: visit.get("client_id"),
                 client_secret: visit.get("client_secret"),
                 groups_claim: visit.get("groups_claim"),
                 roles: nube_types::text::content_lines(&visit.get("roles"))
-                    .map(|it| it.1.to_owned())
+                    .map(|(_, line)| line.to_owned())
                     .collect(),
                 check_seconds: visit.number("check_seconds")?.unwrap_or(0),
                 redirect_uri: String::new(),
             })
         }
     }
-    visit.client.call("change site", it).await?;
+    visit.client.call("change site", request).await?;
     Ok(Done::go(PATH, "Saved."))
 }
 
@@ -216,7 +272,9 @@ async fn mail_form(visit: Visit, action: MailAction) -> Result<Form> {
 }
 
 async fn act(visit: Visit, action: MailAction) -> Result<Done> {
-    let (client, request_id, mail) = (&visit.client, visit.request_id(), visit.parameter("id"));
+    let client = &visit.client;
+    let request_id = visit.request_id();
+    let mail = visit.parameter("id");
     let queued = "Queued. It is listed below until it is delivered.";
     let notice = match action {
         MailAction::Test => {

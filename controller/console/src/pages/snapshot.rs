@@ -30,13 +30,15 @@ async fn list(visit: Visit) -> Result<Page> {
     let request = ListSnapshotsRequest::default();
     let mut list = visit.list("list snapshots", request).await?;
     list.snapshots
-        .sort_by_key(|it| std::cmp::Reverse(it.created_at_ms));
+        .sort_by_key(|snapshot| std::cmp::Reverse(snapshot.created_at_ms));
     let currency = launch::prices(&visit).await?.currency;
     let next = "Open an instance and take a snapshot, such as before an upgrade.";
     let instances = Button::new("Show instances", "/instances").primary();
-    let table = Table::with_actions("Snapshots", &list.snapshots, |it| actions(&visit, it))
-        .paged(&visit, &list.next_page_token)
-        .or_empty("No snapshots yet", next, Some(instances));
+    let table = Table::with_actions("Snapshots", &list.snapshots, |snapshot| {
+        actions(&visit, snapshot)
+    })
+    .paged(&visit, &list.next_page_token)
+    .or_empty("No snapshots yet", next, Some(instances));
     Ok(Page::new("Snapshots")
         .summary(format!(
             "Copies of disks to restore or to launch from. Prices are in {currency}."
@@ -46,19 +48,19 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["snapshot", "instance"]))
 }
 
-fn actions(visit: &Visit, it: &Snapshot) -> [Button; 4] {
+fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
     let action = |label, verb| {
         visit.button(
             Role::Member,
             label,
-            format!("/snapshots/{}/{verb}", segment(&it.id)),
+            format!("/snapshots/{}/{verb}", segment(&snapshot.id)),
         )
     };
-    let is_orphan = it.instance_name.is_empty();
+    let is_orphan = snapshot.instance_name.is_empty();
     [
         action("Restore", "restore").disabled_if(is_orphan, "Its instance was deleted"),
-        launch::button(visit, "Launch", &it.image_id),
-        label::button(visit, "snapshot", &it.id),
+        launch::button(visit, "Launch", &snapshot.image_id),
+        label::button(visit, "snapshot", &snapshot.id),
         action("Delete", "delete"),
     ]
 }
@@ -85,12 +87,12 @@ async fn form(
 }
 
 async fn restore_form(visit: Visit) -> Result<Form> {
-    let lost = |it: &Snapshot| {
+    let lost = |snapshot: &Snapshot| {
         format!(
             "Everything written to the disk of `{}` since {} is lost. If it runs, it is \
              powered off and boots again.",
-            it.instance_name,
-            time(it.created_at_ms)
+            snapshot.instance_name,
+            time(snapshot.created_at_ms)
         )
     };
     form(&visit, "Restore", "snapshot restore", lost).await

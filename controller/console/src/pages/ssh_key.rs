@@ -27,16 +27,16 @@ pub fn routes() -> Vec<Route> {
 /// Returns the project's keys, sorted by name.
 pub async fn all(visit: &Visit) -> Result<Vec<SshKey>> {
     let request = ListSshKeysRequest::default();
-    let mut all = visit.client.all("list keys", request).await?;
-    all.ssh_keys.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(all.ssh_keys)
+    let mut list = visit.client.all("list keys", request).await?;
+    list.ssh_keys.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(list.ssh_keys)
 }
 
 pub fn choice(key: &SshKey) -> Choice {
     Choice::plain(&key.name).detail(&key.algorithm)
 }
 
-/// For a form that has no key to choose.
+/// Returns a link to add a key, for a form that has none to choose.
 pub fn offer(reason: &str) -> Part {
     let link = Value::link("Add an SSH key", "/ssh-keys/add");
     Part::facts([("SSH keys", link.detail(reason))])
@@ -67,7 +67,7 @@ fn name_field() -> Field {
 }
 
 async fn add_form(visit: Visit) -> Result<Form> {
-    let name = Some(visit.values.get("name")).filter(|it| !it.is_empty());
+    let name = Some(visit.values.get("name")).filter(|name| !name.is_empty());
     let command = Command::new("ssh-key import")
         .argument(name.unwrap_or("NAME"))
         .argument("FILE");
@@ -107,12 +107,12 @@ async fn generate(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         ..Default::default()
     };
-    let made = visit.client.call("generate key", request).await?;
+    let generated = visit.client.call("generate key", request).await?;
     let warning =
         "Save this as a file that only you can read (`chmod 600`). It is not shown again.";
     let card = Card::new("Private key")
         .note(Tone::Warning, warning)
-        .with(Part::code("Private key", made.private_key));
+        .with(Part::code("Private key", generated.private_key));
     Ok(Done::show(
         Page::new(visit.get("name"))
             .parent("SSH keys", "/ssh-keys")

@@ -15,13 +15,32 @@ pub fn routes() -> Vec<Route> {
 
 async fn show(visit: Visit) -> Result<Page> {
     let request = GetUplinkRequest {};
-    let it = visit.client.call("show uplink", request).await?;
+    let uplink = visit.client.call("show uplink", request).await?;
     let card =
         |title, table: Table, next| Card::new(title).with(table.or_empty("None yet", next, None));
-    Ok(Page::new("Uplink").summary("How your networks reach guests. `cloudctl uplink suggest` prints the commands that fit your hosts.")
-        .card(Card::new("Settings").with(settings(&it)))
-        .card(card("Port ranges", Table::of("Port ranges", &it.port_ranges), "With a range, tenants can expose ports on a shared address."))
-        .card(card("IPv6 prefixes", Table::of("IPv6 prefixes", &it.ipv6_prefixes), "With a /64, instances can have global addresses."))
-        .card(card("External networks", Table::of("External networks", &it.external_networks), "With one, instances have addresses in your LAN or VLAN."))
-        .command(Command::new("uplink show")).every(30))
+    let port_ranges = card(
+        "Port ranges",
+        Table::from_views("Port ranges", &uplink.port_ranges),
+        "With a range, tenants can expose ports on a shared address.",
+    );
+    let ipv6_prefixes = card(
+        "IPv6 prefixes",
+        Table::from_views("IPv6 prefixes", &uplink.ipv6_prefixes),
+        "With a /64, instances can have global addresses.",
+    );
+    let external_networks = card(
+        "External networks",
+        Table::from_views("External networks", &uplink.external_networks),
+        "With one, instances have addresses in your LAN or VLAN.",
+    );
+    let summary = "How your networks reach guests. `cloudctl uplink suggest` prints the commands \
+                   that fit your hosts.";
+    Ok(Page::new("Uplink")
+        .summary(summary)
+        .card(Card::new("Settings").with(settings(&uplink)))
+        .card(port_ranges)
+        .card(ipv6_prefixes)
+        .card(external_networks)
+        .command(Command::new("uplink show"))
+        .every(30))
 }

@@ -75,7 +75,7 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["volume"]);
     let labels = match visit.parse("label", nube_types::label::parse) {
         Ok(labels) => labels.unwrap_or_default(),
-        Err(error) => return Ok(page.card(card.with(Part::Problem(Problem::of(&error))))),
+        Err(error) => return Ok(page.card(card.with(Part::Problem(Problem::from_error(&error))))),
     };
     let empty = match labels.is_empty() {
         true => Part::empty(
@@ -94,8 +94,8 @@ async fn list(visit: Visit) -> Result<Page> {
         ..Default::default()
     };
     let list = visit.list("list volumes", request).await?;
-    let table = Table::with_actions("Volumes", &list.volumes, |it| {
-        [attach_or_detach(&visit, it)]
+    let table = Table::with_actions("Volumes", &list.volumes, |volume| {
+        [attach_or_detach(&visit, volume)]
     })
     .paged(&visit, &list.next_page_token);
     Ok(page.card(card.with(table.or(empty))))
@@ -111,7 +111,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .disabled_if(!volume.instance_id.is_empty(), "Detach it first");
     Ok(Page::new(&volume.name)
         .parent("Volumes", "/volumes")
-        .status(Value::of(words::state(&volume)))
+        .status(Value::from_view(words::state(&volume)))
         .button(attach_or_detach(&visit, &volume))
         .button(button(&visit, &volume, "Resize", "resize"))
         .button(button(&visit, &volume, "Edit", "edit"))

@@ -62,7 +62,7 @@ const PHRASES: &[(&str, &str)] = &[
 /// Replaces the commands for which customers have a page.
 pub fn for_browser(text: &str) -> String {
     let mut text = text.to_owned();
-    // Each row of a list passes through here.
+    // The check saves time, because each row of a list passes through here.
     if text.contains("`cloudctl ") {
         for (phrase, advice) in PHRASES {
             text = replaced(&text, phrase, advice).unwrap_or(text);
@@ -104,7 +104,10 @@ mod test {
     #[test]
     fn next_steps_and_notes_on_hardware_name_no_command() {
         let error = Error::failed("full").hint("`cloudctl project quota` shows it");
-        assert_eq!(Problem::of(&error).next_step, "the Overview shows it");
+        assert_eq!(
+            Problem::from_error(&error).next_step,
+            "the Overview shows it"
+        );
         let instance = Instance {
             rescue_image_id: "rescue".to_owned(),
             tpm_failed: true,

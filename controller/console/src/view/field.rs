@@ -39,10 +39,9 @@ pub struct Choice {
 
 impl Choice {
     pub fn new(value: impl Display, label: impl Display) -> Self {
-        let (value, label) = (value.to_string(), label.to_string());
         Self {
-            value,
-            label,
+            value: value.to_string(),
+            label: label.to_string(),
             detail: String::new(),
             obstacle: None,
         }
@@ -98,7 +97,7 @@ impl Field {
         Self::new(Control::Checkbox, name, label)
     }
 
-    /// The required name of a new resource, as an argument of the form's command.
+    /// Returns the required name of a new resource, as an argument of the form's command.
     pub fn new_name(example: &str) -> Self {
         let field = Self::text("name", "Name");
         field.required().example(example).argument()
@@ -152,7 +151,7 @@ impl Field {
         self
     }
 
-    /// An option of the form's command. It is repeated for each choice or line.
+    /// Makes the field an option of the form's command. It is repeated for each choice or line.
     pub fn flag(self, flag: &'static str) -> Self {
         Self {
             flag: Some(flag),
@@ -160,7 +159,7 @@ impl Field {
         }
     }
 
-    /// An argument of the form's command.
+    /// Makes the field an argument of the form's command.
     pub fn argument(self) -> Self {
         self.flag("")
     }
@@ -172,7 +171,7 @@ impl Field {
         }
     }
 
-    /// With what was submitted, or given in the query.
+    /// Fills in what was submitted, or given in the query.
     pub fn filled(mut self, visit: &Visit) -> Self {
         let given: Vec<String> = visit.values.all(self.name).map(str::to_owned).collect();
         if visit.is_posted || !given.is_empty() {
@@ -180,14 +179,14 @@ impl Field {
             self.values = given;
         }
         if self.values.is_empty() && matches!(self.control, Control::Select | Control::Radios) {
-            let first = self.choices.iter().find(|it| it.obstacle.is_none());
-            self.values.extend(first.map(|it| it.value.clone()));
+            let first = self.choices.iter().find(|choice| choice.obstacle.is_none());
+            self.values.extend(first.map(|choice| choice.value.clone()));
         }
         self
     }
 
     pub fn value(&self) -> &str {
-        self.values.first().map_or("", |it| it)
+        self.values.first().map_or("", |value| value)
     }
 
     pub fn has(&self, choice: &Choice) -> bool {

@@ -17,7 +17,7 @@ impl Command {
         Self(vec![words.to_owned()])
     }
 
-    /// For a form that only the console has.
+    /// Returns no command, for a form that only the console has.
     pub fn none() -> Self {
         Self(Vec::new())
     }
@@ -27,7 +27,7 @@ impl Command {
         self
     }
 
-    /// Left out if the value is empty.
+    /// Adds an option, unless its value is empty.
     pub fn option(mut self, flag: &'static str, value: impl Display) -> Self {
         match shell_word(&value.to_string()) {
             value if value.is_empty() => {}
@@ -43,8 +43,11 @@ impl Command {
     }
 
     fn with(self, field: &Field) -> Self {
-        let lines = field.values.iter().flat_map(|it| it.lines());
-        let given: Vec<&str> = lines.map(str::trim).filter(|it| !it.is_empty()).collect();
+        let lines = field.values.iter().flat_map(|value| value.lines());
+        let given: Vec<&str> = lines
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .collect();
         // Sizes are typed with a unit, and a bare number is GiB.
         let placeholder = field.name.trim_end_matches("_mib").to_uppercase();
         let values = match given.is_empty() && (field.is_required || field.is_needed_by_command) {
@@ -61,7 +64,7 @@ impl Command {
             })
     }
 
-    /// The whole line, split at its spaces, with the project if the URL names one.
+    /// Returns the whole line, split at its spaces, with the project if the URL names one.
     pub fn words(&self, visit: &Visit) -> Vec<String> {
         let project = if visit.base.is_empty() {
             ""
@@ -86,7 +89,7 @@ impl Display for Command {
     }
 }
 
-/// It is built again after each change in the browser, so anything in it may follow the values.
+/// A form is built again after each change in the browser, so anything in it may follow the values.
 pub struct Form {
     title: String,
     summary: String,
@@ -131,7 +134,7 @@ impl Form {
         }
     }
 
-    /// Where "Cancel" leads.
+    /// Sets where "Cancel" leads.
     pub fn parent(self, label: impl Display, path: impl Display) -> Self {
         Self {
             back: Button::new(label, path),
@@ -139,7 +142,7 @@ impl Form {
         }
     }
 
-    /// It destroys something.
+    /// Marks a form that destroys something.
     pub fn danger(self) -> Self {
         Self {
             submit: self.submit.danger(),
@@ -147,13 +150,13 @@ impl Form {
         }
     }
 
-    /// Shown above the fields.
+    /// Adds a part above the fields.
     pub fn note(mut self, part: Part) -> Self {
         self.notes.push(part);
         self
     }
 
-    /// A note on what the caller loses or risks.
+    /// Adds a note on what the caller loses or risks.
     pub fn warning(self, text: impl Display) -> Self {
         self.note(Part::note(Tone::Warning, text))
     }
@@ -163,14 +166,18 @@ impl Form {
         self
     }
 
-    /// Shown beside the fields: the price, the quota.
+    /// Adds a part beside the fields, such as the price or the quota.
     pub fn preview(mut self, part: impl Into<Part>) -> Self {
         self.preview.push(part.into());
         self
     }
 
     pub fn page(self, visit: &Visit, request_id: &str, problem: Option<Problem>) -> Page {
-        let fields: Vec<Field> = self.fields.into_iter().map(|it| it.filled(visit)).collect();
+        let fields: Vec<Field> = self
+            .fields
+            .into_iter()
+            .map(|field| field.filled(visit))
+            .collect();
         let command = fields.iter().fold(self.command, Command::with);
         let action = visit.link(&visit.path);
         let filled = Filled {
@@ -205,19 +212,19 @@ impl Form {
 }
 
 impl Filled {
-    /// Whether the error is about this field.
+    /// Returns whether the error is about this field.
     pub fn blames(&self, field: &Field) -> bool {
         self.problem
             .as_ref()
-            .is_some_and(|it| it.field == field.name)
+            .is_some_and(|problem| problem.field == field.name)
     }
 
     pub fn has_advanced(&self) -> bool {
-        self.fields.iter().any(|it| it.is_advanced)
+        self.fields.iter().any(|field| field.is_advanced)
     }
 
     pub fn shows_advanced(&self) -> bool {
-        let mut advanced = self.fields.iter().filter(|it| it.is_advanced);
-        advanced.any(|it| it.is_changed || self.blames(it))
+        let mut advanced = self.fields.iter().filter(|field| field.is_advanced);
+        advanced.any(|field| field.is_changed || self.blames(field))
     }
 }

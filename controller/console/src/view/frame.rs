@@ -30,7 +30,7 @@ impl Frame<'_> {
             _ => &self.visit.path,
         };
         let rest = path.strip_prefix(section);
-        rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
     fn is_at(&self, tab: &Button) -> bool {
@@ -46,7 +46,7 @@ impl Frame<'_> {
     }
 
     fn events(&self) -> String {
-        let kinds = self.page.kinds.iter().map(|it| ("kind", *it));
+        let kinds = self.page.kinds.iter().map(|kind| ("kind", *kind));
         let all = ("all", if self.page.all_projects { "1" } else { "" });
         self.visit.link(&with_query("/events", kinds.chain([all])))
     }
@@ -55,20 +55,20 @@ impl Frame<'_> {
         self.page
             .cards
             .iter()
-            .flat_map(|it| &it.parts)
+            .flat_map(|card| &card.parts)
             .any(is_wanted)
     }
 
     fn has_screen(&self) -> bool {
-        self.has(|it| matches!(it, Part::Screen(_)))
+        self.has(|part| matches!(part, Part::Screen(_)))
     }
 
     fn has_terminal(&self) -> bool {
-        self.has(|it| matches!(it, Part::Terminal(_)))
+        self.has(|part| matches!(part, Part::Terminal(_)))
     }
 
     fn has_form(&self) -> bool {
-        self.has(|it| matches!(it, Part::Form(_)))
+        self.has(|part| matches!(part, Part::Form(_)))
     }
 }
 

@@ -17,9 +17,9 @@ pub struct Page {
     /// The kinds of `WatchRequest` whose changes refresh the page.
     pub kinds: Vec<&'static str>,
     pub all_projects: bool,
-    /// For values that change without a revision; 0 for none.
+    /// The interval of refreshes, for values that change without a revision. 0 means none.
     pub every_seconds: u32,
-    /// Never refreshed, because a GET would show something else.
+    /// Whether the page is never refreshed, because a GET would show something else.
     pub is_fixed: bool,
 }
 
@@ -31,7 +31,7 @@ impl Page {
         }
     }
 
-    /// One sentence under the title.
+    /// Sets the sentence under the title.
     pub fn summary(self, text: impl Display) -> Self {
         Self {
             summary: text.to_string(),
@@ -68,7 +68,7 @@ impl Page {
         self
     }
 
-    /// A table with the primary button that adds to it. Without rows, the page notes that there are
+    /// Adds a table and the primary button that adds to it. Without rows, the page shows the title
     /// `none` and what to do `next`, and repeats the button.
     pub fn list(self, table: Table, add: Button, none: &str, next: &str) -> Self {
         let add = add.primary();
@@ -76,7 +76,7 @@ impl Page {
         self.button(add).card(Card::untitled().with(part))
     }
 
-    /// The command that shows the same.
+    /// Sets the command that shows the same as the page.
     pub fn command(self, command: Command) -> Self {
         Self {
             command: Some(command),
@@ -84,12 +84,13 @@ impl Page {
         }
     }
 
+    /// Refreshes the page when a resource of these kinds changes.
     pub fn watch(mut self, kinds: &[&'static str]) -> Self {
         self.kinds.extend(kinds);
         self
     }
 
-    /// In all projects and the cluster, which needs a cluster role.
+    /// Like [`Self::watch`], in all projects and the cluster. That needs a cluster role.
     pub fn watch_cluster(self, kinds: &[&'static str]) -> Self {
         Self {
             all_projects: true,
@@ -97,6 +98,7 @@ impl Page {
         }
     }
 
+    /// Refreshes the page at this interval.
     pub fn every(self, every_seconds: u32) -> Self {
         Self {
             every_seconds,
@@ -104,6 +106,7 @@ impl Page {
         }
     }
 
+    /// Prevents every refresh of the page.
     pub fn fixed(self) -> Self {
         Self {
             is_fixed: true,
@@ -167,10 +170,9 @@ pub struct Button {
 
 impl Button {
     pub fn new(label: impl Display, path: impl Display) -> Self {
-        let (label, path) = (label.to_string(), path.to_string());
         Self {
-            label,
-            path,
+            label: label.to_string(),
+            path: path.to_string(),
             class: "",
             obstacle: None,
         }
@@ -190,7 +192,7 @@ impl Button {
         }
     }
 
-    /// The first reason is shown.
+    /// Disables the button. Of several reasons, the first is shown.
     pub fn disabled_if(self, is_disabled: bool, reason: impl Display) -> Self {
         let obstacle = self.obstacle.or(is_disabled.then(|| reason.to_string()));
         Self { obstacle, ..self }

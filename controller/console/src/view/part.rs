@@ -39,10 +39,11 @@ pub enum Part {
         button: Option<Button>,
     },
     Form(Box<Filled>),
-    /// With the path of its WebSocket.
+    /// A terminal, with the path of its WebSocket.
     Terminal(String),
+    /// A VM's screen, with the path of its WebSocket.
     Screen(String),
-    /// A link to the screen. With the instance's path.
+    /// A picture that links to the screen, with the instance's path.
     Thumbnail(String),
 }
 
@@ -57,7 +58,7 @@ impl Part {
 
     /// Facts with an empty value are left out.
     pub fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Value)>) -> Self {
-        let given = facts.into_iter().filter(|it| !it.1.is_empty());
+        let given = facts.into_iter().filter(|(_, value)| !value.is_empty());
         Self::Facts(
             given
                 .map(|(name, value)| (name.to_owned(), value))
@@ -67,16 +68,21 @@ impl Part {
 
     /// Facts in the wording of `nube_present`.
     pub fn details(details: impl IntoIterator<Item = (&'static str, String)>) -> Self {
-        let given = details.into_iter().filter(|it| !it.1.is_empty());
+        let given = details.into_iter().filter(|(_, value)| !value.is_empty());
         let fact = |(name, value)| (text::capitalized(name), Value::from(value));
         Self::Facts(given.map(fact).collect())
     }
 
     pub fn filter(visit: &Visit, fields: impl IntoIterator<Item = Field>) -> Self {
-        Self::Filter(fields.into_iter().map(|it| it.filled(visit)).collect())
+        Self::Filter(
+            fields
+                .into_iter()
+                .map(|field| field.filled(visit))
+                .collect(),
+        )
     }
 
-    /// Has a button that copies it.
+    /// Returns preformatted text with a button that copies it.
     pub fn code(label: impl Display, text: impl Display) -> Self {
         Self::Code {
             label: label.to_string(),
@@ -144,7 +150,7 @@ impl Value {
         }
     }
 
-    /// An id, address or fingerprint.
+    /// Returns a value that is shown as code, such as an id, an address or a fingerprint.
     pub fn code(text: impl Display) -> Self {
         Self {
             is_code: true,
@@ -152,7 +158,7 @@ impl Value {
         }
     }
 
-    /// A message, whose backticks mark code.
+    /// Returns a message, whose backticks mark code.
     pub fn sentence(text: impl Display) -> Self {
         Self {
             is_sentence: true,
@@ -207,7 +213,7 @@ impl Tile {
 pub struct Meter {
     pub label: String,
     pub text: String,
-    /// Thousandths; `None` without a limit.
+    /// The used share in thousandths, or `None` without a limit.
     pub share: Option<u64>,
 }
 
@@ -228,9 +234,9 @@ impl Meter {
 }
 
 pub struct Table {
-    /// For screen readers.
+    /// The table's name for screen readers.
     pub label: String,
-    /// Heading and CSS class.
+    /// The heading and the CSS class of each column.
     pub columns: Vec<(String, &'static str)>,
     pub rows: Vec<Vec<Value>>,
     pub next_page: Option<String>,
@@ -265,12 +271,12 @@ impl Table {
         }
     }
 
-    /// Without rows, it shows what is missing and what to do next.
+    /// Returns the table, or if it has no rows, what is missing and what to do next.
     pub fn or_empty(self, title: impl Display, next: impl Display, button: Option<Button>) -> Part {
         self.or(Part::empty(title, next, button))
     }
 
-    /// The other part if there are no rows.
+    /// Returns the table, or `empty` if it has no rows.
     pub fn or(self, empty: Part) -> Part {
         if self.rows.is_empty() {
             empty

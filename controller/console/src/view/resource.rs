@@ -10,7 +10,7 @@ use crate::visit::base_of;
 const MESSAGES: [&str; 2] = ["Problem", "ACL"];
 
 impl Value {
-    pub fn of(value: view::Value) -> Self {
+    pub fn from_view(value: view::Value) -> Self {
         let text = value.brief.unwrap_or(value.text);
         // A dash is how a terminal shows that there is no value.
         let is_shown = text != "-" && value.items.is_empty();
@@ -37,24 +37,25 @@ impl From<Fields> for Part {
             if MESSAGES.contains(&label.as_str()) {
                 value.text = super::for_browser(&value.text);
             }
-            Some((label, Value::of(value)))
+            Some((label, Value::from_view(value)))
         });
-        Self::Facts(facts.filter(|it| !it.1.is_empty()).collect())
+        Self::Facts(facts.filter(|(_, value)| !value.is_empty()).collect())
     }
 }
 
 impl Table {
-    pub fn of<V: View>(label: &str, all: &[V]) -> Self {
+    /// Returns a table with a row for each resource, and the columns of their view.
+    pub fn from_views<V: View>(label: &str, resources: &[V]) -> Self {
         let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-        Self::of_list(label, List::of(all, now_ms))
+        Self::from_list(label, List::of(resources, now_ms))
     }
 
-    fn of_list(label: &str, list: List) -> Self {
+    fn from_list(label: &str, list: List) -> Self {
         let mut table = Self::new(label, &[]);
         for row in list.rows {
             let shown = row.0.into_iter().filter_map(|(heading, value)| {
                 let class = if heading.has(">") { "number" } else { "" };
-                Some(((heading.label()?, class), Value::of(value)))
+                Some(((heading.label()?, class), Value::from_view(value)))
             });
             let (columns, values) = shown.unzip();
             table.columns = columns;
@@ -75,21 +76,23 @@ impl Table {
     /// Makes each row's links lead into its own project, in a list that spans projects.
     pub fn in_projects<'a>(mut self, projects: impl Iterator<Item = &'a str>) -> Self {
         for (row, project) in self.rows.iter_mut().zip(projects) {
-            for path in row.iter_mut().filter_map(|it| it.path.as_mut()) {
+            for path in row.iter_mut().filter_map(|value| value.path.as_mut()) {
                 path.insert_str(0, &base_of(project));
             }
         }
         self
     }
 
-    /// A list with buttons for each resource.
+    /// Returns a table with buttons for each resource.
     pub fn with_actions<V: View, B: IntoIterator<Item = Button>>(
         label: &str,
-        all: &[V],
+        resources: &[V],
         buttons: impl Fn(&V) -> B,
     ) -> Self {
-        let actions = all.iter().map(|it| Value::buttons(buttons(it)));
-        Self::of(label, all).column("Actions", actions)
+        let actions = resources
+            .iter()
+            .map(|resource| Value::buttons(buttons(resource)));
+        Self::from_views(label, resources).column("Actions", actions)
     }
 }
 
@@ -99,16 +102,17 @@ mod test {
 
     #[test]
     fn a_command_is_replaced_in_a_message_but_not_in_a_description() {
-        let (text, advice) = ("try `cloudctl start web`", "try the Start button");
+        let text = "try `cloudctl start web`";
+        let advice = "try the Start button";
         let Part::Facts(facts) = Part::from(Fields::of("problem", text).with("description", text))
         else {
             panic!("no facts");
         };
         assert_eq!([&facts[0].1.text, &facts[1].1.text], [advice, text]);
         let state = view::Value::new("failed", view::Tone::Bad).detail(text);
-        assert_eq!(Value::of(state).detail, advice);
+        assert_eq!(Value::from_view(state).detail, advice);
         assert_eq!(
-            Value::of(view::Value::from("tcp").detail(text)).detail,
+            Value::from_view(view::Value::from("tcp").detail(text)).detail,
             text
         );
     }

@@ -114,9 +114,10 @@ async fn add_rule(visit: Visit) -> Result<Done> {
 }
 
 async fn remove_rule_form(visit: Visit) -> Result<Form> {
-    let (group, id) = (get(&visit).await?, visit.parameter("rule"));
+    let group = get(&visit).await?;
+    let id = visit.parameter("rule");
     let rules = named_rules(&group, &first_groups(&visit).await?);
-    let rule = rules.iter().find(|it| it.id == id);
+    let rule = rules.iter().find(|rule| rule.id == id);
     let rule = rule.ok_or_else(|| Error::new(Exit::NotFound, "The group has no such rule."))?;
     let command = Command::new("security-group remove-rule")
         .argument(&group.name)
@@ -128,7 +129,8 @@ async fn remove_rule_form(visit: Visit) -> Result<Form> {
 }
 
 async fn remove_rule(visit: Visit) -> Result<Done> {
-    let (group, rule) = (visit.parameter("id"), visit.parameter("rule"));
+    let group = visit.parameter("id");
+    let rule = visit.parameter("rule");
     let group = calls::remove_rule(&visit.client, visit.request_id(), group, rule).await?;
     Ok(Done::go(path(&group), "Removed the rule."))
 }
@@ -139,7 +141,8 @@ async fn instance_form(visit: &Visit, verb: &str, command: &'static str) -> Resu
     let last = Field::new(Control::Hidden, "group", "Group")
         .initially(&group.name)
         .argument();
-    let (title, submit) = (format!("{verb} {}", group.name), format!("{verb} group"));
+    let title = format!("{verb} {}", group.name);
+    let submit = format!("{verb} group");
     Ok(form(&group, &title, &submit, Command::new(command))
         .field(choice::instance(visit).await?)
         .field(last))
@@ -167,7 +170,7 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
     let instance = visit.client.call("show instance", request).await?;
     let network = network::find(&visit, instance.network_id).await?;
     let mut security_groups = instance.security_groups;
-    security_groups.retain(|it| *it != group.name);
+    security_groups.retain(|name| *name != group.name);
     security_groups.extend(is_applied.then(|| group.name.clone()));
     // A repeated submission reads the default group, and must make the same request.
     if security_groups == [default_name(&network)] {
@@ -178,11 +181,11 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
         instance: instance.id,
         security_groups,
     };
-    let now = visit.client.call("set security groups", request).await?;
-    let groups = now.security_groups.join("`, `");
+    let updated = visit.client.call("set security groups", request).await?;
+    let groups = updated.security_groups.join("`, `");
     Ok(Done::go(
         path(&group),
-        format!("`{}` has `{groups}`.", now.name),
+        format!("`{}` has `{groups}`.", updated.name),
     ))
 }
 

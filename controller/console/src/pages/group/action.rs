@@ -37,7 +37,7 @@ fn size_field() -> Field {
     Field::new(Control::Number, "desired", "Number of members")
 }
 
-/// The number that is typed, if it is one.
+/// Returns the number that is typed, if it is one.
 fn typed(visit: &Visit, name: &str) -> Option<u32> {
     visit.number(name).ok().flatten()
 }
@@ -52,7 +52,7 @@ fn with_user_data(command: Command, visit: &Visit) -> Command {
     command.switch("--user-data FILE", visit.is_checked("user_data"))
 }
 
-/// What a member's price depends on, as the form has it.
+/// Returns what a member's price depends on, as the form has it.
 fn member(visit: &Visit) -> LaunchInstancesRequest {
     LaunchInstancesRequest {
         image: visit.get("image"),
@@ -62,15 +62,15 @@ fn member(visit: &Visit) -> LaunchInstancesRequest {
     }
 }
 
-/// The same, with the group's values for what the form leaves as it is.
+/// Returns what a member's price depends on, with the group's values for the form's empty fields.
 fn member_of(visit: &Visit, group: &ScalingGroup) -> LaunchInstancesRequest {
-    let now = group.template.clone().unwrap_or_default();
+    let current = group.template.clone().unwrap_or_default();
     let given = |name| visit.is_checked(name).then(|| visit.get(name));
     LaunchInstancesRequest {
-        image: given("image").unwrap_or(now.image_id),
-        instance_type: given("instance_type").unwrap_or(now.instance_type),
-        ssh_keys: now.ssh_key_ids,
-        disk_mib: now.disk_mib,
+        image: given("image").unwrap_or(current.image_id),
+        instance_type: given("instance_type").unwrap_or(current.instance_type),
+        ssh_keys: current.ssh_key_ids,
+        disk_mib: current.disk_mib,
         ..Default::default()
     }
 }
@@ -159,11 +159,11 @@ async fn scale_form(visit: Visit) -> Result<Form> {
 
 async fn change_form(visit: Visit) -> Result<Form> {
     let group = get(&visit).await?;
-    let now = group.template.clone().unwrap_or_default();
+    let current = group.template.clone().unwrap_or_default();
     let command = with_user_data(Command::new("scaling-group update"), &visit);
     let warning =
         "A new image, type or user-data gradually replaces all members, and their disks are lost.";
-    let image = choice::image(&visit, &format!("Keep {}", now.image_name)).await?;
+    let image = choice::image(&visit, &format!("Keep {}", current.image_name)).await?;
     let form = form(&group, "Change", command)
         .warning(warning)
         .field(
@@ -171,7 +171,7 @@ async fn change_form(visit: Visit) -> Result<Form> {
                 .help("A name stands for its newest version.")
                 .flag("--image"),
         )
-        .field(setting::instance_type(&visit, &format!("Keep {}", now.instance_type)).await?)
+        .field(setting::instance_type(&visit, &format!("Keep {}", current.instance_type)).await?)
         .field(setting::user_data(
             "Leave it empty to keep the current user-data.",
         ))

@@ -26,26 +26,26 @@ pub fn policy(visit: &Visit) -> Result<ScalingPolicy> {
     })
 }
 
-/// The fields start with the values that `now` has.
-pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
+/// Adds the policy's fields, which start with the values of `current`.
+pub fn with_policy(form: Form, current: ScalingPolicy) -> Form {
     let count = |name, label, flag| Field::new(Control::Number, name, label).flag(flag);
     let time = |name, label, flag, help| Field::text(name, label).help(help).flag(flag).advanced();
-    let seconds = |value: Option<u32>| value.map(|it| format!("{it}s"));
+    let seconds = |value: Option<u32>| value.map(|seconds| format!("{seconds}s"));
     let target = Field::text("cpu_target_percent", "CPU target")
         .help("The average CPU use to maintain, such as `60%`, or `off` for a fixed size.")
         .flag("--cpu-target");
-    let percent = now.cpu_target_percent.map(|percent| match percent {
+    let percent = current.cpu_target_percent.map(|percent| match percent {
         0 => "off".to_owned(),
         _ => percent.to_string(),
     });
     let fields = [
         (
             count("min", "Minimum number of members", "--min"),
-            now.min.map(|it| it.to_string()),
+            current.min.map(|min| min.to_string()),
         ),
         (
             count("max", "Maximum number of members", "--max"),
-            now.max.map(|it| it.to_string()),
+            current.max.map(|max| max.to_string()),
         ),
         (target, percent),
         (
@@ -55,7 +55,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
                 "--cooldown",
                 "Time until the size may change again automatically, such as `90s` or `5m`.",
             ),
-            seconds(now.cooldown_seconds),
+            seconds(current.cooldown_seconds),
         ),
         (
             time(
@@ -64,7 +64,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
                 "--warmup",
                 "A new member counts once it has been healthy this long.",
             ),
-            seconds(now.warmup_seconds),
+            seconds(current.warmup_seconds),
         ),
         (
             time(
@@ -73,7 +73,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
                 "--grace",
                 "A new member has failed if it is not healthy this long after its launch.",
             ),
-            seconds(now.grace_seconds),
+            seconds(current.grace_seconds),
         ),
         (
             time(
@@ -82,7 +82,7 @@ pub fn with_policy(form: Form, now: ScalingPolicy) -> Form {
                 "--drain",
                 "How long a leaving member keeps its load balancer connections.",
             ),
-            seconds(now.drain_seconds),
+            seconds(current.drain_seconds),
         ),
     ];
     fields.into_iter().fold(form, |form, (field, value)| {
@@ -100,8 +100,8 @@ pub fn user_data(help: &str) -> Field {
 pub async fn instance_type(visit: &Visit, none: &str) -> Result<Field> {
     let request = ListInstanceTypesRequest::default();
     let list = visit.client.call("list types", request).await?;
-    let choice = |it: &InstanceType| {
-        Choice::plain(&it.name).detail(format!("{} vCPU, {}", it.vcpus, mib(it.memory_mib)))
+    let choice = |size: &InstanceType| {
+        Choice::plain(&size.name).detail(format!("{} vCPU, {}", size.vcpus, mib(size.memory_mib)))
     };
     Ok(
         Field::select("instance_type", "Type", [Choice::new("", none)])
@@ -117,7 +117,7 @@ pub async fn ssh_keys(visit: &Visit) -> Result<Field> {
     };
     let list = visit.client.call("list keys", request).await?;
     Ok(Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
-        .choices(list.ssh_keys.iter().map(|it| Choice::plain(&it.name)))
+        .choices(list.ssh_keys.iter().map(|key| Choice::plain(&key.name)))
         .help("If the project has exactly one key, it is the default.")
         .flag("--ssh-key"))
 }
@@ -134,7 +134,10 @@ pub async fn load_balancer(visit: &Visit) -> Result<Field> {
         ..Default::default()
     };
     let list = visit.client.call("list load balancers", request).await?;
-    let names = list.load_balancers.into_iter().map(|it| it.name);
+    let names = list
+        .load_balancers
+        .into_iter()
+        .map(|balancer| balancer.name);
     Ok(choice::field(
         "load_balancer",
         "Load balancer",
@@ -146,7 +149,7 @@ pub async fn load_balancer(visit: &Visit) -> Result<Field> {
     .flag("--load-balancer"))
 }
 
-/// The price of `size` members, or why none could be launched.
+/// Returns the price of `size` members, or why none could be launched.
 pub async fn price(visit: &Visit, member: LaunchInstancesRequest, size: u32) -> Part {
     if member.image.is_empty() {
         return Part::text("Choose an image to see the price.");

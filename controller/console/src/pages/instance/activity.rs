@@ -15,9 +15,10 @@ use crate::visit::{Role, Visit};
 
 const EVENTS_MAX: usize = 500;
 const LOG_BYTES: u64 = 64 << 10;
-/// Keeps the noise of an idle instance flat.
+/// The lowest top of a chart of rates, in bytes per second. It keeps idle noise flat.
 const RATE_TOP_MIN: u64 = 64 << 10;
 
+/// The name of a chart's series, and the function that reads its value from a sample.
 type Measure = (&'static str, fn(&MetricsSample) -> u64);
 
 pub async fn usage(visit: Visit) -> Result<Page> {
@@ -38,11 +39,12 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         return Ok(page.card(Card::untitled().with(empty)));
     }
     let range_ms = u64::from(visit.number::<u16>("minutes")?.unwrap_or(60)) * 60_000;
-    let end_ms = metrics.history.last().map_or(0, |it| it.time_ms);
+    let end_ms = metrics.history.last().map_or(0, |sample| sample.time_ms);
     metrics
         .history
-        .retain(|it| end_ms.saturating_sub(it.time_ms) <= range_ms);
-    let ranges = [60, 30, 10].map(|it| Choice::new(it, format!("Last {it} minutes")));
+        .retain(|sample| end_ms.saturating_sub(sample.time_ms) <= range_ms);
+    let ranges =
+        [60, 30, 10].map(|minutes| Choice::new(minutes, format!("Last {minutes} minutes")));
     page = page.card(Card::untitled().with(Part::filter(
         &visit,
         [Field::select("minutes", "Range", ranges)],
@@ -55,41 +57,44 @@ fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
         let samples = || metrics.history.iter().chain(&metrics.current);
         let series = measures.iter().map(|&(name, value)| Series {
             name,
-            points: samples().map(|it| (it.time_ms, value(it))).collect(),
+            points: samples()
+                .map(|sample| (sample.time_ms, value(sample)))
+                .collect(),
         });
-        let now = measures.iter().filter_map(|(name, value)| {
-            let now = format(value(metrics.current.as_ref()?));
-            Some(format!("{name} now: {now}"))
+        let readings = measures.iter().filter_map(|(name, value)| {
+            let reading = format(value(metrics.current.as_ref()?));
+            Some(format!("{name} now: {reading}"))
         });
         let picture = Part::Picture {
             label: format!("{title} over time"),
             svg: series::svg(&series.collect::<Vec<_>>(), top, format),
         };
-        let now = Part::text(now.collect::<Vec<_>>().join(" · "));
-        Card::new(title).half().with(picture).with(now)
+        let caption = Part::text(readings.collect::<Vec<_>>().join(" · "));
+        Card::new(title).half().with(picture).with(caption)
     };
-    let cpu: [Measure; 1] = [("Used", |it| it.cpu_millicores.into())];
-    let memory: [Measure; 1] = [("Used", |it| it.memory_bytes)];
-    let space: [Measure; 1] = [("Used", |it| it.disk_used_bytes)];
+    let cpu: [Measure; 1] = [("Used", |sample| sample.cpu_millicores.into())];
+    let memory: [Measure; 1] = [("Used", |sample| sample.memory_bytes)];
+    let space: [Measure; 1] = [("Used", |sample| sample.disk_used_bytes)];
     let disk: [Measure; 2] = [
-        ("Read", |it| it.disk_read_bytes_per_second),
-        ("Written", |it| it.disk_write_bytes_per_second),
+        ("Read", |sample| sample.disk_read_bytes_per_second),
+        ("Written", |sample| sample.disk_write_bytes_per_second),
     ];
     let network: [Measure; 2] = [
-        ("In", |it| it.network_in_bytes_per_second),
-        ("Out", |it| it.network_out_bytes_per_second),
+        ("In", |sample| sample.network_in_bytes_per_second),
+        ("Out", |sample| sample.network_out_bytes_per_second),
     ];
     let share = |millicores| percent(millicores, metrics.vcpus);
     let rate = |amount| format!("{}/s", size(amount));
-    let of_mib = |mib: u64| mib.saturating_mul(1 << 20);
+    let mib_to_bytes = |mib: u64| mib.saturating_mul(1 << 20);
     let touched = "Measured on the host. Memory that a VM has used counts until the VM stops.";
     let written = "Measured on the host, without the image.";
     [
         chart("CPU", &cpu, u64::from(metrics.vcpus) * 1000, &share),
-        chart("Memory", &memory, of_mib(metrics.memory_mib), &size).with(Part::text(touched)),
+        chart("Memory", &memory, mib_to_bytes(metrics.memory_mib), &size).with(Part::text(touched)),
         chart("Network", &network, RATE_TOP_MIN, &rate),
         chart("Disk transfer", &disk, RATE_TOP_MIN, &rate),
-        chart("Disk space", &space, of_mib(metrics.disk_mib), &size).with(Part::text(written)),
+        chart("Disk space", &space, mib_to_bytes(metrics.disk_mib), &size)
+            .with(Part::text(written)),
     ]
 }
 
@@ -100,7 +105,8 @@ fn size(count: u64) -> String {
 pub async fn timeline(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
     let page = frame(&visit, &instance).command(command("why", &instance));
-    let (name, id) = (instance.name.clone(), instance.id.clone());
+    let name = instance.name.clone();
+    let id = instance.id.clone();
     let timeline =
         nube_report::timeline(&visit.client, name, id, Some(instance), EVENTS_MAX).await?;
     let mut card = Card::untitled().with(Part::log("Timeline", render(&timeline)));
@@ -114,7 +120,7 @@ pub async fn timeline(visit: Visit) -> Result<Page> {
 
 pub async fn log(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
-    // The call would be retried until its deadline.
+    // For an unreachable host, the call would be retried until its deadline.
     let log = match instance.node_reachable {
         true => Some(instance::serial_log(&visit.client, &instance.id, LOG_BYTES).await),
         false => None,
@@ -132,7 +138,8 @@ pub async fn log(visit: Visit) -> Result<Page> {
         .every(3))
 }
 
-/// Never refreshed: that would end the session, and only a page load brings the terminal's script.
+/// The page is never refreshed: that would end the session, and only a page load brings the
+/// terminal's script.
 pub async fn terminal(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
     let (command, socket) = match super::is_container(&instance) {

@@ -20,7 +20,7 @@ pub async fn resize_form(visit: Visit) -> Result<Form> {
         "" => &instance.instance_type,
         next => next,
     };
-    let size = launch::size::of_instance(&visit, &instance)
+    let size = launch::size::field_for_instance(&visit, &instance)
         .await?
         .initially(planned)
         .help("A new type and its price apply from the next start or reboot.");
@@ -80,12 +80,15 @@ fn resize_request(visit: &Visit) -> Result<ResizeInstanceRequest> {
 
 pub async fn resize(visit: Visit) -> Result<Done> {
     let resized = visit.client.call("resize", resize_request(&visit)?).await?;
-    let now = resized.instance.unwrap_or_default();
-    Ok(match now.next_instance_type.as_str() {
-        "" => done(&now, "Resized"),
+    let instance = resized.instance.unwrap_or_default();
+    Ok(match instance.next_instance_type.as_str() {
+        "" => done(&instance, "Resized"),
         next => {
-            let notice = format!("`{}` becomes {next} at its next start or reboot.", now.name);
-            Done::go(path(&now, ""), notice)
+            let notice = format!(
+                "`{}` becomes {next} at its next start or reboot.",
+                instance.name
+            );
+            Done::go(path(&instance, ""), notice)
         }
     })
 }
@@ -93,7 +96,7 @@ pub async fn resize(visit: Visit) -> Result<Done> {
 pub async fn rebuild_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let mut images = image::launchable(&visit).await?;
-    images.retain(|it| image::is_for_containers(it) == super::is_container(&instance));
+    images.retain(|image| image::is_for_containers(image) == super::is_container(&instance));
     let current = Choice::new("", format!("Its current image, {}", instance.image_name));
     let image = Field::select("image", "Image", [current]).choices(image::choices(&images));
     let lost = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
@@ -111,8 +114,8 @@ pub async fn rebuild(visit: Visit) -> Result<Done> {
         image: visit.get("image"),
         user_data: None,
     };
-    let now = visit.client.call("rebuild", request).await?;
-    Ok(done(&now, "Rebuilding"))
+    let instance = visit.client.call("rebuild", request).await?;
+    Ok(done(&instance, "Rebuilding"))
 }
 
 pub async fn edit_form(visit: Visit) -> Result<Form> {
@@ -145,7 +148,7 @@ pub async fn edit(visit: Visit) -> Result<Done> {
         name: visit.get("name"),
         delete_protection: Some(visit.is_checked("delete_protection")),
         behavior: behavior(&visit).await?,
-        expires_at_ms: expiry.map(|it| it.at_ms),
+        expires_at_ms: expiry.map(|expiry| expiry.at_ms),
         expires_in_seconds: expiry.unwrap_or_default().in_seconds,
         ..Default::default()
     };
@@ -155,13 +158,13 @@ pub async fn edit(visit: Visit) -> Result<Done> {
 pub async fn attach_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let mut keys = ssh_key::all(&visit).await?;
-    keys.retain(|it| !instance.ssh_key_ids.contains(&it.id));
+    keys.retain(|key| !instance.ssh_key_ids.contains(&key.id));
     let field = Field::select("add_ssh_keys", "SSH key", keys.iter().map(ssh_key::choice));
     let none = keys
         .is_empty()
         .then(|| Choice::new("", "Add an SSH key first"));
     let field = field.choices(none).required().filled(&visit);
-    let key = Some(field.value()).filter(|it| !it.is_empty());
+    let key = Some(field.value()).filter(|name| !name.is_empty());
     let command = Command::new("ssh-key attach")
         .argument(key.unwrap_or("KEY"))
         .argument(&instance.name);
@@ -182,12 +185,13 @@ pub async fn attach(visit: Visit) -> Result<Done> {
 }
 
 pub async fn detach_form(visit: Visit) -> Result<Form> {
-    let (instance, id) = (get(&visit).await?, visit.parameter("key"));
+    let instance = get(&visit).await?;
+    let id = visit.parameter("key");
     let keys = ssh_key::all(&visit).await?;
     let key = keys
         .iter()
-        .find(|it| it.id == id)
-        .map_or(&id, |it| &it.name);
+        .find(|key| key.id == id)
+        .map_or(&id, |key| &key.name);
     let command = Command::new("ssh-key detach")
         .argument(key)
         .argument(&instance.name);
@@ -214,13 +218,14 @@ pub async fn update(
     mut request: UpdateInstanceRequest,
     notice: &str,
 ) -> Result<Done> {
-    (request.request_id, request.instance) = (visit.request_id(), visit.parameter("id"));
-    let now = visit.client.call("update", request).await?;
-    Ok(done(&now, notice))
+    request.request_id = visit.request_id();
+    request.instance = visit.parameter("id");
+    let instance = visit.client.call("update", request).await?;
+    Ok(done(&instance, notice))
 }
 
 fn behavior_fields(instance: &nube_proto::v1::Instance) -> [Field; 3] {
-    let it = instance.behavior.unwrap_or_default();
+    let behavior = instance.behavior.unwrap_or_default();
     let either = |name, label, [no, yes]: [&str; 2], is_yes| {
         Field::select(name, label, [no, yes].map(Choice::plain)).initially(if is_yes {
             yes
@@ -233,37 +238,37 @@ fn behavior_fields(instance: &nube_proto::v1::Instance) -> [Field; 3] {
             "tokens",
             "Tokens for the metadata service",
             ["required", "optional"],
-            it.metadata_without_token(),
+            behavior.metadata_without_token(),
         )
         .flag("--metadata-tokens"),
         Field::text("hops", "Hop limit of the metadata service")
-            .initially(it.metadata_hop_limit.unwrap_or(1))
+            .initially(behavior.metadata_hop_limit.unwrap_or(1))
             .flag("--metadata-hops"),
         either(
             "shutdown",
             "When it powers itself off",
             ["stop", "delete"],
-            it.delete_on_shutdown(),
+            behavior.delete_on_shutdown(),
         )
         .flag("--on-shutdown"),
     ]
     .map(Field::advanced)
 }
 
-/// Only what changes, so that the form also works during an upgrade.
+/// Returns only the settings that change, so that the form also works during an upgrade.
 async fn behavior(visit: &Visit) -> Result<Option<InstanceBehavior>> {
     let old = get(visit).await?.behavior.unwrap_or_default();
     let changed = |name, yes: &str, old| {
         Some(visit.get(name))
-            .filter(|it| !it.is_empty())
-            .map(|it| it == yes)
-            .filter(|it| *it != old)
+            .filter(|choice| !choice.is_empty())
+            .map(|choice| choice == yes)
+            .filter(|is_yes| *is_yes != old)
     };
     let new = InstanceBehavior {
         metadata_without_token: changed("tokens", "optional", old.metadata_without_token()),
         metadata_hop_limit: visit
             .number("hops")?
-            .filter(|it| *it != old.metadata_hop_limit.unwrap_or(1)),
+            .filter(|hops| *hops != old.metadata_hop_limit.unwrap_or(1)),
         delete_on_shutdown: changed("shutdown", "delete", old.delete_on_shutdown()),
     };
     Ok((new != InstanceBehavior::default()).then_some(new))

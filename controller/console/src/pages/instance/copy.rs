@@ -18,7 +18,7 @@ const PATIENCE: &str = "A running instance keeps running. The disk is copied in 
 
 pub async fn clone_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
-    let size = launch::size::of_instance(&visit, &instance).await?;
+    let size = launch::size::field_for_instance(&visit, &instance).await?;
     Ok(form(&instance, "Clone", command("clone", &instance))
         .summary("A clone has a copy of the disk, and its own name, addresses and host key.")
         .note(Part::note(Tone::Neutral, PATIENCE))
@@ -87,13 +87,16 @@ pub async fn begin_move(visit: Visit) -> Result<Done> {
         node: visit.get("node"),
         cold: visit.is_checked("cold"),
     };
-    let begun = visit.client.call("move", request).await?;
-    let path = format!("/instances/{}", segment(&begun.resource_id));
-    Ok(Done::go(path, format!("Moving `{}`.", begun.resource_name)))
+    let started = visit.client.call("move", request).await?;
+    let path = format!("/instances/{}", segment(&started.resource_id));
+    Ok(Done::go(
+        path,
+        format!("Moving `{}`.", started.resource_name),
+    ))
 }
 
-/// The path's instance, if the path's operation is its move. The move may have ended, so that a
-/// form can be submitted again.
+/// Returns the path's instance, if the path's operation is its move. The move may have ended, so
+/// that a form can be submitted again.
 async fn moved(visit: &Visit) -> Result<Instance> {
     let instance = get(visit).await?;
     let request = GetOperationRequest {
@@ -106,8 +109,8 @@ async fn moved(visit: &Visit) -> Result<Instance> {
     }
 }
 
-fn is_move_of(it: &Operation, instance_id: &str) -> bool {
-    it.kind() == OperationKind::Move && it.resource_id == instance_id
+fn is_move_of(operation: &Operation, instance_id: &str) -> bool {
+    operation.kind() == OperationKind::Move && operation.resource_id == instance_id
 }
 
 pub async fn cancel_form(visit: Visit) -> Result<Form> {

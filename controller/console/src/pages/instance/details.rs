@@ -56,13 +56,13 @@ pub async fn show(visit: Visit) -> Result<Page> {
         network = network.button(Button::new("Associate an address", "/addresses"));
     }
     let access = details.take(&["login user", "host key", "key update"]);
-    let own = Card::new("Instance")
+    let overview = Card::new("Instance")
         .half()
         .button(action(&visit, &instance, "Edit", "/edit"))
         .button(action(&visit, &instance, "Sleep settings", "/sleep-policy"))
         .button(label::button(&visit, "instance", &instance.id));
     page = page
-        .card(own.with(details))
+        .card(overview.with(details))
         .card(network)
         .card(login(&visit, &instance, access).await?);
     if !is_container(&instance) {
@@ -80,10 +80,10 @@ async fn moving(visit: &Visit, instance: &Instance) -> Result<Card> {
     let operation = instance.move_operation_id.clone();
     let cancel = format!("/move/{}/cancel", segment(&operation));
     let request = GetOperationRequest { operation };
-    let now = visit.client.call("show move", request).await?;
+    let running = visit.client.call("show move", request).await?;
     Ok(Card::new("Moving to another host")
         .button(action(visit, instance, "Cancel the move", &cancel))
-        .with(operation::progress(&now)))
+        .with(operation::progress(&running)))
 }
 
 async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Card> {
@@ -97,8 +97,8 @@ async fn login(visit: &Visit, instance: &Instance, details: Fields) -> Result<Ca
     let row = |id: &String| {
         let name = keys
             .iter()
-            .find(|it| it.id == *id)
-            .map_or(id, |it| &it.name);
+            .find(|key| key.id == *id)
+            .map_or(id, |key| &key.name);
         let remove = format!("/keys/{}/remove", segment(id));
         vec![
             name.into(),
@@ -126,8 +126,8 @@ async fn volumes(visit: &Visit, instance: &Instance) -> Result<Card> {
         volumes = visit.client.all("list volumes", request).await?.volumes;
     }
     let next = "Attach one for data that must outlive the instance.";
-    let all = Button::new("Show volumes", "/volumes");
-    let table = Table::of("Volumes", &volumes).or_empty("No volumes", next, Some(all));
+    let show_all = Button::new("Show volumes", "/volumes");
+    let table = Table::from_views("Volumes", &volumes).or_empty("No volumes", next, Some(show_all));
     Ok(Card::new("Volumes").with(table))
 }
 

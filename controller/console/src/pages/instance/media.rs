@@ -25,23 +25,24 @@ enum Change {
 }
 
 pub fn routes() -> Vec<Route> {
-    let all = [
+    let changes = [
         ("/instances/{id}/cd/{drive}/insert", Change::Insert),
         ("/instances/{id}/cd/{drive}/eject", Change::Eject),
         ("/instances/{id}/cd/{drive}/boot", Change::Boot),
         ("/instances/{id}/rescue", Change::Rescue),
         ("/instances/{id}/unrescue", Change::Unrescue),
     ];
-    all.map(|(path, change)| Route::variant(path, change, (form, submit)))
+    changes
+        .map(|(path, change)| Route::variant(path, change, (form, submit)))
         .into()
 }
 
 pub fn card(visit: &Visit, instance: &Instance) -> Card {
     let row = |drive: u32| {
         let offer = |label, verb| action(visit, instance, label, &format!("/cd/{drive}/{verb}"));
-        let (disc, buttons) = match instance.cd_drives.iter().find(|it| it.drive == drive) {
-            Some(it) => (
-                it.image_name.as_str(),
+        let (disc, buttons) = match instance.cd_drives.iter().find(|cd| cd.drive == drive) {
+            Some(cd) => (
+                cd.image_name.as_str(),
                 vec![offer("Boot from it", "boot"), offer("Eject", "eject")],
             ),
             None => ("Empty", vec![offer("Insert", "insert")]),
@@ -65,7 +66,7 @@ async fn form(visit: Visit, change: Change) -> Result<Form> {
     Ok(match change {
         Change::Insert => {
             let mut discs = image::launchable(&visit).await?;
-            discs.retain(|it| it.disk_format() == DiskFormat::Cd);
+            discs.retain(|image| image.disk_format() == DiskFormat::Cd);
             let none = discs
                 .is_empty()
                 .then(|| Choice::new("", "Import an ISO image first"));
@@ -89,8 +90,11 @@ async fn form(visit: Visit, change: Change) -> Result<Form> {
 }
 
 async fn submit(visit: Visit, change: Change) -> Result<Done> {
-    let (request_id, instance) = (visit.request_id(), visit.parameter("id"));
-    let (client, image, force) = (&visit.client, visit.get("image"), visit.is_checked("force"));
+    let client = &visit.client;
+    let request_id = visit.request_id();
+    let instance = visit.parameter("id");
+    let image = visit.get("image");
+    let force = visit.is_checked("force");
     let drive = visit
         .parameter("drive")
         .parse()
@@ -126,8 +130,8 @@ async fn submit(visit: Visit, change: Change) -> Result<Done> {
                 drive: drive?,
                 force,
             };
-            let now = client.call("boot from CD", request).await?;
-            Done::go(path(&now, "/screen"), "Booting from the CD.")
+            let booting = client.call("boot from CD", request).await?;
+            Done::go(path(&booting, "/screen"), "Booting from the CD.")
         }
         Change::Rescue => {
             let request = RescueInstanceRequest {

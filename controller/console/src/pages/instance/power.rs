@@ -50,11 +50,11 @@ pub async fn submit(visit: Visit, action: PowerAction) -> Result<Done> {
         instance: visit.parameter("id"),
         force: visit.is_checked("force"),
     };
-    let now = ask(&visit.client, action, request).await?;
+    let instance = ask(&visit.client, action, request).await?;
     Ok(match action {
-        PowerAction::Start => super::done(&now, "Starting"),
-        PowerAction::Stop => super::done(&now, "Stopping"),
-        PowerAction::Reboot => super::done(&now, "Rebooting"),
-        PowerAction::Delete => Done::go("/instances", format!("Deleting `{}`.", now.name)),
+        PowerAction::Start => super::done(&instance, "Starting"),
+        PowerAction::Stop => super::done(&instance, "Stopping"),
+        PowerAction::Reboot => super::done(&instance, "Rebooting"),
+        PowerAction::Delete => Done::go("/instances", format!("Deleting `{}`.", instance.name)),
     })
 }

@@ -13,7 +13,7 @@ use crate::route::Route;
 use crate::view::{Card, Page, Part};
 use crate::visit::{Role, Visit};
 
-/// Twice its width on the page, for dense displays.
+/// The thumbnail has twice its width on the page, for dense displays.
 const THUMBNAIL_WIDTH_MAX: u32 = 640;
 /// A page has not finished loading before its pictures have.
 const THUMBNAIL_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
@@ -29,6 +29,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the reason why the caller cannot see the screen, if there is one.
 fn obstacle(visit: &Visit, instance: &Instance) -> Option<Part> {
     let is_old = instance.hardware.unwrap_or_default().version < VERSION_DEVICES;
     let text = if !visit.has(Role::Member) {
@@ -53,7 +54,7 @@ pub fn card(visit: &Visit, instance: &Instance) -> Card {
     }
 }
 
-/// Also for a stopped VM, so that its boot can be seen from the start.
+/// Shows the screen, also of a stopped VM, so that its boot can be seen from the start.
 async fn screen(visit: Visit) -> Result<Page> {
     let instance = get(&visit).await?;
     let screen = Part::Screen(path(&instance, "/terminal/socket?mode=screen"));
@@ -64,7 +65,7 @@ async fn screen(visit: Visit) -> Result<Page> {
         .fixed())
 }
 
-/// Blank while the VM reboots or sleeps, or its host does not answer.
+/// Returns a blank picture while the VM reboots or sleeps, or its host does not answer.
 async fn thumbnail(visit: Visit) -> Result<Response> {
     let request = GetScreenshotRequest {
         instance: visit.parameter("id"),
@@ -88,14 +89,14 @@ async fn password(visit: Visit) -> Result<Page> {
     let request = GetPasswordRequest {
         instance: instance.id.clone(),
     };
-    let found = visit.client.call("show password", request).await?;
+    let login = visit.client.call("show password", request).await?;
     let text = format!(
         "cloudbase-init gives `{}` this password at the first boot.",
-        found.user
+        login.user
     );
     let card = Card::new("Password")
         .with(Part::text(text))
-        .with(Part::code("Password", found.password));
+        .with(Part::code("Password", login.password));
     Ok(frame(&visit, &instance)
         .card(card)
         .command(command("password", &instance)))

@@ -24,13 +24,13 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn sleep_form(visit: Visit) -> Result<Form> {
-    let it = get(&visit).await?;
+    let instance = get(&visit).await?;
     Ok(Form::new(
-        format!("Put instance {} to sleep", it.name),
+        format!("Put instance {} to sleep", instance.name),
         "Sleep",
-        command("sleep", &it),
+        command("sleep", &instance),
     )
-    .parent(&it.name, path(&it, ""))
+    .parent(&instance.name, path(&instance, ""))
     .summary("A connection wakes it, and its processes continue. You pay for the seconds awake.")
     .field(Field::checkbox("until_woken", "Do not wake it on traffic").flag("--until-woken")))
 }
@@ -41,15 +41,14 @@ async fn sleep(visit: Visit) -> Result<Done> {
         instance: visit.parameter("id"),
         until_woken: visit.is_checked("until_woken"),
     };
-    Ok(done(
-        &visit.client.call("sleep", request).await?,
-        "Putting to sleep",
-    ))
+    let instance = visit.client.call("sleep", request).await?;
+    Ok(done(&instance, "Putting to sleep"))
 }
 
 async fn wake_form(visit: Visit) -> Result<Form> {
-    let it = get(&visit).await?;
-    Ok(form(&it, "Wake", command("wake", &it)).summary("Its running time is billed again."))
+    let instance = get(&visit).await?;
+    Ok(form(&instance, "Wake", command("wake", &instance))
+        .summary("Its running time is billed again."))
 }
 
 async fn wake(visit: Visit) -> Result<Done> {
@@ -58,35 +57,35 @@ async fn wake(visit: Visit) -> Result<Done> {
         instance: visit.parameter("id"),
         force: false,
     };
-    Ok(done(
-        &visit
-            .client
-            .call("wake", rpc::WakeInstance(request))
-            .await?,
-        "Waking",
-    ))
+    let instance = visit
+        .client
+        .call("wake", rpc::WakeInstance(request))
+        .await?;
+    Ok(done(&instance, "Waking"))
 }
 
 async fn policy_form(visit: Visit) -> Result<Form> {
-    let it = get(&visit).await?;
-    let old = it
+    let instance = get(&visit).await?;
+    let current = instance
         .sleep
         .clone()
-        .and_then(|it| it.policy)
+        .and_then(|sleep| sleep.policy)
         .unwrap_or_default();
     let text = |name, label, value: Option<String>, default: &str| {
         Field::text(name, label).initially(value.unwrap_or(default.to_owned()))
     };
-    let command = command("update", &it);
-    Ok(titled_form(&it, "Sleep settings of", "Save", command)
+    let command = command("update", &instance);
+    Ok(titled_form(&instance, "Sleep settings of", "Save", command)
         .summary("Anybody's traffic wakes it, unless you limit that here.")
-        .field(launch::sleep_field().initially(old.after_seconds.map_or("never".to_owned(), span)))
-        .field(text("ports", "Ports that wake it", old.wake_ports, "any").flag("--wake-ports"))
+        .field(
+            launch::sleep_field().initially(current.after_seconds.map_or("never".to_owned(), span)),
+        )
+        .field(text("ports", "Ports that wake it", current.wake_ports, "any").flag("--wake-ports"))
         .field(
             text(
                 "sources",
                 "Addresses and ranges that wake it",
-                old.wake_sources,
+                current.wake_sources,
                 "any",
             )
             .flag("--wake-from"),
@@ -95,14 +94,14 @@ async fn policy_form(visit: Visit) -> Result<Form> {
             text(
                 "hours",
                 "Hours awake a day, after which traffic does not count",
-                old.wake_seconds_per_day.map(span),
+                current.wake_seconds_per_day.map(span),
                 "24",
             )
             .flag("--wake-hours"),
         )
         .field(
             Field::text("cpu", "CPU use in percent that keeps it awake")
-                .initially(old.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT))
+                .initially(current.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT))
                 .flag("--sleep-cpu"),
         ))
 }
@@ -115,13 +114,9 @@ async fn set_policy(visit: Visit) -> Result<Done> {
         wake_sources: Some(visit.get("sources")),
         wake_seconds_per_day: visit.parse("hours", parse_hours)?.or(Some(0)),
     };
-    super::change::update(
-        &visit,
-        UpdateInstanceRequest {
-            sleep_policy: Some(policy),
-            ..Default::default()
-        },
-        "Saved",
-    )
-    .await
+    let request = UpdateInstanceRequest {
+        sleep_policy: Some(policy),
+        ..Default::default()
+    };
+    super::change::update(&visit, request, "Saved").await
 }

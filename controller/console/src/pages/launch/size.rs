@@ -11,8 +11,8 @@ use crate::pages::{image, instance};
 use crate::view::{Choice, Control, Field, Meter};
 use crate::visit::Visit;
 
-/// For a launch of `count` instances from one of the `versions` of an image.
-pub async fn of_launch(
+/// Returns the types for a launch of `count` instances from one of the `versions` of an image.
+pub async fn field_for_launch(
     visit: &Visit,
     versions: &[Image],
     quota: &[QuotaLeft],
@@ -20,11 +20,11 @@ pub async fn of_launch(
 ) -> Result<Field> {
     let chosen = visit.get("instance_type");
     let offer = |size: &InstanceType| {
-        let suits = |it: &&Image| image::is_for_containers(it) == is_for_containers(size);
+        let suits = |version: &&Image| image::is_for_containers(version) == is_for_containers(size);
         let image = versions
             .iter()
             .filter(suits)
-            .max_by_key(|it| it.created_at_ms);
+            .max_by_key(|version| version.created_at_ms);
         let obstacle = match image {
             // A choice that was made for another image stays visible, so that it can be changed.
             None if size.name == chosen => Some("Not for this image".to_owned()),
@@ -42,16 +42,19 @@ pub async fn of_launch(
     };
     let automatic = Choice::new("", "Automatic").detail("The smallest type that suits the image");
     let offered = all(visit).await?;
-    let offered = offered.iter().filter(|it| !it.retired).filter_map(offer);
+    let offered = offered
+        .iter()
+        .filter(|size| !size.retired)
+        .filter_map(offer);
     Ok(field([automatic].into_iter().chain(offered)))
 }
 
-/// The types of an instance's kind.
-pub async fn of_instance(visit: &Visit, instance: &Instance) -> Result<Field> {
+/// Returns the types of an instance's kind.
+pub async fn field_for_instance(visit: &Visit, instance: &Instance) -> Result<Field> {
     let mut sizes = all(visit).await?;
-    sizes.retain(|it| {
-        let is_alike = is_for_containers(it) == instance::is_container(instance);
-        it.name == instance.instance_type || (is_alike && !it.retired)
+    sizes.retain(|size| {
+        let is_alike = is_for_containers(size) == instance::is_container(instance);
+        size.name == instance.instance_type || (is_alike && !size.retired)
     });
     Ok(field(sizes.iter().map(choice)))
 }
@@ -98,22 +101,22 @@ fn beyond(
     count: u32,
 ) -> Option<String> {
     quota.iter().find_map(|row| {
-        let each = match row.resource.as_str() {
+        let per_instance = match row.resource.as_str() {
             "vcpus" => size.vcpus.into(),
             "memory_mib" => size.memory_mib,
             "disk_mib" => size.disk_mib.max(disk_mib_min),
             _ => 1,
         };
         let free = row.limit.saturating_sub(row.used);
-        (each.saturating_mul(count.into()) > free)
+        (per_instance.saturating_mul(count.into()) > free)
             .then(|| format!("{} quota: {} left", name(row), quantity(row, free)))
     })
 }
 
-/// The quota as it would be after the launch; `None` without a limit.
+/// Returns the quota as it would be after the launch, or `None` without a limit.
 pub fn meter(row: &QuotaLeft) -> Option<Meter> {
     let used = row.used.saturating_add(row.asked);
-    let limit = Some(row.limit).filter(|it| *it != UNLIMITED)?;
+    let limit = Some(row.limit).filter(|limit| *limit != UNLIMITED)?;
     let text = format!("{} of {}", quantity(row, used), quantity(row, limit));
     let label = format!("{} quota", name(row));
     Some(Meter::new(label, used, Some(limit), text))

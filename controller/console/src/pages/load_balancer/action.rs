@@ -40,8 +40,8 @@ async fn address_field(visit: &Visit) -> Result<Field> {
     let unused = list
         .addresses
         .into_iter()
-        .filter(|it| it.target_name.is_empty());
-    let names = unused.map(|it| it.address);
+        .filter(|address| address.target_name.is_empty());
+    let names = unused.map(|address| address.address);
     Ok(choice::field(
         "elastic_address",
         "Public address",
@@ -90,7 +90,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
 }
 
 fn parse_listeners(text: &str) -> Result<Vec<Listener>, String> {
-    let lines = text.lines().map(str::trim).filter(|it| !it.is_empty());
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.map(parse_listener).collect()
 }
 
@@ -118,11 +118,12 @@ async fn create(visit: Visit) -> Result<Done> {
 }
 
 async fn target_form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
-    let (balancer, id) = (get(visit).await?, visit.parameter("target"));
+    let balancer = get(visit).await?;
+    let id = visit.parameter("target");
     let target = balancer
         .targets
         .iter()
-        .find(|it| it.instance_id == id || it.instance_name == id);
+        .find(|target| target.instance_id == id || target.instance_name == id);
     let absent = || Error::new(Exit::NotFound, "The load balancer has no such target.");
     let name = &target.ok_or_else(absent)?.instance_name;
     let command = Command::new(command)

@@ -44,7 +44,7 @@ fn size_field(help: &str) -> Field {
         .flag("--size")
 }
 
-/// The fields of a new volume. With a `source`, the size is optional.
+/// Adds the fields of a new volume. With a `source`, the size is optional.
 pub fn with_settings(form: Form, source: Option<&str>) -> Form {
     let size = match source {
         Some(source) => size_field(&format!("Leave it empty for the size of the {source}.")),

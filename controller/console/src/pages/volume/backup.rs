@@ -41,9 +41,9 @@ async fn get(visit: &Visit) -> Result<Backup> {
 }
 
 fn table(visit: &Visit, backups: &[Backup]) -> Table {
-    Table::with_actions("Backups", backups, |it| {
+    Table::with_actions("Backups", backups, |backup| {
         let button =
-            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", it.id));
+            |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", backup.id));
         [button("Restore", "restore"), button("Delete", "delete")]
     })
 }
@@ -66,13 +66,15 @@ async fn list(visit: Visit) -> Result<Page> {
         .watch(&["backup"]))
 }
 
-/// The volume's newest backups, and its last attempt if that is running or has failed.
+/// Returns the volume's newest backups, and its last attempt if that is running or has failed.
 pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
-    let all = crate::pages::operation::all(visit, false).await?;
-    let last = all
+    let operations = crate::pages::operation::all(visit, false).await?;
+    let last = operations
         .into_iter()
-        .filter(|it| it.kind() == OperationKind::Backup && it.resource_id == volume.id)
-        .max_by_key(|it| it.created_at_ms)
+        .filter(|operation| {
+            operation.kind() == OperationKind::Backup && operation.resource_id == volume.id
+        })
+        .max_by_key(|operation| operation.created_at_ms)
         .unwrap_or_default();
     let is_running = operation::is_running(&last);
     let back_up =
@@ -92,8 +94,8 @@ pub async fn card(visit: &Visit, volume: &Volume) -> Result<Card> {
 
     let request = ListBackupsRequest::default();
     let mut backups = visit.client.all("list backups", request).await?.backups;
-    backups.retain(|it| it.source_id == volume.id);
-    backups.sort_by_key(|it| Reverse(it.created_at_ms));
+    backups.retain(|backup| backup.source_id == volume.id);
+    backups.sort_by_key(|backup| Reverse(backup.created_at_ms));
     if backups.len() > PAGE_SIZE as usize {
         backups.truncate(PAGE_SIZE as usize);
         card = card.button(Button::new("All backups", LIST));

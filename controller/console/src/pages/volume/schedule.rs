@@ -36,11 +36,11 @@ fn command(words: &'static str, id: &str) -> Command {
 pub async fn list(visit: Visit) -> Result<Page> {
     let request = ListBackupSchedulesRequest::default();
     let list = visit.list("list schedules", request).await?;
-    let table = Table::with_actions("Schedules", &list.schedules, |it| {
+    let table = Table::with_actions("Schedules", &list.schedules, |schedule| {
         [visit.button(
             Role::Member,
             "Remove",
-            format!("{PATH}/{}/delete", it.source_id),
+            format!("{PATH}/{}/delete", schedule.source_id),
         )]
     });
     let table = table.paged(&visit, &list.next_page_token).or_empty(
@@ -69,17 +69,17 @@ pub async fn set_form(visit: Visit) -> Result<Form> {
         "What to back up",
         instances
             .iter()
-            .map(|it| Choice::new(&it.id, &it.name).detail("with its volumes")),
+            .map(|instance| Choice::new(&instance.id, &instance.name).detail("with its volumes")),
     )
     .choices(
         volumes
             .iter()
-            .map(|it| Choice::new(&it.id, &it.name).detail("volume")),
+            .map(|volume| Choice::new(&volume.id, &volume.name).detail("volume")),
     )
     .required()
     .filled(&visit);
     let chosen = Some(disks.value())
-        .filter(|it| !it.is_empty())
+        .filter(|id| !id.is_empty())
         .unwrap_or("INSTANCE");
     let command = command("backup schedule", chosen)
         .switch("--all-disks", !chosen.starts_with(VolumeId::PREFIX));
@@ -118,9 +118,14 @@ pub async fn set(visit: Visit) -> Result<Done> {
 }
 
 pub async fn delete_form(visit: Visit) -> Result<Form> {
-    let (id, request) = (visit.parameter("id"), ListBackupSchedulesRequest::default());
-    let all = visit.client.all("list schedules", request).await?;
-    if all.schedules.iter().all(|it| it.source_id != id) {
+    let id = visit.parameter("id");
+    let request = ListBackupSchedulesRequest::default();
+    let list = visit.client.all("list schedules", request).await?;
+    if list
+        .schedules
+        .iter()
+        .all(|schedule| schedule.source_id != id)
+    {
         return Err(Error::new(Exit::NotFound, "This schedule does not exist."));
     }
     Ok(Form::new(
