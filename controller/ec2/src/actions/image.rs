@@ -65,7 +65,8 @@ fn show(image: &v1::Image, owner: &String) -> Xml {
 pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     call.params.flag("IncludeDeprecated")?;
     call.params.flag("IncludeDisabled")?;
-    let (owners, users) = (call.params.list("Owner"), call.params.list("ExecutableBy"));
+    let owners = call.params.list("Owner");
+    let users = call.params.list("ExecutableBy");
     let is_caller = |account: &str| account == "self" || account == call.account;
     let aliases = call.read(v1::GetAwsSettingsRequest {}).await?.owners;
     let images = call.read_all(v1::ListImagesRequest::default()).await?;

@@ -56,7 +56,8 @@ pub fn name(group: &ScalingGroup) -> String {
 
 pub fn arn(call: &Call<'_>, kind: &str, group: &ScalingGroup) -> String {
     let owner = format!("arn:aws:autoscaling:{}:{}", call.region, call.account);
-    let (id, name) = (digits(&group.id), name(group));
+    let id = digits(&group.id);
+    let name = name(group);
     format!("{owner}:{kind}:{id}:autoScalingGroupName/{name}")
 }
 
