@@ -56,7 +56,7 @@ async fn show(visit: Visit) -> Result<Page> {
 
 fn tiles(fields: Fields) -> Part {
     let pairs = fields.0.into_iter();
-    let pairs =
+    let tiles =
         pairs.filter_map(|(name, value)| Some(Tile::new(name.label()?, Value::from_view(value))));
-    Part::Tiles(pairs.collect())
+    Part::Tiles(tiles.collect())
 }
