@@ -111,7 +111,7 @@ pub fn needs(request: &Request) -> HostNeeds {
 }
 
 /// Reconstructs an instance's scheduling request.
-pub fn asked(state: &State, instance: &Instance) -> Request {
+pub fn current_request(state: &State, instance: &Instance) -> Request {
     let reserved = instance.reserved();
     let image = nube_state::instance::pinned::total(instance);
     let disk = Mib(reserved.disk.0.saturating_add(image.0));
@@ -347,7 +347,7 @@ mod test {
         let mut cluster = crate::fixture::ClusterFixture::new();
         cluster.launch("web", 1, crate::fixture::NETWORK, &[]);
         let (state, hosts) = (&cluster.state, fleet::Hosts::default());
-        let request = asked(state, state.instances.iter().next().expect("one"));
+        let request = current_request(state, state.instances.iter().next().expect("one"));
         let (fleet, mut fitting) = (&mut hosts.at(state).fleet, 0);
         let before = fleet.hosts().to_vec();
         let chosen = choose_many(

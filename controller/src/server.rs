@@ -103,7 +103,8 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
     let (limits, for_console) = console::limits(!context.config.console_listen.is_empty());
     loops.spawn(site::follow(Arc::clone(&context), tls.clone(), for_console));
-    let (addresses, acceptor) = (&context.config.console_listen, tls.console_acceptor());
+    let addresses = &context.config.console_listen;
+    let acceptor = tls.console_acceptor();
     let _console = console::start(
         &context,
         addresses,
@@ -182,14 +183,16 @@ async fn listen(config: &Config) -> anyhow::Result<Vec<TcpListener>> {
 /// could otherwise be served for years.
 pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
     // Library errors do not name the file, and the cause may be a mismatch between two files.
-    let (ca, key) = (config.ca.display(), config.ca_key.display());
+    let ca = config.ca.display();
+    let key = config.ca_key.display();
     let issuer = Issuer::load(&config.ca, &config.ca_key)
         .with_context(|| format!("reading the CA from {ca} and {key}"))?
         .with_lifetime(config.certificate_life());
-    let (own, key) = (config.certificate.display(), config.key.display());
-    let what = || format!("reading the own identity from {own} and {key}, signed by {ca}");
-    let tls = Tls::load(config).with_context(what)?;
-    put_in_order(config, &tls, &issuer).with_context(what)?;
+    let own = config.certificate.display();
+    let key = config.key.display();
+    let describe = || format!("reading the own identity from {own} and {key}, signed by {ca}");
+    let tls = Tls::load(config).with_context(describe)?;
+    put_in_order(config, &tls, &issuer).with_context(describe)?;
     Ok((tls, issuer, Secret::load(&config.cluster_secret)?))
 }
 
@@ -299,15 +302,6 @@ async fn start(
     Ok(context.share())
 }
 
-macro_rules! bounded {
-    ($context:ident, $server:ident, $service:path) => {
-        bounded!($context, $server, $service, MESSAGE_BYTES_MAX)
-    };
-    ($context:ident, $server:ident, $service:path, $bytes_max:expr) => {
-        $server::new($service(Arc::clone(&$context))).max_decoding_message_size($bytes_max)
-    };
-}
-
 type Serving = futures::future::BoxFuture<'static, Result<(), tonic::transport::Error>>;
 
 /// `listener` terminates TLS. HTTP/2 pings close dead connections, and streams have no deadline.
@@ -334,7 +328,8 @@ fn serve(
     let cluster = context.config.cluster_id.clone();
     let incoming = listener::serve(listeners, &tls.acceptor(), limits)?;
     let [others, agents] = listener::split(incoming, move |chain| {
-        auth::identity::from_chain(chain, &cluster).is_some_and(|it| it.role == Role::Agent)
+        auth::identity::from_chain(chain, &cluster)
+            .is_some_and(|identity| identity.role == Role::Agent)
     });
     // Agents get their own threads. Behind the tasks of a thousand sessions, Raft's heartbeats
     // would wait for longer than the election timeout.
@@ -378,17 +373,21 @@ fn serve_from(context: SharedContext, incoming: listener::Incoming) -> anyhow::R
         .add_service(api::watch::Service {
             context: Arc::clone(&context),
         })
-        .add_service(bounded!(
-            context,
-            JoinServiceServer,
-            join::Service,
-            join::MESSAGE_BYTES_MAX
-        ))
-        .add_service(bounded!(
-            context,
-            AgentServiceServer,
-            agents::service::Service::new
-        ))
-        .add_service(bounded!(context, PeerServiceServer, peer::Service));
+        .add_service(
+            JoinServiceServer::new(join::Service {
+                context: Arc::clone(&context),
+            })
+            .max_decoding_message_size(join::MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            AgentServiceServer::new(agents::service::Service::new(Arc::clone(&context)))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            PeerServiceServer::new(peer::Service {
+                context: Arc::clone(&context),
+            })
+            .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        );
     Ok(Box::pin(router.serve_with_incoming(incoming)))
 }

@@ -140,8 +140,8 @@ impl Agents {
         self.with(|registry| {
             let sessions = nodes
                 .into_iter()
-                .filter_map(|it| registry.sessions.get(&it));
-            sessions.for_each(|it| it.woken.notify_one());
+                .filter_map(|node| registry.sessions.get(&node));
+            sessions.for_each(|session| session.woken.notify_one());
         });
     }
 
@@ -150,7 +150,7 @@ impl Agents {
             registry
                 .sessions
                 .values()
-                .for_each(|it| it.woken.notify_one())
+                .for_each(|session| session.woken.notify_one())
         });
     }
 
@@ -181,7 +181,7 @@ impl Agents {
         });
     }
 
-    /// Empty if the agent is not connected to this controller.
+    /// Returns a host's health, which is empty if its agent is not connected to this controller.
     pub fn health(&self, node: NodeId) -> HostHealth {
         let health = self.with(|registry| registry.sessions.get(&node)?.health.clone());
         health.unwrap_or_default()
@@ -261,7 +261,12 @@ impl Agents {
         wait: Duration,
     ) -> Result<Attached, Status> {
         let absent = || Status::unavailable("the instance's host is not connected; try again");
-        let streams = self.with(|r| r.sessions.get(&node).map(|s| s.streams.clone()));
+        let streams = self.with(|registry| {
+            registry
+                .sessions
+                .get(&node)
+                .map(|session| session.streams.clone())
+        });
         let streams = streams.ok_or_else(absent)?;
         let ticket = self.waiting.register(node, project)?;
         let message = Message::OpenStream(OpenStream {

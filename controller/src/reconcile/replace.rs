@@ -56,7 +56,7 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
     let mut placed: Vec<(NodeId, Request)> = Vec::new();
     let mut commands = Vec::new();
     for instance in waiting {
-        let request = placement::asked(state, instance);
+        let request = placement::current_request(state, instance);
         let lacks = |node: &Node| {
             uplink::lack(state, node, instance.network, &instance.instance_type).is_some()
         };

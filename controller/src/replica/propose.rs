@@ -173,7 +173,10 @@ impl Proposer {
                     });
                 }
                 Ok(Err(ProposeError::NotLeader { .. })) => {}
-                Ok(Err(_)) => (sent, led) = (true, Instant::now()),
+                Ok(Err(_)) => {
+                    sent = true;
+                    led = Instant::now();
+                }
                 Err(_) => return Err(Error::Unknown),
             }
             if Instant::now() + PAUSE >= deadline {
@@ -286,7 +289,7 @@ impl Proposer {
         let proposal = ProposeRequest {
             envelope: codec::encode_envelope(envelope).into(),
         };
-        let parent = trace::parent_of(&tracing::Span::current()).and_then(|it| it.parse().ok());
+        let parent = trace::parent_of(&tracing::Span::current()).and_then(|text| text.parse().ok());
         let is_streamed = parent.is_none()
             && proposal.envelope.len() <= STREAMED_BYTES_MAX
             && version::of(&self.views.now()) >= STREAM_VERSION;
@@ -297,7 +300,8 @@ impl Proposer {
             if let Some(parent) = parent {
                 request.metadata_mut().insert(trace::TRACEPARENT, parent);
             }
-            let answer = PeerServiceClient::new(to.1).propose(request).await;
+            let (_, channel) = to;
+            let answer = PeerServiceClient::new(channel).propose(request).await;
             answer.map(tonic::Response::into_inner)
         };
         let answer = answer.map_err(|status| {

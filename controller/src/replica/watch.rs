@@ -54,8 +54,11 @@ impl Revision {
     pub fn shown(&self, view: &State) -> &[Shown] {
         self.shown.get_or_init(|| {
             // Several writes of one record within an entry are one change.
-            let (mut keys, all) = (BTreeSet::new(), self.changes.iter().rev());
-            let last: Vec<&Change> = all.filter(|it| keys.insert(&it.key)).collect();
+            let mut keys = BTreeSet::new();
+            let newest_first = self.changes.iter().rev();
+            let last: Vec<&Change> = newest_first
+                .filter(|change| keys.insert(&change.key))
+                .collect();
             let read = last.into_iter().rev().filter_map(watched::read);
             read.filter(|(record, removed)| *removed || record.revision() == self.index)
                 .map(|(record, removed)| show(view, &record, removed))
@@ -131,18 +134,20 @@ impl Past {
     pub fn after(
         &self,
         index: u64,
-        of: Option<ProjectId>,
+        only_project: Option<ProjectId>,
     ) -> Result<Vec<Arc<Revision>>, Compacted> {
-        let floor = match of {
+        let floor = match only_project {
             Some(project) => *self.own_floors.get(&project).unwrap_or(&self.begin),
             None => self.floor,
         };
         if index < floor {
             return Err(Compacted { floor });
         }
-        if let Some(project) = of {
-            let news = self.own.from(&project, index.saturating_add(1));
-            return Ok(news.map(|(_, revision)| Arc::clone(revision)).collect());
+        if let Some(project) = only_project {
+            let revisions = self.own.from(&project, index.saturating_add(1));
+            return Ok(revisions
+                .map(|(_, revision)| Arc::clone(revision))
+                .collect());
         }
         let first = match self.revisions.binary_search_by_key(&index, |r| r.index) {
             Ok(position) => position + 1,
@@ -206,7 +211,8 @@ impl Recorder {
                     shown: OnceLock::new(),
                 });
             }
-            (past.head, past.time) = (state.index, state.time);
+            past.head = state.index;
+            past.time = state.time;
         });
     }
 
@@ -301,10 +307,13 @@ mod test {
         for index in 2..many {
             past.push(of(index, greedy));
         }
-        let news = |index, owner| past.after(index, Some(owner)).map(|news| news.len());
-        assert_eq!(news(0, quiet), Ok(1), "nothing is lost");
-        assert!(news(0, greedy).is_err());
-        assert_eq!(news(many - 10, greedy), Ok(9));
+        let count_after = |index, owner| {
+            past.after(index, Some(owner))
+                .map(|revisions| revisions.len())
+        };
+        assert_eq!(count_after(0, quiet), Ok(1), "nothing is lost");
+        assert!(count_after(0, greedy).is_err());
+        assert_eq!(count_after(many - 10, greedy), Ok(9));
         assert!(
             past.after(0, None).is_err(),
             "a watcher of all projects must list again"
@@ -341,9 +350,13 @@ mod test {
         let past = history.now();
         let mut places = std::collections::BTreeSet::new();
         for _ in 0..1_000 {
-            let news = past.after(0, None).expect("kept");
-            let shown = news[0].shown(&state);
-            assert_eq!((news.len(), shown.len()), (1, 1), "one record, one change");
+            let revisions = past.after(0, None).expect("kept");
+            let shown = revisions[0].shown(&state);
+            assert_eq!(
+                (revisions.len(), shown.len()),
+                (1, 1),
+                "one record, one change"
+            );
             places.insert(shown[0].bytes(false).as_ptr() as usize);
         }
         assert_eq!(places.len(), 1, "nobody has a copy");

@@ -28,7 +28,8 @@ async fn count_leaders(mut raft: tokio::sync::watch::Receiver<Status>) {
     let mut last = (0, None);
     loop {
         let now = seen(&raft.borrow_and_update());
-        if now != last && now.1.is_some() {
+        let (_, leader) = now;
+        if now != last && leader.is_some() {
             events().leader_changes.inc();
         }
         last = now;
@@ -45,13 +46,14 @@ fn source(context: &SharedContext) -> Arc<Source> {
     let version = env!("CARGO_PKG_VERSION");
     let process = nube_telemetry::process::collector(version, data_dir);
     registry.register_collector(process);
-    let looked_at = Arc::clone(context);
+    let for_metrics = Arc::clone(context);
     registry.register_collector(collect(move |writer| {
-        let (raft, state) = (looked_at.raft.status(), looked_at.views.now());
+        let raft = for_metrics.raft.status();
+        let state = for_metrics.views.now();
         consensus(writer, &raft);
         contents(writer, &state);
         background(writer, &state);
-        clocks(writer, looked_at.clock.compare());
+        clocks(writer, for_metrics.clock.compare());
         let lag = state.index.saturating_sub(events().stored_index());
         writer.gauge(
             "nube_store_lag_entries",
@@ -61,16 +63,16 @@ fn source(context: &SharedContext) -> Arc<Source> {
         writer.gauge(
             "nube_watchers",
             "Watch streams on this controller",
-            looked_at.watchers.taken() as u64,
+            for_metrics.watchers.taken() as u64,
         );
         writer.gauge(
             "nube_sessions",
             "Agents connected to this controller",
-            looked_at.agents.connected(),
+            for_metrics.agents.connected(),
         );
     }));
-    let asked = Arc::clone(context);
-    Source::new(registry, move || health(&asked.raft.status()))
+    let for_health = Arc::clone(context);
+    Source::new(registry, move || health(&for_health.raft.status()))
 }
 
 /// The health check for load balancers: whether this controller can serve requests.
@@ -170,8 +172,8 @@ fn clocks(writer: &mut MetricsWriter<'_>, now: Comparison) {
 /// Only the leader has this data. Other members leave these families empty.
 fn peers(writer: &mut MetricsWriter<'_>, raft: &Status) {
     let others = || {
-        let all = raft.members.iter();
-        all.filter(|member| raft.is_leader() && member.id != raft.id)
+        let members = raft.members.iter();
+        members.filter(|member| raft.is_leader() && member.id != raft.id)
     };
     let lag = |member: &nube_consensus::Member| {
         let matched = member.matched.unwrap_or_default();
@@ -262,19 +264,23 @@ fn background(writer: &mut MetricsWriter<'_>, state: &State) {
         ),
     ] {
         let counts = [Running, Succeeded, Failed, Cancelled].map(|status| {
-            let all = state.operations.iter().filter(|it| it.status == status);
-            (
-                word(&status),
-                all.filter(|it| it.as_move().is_some() == is_move).count(),
-            )
+            let with_status = state
+                .operations
+                .iter()
+                .filter(|operation| operation.status == status);
+            let of_kind = with_status.filter(|operation| operation.as_move().is_some() == is_move);
+            (word(&status), of_kind.count())
         });
         writer.gauges(name, help, "state", counts);
     }
     let schedules = state
         .backup_schedules
         .iter()
-        .filter(|it| !it.problem.is_empty());
-    let webhooks = state.webhooks.iter().filter(|it| it.last_error.is_some());
+        .filter(|schedule| !schedule.problem.is_empty());
+    let webhooks = state
+        .webhooks
+        .iter()
+        .filter(|webhook| webhook.last_error.is_some());
     for (name, help, count) in [
         (
             "nube_backup_schedules_failing",
@@ -298,13 +304,14 @@ fn background(writer: &mut MetricsWriter<'_>, state: &State) {
 }
 
 fn site(writer: &mut MetricsWriter<'_>, state: &State) {
-    let failing = state.mail.iter().filter(|it| !it.last_error.is_empty());
+    let failing = state.mail.iter().filter(|mail| !mail.last_error.is_empty());
     writer.gauge(
         "nube_mails_failing",
         "Mails whose last delivery failed",
         failing.count(),
     );
-    let failures = nube_state::site::certificate(state).map_or(0, |it| it.failures);
+    let failures =
+        nube_state::site::certificate(state).map_or(0, |certificate| certificate.failures);
     writer.gauge(
         "nube_site_certificate_failures",
         "ACME orders that have failed in a row",

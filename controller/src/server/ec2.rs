@@ -25,7 +25,9 @@ impl Connected {
         let services = Arc::clone(&self.services);
         Some(Signer {
             secret: self.context.secret.signing_secret(key),
-            project: key.project.or(state.cluster.map(|it| it.default_project))?,
+            project: key
+                .project
+                .or(state.cluster.map(|cluster| cluster.default_project))?,
             services: Arc::new(move |mut request| {
                 request.extensions_mut().insert(credentials.clone());
                 services(request)
@@ -36,9 +38,9 @@ impl Connected {
 
 impl Keys for Connected {
     fn find(&self, id: AccessKeyId) -> BoxFuture<'_, Result<Signer, Refused>> {
-        let look = move |state: &State| self.signer(state, state.access_keys.get(&id)?);
+        let find_signer = move |state: &State| self.signer(state, state.access_keys.get(&id)?);
         Box::pin(async move {
-            if let Some(signer) = look(&self.context.views.now()) {
+            if let Some(signer) = find_signer(&self.context.views.now()) {
                 return Ok(signer);
             }
             // Another controller may just have created the key.
@@ -49,7 +51,7 @@ impl Keys for Connected {
                 .read()
                 .await
                 .map_err(|_| Refused::Unavailable)?;
-            look(&state).ok_or(Refused::Unknown)
+            find_signer(&state).ok_or(Refused::Unknown)
         })
     }
 }

@@ -259,7 +259,11 @@ fn tune(tcp: &TcpStream) -> io::Result<()> {
 
 /// A browser sends plain HTTP when an address is typed without its scheme, and gets a hint.
 async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<Guarded>> {
-    let is_for_browsers = tls.config().alpn_protocols.iter().any(|it| it == HTTP1);
+    let is_for_browsers = tls
+        .config()
+        .alpn_protocols
+        .iter()
+        .any(|protocol| protocol == HTTP1);
     if is_for_browsers && io.peek().await?.is_ascii_uppercase() {
         io.write_all(USE_HTTPS).await?;
         io.shutdown().await?;

@@ -71,7 +71,8 @@ impl Service {
     /// Rejects a removed member, whose old log must not vote again. An unknown member is accepted,
     /// because this replica may lag.
     fn check_removed(&self, member: u64) -> Result<(), Status> {
-        let (state, raft) = (self.context.views.now(), self.context.raft.status());
+        let state = self.context.views.now();
+        let raft = self.context.raft.status();
         if directory::is_out(&state, &raft, member) {
             return Err(status::member_removed(member));
         }
@@ -184,14 +185,18 @@ impl PeerService for Service {
         &self,
         request: Request<Streaming<ForwardRequest>>,
     ) -> Reply<Self::ForwardStream> {
-        let (service, member) = (self.clone(), member_of(&request)?);
+        let service = self.clone();
+        let member = member_of(&request)?;
         let answer = move |ForwardRequest { ticket, proposal }| {
             let service = service.clone();
             async move {
                 let committed = service.append(member, proposal.unwrap_or_default()).await;
                 Ok(ForwardResponse {
                     ticket,
-                    code: committed.as_ref().err().map_or(0, |it| it.code().into()),
+                    code: committed
+                        .as_ref()
+                        .err()
+                        .map_or(0, |status| status.code().into()),
                     committed: committed.ok(),
                 })
             }

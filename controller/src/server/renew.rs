@@ -19,7 +19,8 @@ pub async fn run(context: SharedContext, identity: Arc<Identity>) {
             sleep(life.look_again_after()).await;
             continue;
         }
-        let (config, identity) = (context.config.clone(), Arc::clone(&identity));
+        let config = context.config.clone();
+        let identity = Arc::clone(&identity);
         let renewing = Arc::clone(&context);
         // Syncing the files blocks.
         let renewed = tokio::task::spawn_blocking(move || {

@@ -1,5 +1,5 @@
-//! Follows the site's ACME settings on every controller: presents its certificate and challenge, and
-//! serves the console on the port of its URL.
+//! Follows the site's ACME settings on every controller: presents its certificate and challenge,
+//! and serves the console on the port of its URL.
 
 use std::time::Duration;
 
@@ -13,11 +13,14 @@ use crate::auth::tls::{FromAcme, Tls, certified};
 use crate::context::{Context, SharedContext};
 
 const EVERY: Duration = Duration::from_millis(500);
-/// For a port that another program has.
+/// The time before binding again to a port that another program had.
 const BIND_AGAIN: Duration = Duration::from_secs(60);
 
 pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
-    let (mut presented, mut served, mut tried) = (None, None, (None, Instant::now()));
+    let mut presented = None;
+    let mut served = None;
+    let mut tried_port = None;
+    let mut tried_at = Instant::now();
     loop {
         let state = context.views.now();
         let url = Url::parse(&site::of(&state).url)
@@ -35,10 +38,13 @@ pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
         }
         let port = url.as_ref().and_then(Url::port_or_known_default);
         if let Some(limits) = limits
-            && (port != tried.0 || served.is_none() && tried.1.elapsed() > BIND_AGAIN)
+            && (port != tried_port || served.is_none() && tried_at.elapsed() > BIND_AGAIN)
         {
-            tried = (port, Instant::now());
-            let addresses = port.map(|it| addresses(&context, it)).unwrap_or_default();
+            tried_port = port;
+            tried_at = Instant::now();
+            let addresses = port
+                .map(|port| addresses(&context, port))
+                .unwrap_or_default();
             let started =
                 console::start(&context, &addresses, &tls.console_acceptor(), limits).await;
             served = started.unwrap_or_else(|error| {
@@ -57,17 +63,17 @@ fn addresses(context: &Context, port: u16) -> Vec<String> {
             .config
             .console_listen
             .iter()
-            .filter_map(|it| it.rsplit_once(':'))
+            .filter_map(|address| address.rsplit_once(':'))
     };
-    let is_new = configured().all(|it| it.1.parse() != Ok(port));
+    let is_new = configured().all(|(_, configured_port)| configured_port.parse() != Ok(port));
     configured()
         .filter(|_| is_new)
         .map(|(host, _)| format!("{host}:{port}"))
         .collect()
 }
 
-fn load(context: &Context, name: &str, it: Certificate) -> anyhow::Result<FromAcme> {
-    let issued = it.issued.map(|(chain, key)| {
+fn load(context: &Context, name: &str, certificate: Certificate) -> anyhow::Result<FromAcme> {
+    let issued = certificate.issued.map(|(chain, key)| {
         certified(
             &chain,
             &context.secret.open_text(&key).map_err(anyhow::Error::msg)?,
@@ -75,9 +81,9 @@ fn load(context: &Context, name: &str, it: Certificate) -> anyhow::Result<FromAc
     });
     Ok(FromAcme {
         issued: issued.transpose()?,
-        answer: it
+        answer: certificate
             .challenge
-            .map(|it| FromAcme::answer(name, &it))
+            .map(|digest| FromAcme::answer(name, &digest))
             .transpose()?,
     })
 }

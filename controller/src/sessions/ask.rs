@@ -23,7 +23,8 @@ impl Agents {
     ) -> Result<M, Status> {
         let asking = async {
             let opening = self.open_stream_to(place, kind, Duration::ZERO);
-            let (mut attached, mut bytes) = (opening.await?, Vec::new());
+            let mut attached = opening.await?;
+            let mut bytes = Vec::new();
             while let Some(FromGuest::Data(data)) = attached.up.next().await.transpose()? {
                 bytes.extend_from_slice(&data);
                 if bytes.len() > ANSWER_BYTES_MAX {

@@ -93,7 +93,8 @@ fn split(mut data: Bytes) -> anyhow::Result<(Bytes, Bytes)> {
 fn archive_files(state: &State, mut rest: Bytes) -> anyhow::Result<Vec<([u8; 32], Bytes)>> {
     let mut files = Vec::new();
     for file in state.archives.iter().map(|archive| &archive.file) {
-        let (size, name) = (usize::try_from(file.size_bytes)?, hex::encode(file.sha256));
+        let size = usize::try_from(file.size_bytes)?;
+        let name = hex::encode(file.sha256);
         anyhow::ensure!(size <= rest.len(), "it ends within the archive file {name}");
         let bytes = rest.split_to(size);
         if bytes != placeholder(file) {
@@ -110,16 +111,16 @@ fn archive_files(state: &State, mut rest: Bytes) -> anyhow::Result<Vec<([u8; 32]
 
 /// Reads a backup and verifies the state against the header.
 pub fn load(path: &Path) -> anyhow::Result<Backup> {
-    let what = || format!("backup {}", path.display());
-    let file = File::open(path).with_context(what)?;
-    let (mut header, data) = read(file).with_context(what)?;
-    let (data, files) = split(data.into()).with_context(what)?;
+    let describe = || format!("backup {}", path.display());
+    let file = File::open(path).with_context(describe)?;
+    let (mut header, data) = read(file).with_context(describe)?;
+    let (data, files) = split(data.into()).with_context(describe)?;
     let is_format_1 = data.first() == Some(&codec::format1::NUMBER);
     let state = match is_format_1 {
         true => codec::format1::decode_backup(&data),
         false => codec::decode_snapshot(&data),
     };
-    let state = state.with_context(what)?;
+    let state = state.with_context(describe)?;
     let hash = hex::encode(codec::state_hash(&state));
     if is_format_1 {
         // The hash depends on the format. `read` has checked the file's SHA-256.
@@ -128,12 +129,12 @@ pub fn load(path: &Path) -> anyhow::Result<Backup> {
     anyhow::ensure!(
         hash == header.state_hash && state.index == header.index,
         "{}: its state is at index {} with hash {hash}, its header says {} and {}",
-        what(),
+        describe(),
         state.index,
         header.index,
         header.state_hash
     );
-    let archive = archive_files(&state, files).with_context(what)?;
+    let archive = archive_files(&state, files).with_context(describe)?;
     Ok(Backup {
         header,
         state,
@@ -208,17 +209,24 @@ fn read_archive(
     if state.archives.is_empty() {
         return Ok(Vec::new());
     }
-    let (runtime, blobs) = (tokio::runtime::Runtime::new()?, Blobs::open(config)?);
+    let runtime = tokio::runtime::Runtime::new()?;
+    let blobs = Blobs::open(config)?;
     let read = |file| {
         let bytes = runtime.block_on(archive::read_local(&blobs, file));
         bytes.unwrap_or_else(|status| {
-            let (name, cause) = (hex::encode(file.sha256), status.message());
+            let name = hex::encode(file.sha256);
+            let cause = status.message();
             eprintln!("warning: the backup lacks the archive file {name}: {cause}");
             header.missing_archive_files += 1;
             placeholder(file)
         })
     };
-    Ok(state.archives.iter().map(|it| &it.file).map(read).collect())
+    Ok(state
+        .archives
+        .iter()
+        .map(|archive| &archive.file)
+        .map(read)
+        .collect())
 }
 
 /// Replays the newest snapshot and the whole log. Entries not known to be committed are included,

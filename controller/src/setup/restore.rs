@@ -79,10 +79,8 @@ struct SleepingKey {
 }
 
 fn billing_note(state: &State) -> String {
-    let (time, next) = (
-        nube_billing::rfc3339(state.time),
-        nube_state::invoice::numbering::next(state),
-    );
+    let time = nube_billing::rfc3339(state.time);
+    let next = nube_state::invoice::numbering::next(state);
     format!(
         "Usage, top-ups, paid marks, credit notes and invoices from after {time} are missing. If \
          invoices may have been issued since, none is issued until you give the next unused number, \
@@ -101,8 +99,8 @@ fn sleeping_keys(state: &State) -> Vec<SleepingKey> {
         let project = key.project.and_then(|id| state.projects.get(&id));
         SleepingKey {
             id: key.id.to_string(),
-            principal: principal.map_or_else(String::new, |one| one.name.to_string()),
-            project: project.map(|one| one.name.to_string()),
+            principal: principal.map_or_else(String::new, |principal| principal.name.to_string()),
+            project: project.map(|project| project.name.to_string()),
             role: key.role.word(),
         }
     };
@@ -184,9 +182,12 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 fn replaced(args: &Args, name: &str) -> Option<PathBuf> {
     let dir = &args.cluster.dir;
     let aside = (1..).map(|number| aside(dir, number));
-    let places = [Some(dir.clone()), aside.take_while(|it| it.exists()).last()];
-    let mut files = places.into_iter().flatten().map(|it| it.join(name));
-    files.find(|it| args.replace && it.exists())
+    let places = [
+        Some(dir.clone()),
+        aside.take_while(|path| path.exists()).last(),
+    ];
+    let mut files = places.into_iter().flatten().map(|place| place.join(name));
+    files.find(|file| args.replace && file.exists())
 }
 
 fn aside(dir: &Path, number: u32) -> PathBuf {
@@ -194,13 +195,18 @@ fn aside(dir: &Path, number: u32) -> PathBuf {
 }
 
 fn keep_settings(args: &Args, staged: &bootstrap::Args, hosts: &[Host]) -> anyhow::Result<()> {
-    let of = |id| replaced(args, &format!("controller-{id}/controller.toml"));
+    let old_config = |id| replaced(args, &format!("controller-{id}/controller.toml"));
     for id in 1..=staged.controllers {
         // Controllers must agree on settings such as the bucket.
-        let any = || (1..=nube_types::limits::MEMBERS_MAX as u64).find_map(of);
-        if let Some(old) = args.settings.clone().or_else(|| of(id)).or_else(any) {
+        let any = || (1..=nube_types::limits::MEMBERS_MAX as u64).find_map(old_config);
+        if let Some(old) = args
+            .settings
+            .clone()
+            .or_else(|| old_config(id))
+            .or_else(any)
+        {
             let new = bootstrap::controller_dir(staged, id).join("controller.toml");
-            settings::of_controller(&old, &new)?;
+            settings::keep_for_controller(&old, &new)?;
         } else if id == 1 {
             eprintln!(
                 "warning: the controllers have default settings; --settings keeps the old ones, \
@@ -210,7 +216,7 @@ fn keep_settings(args: &Args, staged: &bootstrap::Args, hosts: &[Host]) -> anyho
     }
     for name in hosts.iter().map(|host| format!("{}/agent.toml", host.name)) {
         if let Some(old) = replaced(args, &name) {
-            settings::of_agent(&old, &staged.dir.join(name))?;
+            settings::keep_for_agent(&old, &staged.dir.join(name))?;
         }
     }
     Ok(())
@@ -251,7 +257,7 @@ fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
 
 /// The hosts in the backup, and new ones up to `--nodes`.
 fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
-    let known = |node: &nube_state::Node| Host {
+    let to_host = |node: &nube_state::Node| Host {
         id: node.facts.id,
         name: node.facts.name.to_string(),
         zone: node.facts.zone.clone(),
@@ -263,26 +269,26 @@ fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
     };
     // A host that never connected has only a name, and must join again.
     let connected = state.hosts().filter(|node| node.facts.agent_epoch > 0);
-    let mut old: Vec<Host> = connected.map(known).collect();
+    let mut old: Vec<Host> = connected.map(to_host).collect();
     // The order determines the user id ranges, as in `bootstrap`.
-    let mut all = Vec::new();
+    let mut hosts = Vec::new();
     for number in 1..=args.nodes {
         let fresh = Host::fresh(args, number);
         let at = old.iter().position(|host| host.name == fresh.name);
-        all.push(at.map_or(fresh, |at| old.remove(at)));
+        hosts.push(at.map_or(fresh, |at| old.remove(at)));
     }
-    all.append(&mut old);
-    all
+    hosts.append(&mut old);
+    hosts
 }
 
 /// Gives the state the new cluster's identity. Anything else that names the old members must be
 /// reset here, and be excluded from the state hash.
 fn renamed(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
-    let known = state.cluster.as_mut();
-    let known = known.context("the backup is of a cluster before its first entry")?;
-    hex::decode_to_slice(&cluster.id, &mut known.id)?;
-    known.restored_at = Some(state.index);
-    known.awaits_invoice_number = true;
+    let record = state.cluster.as_mut();
+    let record = record.context("the backup is of a cluster before its first entry")?;
+    hex::decode_to_slice(&cluster.id, &mut record.id)?;
+    record.restored_at = Some(state.index);
+    record.awaits_invoice_number = true;
     // The new cluster's first leader registers its own members.
     state.members = nube_state::Table::default();
     state.join_tokens = nube_state::Table::default();
@@ -377,9 +383,9 @@ fn raise_agent_epoch(home: &Path, host: &Host, state: &State) -> anyhow::Result<
     };
     let journal = home.join("data/journal");
     let path = journal.join("agent_epoch");
-    let known = fs::read_to_string(&path).ok();
-    let known = known.and_then(|text| text.trim().parse::<u64>().ok());
-    if known.unwrap_or_default() < node.facts.agent_epoch {
+    let stored = fs::read_to_string(&path).ok();
+    let stored = stored.and_then(|text| text.trim().parse::<u64>().ok());
+    if stored.unwrap_or_default() < node.facts.agent_epoch {
         fs::create_dir_all(&journal)?;
         bootstrap::write_public(&path, &node.facts.agent_epoch.to_string())?;
     }

@@ -94,7 +94,7 @@ pub fn quote(state: &State, project: ProjectId) -> Quote<'_> {
 /// An hour of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Price {
-    /// Its type, and `always`.
+    /// The price of its type, plus `always`.
     pub running: Nanos,
     /// The disk beyond its type's, which is billed in every state.
     pub always: Nanos,
@@ -113,7 +113,7 @@ pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mi
 /// What more of a resource adds to the project's month.
 pub fn added_monthly(state: &State, project: ProjectId, resource: &str, size: u64) -> Nanos {
     let same =
-        state::ledger::totals::open_runs(state, project).filter(|it| it.resource == resource);
+        state::ledger::totals::open_runs(state, project).filter(|run| run.resource == resource);
     let held = same.map(|run| run.size).fold(0, u64::saturating_add);
     quote(state, project).monthly(resource, size, Some(held))
 }
@@ -166,7 +166,8 @@ pub fn ssh_key(state: &State, key: &state::SshKey) -> v1::SshKey {
 }
 
 pub fn node(state: &State, node: &state::Node) -> v1::Node {
-    let (facts, used) = (&node.facts, state.node_use(node.facts.id));
+    let facts = &node.facts;
+    let used = state.node_use(node.facts.id);
     let health = if node.reachable {
         v1::NodeState::Ready
     } else {
@@ -209,7 +210,7 @@ pub fn node(state: &State, node: &state::Node) -> v1::Node {
         fence_epoch: node.fence_epoch,
         fenced: node.fenced,
         evictions: used.evictions,
-        // Not in the state: the node service adds them.
+        // These are not in the state, so the node service adds them.
         problems: Vec::new(),
         capabilities: Vec::new(),
         overlay_address: id_or_empty(facts.overlay_address.map(std::net::Ipv4Addr::from)),
@@ -301,10 +302,10 @@ pub fn principal(
     let person = state.people.get(&principal.id);
     v1::Principal {
         id: principal.id.to_string(),
-        email: id_or_empty(person.map(|it| &it.email)),
-        issuer: id_or_empty(person.and_then(|it| Some(&it.identity.as_ref()?.issuer))),
-        totp: person.is_some_and(|it| it.totp.is_some()),
-        asleep: person.is_some_and(|it| it.is_asleep(state)),
+        email: id_or_empty(person.map(|person| &person.email)),
+        issuer: id_or_empty(person.and_then(|person| Some(&person.identity.as_ref()?.issuer))),
+        totp: person.is_some_and(|person| person.totp.is_some()),
+        asleep: person.is_some_and(|person| person.is_asleep(state)),
         name: principal.name.to_string(),
         kind: kind.into(),
         roles: roles.collect(),
@@ -370,45 +371,47 @@ pub fn object(view: &State, record: &nube_state::Watched, sees_hosts: bool) -> v
     use nube_state::Watched;
     use v1::change::Object;
     match record {
-        Watched::SshKey(one) => Object::SshKey(ssh_key(view, one)),
-        Watched::Image(one) => Object::Image(priced_image(view, one)),
-        Watched::Node(one) => Object::Node(node(view, one)),
-        Watched::Instance(one) => Object::Instance(instance(view, one, sees_hosts)),
-        Watched::Project(one) => Object::Project(project(view, one)),
-        Watched::Principal(one) => Object::Principal(principal(view, one, None)),
-        Watched::AccessKey(one) => Object::AccessKey(access_key(view, one)),
-        Watched::Event(one) => Object::Event(event(one, sees_hosts)),
-        Watched::Network(one) => Object::Network(network(view, one)),
-        Watched::Subnet(one) => Object::Subnet(subnet_record(view, one)),
-        Watched::SecurityGroup(one) => Object::SecurityGroup(security_group(view, one)),
-        Watched::Address(one) => Object::Address(address(view, one)),
-        Watched::ScalingGroup(one) => Object::ScalingGroup(scaling_group(view, one)),
-        Watched::Volume(one) => Object::Volume(storage::volume(view, one, sees_hosts)),
-        Watched::Backup(one) => Object::Backup(storage::backup(view, one)),
-        Watched::Operation(one) => Object::Operation(storage::operation(view, one, sees_hosts)),
-        Watched::Snapshot(one) => Object::Snapshot(snapshot(view, one)),
-        Watched::Gateway(one) => Object::Gateway(gateway(view, one)),
-        Watched::ExposedPort(one) => Object::ExposedPort(uplink::exposed_port(view, one)),
-        Watched::NatGateway(one) => Object::NatGateway(nat_gateway(view, one)),
-        Watched::PrefixList(one) => Object::PrefixList(prefix_list(view, one)),
-        Watched::LaunchTemplate(one) => Object::LaunchTemplate(launch_template(view, one)),
-        Watched::RouteTable(one) => Object::RouteTable(route_table(view, one)),
-        Watched::LoadBalancer(one) => Object::LoadBalancer(load_balancer(view, one)),
+        Watched::SshKey(record) => Object::SshKey(ssh_key(view, record)),
+        Watched::Image(record) => Object::Image(priced_image(view, record)),
+        Watched::Node(record) => Object::Node(node(view, record)),
+        Watched::Instance(record) => Object::Instance(instance(view, record, sees_hosts)),
+        Watched::Project(record) => Object::Project(project(view, record)),
+        Watched::Principal(record) => Object::Principal(principal(view, record, None)),
+        Watched::AccessKey(record) => Object::AccessKey(access_key(view, record)),
+        Watched::Event(record) => Object::Event(event(record, sees_hosts)),
+        Watched::Network(record) => Object::Network(network(view, record)),
+        Watched::Subnet(record) => Object::Subnet(subnet_record(view, record)),
+        Watched::SecurityGroup(record) => Object::SecurityGroup(security_group(view, record)),
+        Watched::Address(record) => Object::Address(address(view, record)),
+        Watched::ScalingGroup(record) => Object::ScalingGroup(scaling_group(view, record)),
+        Watched::Volume(record) => Object::Volume(storage::volume(view, record, sees_hosts)),
+        Watched::Backup(record) => Object::Backup(storage::backup(view, record)),
+        Watched::Operation(record) => {
+            Object::Operation(storage::operation(view, record, sees_hosts))
+        }
+        Watched::Snapshot(record) => Object::Snapshot(snapshot(view, record)),
+        Watched::Gateway(record) => Object::Gateway(gateway(view, record)),
+        Watched::ExposedPort(record) => Object::ExposedPort(uplink::exposed_port(view, record)),
+        Watched::NatGateway(record) => Object::NatGateway(nat_gateway(view, record)),
+        Watched::PrefixList(record) => Object::PrefixList(prefix_list(view, record)),
+        Watched::LaunchTemplate(record) => Object::LaunchTemplate(launch_template(view, record)),
+        Watched::RouteTable(record) => Object::RouteTable(route_table(view, record)),
+        Watched::LoadBalancer(record) => Object::LoadBalancer(load_balancer(view, record)),
     }
 }
 
 pub fn launch_template(
     state: &State,
-    it: &state::launch_template::LaunchTemplate,
+    template: &state::launch_template::LaunchTemplate,
 ) -> v1::LaunchTemplate {
-    let latest = state::launch_template::versions(state, it.project, it.id).last();
+    let latest = state::launch_template::versions(state, template.project, template.id).last();
     v1::LaunchTemplate {
-        id: it.id.to_string(),
-        project_id: it.project.to_string(),
-        name: it.name.to_string(),
-        default_version: it.default_version,
-        latest_version: latest.map_or(0, |it| it.number),
-        created_at_ms: it.created_at.0,
-        labels: labels(state, Kind::LaunchTemplate, it.id.0),
+        id: template.id.to_string(),
+        project_id: template.project.to_string(),
+        name: template.name.to_string(),
+        default_version: template.default_version,
+        latest_version: latest.map_or(0, |version| version.number),
+        created_at_ms: template.created_at.0,
+        labels: labels(state, Kind::LaunchTemplate, template.id.0),
     }
 }

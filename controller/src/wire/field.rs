@@ -50,7 +50,7 @@ pub fn printable(field: &str, text: &str, bytes_max: usize) -> Result<String, St
 
 /// A volume's mount point. Keeps an oversized one out of the log; `apply` checks its form.
 pub fn path(field: &str, text: &str) -> Result<String, Status> {
-    let is_file = |it: &&str| format!("{text}/").starts_with(&format!("{it}/"));
+    let is_file = |file: &&str| format!("{text}/").starts_with(&format!("{file}/"));
     let rule = if text.len() > 255 {
         format!("{} bytes are more than 255", text.len())
     } else if let Some(file) = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"]
@@ -145,15 +145,13 @@ pub fn month(field: &str, text: &str) -> Result<UtcMonth, Status> {
 }
 
 /// A price or cap in nano-units.
-pub fn price(field: &str, of: &str, nanos: i64) -> Result<u64, Status> {
+pub fn price(field: &str, resource: &str, nanos: i64) -> Result<u64, Status> {
     u64::try_from(nanos).map_err(|_| {
-        let (of, amount) = (
-            of.chars().take(70).collect::<String>(),
-            Nanos(nanos).text(2),
-        );
+        let resource = resource.chars().take(70).collect::<String>();
+        let amount = Nanos(nanos).text(2);
         invalid(
             field,
-            format!("{amount} for `{}` is negative", of.escape_debug()),
+            format!("{amount} for `{}` is negative", resource.escape_debug()),
         )
     })
 }
@@ -175,16 +173,18 @@ pub fn email(field: &str, text: &str) -> Result<String, Status> {
 }
 
 pub fn sleep_policy(
-    it: Option<&nube_proto::v1::SleepPolicy>,
+    policy: Option<&nube_proto::v1::SleepPolicy>,
 ) -> Result<Option<nube_types::sleep::Policy>, Status> {
-    let checked = it.map(nube_proto::v1::SleepPolicy::check).transpose();
+    let checked = policy.map(nube_proto::v1::SleepPolicy::check).transpose();
     checked.map_err(|(field, rule)| super::status::invalid(&format!("sleep_policy.{field}"), rule))
 }
 
-pub fn behavior(it: nube_proto::v1::InstanceBehavior) -> Result<Behavior, Status> {
+pub fn behavior(message: nube_proto::v1::InstanceBehavior) -> Result<Behavior, Status> {
     let max = nube_types::limits::METADATA_HOPS_MAX;
-    let hops = it.metadata_hop_limit.map(|hops| {
-        let valid = u8::try_from(hops).ok().filter(|it| (1..=max).contains(it));
+    let hops = message.metadata_hop_limit.map(|hops| {
+        let valid = u8::try_from(hops)
+            .ok()
+            .filter(|hops| (1..=max).contains(hops));
         valid.ok_or_else(|| {
             invalid(
                 "behavior.metadata_hop_limit",
@@ -193,8 +193,8 @@ pub fn behavior(it: nube_proto::v1::InstanceBehavior) -> Result<Behavior, Status
         })
     });
     Ok(Behavior {
-        metadata_without_token: it.metadata_without_token,
+        metadata_without_token: message.metadata_without_token,
         metadata_hop_limit: hops.transpose()?,
-        delete_on_shutdown: it.delete_on_shutdown,
+        delete_on_shutdown: message.delete_on_shutdown,
     })
 }

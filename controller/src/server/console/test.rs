@@ -76,7 +76,10 @@ impl Console {
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        config.alpn_protocols = protocols.iter().map(|it| it.as_bytes().into()).collect();
+        config.alpn_protocols = protocols
+            .iter()
+            .map(|protocol| protocol.as_bytes().into())
+            .collect();
         let tcp = TcpStream::connect(self.address).await.expect("connected");
         let name = ServerName::from(self.address.ip());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp);
@@ -106,7 +109,10 @@ async fn browsers_get_http2_and_a_certificate_that_they_support() {
         let signature = &certificate.signature_algorithm.algorithm;
         assert_eq!(*signature, OID_SIG_ECDSA_WITH_SHA256);
         let curve = certificate.public_key().algorithm.parameters.as_ref();
-        assert_eq!(curve.and_then(|it| it.as_oid().ok()), Some(OID_EC_P256));
+        assert_eq!(
+            curve.and_then(|parameters| parameters.as_oid().ok()),
+            Some(OID_EC_P256)
+        );
     }
 }
 

@@ -47,24 +47,28 @@ fn merge(mut old: Table, new: &Table, new_keys: &[&str], path: &Path) -> anyhow:
 
 fn own_member(config: &Table) -> Option<&Value> {
     let mut members = config.get("members")?.as_array()?.iter();
-    members.find(|it| it.get("id") == config.get("id"))
+    members.find(|member| member.get("id") == config.get("id"))
 }
 
 /// Files in the old controller's directory are copied, because that is moved aside.
-pub fn of_controller(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let (old, new) = (read(from)?, read(to)?);
+pub fn keep_for_controller(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let old = read(from)?;
+    let new = read(to)?;
     for (table, key) in FILES {
-        let named = old.get(table).and_then(|it| it.get(key)?.as_str());
-        let is_inside = |it: &&Path| {
-            let mut parts = it.components();
+        let named = old
+            .get(table)
+            .and_then(|section| section.get(key)?.as_str());
+        let is_inside = |path: &&Path| {
+            let mut parts = path.components();
             parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
         };
         let home = std::path::absolute(from.with_file_name(""))?;
         let file = named
             .map(Path::new)
-            .map(|it| it.strip_prefix(&home).unwrap_or(it));
+            .map(|path| path.strip_prefix(&home).unwrap_or(path));
         if let Some(file) = file.filter(is_inside) {
-            let (source, copy) = (home.join(file), to.with_file_name("").join(file));
+            let source = home.join(file);
+            let copy = to.with_file_name("").join(file);
             fs::create_dir_all(copy.with_file_name(""))?;
             fs::copy(&source, copy)
                 .with_context(|| format!("{table}.{key}: copying {}", source.display()))?;
@@ -80,8 +84,9 @@ pub fn of_controller(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn of_agent(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let (old, new) = (read(from)?, read(to)?);
+pub fn keep_for_agent(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let old = read(from)?;
+    let new = read(to)?;
     let mut new_keys = OF_AGENT.to_vec();
     if old.get("controllers") != new.get("controllers") {
         new_keys.extend(LISTENERS);

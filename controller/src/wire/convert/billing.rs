@@ -15,7 +15,8 @@ pub(super) fn nanos(amount: u64) -> i64 {
 }
 
 pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
-    let (state, subject) = (ledger.state, line.subject);
+    let state = ledger.state;
+    let subject = line.subject;
     let resource_name = super::id_or_empty(ledger.describe(subject).map(|(name, _)| name));
     let (instance_id, instance_name) = match subject.instance() {
         Some(id) => (id.to_string(), resource_name.clone()),
@@ -195,7 +196,9 @@ pub fn price_book(state: &State, only: Option<ProjectId>) -> v1::PriceBook {
     let unpriced = price::billable(state).filter(is_unpriced);
     v1::PriceBook {
         currency: state.prices.currency.clone(),
-        versions: versions.map(|it| price_version(state, it, only)).collect(),
+        versions: versions
+            .map(|version| price_version(state, version, only))
+            .collect(),
         unpriced: unpriced.map(str::to_owned).collect(),
         as_of_ms: state.time.0,
     }

@@ -24,13 +24,14 @@ fn key_state(state: &State, instance: &state::Instance) -> (v1::SshKeyState, Str
 
 /// Converts an instance. Its host is named only with `sees_hosts`.
 pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> v1::Instance {
-    let (node, project) = (state.nodes.get(&instance.node), instance.project);
+    let node = state.nodes.get(&instance.node);
+    let project = instance.project;
     let image = state.images.get(&instance.image);
     let image_name = image.map(|image| image::image_name(state, image, project));
     let (ssh_key_state, ssh_key_problem) = key_state(state, instance);
     let volumes = state::volume::of_instance(state, instance.id);
     let moving = moves::of_instance(state, instance.id);
-    let is_vm = image.is_some_and(|it| !it.is_for_containers());
+    let is_vm = image.is_some_and(|image| !image.is_for_containers());
     let price = price_of(state, project, &instance.instance_type, instance.disk);
     let mut message = v1::Instance {
         id: instance.id.to_string(),
@@ -48,7 +49,7 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
         memory_mib: instance.memory.0,
         disk_mib: instance.disk.0,
         node_id: super::id_or_empty(sees_hosts.then_some(instance.node)),
-        node_name: super::id_or_empty(node.filter(|_| sees_hosts).map(|it| &it.facts.name)),
+        node_name: super::id_or_empty(node.filter(|_| sees_hosts).map(|node| &node.facts.name)),
         placement_epoch: instance.epoch.0,
         network_id: instance.network.to_string(),
         private_ip: std::net::Ipv4Addr::from(instance.address).to_string(),
@@ -81,8 +82,8 @@ pub fn instance(state: &State, instance: &state::Instance, sees_hosts: bool) -> 
             .map_or_else(String::new, |next| next.name.clone()),
         ssh_key_state: ssh_key_state.into(),
         ssh_key_problem,
-        volume_ids: volumes.map(|it| it.id.to_string()).collect(),
-        move_operation_id: super::id_or_empty(moving.map(|it| it.id)),
+        volume_ids: volumes.map(|volume| volume.id.to_string()).collect(),
+        move_operation_id: super::id_or_empty(moving.map(|operation| operation.id)),
         hardware: is_vm.then(|| instance.hardware().into()),
         ..v1::Instance::default()
     };
@@ -100,17 +101,17 @@ fn fill_lifetime(instance: &state::Instance, message: &mut v1::Instance) {
     message.sleep = instance.sleep.as_deref().map(sleep);
 }
 
-fn sleep(it: &Sleep) -> v1::InstanceSleep {
+fn sleep(sleep: &Sleep) -> v1::InstanceSleep {
     v1::InstanceSleep {
-        policy: Some(it.policy.clone().into()),
-        asleep: it.last.is_asleep,
-        changed_at_ms: it.last.at_ms,
-        saved_mib: it.last.saved_mib,
-        until_woken: it.request == Request::SleepUntilWoken,
-        pending: it.pending.is_some(),
-        woken_by: it.last.cause.clone(),
-        problem: it.last.problem.clone(),
-        without_guest_agent: it.last.lacks_guest_agent,
+        policy: Some(sleep.policy.clone().into()),
+        asleep: sleep.last.is_asleep,
+        changed_at_ms: sleep.last.at_ms,
+        saved_mib: sleep.last.saved_mib,
+        until_woken: sleep.request == Request::SleepUntilWoken,
+        pending: sleep.pending.is_some(),
+        woken_by: sleep.last.cause.clone(),
+        problem: sleep.last.problem.clone(),
+        without_guest_agent: sleep.last.lacks_guest_agent,
         awake_because: String::new(),
     }
 }
@@ -123,12 +124,12 @@ fn machine_uuid(instance: &state::Instance, image: Option<&state::Image>) -> Str
 
 fn fill_media(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
     let find = |id: Option<_>| state.images.get(&id?);
-    let name = |it| image::image_name(state, it, instance.project);
+    let name = |image| image::image_name(state, image, instance.project);
     for (drive, id) in (1..).zip(instance.discs()) {
-        message.cd_drives.extend(find(id).map(|it| v1::CdDrive {
+        message.cd_drives.extend(find(id).map(|image| v1::CdDrive {
             drive,
-            image_id: it.id.to_string(),
-            image_name: name(it),
+            image_id: image.id.to_string(),
+            image_name: name(image),
         }));
     }
     if let Some(rescue) = find(instance.rescue()) {
@@ -193,20 +194,20 @@ fn stage(stage: InstanceStage) -> v1::InstanceStage {
     }
 }
 
-fn behavior(it: Behavior) -> v1::InstanceBehavior {
+fn behavior(behavior: Behavior) -> v1::InstanceBehavior {
     v1::InstanceBehavior {
-        metadata_without_token: it.metadata_without_token,
-        metadata_hop_limit: it.metadata_hop_limit.map(u32::from),
-        delete_on_shutdown: it.delete_on_shutdown,
+        metadata_without_token: behavior.metadata_without_token,
+        metadata_hop_limit: behavior.metadata_hop_limit.map(u32::from),
+        delete_on_shutdown: behavior.delete_on_shutdown,
     }
 }
 
 /// What a clone or a restored instance takes over: its programs rely on the metadata service.
-pub fn inherited_behavior(it: Option<Behavior>) -> Option<v1::InstanceBehavior> {
-    it.map(|it| {
+pub fn inherited_behavior(source: Option<Behavior>) -> Option<v1::InstanceBehavior> {
+    source.map(|source| {
         behavior(Behavior {
             delete_on_shutdown: None,
-            ..it
+            ..source
         })
     })
 }

@@ -48,9 +48,14 @@ fn line(document: &Document, line: &Line) -> v1::InvoiceLine {
         } => {
             message.resource.clone_from(resource);
             message.set_unit(unit(resource));
-            message.description =
-                super::id_or_empty(document.types.as_ref().and_then(|it| it.get(resource)));
-            (message.quantity, message.price_nanos) = (*quantity, nanos(*price));
+            message.description = super::id_or_empty(
+                document
+                    .types
+                    .as_ref()
+                    .and_then(|types| types.get(resource)),
+            );
+            message.quantity = *quantity;
+            message.price_nanos = nanos(*price);
             Kind::Usage
         }
         Charge::MonthlyCap(resource) => {
@@ -74,7 +79,8 @@ fn line(document: &Document, line: &Line) -> v1::InvoiceLine {
 }
 
 pub fn draft(document: &Document) -> v1::Invoice {
-    let (seller, corrects) = (document.seller.as_ref(), document.corrects.as_ref());
+    let seller = document.seller.as_ref();
+    let corrects = document.corrects.as_ref();
     let rate = document.exchange_rate.as_ref();
     v1::Invoice {
         kind: v1::InvoiceKind::Draft.into(),
@@ -90,9 +96,13 @@ pub fn draft(document: &Document) -> v1::Invoice {
         seller: seller.map(|seller| party(&seller.party)),
         buyer: document.buyer.as_deref().map(party),
         payment_terms: seller
-            .map(|it| it.payment_terms.clone())
+            .map(|seller| seller.payment_terms.clone())
             .unwrap_or_default(),
-        lines: document.lines.iter().map(|it| line(document, it)).collect(),
+        lines: document
+            .lines
+            .iter()
+            .map(|charge| line(document, charge))
+            .collect(),
         wording: document.types.is_some().into(),
         net_nanos: document.net().0,
         vat_category: category(document.vat).into(),
@@ -101,12 +111,18 @@ pub fn draft(document: &Document) -> v1::Invoice {
         gross_nanos: document.gross().0,
         prepaid_nanos: document.prepaid.0,
         due_nanos: document.due().0,
-        corrects: corrects.map(|it| it.of.to_string()).unwrap_or_default(),
-        reason: corrects.map(|it| it.reason.clone()).unwrap_or_default(),
-        iban: seller.map(|it| it.iban.clone()).unwrap_or_default(),
-        tax_currency: rate.map(|it| it.currency.clone()).unwrap_or_default(),
-        exchange_rate_nanos: rate.map_or(0, |it| it.rate.0),
-        national_vat_nanos: document.national_tax().map_or(0, |it| it.0),
+        corrects: corrects
+            .map(|correction| correction.of.to_string())
+            .unwrap_or_default(),
+        reason: corrects
+            .map(|correction| correction.reason.clone())
+            .unwrap_or_default(),
+        iban: seller.map(|seller| seller.iban.clone()).unwrap_or_default(),
+        tax_currency: rate
+            .map(|exchange| exchange.currency.clone())
+            .unwrap_or_default(),
+        exchange_rate_nanos: rate.map_or(0, |exchange| exchange.rate.0),
+        national_vat_nanos: document.national_tax().map_or(0, |tax| tax.0),
         ..v1::Invoice::default()
     }
 }
@@ -158,7 +174,8 @@ pub fn details(
         closing_blocked: closing::blocked(state, 0).unwrap_or_default(),
         pending_buyer: account.pending_buyer.as_deref().map(party),
         tax_currency: vat::tax_currency(state).unwrap_or_default().to_owned(),
-        exchange_rate_nanos: vat::exchange_rate(state, open_month).map_or(0, |it| it.rate.0),
+        exchange_rate_nanos: vat::exchange_rate(state, open_month)
+            .map_or(0, |exchange| exchange.rate.0),
         seller_problem: seller_problem.unwrap_or_default(),
         next_number: super::id_or_empty(is_operator.then(|| numbering::next(state))),
         awaits_number: is_operator && numbering::is_awaited(state),

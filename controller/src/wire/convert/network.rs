@@ -26,7 +26,7 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         number: network.number,
         subnets: subnets
             .iter()
-            .map(|one| subnet(state, network.id, one))
+            .map(|view| subnet(state, network.id, view))
             .collect(),
         internet_gateway: !network.isolated,
         restrict_dns: network.restrict_dns,
@@ -34,7 +34,9 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         instances,
         ipv6_cidr: format!("{}/64", net::network_prefix_v6(network.id)),
         mtu: uplink::of(state).guest_mtu(),
-        external_lan: id_or_empty(external::of_network(state, network.id).map(|it| it.lan.whole)),
+        external_lan: id_or_empty(
+            external::of_network(state, network.id).map(|external| external.lan.whole),
+        ),
         revoked: external::is_revoked(state, network.id),
         created_at_ms: network.created_at.0,
         revision: network.revision,
@@ -42,8 +44,8 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         acl: network
             .acl()
             .into_iter()
-            .map(|((way, number), ipv6)| v1::AclEntry {
-                egress: way == Direction::Egress,
+            .map(|((direction, number), ipv6)| v1::AclEntry {
+                egress: direction == Direction::Egress,
                 number,
                 ipv6,
             })
@@ -56,7 +58,7 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
 
 pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
     let place = state.networks.get(&network);
-    let table = place.map(|it| state::route_table::of_subnet(state, it, subnet.id));
+    let table = place.map(|record| state::route_table::of_subnet(state, record, subnet.id));
     v1::Subnet {
         id: subnet.id.to_string(),
         network_id: network.to_string(),
@@ -70,9 +72,11 @@ pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -
         zone: id_or_empty(subnet.zone.as_ref()),
         public_addresses: subnet.public_addresses,
         public_ipv6: subnet.public_ipv6,
-        route_table_id: id_or_empty(table.as_ref().map(|it| it.id)),
-        has_nat: table.as_ref().is_some_and(|it| it.nat(state).is_some()),
-        has_internet: table.is_some_and(|it| it.has_internet(state)),
+        route_table_id: id_or_empty(table.as_ref().map(|table| table.id)),
+        has_nat: table
+            .as_ref()
+            .is_some_and(|table| table.nat(state).is_some()),
+        has_internet: table.is_some_and(|table| table.has_internet(state)),
     }
 }
 
@@ -87,8 +91,8 @@ pub fn subnet_record(state: &State, record: &state::Subnet) -> v1::Subnet {
 
 /// The subnet that an address of a network lies in.
 pub fn subnet_of(state: &State, network: &state::Network, address: u32) -> SubnetId {
-    let found = state::subnet::around(state, network, address);
-    found.map_or(first_id(network.id), |it| it.id)
+    let subnet = state::subnet::around(state, network, address);
+    subnet.map_or(first_id(network.id), |subnet| subnet.id)
 }
 
 fn network_name(state: &State, id: Option<NetworkId>) -> String {
@@ -133,7 +137,11 @@ pub fn security_group(state: &State, group: &state::SecurityGroup) -> v1::Securi
         id: group.id.to_string(),
         project_id: group.project.to_string(),
         name: group.name.to_string(),
-        rules: group.rules.iter().map(|it| rule(state, it)).collect(),
+        rules: group
+            .rules
+            .iter()
+            .map(|record| rule(state, record))
+            .collect(),
         instances: u32::try_from(instances).unwrap_or(u32::MAX),
         is_default: group.id == state::security_group::default_id(group.project),
         created_at_ms: group.created_at.0,
@@ -181,8 +189,8 @@ fn rule(state: &State, rule: &state::SecurityRule) -> v1::SecurityRule {
         description: rule.description.clone().unwrap_or_default(),
         icmp_type: icmp_type.map(Into::into),
         icmp_code: icmp_code.map(Into::into),
-        prefix_list: id_or_empty(list.map(|it| it.id)),
-        prefix_list_ipv6: list.is_some_and(|it| it.is_ipv6),
+        prefix_list: id_or_empty(list.map(|list| list.id)),
+        prefix_list_ipv6: list.is_some_and(|list| list.is_ipv6),
         labels: labels(state, Kind::SecurityRule, rule.id.0),
     }
 }
@@ -193,19 +201,23 @@ pub fn address(state: &State, address: &state::Address) -> v1::Address {
     let nat = state::nat_gateway::of(state, (Kind::Address, address.id.0)).next();
     match address.target {
         Some(AddressTarget::Instance(id)) => {
-            let found = state.instances.get(&id);
-            target_name = found.map(|one| one.name.to_string()).unwrap_or_default();
+            let instance = state.instances.get(&id);
+            target_name = instance
+                .map(|instance| instance.name.to_string())
+                .unwrap_or_default();
             instance_id = id.to_string();
         }
         Some(AddressTarget::LoadBalancer(id)) => {
-            let found = state.load_balancers.get(&id);
-            target_name = found.map(|one| one.name.to_string()).unwrap_or_default();
+            let balancer = state.load_balancers.get(&id);
+            target_name = balancer
+                .map(|balancer| balancer.name.to_string())
+                .unwrap_or_default();
             load_balancer_id = id.to_string();
         }
-        None => target_name = id_or_empty(nat.map(|it| &it.name)),
+        None => target_name = id_or_empty(nat.map(|nat| &nat.name)),
     }
     v1::Address {
-        nat_gateway_id: id_or_empty(nat.map(|it| it.id)),
+        nat_gateway_id: id_or_empty(nat.map(|nat| nat.id)),
         id: address.id.to_string(),
         project_id: address.project.to_string(),
         address: Ipv4Addr::from_bits(address.address).to_string(),
@@ -265,7 +277,7 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
             interval_seconds: check.interval_ms / 1_000,
             threshold: check.threshold.into(),
         }),
-        targets: targets.iter().map(|one| target(state, one)).collect(),
+        targets: targets.iter().map(|view| target(state, view)).collect(),
         created_at_ms: balancer.created_at.0,
         revision: balancer.revision,
         labels: labels(state, Kind::LoadBalancer, balancer.id.0),
@@ -274,10 +286,12 @@ pub fn load_balancer(state: &State, balancer: &state::LoadBalancer) -> v1::LoadB
 
 fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {
     let instance = state.instances.get(&target.instance);
-    let address = instance.map(|one| Ipv4Addr::from_bits(one.address).to_string());
+    let address = instance.map(|instance| Ipv4Addr::from_bits(instance.address).to_string());
     v1::Target {
         instance_id: target.instance.to_string(),
-        instance_name: instance.map(|one| one.name.to_string()).unwrap_or_default(),
+        instance_name: instance
+            .map(|instance| instance.name.to_string())
+            .unwrap_or_default(),
         private_ip: address.unwrap_or_default(),
         state: target.state.to_owned(),
         reason: target.reason.clone(),
@@ -288,7 +302,8 @@ fn target(state: &State, target: &load_balancer::TargetView) -> v1::Target {
 pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &mut v1::Instance) {
     let groups = state::security_group::of_instance(state, instance);
     message.ipv6 = instance.ipv6().to_string();
-    (message.public_ipv6, message.mtu) = (instance.public_ipv6.is_some(), instance.mtu());
+    message.public_ipv6 = instance.public_ipv6.is_some();
+    message.mtu = instance.mtu();
     message.exposed_ports =
         super::uplink::exposed_ports(state, AddressTarget::Instance(instance.id));
     if let Some(network) = state.networks.get(&instance.network) {
@@ -299,46 +314,48 @@ pub(super) fn fill_network(state: &State, instance: &state::Instance, message: &
     message.security_group_ids = groups.iter().map(|group| group.id.to_string()).collect();
     message.port_labels = labels(state, Kind::Port, instance.id.0);
     let elastic = elastic_of(state, instance.id);
-    message.elastic_address = elastic.map(|one| one.to_string()).unwrap_or_default();
+    message.elastic_address = elastic
+        .map(|address| address.to_string())
+        .unwrap_or_default();
     if let Some(counter) = state.traffic_counters.get(&instance.id) {
         message.internet_bytes_out = counter.bytes_out;
         message.internet_bytes_in = counter.bytes_in;
     }
 }
 
-pub fn nat_gateway(state: &State, it: &state::nat_gateway::NatGateway) -> v1::NatGateway {
+pub fn nat_gateway(state: &State, gateway: &state::nat_gateway::NatGateway) -> v1::NatGateway {
     v1::NatGateway {
-        id: it.id.to_string(),
-        project_id: it.project.to_string(),
-        name: it.name.to_string(),
-        network_id: it.network.to_string(),
-        network_name: network_name(state, Some(it.network)),
-        subnet_id: it.subnet.to_string(),
-        address_id: it.address.to_string(),
+        id: gateway.id.to_string(),
+        project_id: gateway.project.to_string(),
+        name: gateway.name.to_string(),
+        network_id: gateway.network.to_string(),
+        network_name: network_name(state, Some(gateway.network)),
+        subnet_id: gateway.subnet.to_string(),
+        address_id: gateway.address.to_string(),
         address: id_or_empty(
             state
                 .addresses
-                .get(&it.address)
-                .map(|it| Ipv4Addr::from_bits(it.address)),
+                .get(&gateway.address)
+                .map(|elastic| Ipv4Addr::from_bits(elastic.address)),
         ),
-        has_internet: it.has_internet(state),
-        created_at_ms: it.created_at.0,
-        labels: labels(state, Kind::NatGateway, it.id.0),
+        has_internet: gateway.has_internet(state),
+        created_at_ms: gateway.created_at.0,
+        labels: labels(state, Kind::NatGateway, gateway.id.0),
     }
 }
 
-pub fn prefix_list(state: &State, it: &state::prefix_list::PrefixList) -> v1::PrefixList {
+pub fn prefix_list(state: &State, list: &state::prefix_list::PrefixList) -> v1::PrefixList {
     v1::PrefixList {
-        id: it.id.to_string(),
-        project_id: it.project.to_string(),
-        name: it.name.to_string(),
-        ipv6: it.is_ipv6,
-        entries: it
+        id: list.id.to_string(),
+        project_id: list.project.to_string(),
+        name: list.name.to_string(),
+        ipv6: list.is_ipv6,
+        entries: list
             .entries
             .iter()
             .map(|(range, text)| (range.to_string(), text.clone()))
             .collect(),
-        version: it.version,
-        labels: labels(state, Kind::PrefixList, it.id.0),
+        version: list.version,
+        labels: labels(state, Kind::PrefixList, list.id.0),
     }
 }

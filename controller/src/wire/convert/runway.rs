@@ -15,31 +15,36 @@ pub fn action(action: Action) -> v1::BudgetAction {
     }
 }
 
-/// After the discount. It includes instances that are about to run.
+/// Returns what an hour costs after the discount, including instances that are about to run.
 pub fn hourly_cost(state: &State, project: ProjectId) -> Nanos {
     let quote = super::quote(state, project);
     let instances = state.instances_of(project, None);
     let running = instances
-        .filter(|it| {
-            it.desired == DesiredState::Running
-                && it.state != InstanceState::Failed
-                && !it.is_asleep()
+        .filter(|instance| {
+            instance.desired == DesiredState::Running
+                && instance.state != InstanceState::Failed
+                && !instance.is_asleep()
         })
-        .map(|it| quote.hourly(&it.instance_type, 1));
+        .map(|instance| quote.hourly(&instance.instance_type, 1));
     let held = totals::open_runs(state, project)
         .filter(|run| !matches!(run.subject, Subject::Instance(_)))
         .map(|run| quote.hourly(&run.resource, run.size));
     running.chain(held).sum()
 }
 
-/// The limit that acts most strongly, and of those the soonest. `more` is an added hourly cost.
+/// Returns the limit that acts most strongly, and of those the soonest. `more` is an added hourly
+/// cost.
 pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runway> {
-    let (account, month) = (state.accounts.get(&project)?, UtcMonth::of(state.time));
+    let account = state.accounts.get(&project)?;
+    let month = UtcMonth::of(state.time);
     let of_credit = account
         .is_prepaid
         .then(|| (Action::Stop, budget::credit_left(state, account), true));
     let of_budget = account.budget.as_ref().and_then(|budget| {
-        let strongest = budget.thresholds.iter().max_by_key(|it| it.action)?;
+        let strongest = budget
+            .thresholds
+            .iter()
+            .max_by_key(|threshold| threshold.action)?;
         let limit = match strongest.action {
             Action::Warn => budget.monthly,
             Action::Refuse | Action::Stop => budget.amount(*strongest),
@@ -62,5 +67,5 @@ pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runw
             currency: state.prices.currency.clone(),
         }
     });
-    limits.min_by_key(|it| (-it.action, it.seconds.unwrap_or(u64::MAX)))
+    limits.min_by_key(|runway| (-runway.action, runway.seconds.unwrap_or(u64::MAX)))
 }

@@ -7,7 +7,8 @@ use nube_state::{Kind, Refusal, ScalingGroup, State};
 use super::{id_or_empty, image_name, labels};
 
 pub fn group_condition(state: &State, group: &ScalingGroup) -> (ScalingGroupState, String) {
-    let (failures, last) = (group.failures, &group.last_failure);
+    let failures = group.failures;
+    let last = &group.last_failure;
     let failed = match failures {
         0 => String::new(),
         1 => format!("a new member failed: {last}"),
@@ -34,11 +35,11 @@ pub fn group_condition(state: &State, group: &ScalingGroup) -> (ScalingGroupStat
 fn template(state: &State, group: &ScalingGroup) -> v1::ScalingTemplate {
     let template = &group.template;
     let image = state.images.get(&template.image);
-    let image = image.map(|it| {
+    let image = image.map(|image| {
         format!(
             "{}@{}",
-            image_name(state, it, group.project),
-            it.spec.version
+            image_name(state, image, group.project),
+            image.spec.version
         )
     });
     let keys = template
@@ -74,8 +75,9 @@ fn template(state: &State, group: &ScalingGroup) -> v1::ScalingTemplate {
 }
 
 pub fn scaling_group(state: &State, group: &ScalingGroup) -> v1::ScalingGroup {
-    let (policy, counts, (now, problem)) =
-        (group.policy, group.counts, group_condition(state, group));
+    let policy = group.policy;
+    let counts = group.counts;
+    let (condition, problem) = group_condition(state, group);
     v1::ScalingGroup {
         id: group.id.to_string(),
         project_id: group.project.to_string(),
@@ -92,7 +94,7 @@ pub fn scaling_group(state: &State, group: &ScalingGroup) -> v1::ScalingGroup {
         }),
         template: Some(template(state, group)),
         load_balancer_id: id_or_empty(group.load_balancer),
-        state: now.into(),
+        state: condition.into(),
         problem,
         starting: counts.starting,
         healthy: counts.healthy,
@@ -106,7 +108,7 @@ pub fn scaling_group(state: &State, group: &ScalingGroup) -> v1::ScalingGroup {
     }
 }
 
-/// `template` is the digest of the group's.
+/// Converts a member. `template` is the digest of the group's current template.
 pub fn group_member(
     state: &State,
     group: &ScalingGroup,
@@ -114,8 +116,8 @@ pub fn group_member(
     member: &GroupMember,
 ) -> v1::ScalingGroupMember {
     let instance = state.instances.get(&member.instance);
-    let node = instance.and_then(|it| state.nodes.get(&it.node));
-    let reason = instance.and_then(|it| plan::defect(state, group, it));
+    let node = instance.and_then(|instance| state.nodes.get(&instance.node));
+    let reason = instance.and_then(|instance| plan::defect(state, group, instance));
     let phase = match member.phase {
         Phase::Starting => ScalingMemberState::Starting,
         Phase::Warming => ScalingMemberState::Warming,
@@ -125,11 +127,11 @@ pub fn group_member(
     };
     v1::ScalingGroupMember {
         instance_id: member.instance.to_string(),
-        instance_name: id_or_empty(instance.map(|it| &it.name)),
+        instance_name: id_or_empty(instance.map(|instance| &instance.name)),
         state: phase.into(),
         reason: reason.unwrap_or_default().to_owned(),
         since_ms: member.since.0,
         outdated: member.template != template,
-        zone: id_or_empty(node.map(|it| &it.facts.zone)),
+        zone: id_or_empty(node.map(|node| &node.facts.zone)),
     }
 }

@@ -17,10 +17,10 @@ pub fn profile(state: &State, with_logo: bool) -> v1::SiteProfile {
     v1::SiteProfile {
         name: site.title().to_owned(),
         support: site.support.clone(),
-        logo_etag: id_or_empty(logo.map(|it| it.0)),
+        logo_etag: id_or_empty(logo.map(|(etag, _)| *etag)),
         logo: logo
             .filter(|_| with_logo)
-            .map(|it| it.1.to_vec().into())
+            .map(|(_, bytes)| bytes.to_vec().into())
             .unwrap_or_default(),
         has_mail: site.mail.is_some(),
         has_provider: site.provider.is_some(),
@@ -31,15 +31,12 @@ pub fn profile(state: &State, with_logo: bool) -> v1::SiteProfile {
 fn validity(state: &State) -> Option<[u64; 2]> {
     let (chain, _) = site::certificate(state)?.issued.as_ref()?;
     let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
-    let validity = x509_parser::parse_x509_certificate(&leaf)
-        .ok()?
-        .1
-        .validity()
-        .clone();
-    Some([validity.not_before, validity.not_after].map(|it| it.timestamp().unsigned_abs()))
+    let (_, certificate) = x509_parser::parse_x509_certificate(&leaf).ok()?;
+    let validity = certificate.validity().clone();
+    Some([validity.not_before, validity.not_after].map(|time| time.timestamp().unsigned_abs()))
 }
 
-/// When a third of its life is left.
+/// Returns the second at which a third of the certificate's life is left.
 pub fn renewal_s(state: &State) -> Option<u64> {
     validity(state).map(|[first, last]| last - last.saturating_sub(first) / 3)
 }
@@ -49,14 +46,14 @@ pub fn redirect_uri(state: &State) -> String {
 }
 
 fn provider(state: &State, provider: &Provider) -> v1::IdentityProvider {
-    let roles = provider.roles.iter().filter_map(|(group, it)| {
-        Some(match it.project {
+    let roles = provider.roles.iter().filter_map(|(group, binding)| {
+        Some(match binding.project {
             Some(id) => format!(
                 "{group}={}:{}",
                 state.projects.get(&id)?.name,
-                it.role.word()
+                binding.role.word()
             ),
-            None => format!("{group}={}", it.role.word()),
+            None => format!("{group}={}", binding.role.word()),
         })
     });
     v1::IdentityProvider {
@@ -77,16 +74,25 @@ pub fn site(state: &State) -> v1::Site {
         url: site.url.clone(),
         acme: site.acme.clone(),
         certificate_expires_at_ms: validity(state).map_or(0, |[_, last]| last.saturating_mul(1000)),
-        certificate_problem: id_or_empty(site::certificate(state).map(|it| &it.problem)),
-        mail: site.mail.as_ref().map(|it| v1::MailServer {
-            url: it.url.clone(),
-            from: it.from.clone(),
-            user: it.user.clone(),
+        certificate_problem: id_or_empty(
+            site::certificate(state).map(|certificate| &certificate.problem),
+        ),
+        mail: site.mail.as_ref().map(|server| v1::MailServer {
+            url: server.url.clone(),
+            from: server.from.clone(),
+            user: server.user.clone(),
             password: String::new(),
-            no_reminders: !it.reminds,
+            no_reminders: !server.reminds,
         }),
-        provider: site.provider.as_ref().map(|it| provider(state, it)),
-        failing_mail: state.mail.iter().map(|it| u32::from(it.failures > 0)).sum(),
+        provider: site
+            .provider
+            .as_ref()
+            .map(|settings| provider(state, settings)),
+        failing_mail: state
+            .mail
+            .iter()
+            .map(|mail| u32::from(mail.failures > 0))
+            .sum(),
     }
 }
 
@@ -107,10 +113,14 @@ pub fn mail(state: &State, mail: &Mail) -> v1::Mail {
     v1::Mail {
         id: mail.id.to_string(),
         topic,
-        project_name: id_or_empty(mail.id.0.map(|it| account::project_name(state, it))),
+        project_name: id_or_empty(
+            mail.id
+                .0
+                .map(|project| account::project_name(state, project)),
+        ),
         created_at_ms: mail.created_at.0,
         failures: mail.failures,
         last_error: mail.last_error.clone(),
-        next_attempt_ms: mail.due_at.map_or(0, |it| it.0),
+        next_attempt_ms: mail.due_at.map_or(0, |at| at.0),
     }
 }

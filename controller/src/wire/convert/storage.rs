@@ -33,7 +33,7 @@ fn node_name(state: &State, node: Option<NodeId>, sees_hosts: bool) -> String {
     let node = node
         .filter(|_| sees_hosts)
         .and_then(|id| state.nodes.get(&id));
-    id_or_empty(node.map(|it| &it.facts.name))
+    id_or_empty(node.map(|node| &node.facts.name))
 }
 
 /// What udev puts before a disk's serial number in the name of its link.
@@ -47,7 +47,7 @@ fn link_prefix(bus: DiskBus) -> &'static str {
 
 pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
     let attachment = volume.attachment.as_ref();
-    let instance = attachment.and_then(|it| state.instances.get(&it.instance));
+    let instance = attachment.and_then(|attachment| state.instances.get(&attachment.instance));
     let home = volume.node.filter(|_| volume.backend == Backend::Local);
     let phase = match volume.phase() {
         _ if volume.is_lost => v1::VolumeState::Lost,
@@ -57,17 +57,17 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         Some(Phase::Detaching) => v1::VolumeState::Detaching,
     };
     let bus = instance
-        .map(|it| it.hardware().devices.disk_bus)
+        .map(|instance| instance.hardware().devices.disk_bus)
         .unwrap_or_default();
     let path = attachment
-        .filter(|it| it.slot.is_some())
-        .map(|it| match it.path.as_str() {
+        .filter(|attachment| attachment.slot.is_some())
+        .map(|attachment| match attachment.path.as_str() {
             "" => format!("/dev/disk/by-id/{}{}", link_prefix(bus), volume.id),
             path => path.to_owned(),
         });
     let problem = [&volume.problem, &volume.abandoned]
         .into_iter()
-        .find(|it| !it.is_empty());
+        .find(|text| !text.is_empty());
     v1::Volume {
         id: volume.id.to_string(),
         name: volume.name.to_string(),
@@ -76,8 +76,8 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         backend: backend(volume.backend).into(),
         content: content(volume.content).into(),
         state: phase.into(),
-        instance_id: id_or_empty(attachment.map(|it| it.instance)),
-        instance_name: id_or_empty(instance.map(|it| &it.name)),
+        instance_id: id_or_empty(attachment.map(|attachment| attachment.instance)),
+        instance_name: id_or_empty(instance.map(|instance| &instance.name)),
         is_root: volume.is_root(),
         path: path.unwrap_or_default(),
         image_id: id_or_empty(volume.image),
@@ -88,10 +88,11 @@ pub fn volume(state: &State, volume: &Volume, sees_hosts: bool) -> v1::Volume {
         delete_with_instance: volume.is_bound(),
         deleting: volume.fate == Some(nube_state::volume::bound::Fate::Doomed),
         awaits_start: volume.awaits_start
-            && instance.is_some_and(|it| it.state == nube_state::InstanceState::Running),
+            && instance
+                .is_some_and(|instance| instance.state == nube_state::InstanceState::Running),
         zone: id_or_empty(
             home.and_then(|id| state.nodes.get(&id))
-                .map(|it| &it.facts.zone),
+                .map(|node| &node.facts.zone),
         ),
         node_name: node_name(state, home, sees_hosts),
         price_nanos_per_month: match volume.is_lost {
@@ -128,17 +129,17 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
         labels: labels(state, Kind::Backup, backup.id.0),
         created_at_ms: backup.created_at.0,
         revision: backup.revision,
-        instance: backup.setup.as_ref().map(|it| setup(state, it)),
+        instance: backup.setup.as_ref().map(|stored| setup(state, stored)),
         root_backup_id: id_or_empty(backup.part_of),
     }
 }
 
 fn setup(state: &State, setup: &nube_state::backup::setup::Setup) -> v1::BackupInstance {
-    let disks = setup.disks.iter().map(|it| v1::BackupDisk {
-        backup_id: it.backup.to_string(),
-        backup_name: id_or_empty(state.backups.get(&it.backup).map(|it| &it.name)),
-        backend: backend(it.backend).into(),
-        path: it.path.clone(),
+    let disks = setup.disks.iter().map(|disk| v1::BackupDisk {
+        backup_id: disk.backup.to_string(),
+        backup_name: id_or_empty(state.backups.get(&disk.backup).map(|backup| &backup.name)),
+        backend: backend(disk.backend).into(),
+        path: disk.path.clone(),
     });
     let groups = setup.security_groups.iter();
     v1::BackupInstance {
@@ -157,7 +158,7 @@ pub fn schedule(state: &State, schedule: &BackupSchedule) -> v1::BackupSchedule 
     let disk = job::disk(state, schedule.project, schedule.origin).ok();
     v1::BackupSchedule {
         source_id: schedule.origin.to_string(),
-        source_name: id_or_empty(disk.map(|it| it.name)),
+        source_name: id_or_empty(disk.map(|disk| disk.name)),
         every_seconds: schedule.every_s,
         keep: schedule.keep,
         next_at_ms: schedule.next_at.0,
@@ -170,22 +171,22 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
     use v1::OperationStep as Shown;
     let (kind, step) = match &operation.work {
         Work::Backup(_) => (v1::OperationKind::Backup, Shown::Copying),
-        Work::Task(it) => (
-            match it.kind {
+        Work::Task(task) => (
+            match task.kind {
                 TaskKind::Import => v1::OperationKind::Import,
                 TaskKind::Clone => v1::OperationKind::Clone,
                 TaskKind::Snapshot => v1::OperationKind::Snapshot,
                 TaskKind::Restore => v1::OperationKind::Restore,
             },
-            match it.step {
+            match task.step {
                 TaskStep::Receiving => Shown::Receiving,
                 TaskStep::Converting => Shown::Converting,
                 TaskStep::Copying => Shown::Copying,
             },
         ),
-        Work::Move(it) => (
+        Work::Move(migration) => (
             v1::OperationKind::Move,
-            match it.step {
+            match migration.step {
                 Step::Queued => Shown::Queued,
                 Step::Stopping => Shown::Stopping,
                 Step::Copying => Shown::Copying,
@@ -212,9 +213,9 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
         done_bytes: operation.done_bytes,
         total_bytes: operation.total_bytes,
         problem: operation.problem.clone(),
-        live: moving.is_some_and(|it| it.is_live && it.step != Step::Queued),
-        source_node_name: node_name(state, moving.map(|it| it.from), sees_hosts),
-        target_node_name: node_name(state, moving.and_then(|it| it.to), sees_hosts),
+        live: moving.is_some_and(|migration| migration.is_live && migration.step != Step::Queued),
+        source_node_name: node_name(state, moving.map(|migration| migration.from), sees_hosts),
+        target_node_name: node_name(state, moving.and_then(|migration| migration.to), sees_hosts),
         backup_id: id_or_empty(operation.as_backup().map(|_| BackupId(operation.id.0))),
         created_at_ms: operation.created_at.0,
         deadline_ms: operation.deadline.0,
