@@ -12,7 +12,7 @@ use crate::files::read_text;
 
 /// Builds the client without connecting.
 pub fn open(global: &Global) -> Result<Client> {
-    let locations = Locations::of(global)?;
+    let locations = Locations::from_options(global)?;
     let profile = locations.read()?;
     with(
         global,

@@ -327,7 +327,7 @@ impl App {
     }
 
     pub fn locations(&self) -> Result<Locations> {
-        Locations::of(&self.global)
+        Locations::from_options(&self.global)
     }
 
     pub fn cloud_dir(&self) -> Result<std::path::PathBuf> {
@@ -336,7 +336,12 @@ impl App {
 
     /// The flag, else the context. A broken context is reported by the command that needs it.
     fn format(global: &Global) -> crate::args::Format {
-        let configured = || Locations::of(global).and_then(|l| l.read()).ok()?.output;
+        let configured = || {
+            Locations::from_options(global)
+                .and_then(|l| l.read())
+                .ok()?
+                .output
+        };
         global.output.or_else(configured).unwrap_or_default()
     }
 }
@@ -361,8 +366,8 @@ async fn suggest(app: &App, error: Error) -> Error {
     let Some(subject) = error.subject().cloned() else {
         return error;
     };
-    let known = names::of(&app.global, &subject.kind).await;
-    match names::nearest(&subject.name, &known) {
+    let existing = names::list(&app.global, &subject.kind).await;
+    match names::nearest(&subject.name, &existing) {
         Some(name) => error.hint(format!("did you mean `{name}`?")),
         None => error,
     }

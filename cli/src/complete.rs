@@ -14,7 +14,7 @@ pub fn names(kind: &'static str) -> ArgValueCompleter {
     // Too slow for each start of this program.
     #[cfg(test)]
     assert!(
-        crate::descriptors::List::of(kind).is_some(),
+        crate::descriptors::List::for_kind(kind).is_some(),
         "no list of {kind}"
     );
     ArgValueCompleter::new(move |typed: &OsStr| live(kind, typed))
@@ -37,7 +37,7 @@ fn live(kind: &str, typed: &OsStr) -> Vec<CompletionCandidate> {
     let Ok(runtime) = runtime else {
         return Vec::new();
     };
-    let names = runtime.block_on(names::of(&global, kind));
+    let names = runtime.block_on(names::list(&global, kind));
     beginning(names.into_iter(), typed)
 }
 

@@ -34,7 +34,7 @@ pub struct Locations {
 
 impl Locations {
     /// Reads flags (clap has merged the environment into them) and defaults.
-    pub fn of(global: &Global) -> Result<Self> {
+    pub fn from_options(global: &Global) -> Result<Self> {
         Self::choose(global, |name| std::env::var_os(name))
     }
 

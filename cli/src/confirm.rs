@@ -33,7 +33,8 @@ pub fn ask_at_terminal(confirm: Confirm, effect: &str, name: &str) -> Result<()>
     if confirm.yes || !has_terminal() {
         return Ok(());
     }
-    let (effect, name) = (escape(effect), escape(name));
+    let effect = escape(effect);
+    let name = escape(name);
     expect_name(
         &mut std::io::stdin().lock(),
         &mut std::io::stderr(),
@@ -49,7 +50,8 @@ fn answer(
     loss: &str,
     name: &str,
 ) -> Result<()> {
-    let (loss, name) = (escape(loss), escape(name));
+    let loss = escape(loss);
+    let name = escape(name);
     if !terminal {
         return Err(Error::usage(format!(
             "this permanently deletes {loss}, and there is no terminal to confirm on"

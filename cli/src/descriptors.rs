@@ -14,16 +14,16 @@ pub struct List(MethodDescriptor);
 
 impl List {
     /// `kind` is spelled as the controllers spell it: `ssh_key` or `ssh key`.
-    pub fn of(kind: &str) -> Option<Self> {
+    pub fn for_kind(kind: &str) -> Option<Self> {
         let kind = kind.replace(['_', ' '], "").to_lowercase();
         let mut methods = POOL
             .services()
             .flat_map(|s| s.methods().collect::<Vec<_>>());
-        let found = methods.find(|method| {
+        let list_method = methods.find(|method| {
             method.name().starts_with("List")
                 && listed(method).is_some_and(|(_, one)| one.name().to_lowercase() == kind)
         });
-        found.map(Self)
+        list_method.map(Self)
     }
 
     /// The names on the first page, or the ids of resources that have no name.
@@ -59,13 +59,16 @@ fn names(method: &MethodDescriptor, answer: &DynamicMessage) -> Vec<String> {
     };
     let mut known_by = ["name", "id"].into_iter();
     let known_by = known_by.find(|field| one.get_field_by_name(field).is_some());
-    let all = answer.get_field_by_name(&field);
-    let all = all.as_deref().and_then(Value::as_list).unwrap_or_default();
-    let name = |one: &Value| {
-        let name = one.as_message()?.get_field_by_name(known_by?)?;
+    let resources = answer.get_field_by_name(&field);
+    let resources = resources
+        .as_deref()
+        .and_then(Value::as_list)
+        .unwrap_or_default();
+    let name = |resource: &Value| {
+        let name = resource.as_message()?.get_field_by_name(known_by?)?;
         name.as_str().map(str::to_owned)
     };
-    all.iter().filter_map(name).collect()
+    resources.iter().filter_map(name).collect()
 }
 
 #[cfg(test)]
@@ -74,7 +77,7 @@ mod test {
 
     #[test]
     fn kinds_are_known_by_the_controllers_words() {
-        let method = |kind| List::of(kind).map(|list| list.0.name().to_owned());
+        let method = |kind| List::for_kind(kind).map(|list| list.0.name().to_owned());
         assert_eq!(method("ssh key").as_deref(), Some("ListSshKeys"));
         assert_eq!(
             method("instance_type").as_deref(),
@@ -86,7 +89,7 @@ mod test {
     #[test]
     fn things_are_known_by_their_names_and_keys_by_their_ids() {
         let list = |kind, answer| {
-            let List(method) = List::of(kind).expect("listed");
+            let List(method) = List::for_kind(kind).expect("listed");
             let value: serde_json::Value = serde_json::from_str(answer).expect("json");
             let answer = DynamicMessage::deserialize(method.output(), value).expect("an answer");
             names(&method, &answer)

@@ -37,7 +37,10 @@ mod test {
         let mut command = by_topic(crate::args::Cli::command());
         let page = command.render_help().to_string();
         let (list, _) = page.split_once("Options:").expect("options");
-        for listed in command.get_subcommands().filter(|one| !one.is_hide_set()) {
+        for listed in command
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set())
+        {
             let start = format!("\n  {} ", listed.get_name());
             assert_eq!(list.matches(&start).count(), 1, "{start} in {list}");
         }

@@ -11,14 +11,14 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const NAMES_MAX: u32 = nube_types::limits::PAGE_SIZE_MAX;
 
 /// The names of one resource kind; empty on any error.
-pub async fn of(global: &Global, kind: &str) -> Vec<String> {
+pub async fn list(global: &Global, kind: &str) -> Vec<String> {
     let global = Global {
         timeout: Some(PATIENCE),
         // An unknown --project must not prevent listing projects.
         project: global.project.clone().filter(|_| kind != "project"),
         ..global.clone()
     };
-    let (Some(list), Ok(client)) = (List::of(kind), crate::client::open(&global)) else {
+    let (Some(list), Ok(client)) = (List::for_kind(kind), crate::client::open(&global)) else {
         return Vec::new();
     };
     let names = client.retry("list", |link| list.names(link, NAMES_MAX));
@@ -31,8 +31,8 @@ pub fn nearest<'a>(typed: &str, names: &'a [String]) -> Option<&'a str> {
     // A third of the letters may be wrong, but never most of a short name.
     let mistakes_max = (typed.chars().count() / 3).clamp(1, 4);
     let distance = |name: &'a String| (strsim::damerau_levenshtein(typed, name), name.as_str());
-    let near = names.iter().map(distance).min()?;
-    (near.0 <= mistakes_max && near.1 != typed).then_some(near.1)
+    let (mistakes, name) = names.iter().map(distance).min()?;
+    (mistakes <= mistakes_max && name != typed).then_some(name)
 }
 
 #[cfg(test)]

@@ -62,7 +62,8 @@ fn examples(line: &str) -> Vec<Vec<String>> {
 #[test]
 fn the_examples_parse() {
     let mut command = crate::ignoring_case(Cli::command());
-    let (mut parsed, mut refused) = (0, Vec::new());
+    let mut parsed = 0;
+    let mut refused = Vec::new();
     for path in pages(&root().join("docs"))
         .iter()
         .chain([&root().join("README.md")])

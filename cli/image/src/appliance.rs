@@ -40,7 +40,7 @@ pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Mac
             (disk, Some(machine))
         }
         None => {
-            let first = vagrant.as_ref().and_then(|found| found.disks.first());
+            let first = vagrant.as_ref().and_then(|vagrant| vagrant.disks.first());
             let listed = first.map(|disk| &*disk.path).into_iter();
             match listed.chain([INCUS_DISK]).find(|name| files.has(name)) {
                 Some(name) => (files.file(work, name)?, None),
@@ -119,7 +119,8 @@ fn sibling(files: &Container, descriptor: &Part, name: &str, reference: &str) ->
 
 /// Without a descriptor there must be exactly one file that can be imported.
 fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Result<Part> {
-    let (mut images, mut descriptors) = (Vec::new(), Vec::new());
+    let mut images = Vec::new();
+    let mut descriptors = Vec::new();
     let mut kernel = None;
     for name in names.iter().filter(|name| !is_incus_metadata(name)) {
         let head = files.head(work, name, format::DETECT_BYTES)?;
@@ -131,12 +132,12 @@ fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Resu
         }
     }
     // The other files are then its extents.
-    let found = if descriptors.is_empty() {
+    let candidates = if descriptors.is_empty() {
         images
     } else {
         descriptors
     };
-    match (&found[..], names) {
+    match (&candidates[..], names) {
         ([name], _) => disk_file(work, files, name),
         ([], _) if files.has("metadata.yaml") => {
             let text = format!("{files} holds only the metadata of an Incus or LXD image");
@@ -225,14 +226,14 @@ fn vagrant(work: &Workspace<'_>, files: &Container) -> Result<Option<Vagrant>> {
     }
     let text = files.head(work, "metadata.json", DESCRIPTOR_BYTES_MAX)?;
     // Other archives have files of this name too.
-    let found = serde_json::from_slice::<Vagrant>(&text).ok();
-    let mut found = found.filter(|found| found.provider.is_some());
-    if let Some(found) = &mut found {
-        found
+    let vagrant = serde_json::from_slice::<Vagrant>(&text).ok();
+    let mut vagrant = vagrant.filter(|vagrant| vagrant.provider.is_some());
+    if let Some(vagrant) = &mut vagrant {
+        vagrant
             .disks
             .retain(|disk| !disk.path.contains('/') && !disk.path.starts_with('.'));
     }
-    Ok(found)
+    Ok(vagrant)
 }
 
 impl Vagrant {

@@ -70,9 +70,9 @@ fn sweep(cache: &Path) {
 
 /// `$XDG_CACHE_HOME/nube`, created if missing.
 pub fn directory() -> Result<PathBuf> {
-    let said = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
+    let configured = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty());
     let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".cache"));
-    let base = said.map(PathBuf::from).or_else(home);
+    let base = configured.map(PathBuf::from).or_else(home);
     let base = base
         .ok_or_else(|| Error::failed("there is no cache directory").hint("set XDG_CACHE_HOME"))?;
     let cache = std::path::absolute(base.join("nube")).context("the cache")?;

@@ -76,7 +76,8 @@ impl Job<'_> {
         let mut file = json!({"driver": "file", "filename": sandbox::INPUT});
         if part.path().is_none() {
             // QEMU counts in sectors; tar pads its members to them.
-            let (offset, size) = (part.file().1, part.len().next_multiple_of(512));
+            let offset = part.file().1;
+            let size = part.len().next_multiple_of(512);
             file = json!({"driver": "raw", "offset": offset, "size": size, "file": file});
         }
         let mut node = json!({"driver": format.qemu_driver(), "file": file});
@@ -142,7 +143,8 @@ impl Job<'_> {
 
     /// Waits for the process, and kills it if it fills the disk or times out.
     fn watch(&self, child: &mut Child, to: &Path) -> Result<std::process::ExitStatus> {
-        let (begun, patience) = (Instant::now(), self.patience()?);
+        let begun = Instant::now();
+        let patience = self.patience()?;
         loop {
             if let Some(status) = child.try_wait().context("wait for qemu-img")? {
                 return Ok(status);
@@ -153,7 +155,8 @@ impl Job<'_> {
                     format!("its disk is more than {DATA_RATIO_MAX} times as large as the file");
                 Some(Error::failed(format!("{}: {text}", self.input.0)))
             } else if begun.elapsed() > patience {
-                let (what, seconds) = (self.what, patience.as_secs());
+                let what = self.what;
+                let seconds = patience.as_secs();
                 Some(Error::failed(format!(
                     "{what} the disk took more than {seconds} s"
                 )))

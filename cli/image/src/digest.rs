@@ -32,7 +32,8 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 }
 
 fn of_reader(mut reader: impl Read, algorithm: &'static Algorithm) -> io::Result<String> {
-    let (mut hasher, mut buffer) = (Hasher::new(algorithm), vec![0; BUFFER_BYTES]);
+    let mut hasher = Hasher::new(algorithm);
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         match reader.read(&mut buffer)? {
             0 => return Ok(hex::encode(hasher.finish())),

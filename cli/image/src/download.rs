@@ -265,21 +265,28 @@ pub fn refusal(name: impl std::fmt::Display, status: u16) -> Broken {
 /// Fetches what is missing of the file.
 fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(), Broken> {
     let version = fs::read_to_string(tag_of(path)).unwrap_or_default();
-    let there = match version.is_empty() {
+    let downloaded_bytes = match version.is_empty() {
         // Without a validator, resuming could mix two versions of the file.
         true => 0,
         false => fs::metadata(path).map_or(0, |file| file.len()),
     };
     let rest = Rest {
-        start: there,
+        start: downloaded_bytes,
         version,
     };
     let answer = (wanted.ask)(&rest)?;
     let (start, total) = match answer.status().as_u16() {
         200 => (0, content_length(&answer)),
-        206 if rest.is_in(&answer) => (there, content_length(&answer).map(|rest| there + rest)),
+        206 if rest.is_in(&answer) => (
+            downloaded_bytes,
+            content_length(&answer).map(|rest| downloaded_bytes + rest),
+        ),
         // The range starts at the end of the file, so the download is complete.
-        416 if there > 0 && content_range(&answer) == Some((None, Some(there))) => return Ok(()),
+        416 if downloaded_bytes > 0
+            && content_range(&answer) == Some((None, Some(downloaded_bytes))) =>
+        {
+            return Ok(());
+        }
         206 | 416 => {
             // Without its tag the next attempt asks for all of it.
             let _ = fs::remove_file(tag_of(path));
@@ -350,7 +357,8 @@ struct Pace {
 
 impl Pace {
     fn new(now: Instant) -> Self {
-        let (until, bytes) = (now + SILENCE_MAX, 0);
+        let until = now + SILENCE_MAX;
+        let bytes = 0;
         Self { until, bytes }
     }
 
@@ -403,7 +411,8 @@ fn copy(
 pub fn text(answer: &mut Response<Body>, bytes_max: u64) -> Result<Vec<u8>, Broken> {
     let deadline = Instant::now() + TEXT_TIME_MAX;
     let mut body = answer.body_mut().as_reader().take(bytes_max + 1);
-    let (mut text, mut chunk) = (Vec::new(), vec![0; 16 << 10]);
+    let mut text = Vec::new();
+    let mut chunk = vec![0; 16 << 10];
     loop {
         let count = body.read(&mut chunk);
         let count = count.map_err(ureq::Error::from)?;

@@ -75,8 +75,8 @@ pub fn write(
 }
 
 fn devices(image: &Image) -> Devices {
-    let known = image.hardware.and_then(|hardware| hardware.devices().ok());
-    known.unwrap_or_default()
+    let devices = image.hardware.and_then(|hardware| hardware.devices().ok());
+    devices.unwrap_or_default()
 }
 
 fn is_uefi(image: &Image) -> bool {

@@ -114,7 +114,8 @@ struct Import<'a> {
 
 impl Import<'_> {
     fn run(&mut self, source: &Source) -> Result<Converted> {
-        let (work, options) = (self.work, self.options);
+        let work = self.work;
+        let options = self.options;
         let (content, tag) = match source {
             Source::Registry(reference) => return self.pull(reference),
             Source::Local(path, tag) if path.is_dir() => {
@@ -200,13 +201,13 @@ impl Import<'_> {
             Algorithm::Sha512 => &SHA512,
             _ => &SHA256,
         };
-        let found = digest::of_part(file, algorithm, self.work.progress)?;
-        if found != listed.digest {
+        let actual = digest::of_part(file, algorithm, self.work.progress)?;
+        if actual != listed.digest {
             let hint = "the mirror may be in the middle of an update; try later, or use another";
             return Err(
                 Error::failed(format!("{file} does not match its published checksum"))
                     .detail(format!("listed: {}", listed.digest))
-                    .detail(format!("found:  {found}"))
+                    .detail(format!("found:  {actual}"))
                     .hint(hint),
             );
         }
@@ -226,8 +227,9 @@ impl Import<'_> {
     fn blob(&self, file: &Part) -> Result<(Part, PathBuf, v1::Blob)> {
         let size_bytes = file.len();
         if size_bytes > IMAGE_FILE_BYTES_MAX {
-            let (found, most) = (size_bytes.div_ceil(1 << 30), IMAGE_FILE_BYTES_MAX >> 30);
-            let text = format!("{file} needs {found} GiB; an image stores at most {most} GiB");
+            let size_gib = size_bytes.div_ceil(1 << 30);
+            let most = IMAGE_FILE_BYTES_MAX >> 30;
+            let text = format!("{file} needs {size_gib} GiB; an image stores at most {most} GiB");
             let hint = "remove data from it and run `fstrim -a` in the guest, then export it again";
             return Err(Error::failed(text).hint(hint));
         }

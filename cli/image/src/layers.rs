@@ -58,18 +58,21 @@ fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<
         let what = format!("{what} layer {}/{}", index + 1, image.layers.len());
         work.progress.meter(&what, image.layers[index].len())
     };
-    let (mut budget, mut tree) = (Budget::new(work.input_bytes()), Tree::default());
+    let mut budget = Budget::new(work.input_bytes());
+    let mut tree = Tree::default();
     for (index, digest) in image.config.rootfs.diff_ids.iter().enumerate() {
-        let (layer, meter) = (&image.layers[index], meter("reading", index));
+        let layer = &image.layers[index];
+        let meter = meter("reading", index);
         let mut bytes = Spent::new(decoded(layer, &*meter)?, &mut budget.bytes);
         apply(&mut bytes, layer, &mut budget.names, &mut tree)?;
-        let found = bytes.digest().map_err(|error| unreadable(layer, &error))?;
-        check(digest, &found, layer)?;
+        let actual = bytes.digest().map_err(|error| unreadable(layer, &error))?;
+        check(digest, &actual, layer)?;
     }
     for path in directories {
         tree.ensure_directory(&archive::path_in("the image's config", path.as_bytes())?)?;
     }
-    let (mut to, mut plan) = (Builder::new(to), tree.plan());
+    let mut to = Builder::new(to);
+    let mut plan = tree.plan();
     for (index, layer) in image.layers.iter().enumerate() {
         let meter = meter("merging", index);
         each_entry(decoded(layer, &*meter)?, layer, |entry, records| {

@@ -60,7 +60,8 @@ impl Part {
         if !metadata.is_file() {
             return Err(Error::failed(format!("{name} is not a regular file")));
         }
-        let (path, len) = (path.to_owned(), metadata.len());
+        let path = path.to_owned();
+        let len = metadata.len();
         let backing = Arc::new(Backing {
             file,
             path,

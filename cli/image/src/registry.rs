@@ -97,11 +97,11 @@ impl<'a> Registry<'a> {
                 status => Err(download::refusal(&self.reference, status)),
             }
         })?;
-        let found = digest::sha256(&text);
+        let actual = digest::sha256(&text);
         if self.reference.is_digest() {
-            check(which, &found, format!("`{name}`"))?;
+            check(which, &actual, format!("`{name}`"))?;
         }
-        let digest = format!("sha256:{found}");
+        let digest = format!("sha256:{actual}");
         self.progress
             .print(&format!("{}: {digest}", self.reference));
         let path = self.directory.join(member_of(&digest)?);
@@ -201,7 +201,9 @@ mod test {
         // Stalls before the first byte, during the TLS handshake, and in the middle of a response.
         for (begin, is_plain) in [("", true), ("", false), (half, true)] {
             let source = format!("docker://{}/web:1", silent(begin));
-            let reference = Reference::of(&source).expect("a name").expect("an image");
+            let reference = Reference::from_source(&source)
+                .expect("a name")
+                .expect("an image");
             let registry = Registry {
                 session: Session::new(reference.clone(), None, is_plain, patience)
                     .expect("a client"),
@@ -212,10 +214,10 @@ mod test {
             };
             let error = registry.index().err().expect("nothing came");
             assert_eq!(error.kind, Kind::Unavailable);
-            let said = error.message;
+            let message = error.message;
             assert!(
-                said.contains("cannot download") && said.contains("the server is silent"),
-                "{said}"
+                message.contains("cannot download") && message.contains("the server is silent"),
+                "{message}"
             );
         }
     }

@@ -103,15 +103,16 @@ pub fn convert(
         archive = rewrite(work, &archive, root)?;
     }
     let mut configs = BTreeMap::new();
-    let (mut programs, mut signs) = (BTreeMap::new(), BTreeMap::new());
+    let mut programs = BTreeMap::new();
+    let mut signs = BTreeMap::new();
     archive::each_member(&archive, |member| {
         let path = archive::path_in(&archive, &member.entry.path_bytes())?;
         let path = String::from_utf8_lossy(&path);
         let blocks = member.entry.size().div_ceil(BLOCK_BYTES) + 1;
         let bytes = blocks.saturating_mul(BLOCK_BYTES);
         image.virtual_size_bytes = image.virtual_size_bytes.saturating_add(bytes);
-        let known = system::USER_DATA_SIGNS.into_iter().enumerate();
-        signs.extend(known.filter(|(_, (sign, _))| *sign == path));
+        let ranked_signs = system::USER_DATA_SIGNS.into_iter().enumerate();
+        signs.extend(ranked_signs.filter(|(_, (sign, _))| *sign == path));
         if system::is_cloud_config(&path) && configs.len() < system::CLOUD_CFG_FILES_MAX {
             let text = member.data.read(0, system::CLOUD_CFG_BYTES_MAX)?;
             configs.insert(path.into_owned(), text);

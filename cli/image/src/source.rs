@@ -60,7 +60,7 @@ impl Source {
             let hint = "`docker save IMAGE | cloudctl image import - --name NAME` imports it";
             return Err(Error::usage(text).hint(hint));
         }
-        Ok(match Reference::of(text)? {
+        Ok(match Reference::from_source(text)? {
             Some(reference) => Self::Registry(reference),
             None => Self::Local(text.into(), None),
         })

@@ -70,9 +70,11 @@ pub enum Obstacle {
 pub fn of_disk(raw: &Part) -> Result<System> {
     let start = raw.read(0, boot::BYTES)?;
     let mut volumes = Vec::new();
-    let (mut named, mut system) = (Vec::new(), System::default());
+    let mut named = Vec::new();
+    let mut system = System::default();
     for partition in boot::partitions(&start) {
-        let (at, end) = (partition.bytes.start, partition.bytes.end);
+        let at = partition.bytes.start;
+        let end = partition.bytes.end;
         let volume = raw.slice(at, end.saturating_sub(at));
         let volume = volume.ok_or(nube_disk::Refused::Cut("the end of a partition"));
         let volume = volume.in_file(raw)?;
@@ -94,7 +96,9 @@ pub fn of_disk(raw: &Part) -> Result<System> {
     if !named.iter().any(|name| architecture::is_supported(name)) {
         check_architecture(raw, named.first().copied())?;
     }
-    let (mut has_ntfs, mut has_ext4, mut user_data) = (false, false, None);
+    let mut has_ntfs = false;
+    let mut has_ext4 = false;
+    let mut user_data = None;
     for volume in volumes {
         has_ntfs |= volume.read(0, 11)?.ends_with(b"NTFS    ");
         // Other file systems than ext4 are not inspected.
@@ -106,7 +110,8 @@ pub fn of_disk(raw: &Part) -> Result<System> {
         if named.is_empty() {
             check_architecture(raw, PROGRAMS.into_iter().find_map(of_program))?;
         }
-        let (config, exists) = (cloud_config(&root), |path| read(&root, path, 0).is_some());
+        let config = cloud_config(&root);
+        let exists = |path| read(&root, path, 0).is_some();
         let ignition = || exists(IGNITION_MARK).then(|| IGNITION_USER.to_owned());
         system.user = system
             .user
@@ -195,7 +200,8 @@ fn cloud_config(root: &Ext4) -> BTreeMap<String, Vec<u8>> {
 /// The start of a file; `None` if it is missing or unreadable.
 fn read(root: &Ext4, path: &str, len: usize) -> Option<Vec<u8>> {
     let mut file = root.open(&format!("/{path}")).ok()?;
-    let (mut bytes, mut done) = (vec![0; len], 0);
+    let mut bytes = vec![0; len];
+    let mut done = 0;
     while let count @ 1.. = file.read_bytes(&mut bytes[done..]).ok()? {
         done += count;
     }

@@ -77,7 +77,8 @@ impl<'a> Unpacker<'a> {
                 Level::Inner(file) => file,
             };
             let head = file.read(0, format::DETECT_BYTES)?;
-            let (compression, wrapper) = (Compression::detect(&head), format::wrapper(&head));
+            let compression = Compression::detect(&head);
+            let wrapper = format::wrapper(&head);
             levels += u32::from(compression.is_some() || wrapper.is_some());
             if levels > LEVELS_MAX {
                 let text = format!("{file} is compressed or packed more than {LEVELS_MAX} times");

@@ -166,7 +166,8 @@ impl Writer<'_> {
 
     /// Copies until the end of `from`, and returns the number of bytes.
     pub fn copy(&mut self, mut from: impl Read) -> Result<u64> {
-        let (start, mut buffer) = (self.position, vec![0; BUFFER_BYTES]);
+        let start = self.position;
+        let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             let count = fill(&mut from, &mut buffer);
             match count.map_err(|error| unreadable(&self.name, &error))? {

@@ -33,8 +33,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::List => {
             let request = ListAccessKeysRequest::default();
-            let all = client.all("list access keys", request).await?;
-            app.output.list(&all, &all.access_keys)
+            let response = client.all("list access keys", request).await?;
+            app.output.list(&response, &response.access_keys)
         }
         Verb::Confirm { access_keys } => {
             let mut confirmed = ListAccessKeysResponse::default();

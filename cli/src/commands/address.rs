@@ -31,8 +31,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list addresses", request).await?;
-            return app.output.list(&all, &all.addresses);
+            let response = client.all("list addresses", request).await?;
+            return app.output.list(&response, &response.addresses);
         }
         Verb::Show { address } => {
             let request = GetAddressRequest { address };
@@ -82,8 +82,8 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
         }
         Pool::List => {
             let request = ListAddressPoolsRequest {};
-            let all = client.call("list address pools", request).await?;
-            app.output.list(&all, &all.pools)
+            let response = client.call("list address pools", request).await?;
+            app.output.list(&response, &response.pools)
         }
         Pool::Remove { cidr } => {
             let text = format!("removed address pool {cidr}");

@@ -155,7 +155,9 @@ fn notice(key: &AccessKey) -> String {
         0 => String::new(),
         at => format!(" until {}", time(at)),
     };
-    let (id, principal, project) = (&key.id, &key.principal_name, &key.project_name);
+    let id = &key.id;
+    let principal = &key.principal_name;
+    let project = &key.project_name;
     let role = role(key.role());
     format!(
         "access key {id} of service/{principal}, {role} of project {project}{until}; \

@@ -83,8 +83,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Unschedule(source) => unschedule(app, &client, source.into()).await,
         Verb::Schedules => {
             let request = ListBackupSchedulesRequest::default();
-            let all = client.all("list backup schedules", request).await?;
-            app.output.list(&all, &all.schedules)
+            let response = client.all("list backup schedules", request).await?;
+            app.output.list(&response, &response.schedules)
         }
     }
 }
@@ -104,15 +104,15 @@ pub async fn create(
         all_disks,
         ..Default::default()
     };
-    let mut one = [client.call("back up", request).await?];
+    let mut operations = [client.call("back up", request).await?];
     if !instance.is_empty() && !all_disks {
         volume::warn_of_left_out(client, &instance, "backup").await;
     }
     if take.wait.no_wait {
-        return app.output.list(&one[0], &one);
+        return app.output.list(&operations[0], &operations);
     }
-    operation::follow_all(client, &mut one, take.wait).await?;
-    let [ended] = one;
+    operation::follow_all(client, &mut operations, take.wait).await?;
+    let [ended] = operations;
     let backup = get(client, ended.backup_id).await?;
     snapshot::warn_if_crash_consistent(backup.disk_use());
     app.output.details(&backup)
@@ -128,21 +128,24 @@ async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) 
         labels,
         ..Default::default()
     };
-    let mut all = client.all("list backups", request).await?;
+    let mut response = client.all("list backups", request).await?;
     if source != BackupSource::default() {
         let was_its = |backup: &Backup| was_named(backup, &source);
         let ids = match disk_ids(client, &source).await {
             // Backups outlive their disk.
-            Err(error) if error.exit() == Exit::NotFound && all.backups.iter().any(was_its) => {
+            Err(error)
+                if error.exit() == Exit::NotFound && response.backups.iter().any(was_its) =>
+            {
                 Vec::new()
             }
             other => other?,
         };
-        all.backups
+        response
+            .backups
             .retain(|backup| was_its(backup) || ids.contains(&backup.source_id));
     }
-    all.backups.sort_by_key(|backup| backup.created_at_ms);
-    app.output.list(&all, &all.backups)
+    response.backups.sort_by_key(|backup| backup.created_at_ms);
+    app.output.list(&response, &response.backups)
 }
 
 /// Whether `source` meant the backup's disk when the backup was made.

@@ -51,7 +51,7 @@ async fn check(client: &Client, clones: &[Instance]) -> Result<()> {
     let answers = futures::future::join_all(answers).await;
     for (clone, answer) in clones.iter().zip(answers) {
         match answer {
-            Ok(said) => identity::verify(clone, &said)?,
+            Ok(output) => identity::verify(clone, &output)?,
             Err(_) => eprintln!(
                 "{} was not checked from inside: `cloudctl identity --check` shows why",
                 escape(&clone.name)

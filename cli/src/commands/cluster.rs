@@ -228,7 +228,9 @@ pub mod test {
 
     #[test]
     fn a_member_of_unknown_version_is_not_taken_for_an_old_one() {
-        let (new, old, unknown) = (("0.3.0", 2), ("0.2.0", 1), ("", 0));
+        let new = ("0.3.0", 2);
+        let old = ("0.2.0", 1);
+        let unknown = ("", 0);
         for (members, cluster_version, expected) in [
             (vec![], 0, true),
             (vec![new, unknown], 0, true),

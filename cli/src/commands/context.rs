@@ -38,7 +38,8 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
             Ok(())
         }
         Verb::Add(args) => {
-            let (name, use_now) = (args.name.clone(), args.use_now);
+            let name = args.name.clone();
+            let use_now = args.use_now;
             let contexts = add(contexts, args, &app.global)?;
             contexts.write(&path)?;
             let text = match use_now {
@@ -147,7 +148,7 @@ fn show(app: &App, name: Option<String>) -> Result<()> {
             config: local_file(app)?,
             context: None,
         },
-        Some(name) => Locations::of(&Global {
+        Some(name) => Locations::from_options(&Global {
             context: Some(name),
             ..Global::default()
         })?,

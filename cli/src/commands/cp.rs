@@ -70,7 +70,7 @@ async fn open(app: &App, (name, path): Remote<'_>, into: bool) -> Result<Open> {
 async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
     let name = || format!("`{}`", source.display());
     // Fail on a missing source before contacting the cluster.
-    let found = std::fs::metadata(source).context(name())?;
+    let metadata = std::fs::metadata(source).context(name())?;
     let Open {
         to_guest,
         mut from_guest,
@@ -85,7 +85,7 @@ async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
             _ => {}
         }
     };
-    let top = pack::name(source, found.is_dir(), to.1, there)?;
+    let top = pack::name(source, metadata.is_dir(), to.1, there)?;
     let source = source.to_owned();
     let packing = tokio::task::spawn_blocking(move || {
         let to_guest = pack::Sender(to_guest);
@@ -112,7 +112,7 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
     } = open(app, from, false).await?;
     let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE);
     let unpacking = tokio::task::spawn_blocking(move || {
-        let done = unpack::unpack(unpack::Receiver::of(receiver), scratch.path());
+        let done = unpack::unpack(unpack::Receiver::new(receiver), scratch.path());
         (scratch, done)
     });
     let mut complaints = Vec::new();

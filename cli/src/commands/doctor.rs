@@ -36,7 +36,8 @@ pub fn view(style: Style, checks: &[Check]) -> String {
         text.push_str("\nwhat to do\n");
     }
     for check in todo {
-        let (word, name) = (check.verdict.word(), escape(&check.name));
+        let word = check.verdict.word();
+        let name = escape(&check.name);
         text.push_str(&format!("  {word:4}  {name}: {}\n", escape(&check.todo)));
         for command in &check.commands {
             text.push_str(&format!("          {}\n", escape(command)));
@@ -48,7 +49,8 @@ pub fn view(style: Style, checks: &[Check]) -> String {
             .filter(|check| check.verdict == verdict)
             .count()
     };
-    let (warned, failed) = (count(Verdict::Warn), count(Verdict::Fail));
+    let warned = count(Verdict::Warn);
+    let failed = count(Verdict::Fail);
     let checked = plural(checks.len(), "check");
     text.push_str(&format!(
         "\n{checked}: {failed} failed, {warned} to look at\n"
@@ -76,7 +78,7 @@ use crate::output::table::{Style, Table, Tone, Value};
 
 /// Returns the exit code.
 pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
-    let locations = Locations::of(&app.global)?;
+    let locations = Locations::from_options(&app.global)?;
     let mut checks = credentials::check(&locations, now_ms() / 1_000);
     let dir = cloud_dir(&app.global)?;
     let local = LocalCluster::read(&dir).ok().flatten();
@@ -118,9 +120,9 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
 }
 
 fn no_client(text: &str) -> Check {
-    let found = text.trim_start_matches("error: ").lines().next();
+    let finding = text.trim_start_matches("error: ").lines().next();
     let todo = "`cloudctl init` or `up` creates a cluster here; --config or --dir selects another";
-    Check::fail("client", "configuration", found.unwrap_or_default(), todo)
+    Check::fail("client", "configuration", finding.unwrap_or_default(), todo)
 }
 
 /// Drops the local node's problems that are checked again here, since its report may be stale.
@@ -139,8 +141,8 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
     if let Ok(Ok(me)) = me
         && me.cell_role() == nube_proto::v1::AccessRole::Unspecified
     {
-        let found = format!("accepts {} in project {}", me.actor, me.project_name);
-        return vec![Check::ok("cell", "API", found)];
+        let finding = format!("accepts {} in project {}", me.actor, me.project_name);
+        return vec![Check::ok("cell", "API", finding)];
     }
     let answers = survey::controllers(client).await;
     let mut checks = nube_present::health::cluster::check(&answers);

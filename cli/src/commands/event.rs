@@ -26,15 +26,17 @@ pub async fn run(app: &App, args: Events) -> Result<()> {
         all_projects: args.all_projects,
         ..ListEventsRequest::default()
     };
-    let mut known = newest(&client, query, args.last as usize).await?;
-    known.events.reverse();
+    let mut response = newest(&client, query, args.last as usize).await?;
+    response.events.reverse();
     if !args.follow {
-        return app.output.message(&known, |style| table(style, &known));
+        return app
+            .output
+            .message(&response, |style| table(style, &response));
     }
-    for event in &known.events {
+    for event in &response.events {
         show(&app.output, event)?;
     }
-    follow(app, &client, &args, known.revision).await
+    follow(app, &client, &args, response.revision).await
 }
 
 /// Runs until the process is interrupted.
@@ -90,7 +92,8 @@ fn line(event: &Event) -> String {
         "" => String::new(),
         detail => format!(": {detail}"),
     };
-    let (time, actor) = (time(event.time_ms), &event.actor);
+    let time = time(event.time_ms);
+    let actor = &event.actor;
     format!("{time}  {actor}  {}  {}{detail}", event.action, name(event))
 }
 

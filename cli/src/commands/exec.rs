@@ -143,12 +143,14 @@ pub(super) async fn capture(
     // If the send fails, the response stream reports the reason.
     let _ = open.to_guest.send(request(Asked::Command(command))).await;
     drop(open.to_guest);
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let code = loop {
         let message = open.from_guest.message().await;
         let message = message.map_err(|status| broken(&status))?;
         match message.and_then(|message| message.message) {
-            Some(Answer::Output(data)) if said.len() < CHUNK_BYTES => said.extend_from_slice(&data),
+            Some(Answer::Output(data)) if output.len() < CHUNK_BYTES => {
+                output.extend_from_slice(&data)
+            }
             Some(Answer::Exit(exit)) if exit.reason.is_empty() => break exit.code,
             Some(Answer::Exit(exit)) => return Err(Error::failed(exit.reason)),
             Some(_) => {}
@@ -159,13 +161,14 @@ pub(super) async fn capture(
             }
         }
     };
-    Ok((code, String::from_utf8_lossy(&said).into_owned()))
+    Ok((code, String::from_utf8_lossy(&output).into_owned()))
 }
 
 /// Prints both output streams until the command exits or the pipe is closed (`| head`). In the
 /// latter case the command ends when cloudctl exits.
 async fn print(from_guest: &mut Streaming<ExecResponse>) -> Result<ExecExit> {
-    let (mut stdout, mut stderr) = (tokio::io::stdout(), tokio::io::stderr());
+    let mut stdout = tokio::io::stdout();
+    let mut stderr = tokio::io::stderr();
     loop {
         let message = from_guest.message().await;
         let message = message.map_err(|status| broken(&status))?;

@@ -62,8 +62,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             format,
         } => export::run(&client, get(&client, image).await?, file, format).await,
         Verb::List(filter) => {
-            let all = list_all(&client, filter.labels()).await?;
-            app.output.list(&all, &all.images)
+            let response = list_all(&client, filter.labels()).await?;
+            app.output.list(&response, &response.images)
         }
         Verb::Show { image } => {
             let image = get(&client, image).await?;

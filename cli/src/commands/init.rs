@@ -102,7 +102,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     }
     warnings.iter().for_each(system::warn);
     let suggestions = match super::uplink::check(&client).await {
-        Ok(found) => found.suggestions,
+        Ok(report) => report.suggestions,
         Err(error) => {
             warn(&format!(
                 "no suggestions for the uplink: {}",
@@ -210,9 +210,9 @@ fn refuse_other_address(args: &Init) -> Result<()> {
     }
     .read()?;
     let fits = |endpoint: &String| {
-        endpoint.parse::<SocketAddr>().is_ok_and(|known| {
-            args.address.is_none_or(|ip| ip == known.ip())
-                && args.port.is_none_or(|port| port == known.port())
+        endpoint.parse::<SocketAddr>().is_ok_and(|configured| {
+            args.address.is_none_or(|ip| ip == configured.ip())
+                && args.port.is_none_or(|port| port == configured.port())
         })
     };
     if args.address.is_none() && args.port.is_none() || profile.endpoints.iter().any(fits) {
@@ -231,7 +231,8 @@ fn stage(address: SocketAddr) -> Result<()> {
     if partial.exists() {
         fs::remove_dir_all(&partial).context(&what)?;
     }
-    let (ip, port) = (address.ip().to_string(), address.port().to_string());
+    let ip = address.ip().to_string();
+    let port = address.port().to_string();
     let mut bootstrap = Command::new(binary("cloud-controller")?);
     bootstrap.args(["bootstrap", "--controllers", "1", "--nodes", "0"]);
     bootstrap.args(["--address", &ip, "--underlay", &ip, "--base-port", &port]);
@@ -250,7 +251,8 @@ fn stage(address: SocketAddr) -> Result<()> {
 
 fn move_into_place() -> std::io::Result<()> {
     for (from, to) in PARTS {
-        let (from, to) = (home(STAGED).join(from), home(to));
+        let from = home(STAGED).join(from);
+        let to = home(to);
         if from.exists() {
             // A failed `join` leaves a directory that contains only a key.
             if to.join("tls.key").exists() && fs::read_dir(&to)?.count() == 1 {
@@ -302,7 +304,7 @@ async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) ->
     let mut waiter = Waiter::new(READY);
     loop {
         let error = match poll().await {
-            Ok(Some(found)) => return Ok(found),
+            Ok(Some(result)) => return Ok(result),
             Ok(None) => {
                 let text = format!(
                     "{} is not ready after {} s",
@@ -362,7 +364,8 @@ mod test {
 
     #[test]
     fn a_link_is_needed_until_there_is_a_person_or_a_cluster_invitation() {
-        let (mut users, mut open) = ([Principal::default()], [Invitation::default()]);
+        let mut users = [Principal::default()];
+        let mut open = [Invitation::default()];
         assert!(needs_link(&[], &[]));
         assert!(!needs_link(&users, &open));
         open[0].project_name = "default".to_owned();

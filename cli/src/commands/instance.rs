@@ -30,18 +30,18 @@ pub async fn list(app: &App, args: List) -> Result<()> {
         state: args.state.unwrap_or_default().into(),
         ..Default::default()
     };
-    let mut all = client.all("list", request).await?;
-    sort(&mut all.instances, args.sort);
+    let mut response = client.all("list", request).await?;
+    sort(&mut response.instances, args.sort);
     if !args.all_projects {
-        return app.output.list(&all, &all.instances);
+        return app.output.list(&response, &response.instances);
     }
     let request = nube_proto::v1::ListProjectsRequest::default();
     let projects = client.all("list projects", request).await?.projects;
     let names = std::collections::BTreeMap::from_iter(
         projects.iter().map(|project| (&project.id, &project.name)),
     );
-    let mut list = nube_present::view::List::of(&all.instances, crate::output::now_ms());
-    for (row, instance) in list.rows.iter_mut().zip(&all.instances) {
+    let mut list = nube_present::view::List::of(&response.instances, crate::output::now_ms());
+    for (row, instance) in list.rows.iter_mut().zip(&response.instances) {
         *row = std::mem::take(row).with(
             "PROJECT",
             names
@@ -50,7 +50,7 @@ pub async fn list(app: &App, args: List) -> Result<()> {
         );
     }
     app.output
-        .message(&all, |style| crate::output::table::render(style, list))
+        .message(&response, |style| crate::output::table::render(style, list))
 }
 
 /// The API returns instances ordered by id, which is random.
@@ -229,22 +229,27 @@ pub mod test {
 
     #[test]
     fn lists_are_sorted_by_name_or_by_age() {
-        let one = |id: &str, name: &str, created_at_ms| Instance {
+        let instance = |id: &str, name: &str, created_at_ms| Instance {
             id: id.to_owned(),
             name: name.to_owned(),
             created_at_ms,
             ..Instance::default()
         };
-        let mut all = [
-            one("i-1", "web", 5),
-            one("i-2", "db", 7),
-            one("i-3", "db", 6),
+        let mut instances = [
+            instance("i-1", "web", 5),
+            instance("i-2", "db", 7),
+            instance("i-3", "db", 6),
         ];
-        let ids = |all: &[Instance]| all.iter().map(|one| one.id.clone()).collect::<Vec<_>>();
-        sort(&mut all, Order::Name);
-        assert_eq!(ids(&all), ["i-3", "i-2", "i-1"]);
-        sort(&mut all, Order::Age);
-        assert_eq!(ids(&all), ["i-2", "i-3", "i-1"]);
+        let ids = |instances: &[Instance]| {
+            instances
+                .iter()
+                .map(|instance| instance.id.clone())
+                .collect::<Vec<_>>()
+        };
+        sort(&mut instances, Order::Name);
+        assert_eq!(ids(&instances), ["i-3", "i-2", "i-1"]);
+        sort(&mut instances, Order::Age);
+        assert_eq!(ids(&instances), ["i-2", "i-3", "i-1"]);
     }
 
     #[test]

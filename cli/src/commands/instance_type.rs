@@ -20,8 +20,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = ListInstanceTypesRequest {
                 include_retired: all,
             };
-            let all = client.call("list types", request).await?;
-            return app.output.list(&all, &all.instance_types);
+            let response = client.call("list types", request).await?;
+            return app.output.list(&response, &response.instance_types);
         }
         Verb::Create(args) => {
             let kind = match args.containers {

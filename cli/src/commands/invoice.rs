@@ -129,7 +129,8 @@ async fn close(app: &App, client: &Client, month: String, yes: Confirm) -> Resul
 
 /// What holds back the months up to `last`.
 fn hold(details: &BillingDetails, last: &str) -> Option<String> {
-    let (open, cause) = (details.open_month.as_str(), &details.closing_blocked);
+    let open = details.open_month.as_str();
+    let cause = &details.closing_blocked;
     (open <= last && !cause.is_empty()).then(|| format!("{open} is held back: {cause}"))
 }
 
@@ -142,14 +143,14 @@ async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
         };
         client.call("invoice", request).await
     };
-    let mut all = page(String::new()).await?;
-    while !all.next_page_token.is_empty() {
-        let next = page(all.next_page_token).await?;
-        all.intervals.extend(next.intervals);
-        all.traffic.extend(next.traffic);
-        all.next_page_token = next.next_page_token;
+    let mut response = page(String::new()).await?;
+    while !response.next_page_token.is_empty() {
+        let next = page(response.next_page_token).await?;
+        response.intervals.extend(next.intervals);
+        response.traffic.extend(next.traffic);
+        response.next_page_token = next.next_page_token;
     }
-    Ok(all)
+    Ok(response)
 }
 
 async fn download(client: &Client, args: Download) -> Result<()> {

@@ -48,7 +48,8 @@ fn kinds() -> PossibleValuesParser {
 
 pub async fn run(app: &App, args: Label) -> Result<()> {
     let client = app.client()?;
-    let (kind, resource) = (args.kind.replace('-', "_"), args.resource);
+    let kind = args.kind.replace('-', "_");
+    let resource = args.resource;
     let now = if args.edits.is_empty() {
         let request = GetLabelsRequest { kind, resource };
         client.call("label", request).await?
@@ -75,7 +76,8 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
 
 /// The labels to set, and the keys to remove.
 pub fn merge(edits: Vec<LabelEdit>) -> Result<(Labels, Vec<String>)> {
-    let (mut set, mut remove) = (Labels::new(), Vec::new());
+    let mut set = Labels::new();
+    let mut remove = Vec::new();
     for edit in edits {
         match edit {
             LabelEdit::Set(labels) => set.extend(labels),

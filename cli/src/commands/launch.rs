@@ -31,7 +31,8 @@ use crate::output::progress::{Progress, Track, warn};
 
 pub async fn run(app: &App, args: Launch) -> Result<()> {
     let client = app.client()?;
-    let (goal, timeout) = (args.wait, args.wait_timeout);
+    let goal = args.wait;
+    let timeout = args.wait_timeout;
     let name = args.template.image.clone().unwrap_or_default();
     let suggest = |error| image::catalog::suggest(&name, error);
     let source = args.backup.clone();
@@ -383,7 +384,7 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
     }
     // Escape each line: names from the server must not control the terminal.
     let lines = text.lines().map(nube_present::text::escape);
-    lines.fold(String::new(), |all, line| all + &line + "\n")
+    lines.fold(String::new(), |text, line| text + &line + "\n")
 }
 
 #[cfg(test)]

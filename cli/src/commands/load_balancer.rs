@@ -24,8 +24,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list load balancers", request).await?;
-            return app.output.list(&all, &all.load_balancers);
+            let response = client.all("list load balancers", request).await?;
+            return app.output.list(&response, &response.load_balancers);
         }
         Verb::Show { load_balancer } => {
             let request = GetLoadBalancerRequest { load_balancer };

@@ -103,7 +103,8 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
     if app.locations()?.context.as_ref() != Some(&name) {
         warn("a flag or environment variable selects another cluster than this context");
     }
-    let (actor, project) = (escape(&me.actor), escape(&me.project_name));
+    let actor = escape(&me.actor);
+    let project = escape(&me.project_name);
     app.output.message(&me, |_| {
         format!("logged in to project {project} as {actor}; the current context is {name}\n")
     })

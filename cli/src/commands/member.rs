@@ -44,7 +44,8 @@ fn view(token: &CreateJoinTokenResponse, role: JoinRole) -> String {
     };
     let flags = |controller: &String| format!(" --controller {}", shell_word(controller));
     let controllers: String = token.controllers.iter().map(flags).collect();
-    let (until, text) = (time(token.expires_at_ms), shell_word(&token.token));
+    let until = time(token.expires_at_ms);
+    let text = shell_word(&token.token);
     // Pass the token through the shell's builtin echo: any local user can read a process's
     // arguments.
     format!(

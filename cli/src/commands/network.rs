@@ -35,21 +35,21 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 restrict_dns,
                 ..Default::default()
             };
-            let made = client.call("create network", request).await?;
-            app.output.details(&made)
+            let network = client.call("create network", request).await?;
+            app.output.details(&network)
         }
         Verb::List(filter) => {
             let request = ListNetworksRequest {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list networks", request).await?;
-            app.output.list(&all, &all.networks)
+            let response = client.all("list networks", request).await?;
+            app.output.list(&response, &response.networks)
         }
         Verb::Show { network } => {
             let request = GetNetworkRequest { network };
-            let one = client.call("show network", request).await?;
-            app.output.details(&one)
+            let network = client.call("show network", request).await?;
+            app.output.details(&network)
         }
         Verb::AttachGateway { network } => gateway(app, &client, network, true).await,
         Verb::DetachGateway { network } => gateway(app, &client, network, false).await,

@@ -21,8 +21,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let node = match verb {
         Verb::List => {
-            let all = list_all(&client).await?;
-            return app.output.list(&all, &all.nodes);
+            let response = list_all(&client).await?;
+            return app.output.list(&response, &response.nodes);
         }
         Verb::Add { name, ceiling } => {
             return member::add(app, &client, JoinRole::Agent, &name, Some(ceiling.into())).await;

@@ -69,19 +69,21 @@ pub async fn run(app: &App, verb: OperationCommand) -> Result<()> {
                 all_projects,
                 ..Default::default()
             };
-            let mut all = client.all("list operations", request).await?;
-            all.operations.sort_by_key(|one| one.created_at_ms);
-            return app.output.list(&all, &all.operations);
+            let mut response = client.all("list operations", request).await?;
+            response
+                .operations
+                .sort_by_key(|operation| operation.created_at_ms);
+            return app.output.list(&response, &response.operations);
         }
         OperationCommand::Show { id } => get(&client, &id).await?,
         OperationCommand::Wait { id, wait_timeout } => {
-            let mut one = [get(&client, &id).await?];
+            let mut operations = [get(&client, &id).await?];
             let wait = Wait {
                 no_wait: false,
                 wait_timeout,
             };
-            follow_all(&client, &mut one, wait).await?;
-            let [ended] = one;
+            follow_all(&client, &mut operations, wait).await?;
+            let [ended] = operations;
             ended
         }
         OperationCommand::Cancel { id } => {
@@ -108,13 +110,17 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
         return Ok(());
     }
     let limit = wait.wait_timeout.unwrap_or(Duration::MAX);
-    let (progress, mut waiter) = (Progress::new(), Waiter::new(limit));
-    let mut reports: Vec<_> = all.iter().map(|one| Report::new(&progress, one)).collect();
+    let progress = Progress::new();
+    let mut waiter = Waiter::new(limit);
+    let mut reports: Vec<_> = all
+        .iter()
+        .map(|operation| Report::new(&progress, operation))
+        .collect();
     loop {
         for (report, one) in reports.iter_mut().zip(&*all) {
             report.see(one);
         }
-        let Some(first) = all.iter().find(|one| is_running(one)) else {
+        let Some(first) = all.iter().find(|operation| is_running(operation)) else {
             return outcome(all);
         };
         if !waiter.again().await {
@@ -126,8 +132,8 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
             let hint = format!("it continues: `cloudctl operation wait {}`", first.id);
             return Err(Error::new(Exit::Unavailable, text).hint(hint));
         }
-        for one in all.iter_mut().filter(|one| is_running(one)) {
-            *one = get(client, &one.id).await?;
+        for operation in all.iter_mut().filter(|operation| is_running(operation)) {
+            *operation = get(client, &operation.id).await?;
         }
     }
 }
@@ -153,7 +159,8 @@ impl<'a> Report<'a> {
     }
 
     fn see(&mut self, now: &Operation) {
-        let (stage, line) = (Some((now.state(), now.step())), summary(now));
+        let stage = Some((now.state(), now.step()));
+        let line = summary(now);
         let is_active = is_running(now) && now.step() != OperationStep::Queued;
         if is_active {
             let track = self
@@ -171,11 +178,17 @@ impl<'a> Report<'a> {
 }
 
 fn outcome(ended: &[Operation]) -> Result<()> {
-    let mut failures = ended.iter().filter_map(|one| match one.state() {
-        OperationState::Succeeded => None,
-        OperationState::Cancelled => Some(format!("{} was cancelled", subject(one))),
-        _ => Some(format!("{} failed: {}", subject(one), one.problem)),
-    });
+    let mut failures = ended
+        .iter()
+        .filter_map(|operation| match operation.state() {
+            OperationState::Succeeded => None,
+            OperationState::Cancelled => Some(format!("{} was cancelled", subject(operation))),
+            _ => Some(format!(
+                "{} failed: {}",
+                subject(operation),
+                operation.problem
+            )),
+        });
     match failures.next() {
         Some(first) => Err(failures.fold(Error::failed(first), Error::detail)),
         None => Ok(()),
@@ -221,14 +234,14 @@ mod test {
 
     #[test]
     fn a_summary_has_only_what_is_known() {
-        let mut one = sample("web", OperationState::Running);
-        one.set_step(OperationStep::Queued);
-        assert_eq!(summary(&one), "queued");
-        one.set_step(OperationStep::Copying);
-        (one.done_bytes, one.total_bytes) = (64 << 20, 256 << 20);
-        (one.source_node_name, one.target_node_name) = ("a".into(), "b".into());
-        assert_eq!(summary(&one), "copying, 64 MiB of 256 MiB, a to b");
-        one.set_state(OperationState::Succeeded);
-        assert_eq!(summary(&one), "succeeded, a to b");
+        let mut operation = sample("web", OperationState::Running);
+        operation.set_step(OperationStep::Queued);
+        assert_eq!(summary(&operation), "queued");
+        operation.set_step(OperationStep::Copying);
+        (operation.done_bytes, operation.total_bytes) = (64 << 20, 256 << 20);
+        (operation.source_node_name, operation.target_node_name) = ("a".into(), "b".into());
+        assert_eq!(summary(&operation), "copying, 64 MiB of 256 MiB, a to b");
+        operation.set_state(OperationState::Succeeded);
+        assert_eq!(summary(&operation), "succeeded, a to b");
     }
 }

@@ -37,7 +37,8 @@ fn view(style: Style, answer: &PathExplanation) -> String {
             true => ("yes", Tone::Good),
             false => ("no ", Tone::Bad),
         };
-        let (word, stage) = (paint(style, word, tone), escape(&step.stage));
+        let word = paint(style, word, tone);
+        let stage = escape(&step.stage);
         out.push_str(&format!("{word}  {stage}\n"));
         out.push_str(&wrap(&escape(&step.detail), 5));
     }
@@ -46,7 +47,8 @@ fn view(style: Style, answer: &PathExplanation) -> String {
 
 /// Wraps and indents text. A word that is too long gets its own line.
 fn wrap(text: &str, indent: usize) -> String {
-    let (mut out, mut line) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut line = String::new();
     for word in text.split(' ') {
         let width = indent + line.chars().count() + 1 + word.chars().count();
         if !line.is_empty() && width > WIDTH {

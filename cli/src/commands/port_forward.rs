@@ -55,7 +55,9 @@ pub async fn run(app: &App, args: PortForward) -> Result<()> {
     let now = instance::get(&client, &args.instance).await?;
     tunnel::waiting::check_state(&now)?;
     let now = wait::until(&client, &now, InstanceState::Running, |_| {}).await?;
-    let (mut serving, mut forwards, mut text) = (Vec::new(), Vec::new(), String::new());
+    let mut serving = Vec::new();
+    let mut forwards = Vec::new();
+    let mut text = String::new();
     for (local, guest) in args.ports {
         let listener = TcpListener::bind((args.address, local))
             .await
@@ -94,7 +96,8 @@ async fn serve(client: &Arc<Client>, listener: TcpListener, instance: &str, port
     loop {
         match listener.accept().await {
             Ok((local, _)) => {
-                let (client, target) = (Arc::clone(client), target.clone());
+                let client = Arc::clone(client);
+                let target = target.clone();
                 tokio::spawn(async move {
                     if let Err(error) = forward(&client, local, target).await {
                         eprint!("{}", error.render());

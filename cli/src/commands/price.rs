@@ -99,7 +99,8 @@ pub async fn set_currency(client: &Client, currency: Option<&str>) -> Result<()>
 
 fn schedule(book: &PriceBook) -> String {
     let line = |version: &PriceVersion| {
-        let (number, from) = (version.version, time(version.effective_from_ms));
+        let number = version.version;
+        let from = time(version.effective_from_ms);
         match version.effective_from_ms > book.as_of_ms {
             true => format!("version {number} takes effect at {from}\n"),
             false => format!("version {number} is in effect since {from}\n"),

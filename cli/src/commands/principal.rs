@@ -30,8 +30,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         }
         Verb::List => {
             let request = ListPrincipalsRequest::default();
-            let all = client.all("list principals", request).await?;
-            return app.output.list(&all, &all.principals);
+            let response = client.all("list principals", request).await?;
+            return app.output.list(&response, &response.principals);
         }
         Verb::Show { name } => {
             let request = GetPrincipalRequest { principal: name };

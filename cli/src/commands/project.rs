@@ -30,8 +30,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list projects", request).await?;
-            app.output.list(&all, &all.projects)
+            let response = client.all("list projects", request).await?;
+            app.output.list(&response, &response.projects)
         }
         Verb::Show { name } => {
             let project = get(&client, name.unwrap_or_default()).await?;
@@ -157,29 +157,30 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
         ttl_seconds: args.ttl.as_secs(),
         ..Default::default()
     };
-    let mut made = client.call("onboard", request).await?;
-    let project = made.project.clone().unwrap_or_default();
+    let mut onboarded = client.call("onboard", request).await?;
+    let project = onboarded.project.clone().unwrap_or_default();
     if !args.endpoints.is_empty() {
-        made.controllers = args.endpoints;
+        onboarded.controllers = args.endpoints;
     }
     let credentials = CredentialsFile {
-        endpoints: made.controllers.clone(),
+        endpoints: onboarded.controllers.clone(),
         project: project.name.clone(),
         // Only the file gets it, so that it cannot end up in a log of this output.
-        token: std::mem::take(&mut made.token),
+        token: std::mem::take(&mut onboarded.token),
         ca,
     };
     let file = file.fill(credentials.text().context("the credentials")?.as_bytes())?;
     if is_partial {
-        made.project = Some(set(client, &project, &args.quota).await?);
+        onboarded.project = Some(set(client, &project, &args.quota).await?);
     }
-    let user = made
+    let user = onboarded
         .access_key
         .as_ref()
         .map_or("", |key| &key.principal_name);
-    let (name, user) = (escape(&project.name), escape(user));
+    let name = escape(&project.name);
+    let user = escape(user);
     let file = shell_word(&file.display().to_string());
-    app.output.message(&made, |_| {
+    app.output.message(&onboarded, |_| {
         format!(
             "created project {name} with its admin {user}\n\
              send {file} to {user} privately, who then runs: cloudctl login {file}\n"
@@ -218,7 +219,7 @@ async fn set_isolation(
 
 impl Flags {
     fn is_empty(&self) -> bool {
-        let all = [
+        let limits = [
             self.instances,
             self.vcpus,
             self.memory_mib,
@@ -229,7 +230,7 @@ impl Flags {
             self.addresses,
             self.exposed_ports,
         ];
-        all.iter().all(Option::is_none)
+        limits.iter().all(Option::is_none)
     }
 
     /// Merges the flags over the current quota. `None` if a required limit is in neither.

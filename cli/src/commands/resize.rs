@@ -58,9 +58,9 @@ pub async fn run(app: &App, args: Resize) -> Result<()> {
         let preview = client.call("resize", rpc::PreviewResize(request)).await?;
         return app.output.message(&preview, |_| preview_text(&preview));
     }
-    let asked = request.disk_mib > 0;
+    let has_disk_size = request.disk_mib > 0;
     let done = client.call("resize", request).await?;
-    app.output.message(&done, |_| text(&done, asked))
+    app.output.message(&done, |_| text(&done, has_disk_size))
 }
 
 fn preview_text(preview: &ResizePreview) -> String {
@@ -71,7 +71,8 @@ fn preview_text(preview: &ResizePreview) -> String {
         &currency,
     );
     let month = money(preview.price_nanos_per_month, 2);
-    let (size, disk) = (escape(&preview.instance_type), mib(preview.disk_mib));
+    let size = escape(&preview.instance_type);
+    let disk = mib(preview.disk_mib);
     let mut text = format!("type   {size}, with a disk of {disk}\nprice  {hour}\n");
     text += &format!("       {month} {currency} per month of 730 hours\n");
     text

@@ -25,8 +25,8 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
             client.call("create gateway", request).await?
         }
         GatewayVerb::List => {
-            let all = gateways(&client).await?;
-            return app.output.list(&all, &all.gateways);
+            let response = gateways(&client).await?;
+            return app.output.list(&response, &response.gateways);
         }
         GatewayVerb::Attach { gateway, network } => {
             let request = AttachGatewayRequest {
@@ -69,8 +69,8 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
             client.call("create route table", request).await?
         }
         TableVerb::List => {
-            let all = tables(&client).await?;
-            return app.output.list(&all, &all.route_tables);
+            let response = tables(&client).await?;
+            return app.output.list(&response, &response.route_tables);
         }
         TableVerb::SetRoute { table, gateway } => {
             let gateway = match gateway {

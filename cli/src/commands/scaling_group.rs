@@ -40,16 +40,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list scaling groups", request).await?;
-            app.output.list(&all, &all.scaling_groups)
+            let response = client.all("list scaling groups", request).await?;
+            app.output.list(&response, &response.scaling_groups)
         }
         Verb::Members(group) => {
             let request = ListScalingGroupMembersRequest {
                 scaling_group: group.name,
                 ..Default::default()
             };
-            let all = client.all("list members", request).await?;
-            app.output.list(&all, &all.members)
+            let response = client.all("list members", request).await?;
+            app.output.list(&response, &response.members)
         }
     }
 }
@@ -141,11 +141,14 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
 
 /// Waits until the group is steady, and prints it.
 async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait) -> Result<()> {
-    let (progress, mut waiter) = (Progress::new(), Waiter::new(wait.wait_timeout));
-    let track = progress.track(&group.name);
+    let progress = Progress::new();
+    let mut waiter = Waiter::new(wait.wait_timeout);
+    let mut shown = String::new();
+    let mut unblocked_at = Instant::now();
     let (mut shown, mut unblocked_at) = (String::new(), Instant::now());
     while !wait.no_wait && group.state() != ScalingGroupState::Steady {
-        let (name, problem) = (&group.name, &group.problem);
+        let name = &group.name;
+        let problem = &group.problem;
         let line = match problem.as_str() {
             "" => summary(&group),
             _ => format!("{}; {problem}", summary(&group)),

@@ -36,8 +36,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list security groups", request).await?;
-            return app.output.list(&all, &all.security_groups);
+            let response = client.all("list security groups", request).await?;
+            return app.output.list(&response, &response.security_groups);
         }
         Verb::Show { group } => get(&client, group).await?,
         Verb::AddRule(args) => add(&client, args).await?,
@@ -81,7 +81,7 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
     let mut groups = now.security_groups;
     for named in members.groups {
         let name = get(client, named).await?.name;
-        groups.retain(|known| *known != name);
+        groups.retain(|attached| *attached != name);
         if attach {
             groups.push(name);
         }

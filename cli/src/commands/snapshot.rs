@@ -38,8 +38,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 ..Default::default()
             };
-            let all = client.all("list snapshots", request).await?;
-            return app.output.list(&all, &all.snapshots);
+            let response = client.all("list snapshots", request).await?;
+            return app.output.list(&response, &response.snapshots);
         }
         Verb::Show { snapshot } => {
             let request = GetSnapshotRequest { snapshot };

@@ -56,7 +56,8 @@ pub async fn run(app: &App, args: Ssh) -> Result<u8> {
     }
     let code = session.run(command, "ssh").await?;
     if code == SSH_FAILED && args.login.user.is_none() && instance.has_user_data {
-        let (user, name) = (escape(&instance.user), escape(&instance.name));
+        let user = escape(&instance.user);
+        let name = escape(&instance.name);
         eprintln!(
             "hint: if permission was denied: user-data with `users` but without `default` removes \
              the default user `{user}`; try `cloudctl ssh -l USER {name}`"

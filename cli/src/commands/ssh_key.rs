@@ -36,8 +36,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Revoke { key, wait } => installed::revoke(app, key, wait).await,
         Verb::Status(filter) => installed::status(app, filter.labels()).await,
         Verb::List(filter) => {
-            let all = list_all(&app.client()?, filter.labels()).await?;
-            app.output.list(&all, &all.ssh_keys)
+            let response = list_all(&app.client()?, filter.labels()).await?;
+            app.output.list(&response, &response.ssh_keys)
         }
         Verb::Show { key } => {
             let key = get(&app.client()?, key).await?;
@@ -53,28 +53,28 @@ async fn import_file(app: &App, name: &str, file: &Path, allow_duplicate: bool) 
     let keys = keys.map_err(|refused| public::refusal(&refused, file))?;
     let client = app.client()?;
     client.allow_mutations(keys.len())?;
-    let mut all = ListSshKeysResponse::default();
+    let mut imported = ListSshKeysResponse::default();
     for (number, key) in (1..).zip(keys) {
         let name = match number {
             1 => name.to_owned(),
             _ => format!("{name}-{number}"),
         };
         match import(&client, name, key, allow_duplicate).await {
-            Ok(key) => all.ssh_keys.push(key),
+            Ok(key) => imported.ssh_keys.push(key),
             Err(error) => {
-                for key in all.ssh_keys {
+                for key in imported.ssh_keys {
                     remove(&client, key.id).await?;
                 }
                 return Err(error);
             }
         }
     }
-    if let [key] = &all.ssh_keys[..] {
+    if let [key] = &imported.ssh_keys[..] {
         return app.output.details(key);
     }
     let next = "with several keys, `launch` needs --ssh-key for each that may log in\n";
     app.output
-        .message(&all, |style| list(style, &all.ssh_keys) + next)
+        .message(&imported, |style| list(style, &imported.ssh_keys) + next)
 }
 
 async fn import(
@@ -102,19 +102,19 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
         name,
         ..Default::default()
     };
-    let made: GenerateSshKeyResponse = client.call("generate ssh key", request).await?;
-    let key = made.ssh_key.clone().unwrap_or_default();
-    if made.private_key.is_empty() {
+    let generated: GenerateSshKeyResponse = client.call("generate ssh key", request).await?;
+    let key = generated.ssh_key.clone().unwrap_or_default();
+    if generated.private_key.is_empty() {
         let text = "the answer with the private key was lost, and it is not stored";
         return Err(Error::failed(text).hint(format!(
             "`cloudctl ssh-key delete {}`, then generate again",
             key.name
         )));
     }
-    let saved = place.save(&key.id, made.private_key.as_bytes())?;
+    let saved = place.save(&key.id, generated.private_key.as_bytes())?;
     let Some(saved) = saved else {
         // `--out -`: print only the private key, so that it can be piped.
-        return print(&made.private_key);
+        return print(&generated.private_key);
     };
     // Print only the metadata, so that the private key cannot end up in a log of this output.
     app.output.message(&key, |_| {

@@ -61,8 +61,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 labels: filter.labels(),
                 network: place.network.unwrap_or_default(),
             };
-            let all = client.call("list subnets", request).await?;
-            app.output.list(&all, &all.subnets)
+            let response = client.call("list subnets", request).await?;
+            app.output.list(&response, &response.subnets)
         }
         Verb::Show { subnet, place } => {
             let request = GetSubnetRequest {

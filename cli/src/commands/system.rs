@@ -146,9 +146,9 @@ pub fn is_warning(problem: &Problem) -> bool {
 
 /// Runs the agent's checks of cgroups, network devices and QEMU.
 pub fn agent_check() -> Result<Vec<Problem>> {
-    let found = capture(Command::new(binary("cloud-agent")?).arg("check"));
-    let found = found.map_err(|error| Error::failed(format!("checking this host: {error:#}")))?;
-    serde_json::from_slice(&found).context("the agent's check")
+    let output = capture(Command::new(binary("cloud-agent")?).arg("check"));
+    let output = output.map_err(|error| Error::failed(format!("checking this host: {error:#}")))?;
+    serde_json::from_slice(&output).context("the agent's check")
 }
 
 /// Reports traffic that another firewall on this host drops: packets forwarded on links with the

@@ -151,12 +151,13 @@ pub async fn splice<W: AsyncWrite + Unpin>(
 
 /// Returns when the guest's SSH server is ready for a login.
 pub async fn wait_for_ssh(client: &Client, instance: &Instance, track: &Track<'_>) -> Result<()> {
-    let (mut boot, mut waiter) = (Boot::default(), Waiter::endless());
+    let mut boot = Boot::default();
+    let mut waiter = Waiter::endless();
     loop {
         match ssh_answers(client, instance).await {
             Ok(true) => return Ok(()),
             Ok(false) => {
-                if let Some(line) = boot.news(client, instance).await {
+                if let Some(line) = boot.progress_line(client, instance).await {
                     track.done(&line);
                 }
             }

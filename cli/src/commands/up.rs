@@ -49,9 +49,9 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
         .then(wait_for_turn)
         .flatten();
     // Another `up` may have created the cluster while this one waited for the lock.
-    let known = LocalCluster::read(&dir)?;
-    let turn = turn.filter(|_| known.is_none());
-    let cluster = match &known {
+    let existing = LocalCluster::read(&dir)?;
+    let turn = turn.filter(|_| existing.is_none());
+    let cluster = match &existing {
         Some(cluster) => keep(cluster, &args.sizes)?,
         None => decide(&args.sizes)?,
     };
@@ -59,7 +59,7 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     let progress = Progress::new();
     let track = progress.track("up");
     track.doing("checking this host");
-    let report = preflight::check(&dir, &cluster, known.is_none());
+    let report = preflight::check(&dir, &cluster, existing.is_none());
     for line in &report.degraded {
         warn(line);
     }
@@ -253,7 +253,7 @@ fn text(path: &Path) -> Result<&str> {
 fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<()> {
     let program = binary("cloud-controller")?;
     let mut stopped = cluster.controller_names(dir);
-    stopped.retain(|name| !Process::of(&dir.join(name)).is_running());
+    stopped.retain(|name| !Process::in_directory(&dir.join(name)).is_running());
     let config = |name: &str| dir.join(name).join("controller.toml");
     // Each controller migrates old data at startup, so first check that all of them can.
     for name in &stopped {
@@ -263,7 +263,8 @@ fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> R
     }
     for name in &stopped {
         let config = config(name);
-        Process::of(&dir.join(name)).start(&program, &["run", "--config", text(&config)?])?;
+        Process::in_directory(&dir.join(name))
+            .start(&program, &["run", "--config", text(&config)?])?;
         track.done(&format!("{name} started"));
     }
     Ok(())
@@ -273,7 +274,7 @@ fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> R
 /// so reissue certificates here instead of making nodes join again.
 fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
     let mut off: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
-    off.retain(|node| !Process::of(&dir.join(node)).is_running());
+    off.retain(|node| !Process::in_directory(&dir.join(node)).is_running());
     if off.is_empty() {
         return Ok(());
     }
@@ -301,7 +302,7 @@ fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
     certify(dir, hosts)?;
     for host in hosts {
         let home = dir.join(&host.node);
-        if !Process::of(&home).is_running() {
+        if !Process::in_directory(&home).is_running() {
             let config = home.join("agent.toml");
             let args = [
                 "run",
@@ -310,7 +311,7 @@ fn start_agents(dir: &Path, hosts: &[Host], track: &Track<'_>) -> Result<()> {
                 "--netns",
                 &host.namespace,
             ];
-            Process::of(&home).start(&program, &args)?;
+            Process::in_directory(&home).start(&program, &args)?;
             track.done(&format!("{} started", host.node));
         }
     }
@@ -392,7 +393,7 @@ async fn not_ready(client: &Client, cluster: &LocalCluster) -> Result<Option<Str
 /// Fails early, with the end of its log, if a process has exited.
 fn all_alive(dir: &Path, cluster: &LocalCluster) -> Result<()> {
     for name in cluster.process_names(dir) {
-        let process = Process::of(&dir.join(&name));
+        let process = Process::in_directory(&dir.join(&name));
         if !process.is_running() {
             let log = dir.join(&name).join("log");
             let error = Error::failed(format!("{name} exited"));
@@ -418,8 +419,8 @@ fn next_steps(
         "differences": differences.map(|list| list.differences.len() + list.more as usize),
     });
     app.output.value(&answer, |_| match differences {
-        Some(all) => {
-            let report = cluster::differences::report(all, &own_command(app));
+        Some(response) => {
+            let report = cluster::differences::report(response, &own_command(app));
             format!("The restored cloud is up.\n{report}")
         }
         None => first_steps(app),

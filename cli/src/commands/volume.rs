@@ -45,8 +45,8 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let (volume, goal, wait) = match verb {
         Verb::Create(args) => return create(app, &client, args).await,
         Verb::List { instance, filter } => {
-            let all = list(&client, instance.unwrap_or_default(), filter.labels()).await?;
-            return app.output.list(&all, &all.volumes);
+            let response = list(&client, instance.unwrap_or_default(), filter.labels()).await?;
+            return app.output.list(&response, &response.volumes);
         }
         Verb::Show(volume) => {
             let volume = get(&client, &volume.name).await?;
@@ -136,9 +136,9 @@ pub async fn list(
         labels,
         ..Default::default()
     };
-    let mut all = client.all("list volumes", request).await?;
-    all.volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(all)
+    let mut response = client.all("list volumes", request).await?;
+    response.volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(response)
 }
 
 pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
@@ -269,12 +269,15 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
         Goal::Detached => ("detaching", "detached"),
         Goal::Updated => ("changing", "changed"),
     };
-    let (name, instance) = (volume.name.clone(), volume.instance_id.clone());
+    let name = volume.name.clone();
+    let instance = volume.instance_id.clone();
     let look = format!("`cloudctl volume show {name}` shows its state");
-    let (progress, mut waiter) = (Progress::new(), Waiter::new(wait.wait_timeout));
+    let progress = Progress::new();
+    let mut waiter = Waiter::new(wait.wait_timeout);
     let track = progress.track(&name);
     track.doing(doing);
-    let (mut shown, mut well_at) = (String::new(), Instant::now());
+    let mut shown = String::new();
+    let mut well_at = Instant::now();
     loop {
         let problem = &volume.problem;
         match verdict_on(goal, &instance, &volume) {

@@ -164,8 +164,8 @@ mod test {
         let mut known = Known::default();
         let mut text = String::new();
         for message in messages() {
-            let all = message.changes.iter();
-            text.extend(all.map(|change| line(style, &mut known, &message, change)));
+            let changes = message.changes.iter();
+            text.extend(changes.map(|change| line(style, &mut known, &message, change)));
         }
         text
     }

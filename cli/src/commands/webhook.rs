@@ -16,7 +16,7 @@ use crate::output::table::{details, list};
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let request_id = client.request_id();
-    let all = match verb {
+    let response = match verb {
         Verb::Create {
             name,
             url,
@@ -28,12 +28,12 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 url,
                 all_projects,
             };
-            let made = client.call("create webhook", request).await?;
+            let created = client.call("create webhook", request).await?;
             let note =
                 "The secret is not shown again. Your receiver needs it to check signatures.\n";
             return app
                 .output
-                .message(&made, |style| details(style, &made) + note);
+                .message(&created, |style| details(style, &created) + note);
         }
         Verb::Test { webhook } => {
             let request = TestWebhookRequest {
@@ -62,10 +62,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             client.call("webhook", request).await?
         }
     };
-    let allowed = match escape(&all.allowed_networks.join(", ")) {
+    let allowed = match escape(&response.allowed_networks.join(", ")) {
         networks if networks.is_empty() => networks,
         networks => format!("\nallowed internal networks: {networks}\n"),
     };
-    app.output
-        .message(&all, |style| list(style, &all.webhooks) + &allowed)
+    app.output.message(&response, |style| {
+        list(style, &response.webhooks) + &allowed
+    })
 }

@@ -43,12 +43,12 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
 /// Finds the newest instance with this name or id in the events.
 async fn remembered(client: &Client, typed: &str, absent: Error) -> Result<(String, String)> {
     let query = ListEventsRequest::default();
-    let known = event::newest(client, query, SEARCH_MAX).await?;
+    let recent = event::newest(client, query, SEARCH_MAX).await?;
     let about = |event: &&Event| {
         let named = event.resource_name == typed || event.resource_id == typed;
         event.resource_kind == "instance" && named
     };
-    match known.events.iter().find(about) {
+    match recent.events.iter().find(about) {
         Some(event) => Ok((event.resource_name.clone(), event.resource_id.clone())),
         None => Err(absent),
     }

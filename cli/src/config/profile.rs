@@ -100,7 +100,8 @@ impl Profile {
     /// Reads `token_file` if necessary.
     pub fn credentials(&self) -> Result<Credentials> {
         if let (Some(cert), Some(key)) = (&self.cert, &self.key) {
-            let (cert, key) = (cert.clone(), key.clone());
+            let cert = cert.clone();
+            let key = key.clone();
             return Ok(Credentials::Certificate { cert, key });
         }
         let token = match (&self.token, &self.token_file) {

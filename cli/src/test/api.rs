@@ -79,7 +79,8 @@ fn method_row(file: &FileDescriptor, method: &MethodDescriptor) -> String {
 fn type_of(field: &FieldDescriptor) -> String {
     let name = match field.kind() {
         Kind::Message(entry) if field.is_map() => {
-            let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
+            let key = entry.map_entry_key_field();
+            let value = entry.map_entry_value_field();
             return format!("map of {} to {}", type_of(&key), type_of(&value));
         }
         Kind::Message(message) => link(message.name()),

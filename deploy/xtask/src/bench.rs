@@ -264,7 +264,8 @@ struct Bench {
 
 impl Bench {
     fn part(&self, name: Name) -> Result<Part> {
-        let (floor_before, load_before) = (self.floor()?, machine::load()?);
+        let floor_before = self.floor()?;
+        let load_before = machine::load()?;
         let begun = Instant::now();
         let measurements = match name {
             Name::Placement => self.placement()?,

@@ -45,11 +45,14 @@ pub struct Args {
 
 pub fn run(args: &Args) -> Result<()> {
     let home = workspace::root()?.join("tests/fuzz");
-    let known = targets(&home.join("corpus"))?;
+    let available = targets(&home.join("corpus"))?;
     let chosen = match &args.target {
-        None => known,
+        None => available,
         Some(name) => {
-            ensure!(known.contains(name), "`{name}` is none of {known:?}");
+            ensure!(
+                available.contains(name),
+                "`{name}` is none of {available:?}"
+            );
             vec![name.clone()]
         }
     };
@@ -102,10 +105,8 @@ fn build(work: &Path) -> Result<()> {
 }
 
 fn fuzz(home: &Path, work: &Path, target: &str, minutes: u32) -> Result<()> {
-    let (learned, artifacts) = (
-        work.join("corpus").join(target),
-        work.join("artifacts").join(target),
-    );
+    let learned = work.join("corpus").join(target);
+    let artifacts = work.join("artifacts").join(target);
     fs::create_dir_all(&learned)?;
     fs::create_dir_all(&artifacts)?;
     let mut run = Command::new(work.join("target").join(triple()).join("release/any"));

@@ -141,11 +141,13 @@ fn git(directory: &Path) -> Command {
 }
 
 fn line(mutant: &Mutant, catch: Option<&Catch>, seconds: u64) -> String {
-    let (name, invariant) = (&mutant.name, &mutant.invariant);
+    let name = &mutant.name;
+    let invariant = &mutant.invariant;
     match catch {
         Some(Catch { seed, after, by }) => {
             let number = |number: &Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
-            let (seed, after) = (number(seed), number(after));
+            let seed = number(seed);
+            let after = number(after);
             format!("{name:<32} {invariant:<4} {seed:>6} {after:>6} {seconds:>7}  {by}")
         }
         None => format!("{name:<32} {invariant:<4} NOT FOUND{seconds:>14}"),

@@ -77,8 +77,8 @@ impl Manifest {
             .map_or(descriptor, |(stem, _)| stem);
         let mut names = vec![format!("{stem}.mf")];
         if !matches!(files, Container::Folder(_)) {
-            let all = files.names()?.into_iter();
-            names.extend(all.filter(|name| name.to_ascii_lowercase().ends_with(".mf")));
+            let file_names = files.names()?.into_iter();
+            names.extend(file_names.filter(|name| name.to_ascii_lowercase().ends_with(".mf")));
         }
         let Some(name) = names.into_iter().find(|name| files.has(name)) else {
             return Ok(None);
@@ -99,14 +99,14 @@ impl Manifest {
             Algorithm::Sha256 => &SHA256,
             Algorithm::Sha512 => &SHA512,
         };
-        let found = digest::of_part(file, algorithm, work.progress)?;
-        if found == wanted.digest {
+        let actual = digest::of_part(file, algorithm, work.progress)?;
+        if actual == wanted.digest {
             return Ok(());
         }
         let text = format!("{file} does not match the manifest `{}`", self.name);
         Err(Error::failed(text)
             .detail(format!("manifest: {}", wanted.digest))
-            .detail(format!("found:    {found}"))
+            .detail(format!("found:    {actual}"))
             .hint(format!(
                 "{COPY_AGAIN}; if you edited it, remove its line from the manifest"
             )))

@@ -134,13 +134,13 @@ impl Files {
         if let Some(file) = self.expanded.borrow().get(name) {
             return Ok(Some(file.clone()));
         }
-        let mut found = self.members.get(name);
+        let mut member = self.members.get(name);
         for _ in 0..LINKS_MAX {
-            if let Some(Stored::Link(target)) = found {
-                found = self.members.get(target);
+            if let Some(Stored::Link(target)) = member {
+                member = self.members.get(target);
             }
         }
-        let file = match found {
+        let file = match member {
             None | Some(Stored::Link(_)) => return Ok(None),
             Some(Stored::Plain(data)) => return Ok(Some(data.clone().named(shown))),
             Some(Stored::GnuSparse(rest)) => expand_gnu(work, rest, shown)?,
@@ -158,7 +158,8 @@ fn expand_gnu(work: &Workspace<'_>, rest: &Part, shown: &str) -> Result<Part> {
     let entry = archive.entries().map_err(broken)?.next();
     let mut entry = entry.ok_or("no header").context(shown)?.map_err(broken)?;
     if entry.size() > IMAGE_DISK_BYTES_MAX {
-        let (bytes, bytes_max) = (entry.size(), IMAGE_DISK_BYTES_MAX);
+        let bytes = entry.size();
+        let bytes_max = IMAGE_DISK_BYTES_MAX;
         return Err(Refused::TooLarge { bytes, bytes_max }).in_file(shown);
     }
     let path = work.new_path();
@@ -175,7 +176,8 @@ fn expand_pax(work: &Workspace<'_>, data: &Part, len: u64, shown: &str) -> Resul
     let head = data.read(0, nube_disk::records::RECORDS_BYTES_MAX as usize)?;
     let map = Map::parse(&head, len).in_file(shown)?;
     let meter = work.progress.meter("unpacking", data.len());
-    let (mut file, mut at) = (work.create(shown)?, map.data_at);
+    let mut file = work.create(shown)?;
+    let mut at = map.data_at;
     for range in map.ranges {
         let piece = data.slice(at, range.end - range.start);
         let piece = piece

@@ -26,15 +26,18 @@ pub struct Files {
 impl Files {
     pub fn open(archive: Part) -> Result<Self> {
         let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
-        let mut zip =
-            ZipArchive::new(Bounded(archive.reader(), Rc::clone(&left))).map_err(|_| {
-                let most = DIRECTORY_BYTES_MAX >> 20;
-                Error::failed(format!(
-                    "{archive}: the zip archive is cut off, or its directory is damaged or larger \
+        let mut zip = ZipArchive::new(Bounded {
+            reader: archive.reader(),
+            bytes_left: Rc::clone(&left),
+        })
+        .map_err(|_| {
+            let most = DIRECTORY_BYTES_MAX >> 20;
+            Error::failed(format!(
+                "{archive}: the zip archive is cut off, or its directory is damaged or larger \
                  than {most} MiB"
-                ))
-                .hint(COPY_AGAIN)
-            })?;
+            ))
+            .hint(COPY_AGAIN)
+        })?;
         left.set(u64::MAX);
         if zip.len() > super::FILES_MAX {
             return Err(super::too_many(&archive));
@@ -103,20 +106,24 @@ fn refusal(archive: &Part, error: ZipError) -> Error {
     }
 }
 
-/// Fails once it has read a number of bytes.
-struct Bounded(Reader, Rc<Cell<u64>>);
+/// A reader that fails once it has read more than a number of bytes.
+struct Bounded {
+    reader: Reader,
+    bytes_left: Rc<Cell<u64>>,
+}
 
 impl Read for Bounded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(buffer)?;
-        let left = self.1.get().checked_sub(count as u64);
-        self.1.set(left.ok_or(io::ErrorKind::FileTooLarge)?);
+        let count = self.reader.read(buffer)?;
+        let left = self.bytes_left.get().checked_sub(count as u64);
+        self.bytes_left
+            .set(left.ok_or(io::ErrorKind::FileTooLarge)?);
         Ok(count)
     }
 }
 
 impl Seek for Bounded {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.0.seek(to)
+        self.reader.seek(to)
     }
 }

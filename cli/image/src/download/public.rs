@@ -29,16 +29,16 @@ impl Resolver for StaysPublic {
         config: &Config,
         timeout: NextTimeout,
     ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        let all = DefaultResolver::default().resolve(uri, config, timeout)?;
+        let addresses = DefaultResolver::default().resolve(uri, config, timeout)?;
         let is_public = |address: &&SocketAddr| is_public(address.ip());
         let began_public = self
             .began_public
-            .get_or_init(|| all.iter().any(|address| is_public(&address)));
+            .get_or_init(|| addresses.iter().any(|address| is_public(&address)));
         if !began_public {
-            return Ok(all);
+            return Ok(addresses);
         }
         let mut public = self.empty();
-        for address in all.iter().filter(is_public) {
+        for address in addresses.iter().filter(is_public) {
             public.push(*address);
         }
         match public.is_empty() {
@@ -70,8 +70,8 @@ mod test {
         };
         let inside = "http://169.254.169.254/latest/user-data";
         let refused = follow("https://8.8.8.8/debian.qcow2", inside);
-        let said = refused.expect_err("it leads inside").to_string();
-        assert!(said.contains("169.254.169.254"), "{said}");
+        let message = refused.expect_err("it leads inside").to_string();
+        assert!(message.contains("169.254.169.254"), "{message}");
         let elsewhere = follow("https://8.8.8.8/debian.qcow2", "https://8.8.4.4/");
         assert_eq!(elsewhere.expect("public as well"), 1);
         // An internal mirror may redirect anywhere.

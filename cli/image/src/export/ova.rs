@@ -117,19 +117,14 @@ fn operating_system(os: Os) -> (u32, &'static str) {
     }
 }
 
-/// Image names need no XML escaping.
-pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
-    let (name, disk_bytes) = (&image.name, image.virtual_size_bytes);
+/// Returns the OVF items for the CPUs, the memory, the disk with its controller, and the network.
+fn hardware_items(image: &Image) -> String {
     let memory_mib = match image.default_memory_mib {
         0 => image.memory_mib_min.max(MEMORY_MIB),
         memory_mib => memory_mib,
     };
     let vcpus = image.default_vcpus.max(1);
-    let extensions = extensions(image);
-    let devices = super::devices(image);
-    let (system_number, system_name) = operating_system(devices.os);
-    let (controller_type, controller, card) = substitutes(devices);
-    let item = |lines: &str| format!("      <Item>{lines}</Item>\n");
+    let (controller_type, controller, card) = substitutes(super::devices(image));
     let items = [
         format!(
             "<rasd:ElementName>{vcpus} CPU</rasd:ElementName><rasd:InstanceID>1</rasd:InstanceID>\
@@ -159,7 +154,18 @@ pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
              <rasd:ResourceType>10</rasd:ResourceType>"
         ),
     ];
-    let items: String = items.iter().map(|lines| item(lines)).collect();
+    items
+        .map(|lines| format!("      <Item>{lines}</Item>\n"))
+        .concat()
+}
+
+/// Returns the OVF descriptor. Image names need no XML escaping.
+pub(crate) fn describe(image: &Image, file_bytes: u64) -> String {
+    let name = &image.name;
+    let disk_bytes = image.virtual_size_bytes;
+    let extensions = extensions(image);
+    let (system_number, system_name) = operating_system(super::devices(image).os);
+    let items = hardware_items(image);
     format!(
         r#"<?xml version="1.0" encoding="UTF-8"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData" xmlns:vssd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_VirtualSystemSettingData" xmlns:vmw="http://www.vmware.com/schema/ovf">

@@ -93,11 +93,12 @@ impl<'a> Bundle<'a> {
             registry.fetch(what, descriptor, &member)?;
         }
         let file = self.file(work, &member)?;
-        let (found, wanted) = (file.len(), descriptor.size);
-        match found == wanted {
+        let actual = file.len();
+        let wanted = descriptor.size;
+        match actual == wanted {
             true => Ok(file),
             false => Err(Error::failed(format!(
-                "{file} has {found} bytes, and its image says {wanted}"
+                "{file} has {actual} bytes, and its image says {wanted}"
             ))
             .hint("save or copy the image again")),
         }

@@ -150,7 +150,7 @@ impl Index {
             Some(platform) => is_ours(&platform.architecture, &platform.os),
             None => true,
         };
-        let found: Vec<_> = meant.iter().copied().filter(fits).collect();
+        let fitting: Vec<_> = meant.iter().copied().filter(fits).collect();
         let all_names = self.manifests.iter().flat_map(Descriptor::names);
         // One image may have several tags. One architecture may have several variants, without
         // tags and the usual one first.
@@ -158,10 +158,10 @@ impl Index {
             let is_variant = other.platform.is_some() && first.names().eq(other.names());
             is_variant || other.digest == first.digest
         };
-        match &found[..] {
+        match &fitting[..] {
             [first, rest @ ..] if rest.iter().all(|other| is_same(first, other)) => Ok(first),
-            _ if !found.is_empty() || meant.is_empty() => {
-                Err(not_one(found.len(), all_names, "oci"))
+            _ if !fitting.is_empty() || meant.is_empty() => {
+                Err(not_one(fitting.len(), all_names, "oci"))
             }
             _ => {
                 let platforms = self.manifests.iter().flat_map(|m| &m.platform);

@@ -103,7 +103,8 @@ fn flat(archive: &[u8]) -> Result<(Application, BTreeMap<String, String>)> {
 }
 
 fn flat_of(files: Container) -> Result<(Application, BTreeMap<String, String>)> {
-    let (folder, mut to) = (tempfile::tempdir().expect("a directory"), Vec::new());
+    let folder = tempfile::tempdir().expect("a directory");
+    let mut to = Vec::new();
     let scratch = Scratch::create_in(folder.path())?;
     let work = Workspace::new(&scratch, &Silent);
     let application = flatten(&work, &Bundle::local(files, None), &mut to)?;
@@ -213,7 +214,8 @@ fn layout(
 ) -> Vec<(String, Vec<u8>)> {
     let mut members = Vec::new();
     let mut add = |bytes: Vec<u8>| {
-        let (digest, size) = (digest_of(&bytes), bytes.len());
+        let digest = digest_of(&bytes);
+        let size = bytes.len();
         members.push((member_of(&digest).expect("a digest"), bytes));
         serde_json::json!({ "digest": digest, "size": size })
     };

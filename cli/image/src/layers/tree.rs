@@ -88,7 +88,8 @@ impl Tree {
     }
 
     fn node(&self, path: &[u8], change: Change<'_>) -> Result<Node> {
-        let (entry, layer) = (self.entries, self.layer);
+        let entry = self.entries;
+        let layer = self.layer;
         let (kind, content) = match change {
             Change::Directory => (Kind::Directory, entry),
             Change::File => (Kind::File, entry),
@@ -96,15 +97,16 @@ impl Tree {
             Change::Symlink(target) => (Kind::Symlink(target.into()), entry),
             Change::HardLink(target) => {
                 let (parent, name) = split(&target);
-                let found = self.nodes.get(&join(&self.resolve(parent)?, name)[..]);
-                let found = found.filter(|node| node.kind != Kind::Directory);
-                let found = found.ok_or_else(|| {
-                    let (path, target) = (shown(path), shown(&target));
+                let target_node = self.nodes.get(&join(&self.resolve(parent)?, name)[..]);
+                let target_node = target_node.filter(|node| node.kind != Kind::Directory);
+                let target_node = target_node.ok_or_else(|| {
+                    let path = shown(path);
+                    let target = shown(&target);
                     Error::failed(format!(
                         "`{path}` is a hard link to `{target}`, which is not a file"
                     ))
                 })?;
-                (found.kind.clone(), found.content)
+                (target_node.kind.clone(), target_node.content)
             }
         };
         Ok(Node {
@@ -164,7 +166,8 @@ impl Tree {
             return Ok(path.to_vec());
         }
         let mut rest: Vec<&[u8]> = path.rsplit(|byte| *byte == b'/').collect();
-        let (mut resolved, mut links) = (Vec::new(), 0);
+        let mut resolved = Vec::new();
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             if links > SYMLINKS_MAX || resolved.len() > PATH_BYTES_MAX {
                 let text = format!("`{}` leads through too many symbolic links", shown(path));
@@ -272,8 +275,8 @@ fn below(path: &[u8]) -> impl RangeBounds<Box<[u8]>> + use<> {
 
 /// The path and its parents, without the root.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let all = std::iter::successors(Some(path), |path| Some(split(path).0));
-    all.take_while(|path| !path.is_empty())
+    let paths = std::iter::successors(Some(path), |path| Some(split(path).0));
+    paths.take_while(|path| !path.is_empty())
 }
 
 fn split(path: &[u8]) -> (&[u8], &[u8]) {

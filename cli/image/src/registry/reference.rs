@@ -25,7 +25,7 @@ pub struct Reference {
 impl Reference {
     /// `None` if the argument names a file. Without the scheme, it is a reference only if it starts
     /// with a host and no such file exists.
-    pub fn of(source: &str) -> Result<Option<Self>> {
+    pub fn from_source(source: &str) -> Result<Option<Self>> {
         if let Some(text) = source.strip_prefix(SCHEME) {
             let parsed = Self::parse(text);
             return parsed.map(Some).ok_or_else(|| {
@@ -36,7 +36,7 @@ impl Reference {
         }
         let first = source.split('/').next().unwrap_or_default();
         let is_file = Path::new(source).exists() || Path::new(first).exists();
-        Ok(Self::parse(source).filter(|found| found.host == first && !is_file))
+        Ok(Self::parse(source).filter(|reference| reference.host == first && !is_file))
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -166,7 +166,7 @@ mod test {
                 &digest,
             ),
         ] {
-            let found = Reference::of(text).expect(text).expect(text);
+            let found = Reference::from_source(text).expect(text).expect(text);
             let expected = (host, repository, which);
             let found = (&*found.host, &*found.repository, &*found.which);
             assert_eq!(found, expected, "{text}");
@@ -183,7 +183,7 @@ mod test {
             "../x/y",
             "src/main.rs",
         ] {
-            assert_eq!(Reference::of(text).expect(text), None, "{text}");
+            assert_eq!(Reference::from_source(text).expect(text), None, "{text}");
         }
         for text in [
             "docker://",
@@ -196,7 +196,7 @@ mod test {
             "docker://host.example/a@sha256:12",
             "docker://Nginx",
         ] {
-            let error = Reference::of(text).expect_err(text).render();
+            let error = Reference::from_source(text).expect_err(text).render();
             assert!(error.contains("names no image"), "{error}");
         }
     }

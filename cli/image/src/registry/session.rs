@@ -65,7 +65,8 @@ impl Session {
         which: &str,
         change: impl Fn(RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody>,
     ) -> Result<Response<Body>, Broken> {
-        let (server, repository) = (self.reference.server(), &self.reference.repository);
+        let server = self.reference.server();
+        let repository = &self.reference.repository;
         let ask = || {
             let scheme = if self.is_plain.get() { "http" } else { "https" };
             let url = format!("{scheme}://{server}/v2/{repository}/{kind}/{which}");

@@ -35,7 +35,8 @@ fn a_deleted_disk_is_found_by_its_name_and_kind() {
         ..Backup::default()
     };
     let was = |instance: &str, volume: &str| {
-        let (instance, volume) = (instance.into(), volume.into());
+        let instance = instance.into();
+        let volume = volume.into();
         was_named(&backup, &BackupSource { instance, volume })
     };
     assert!(was("", "web") && was("", &backup.source_id));

@@ -52,10 +52,8 @@ fn view(style: Style, report: &Report, grouping: ReportGrouping) -> String {
         table.row([name.into(), style.money(nanos).into(), bar.into()]);
     }
     let mut text = table.render_or("nothing was used in this time") + "\n";
-    let (columns, currency) = (
-        chart::terminal(report, CHART_WIDTH),
-        escape(&report.currency),
-    );
+    let columns = chart::terminal(report, CHART_WIDTH);
+    let currency = escape(&report.currency);
     if !columns.is_empty() {
         text += &format!("{columns}\n");
     }
@@ -69,7 +67,8 @@ fn view(style: Style, report: &Report, grouping: ReportGrouping) -> String {
         };
         text += &format!("forecast {forecast} {currency} for the whole month{saved}\n");
     }
-    let (total, as_of) = (money(report.total_nanos, 9), time(report.as_of_ms));
+    let total = money(report.total_nanos, 9);
+    let as_of = time(report.as_of_ms);
     text + &format!("total {total} {currency} as of {as_of}\n")
 }
 
@@ -139,13 +138,13 @@ pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) ->
     };
     let progress = Progress::new();
     let track = progress.track("export");
-    let mut all = page(client, &request).await?;
-    while all.more {
-        track.doing(&format!("{} lines", all.lines.len()));
-        request.cursor = all.cursor;
+    let mut response = page(client, &request).await?;
+    while response.more {
+        track.doing(&format!("{} lines", response.lines.len()));
+        request.cursor = response.cursor;
         let next = page(client, &request).await?;
-        all.lines.extend(next.lines);
-        (all.cursor, all.more) = (next.cursor, next.more);
+        response.lines.extend(next.lines);
+        (response.cursor, response.more) = (next.cursor, next.more);
     }
     drop(track);
     // Drafts first: if the month closes in between, its invoices replace them.
@@ -170,9 +169,9 @@ pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) ->
         .and_then(|seller| seller.party);
     let provider = seller.map_or_else(|| "Nube".to_owned(), |party| party.name);
     output::print_csv(focus::rows(
-        &all.lines,
+        &response.lines,
         &documents,
-        &all.currency,
+        &response.currency,
         &provider,
     ))
 }

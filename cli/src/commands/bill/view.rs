@@ -157,7 +157,8 @@ pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
 
 /// The columns that precede the sums in a CSV row.
 fn subject(sum: &Sum<'_>, by: By) -> Vec<String> {
-    let (line, kind) = (sum.last, kind_word(sum.last.kind()));
+    let line = sum.last;
+    let kind = kind_word(sum.last.kind());
     match by {
         By::Day => vec![line.day.clone(), sum.lines.to_string()],
         By::Instance => vec![

@@ -47,8 +47,8 @@ pub fn name(source: &Path, is_dir: bool, target: &str, there: u8) -> Result<Path
 pub fn write(source: &Path, top: &Path, to: impl Write) -> io::Result<()> {
     let mut builder = Builder::new(BufWriter::with_capacity(CHUNK_BYTES, to));
     // Follow a symbolic link only if it is the source itself.
-    let found = std::fs::metadata(source)?;
-    let mut waiting = vec![(source.to_owned(), top.to_owned(), found)];
+    let metadata = std::fs::metadata(source)?;
+    let mut waiting = vec![(source.to_owned(), top.to_owned(), metadata)];
     while let Some((from, name, found)) = waiting.pop() {
         let explain = |error: io::Error| {
             io::Error::new(error.kind(), format!("`{}`: {error}", from.display()))
@@ -62,8 +62,8 @@ pub fn write(source: &Path, top: &Path, to: impl Write) -> io::Result<()> {
         if found.is_dir() {
             for entry in std::fs::read_dir(&from).map_err(explain)? {
                 let entry = entry?;
-                let found = entry.metadata().map_err(explain)?;
-                waiting.push((entry.path(), name.join(entry.file_name()), found));
+                let metadata = entry.metadata().map_err(explain)?;
+                waiting.push((entry.path(), name.join(entry.file_name()), metadata));
             }
         }
     }

@@ -35,10 +35,10 @@ pub fn scratch(target: &Path, name: &str) -> Result<TempDir> {
         );
         return Err(Error::failed(text));
     }
-    let made = tempfile::Builder::new()
+    let created = tempfile::Builder::new()
         .prefix(".cloudctl-")
         .tempdir_in(place);
-    made.context(format!("`{}`", place.display()))
+    created.context(format!("`{}`", place.display()))
 }
 
 /// `to` must be an empty directory.
@@ -115,7 +115,7 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    pub fn of(receiver: mpsc::Receiver<Bytes>) -> Self {
+    pub fn new(receiver: mpsc::Receiver<Bytes>) -> Self {
         let rest = Bytes::new();
         Self { receiver, rest }
     }

@@ -71,16 +71,16 @@ pub fn expiry(name: &str, from: i64, to: i64, now: i64) -> Check {
         }
     };
     if now < from {
-        let found = format!("not valid before {}", at(from));
-        return Check::fail(AREA, name, found, "set this host's clock");
+        let finding = format!("not valid before {}", at(from));
+        return Check::fail(AREA, name, finding, "set this host's clock");
     }
     if now >= to {
         return Check::fail(AREA, name, format!("expired at {}", at(to)), renew);
     }
-    let found = format!("valid for {days} days, until {}", at(to));
+    let finding = format!("valid for {days} days, until {}", at(to));
     match days < SOON_DAYS {
-        true => Check::warn(AREA, name, found, renew),
-        false => Check::ok(AREA, name, found),
+        true => Check::warn(AREA, name, finding, renew),
+        false => Check::ok(AREA, name, finding),
     }
 }
 
@@ -92,8 +92,8 @@ fn key(name: &str, path: &Path) -> Check {
             Check::fail(AREA, name, format!("`{shown}`: {error}"), todo)
         }
         Ok(file) if file.mode() & 0o077 != 0 => {
-            let found = format!("mode {:o}: others may read it", file.mode() & 0o777);
-            Check::warn(AREA, name, found, format!("chmod 600 {shown}"))
+            let finding = format!("mode {:o}: others may read it", file.mode() & 0o777);
+            Check::warn(AREA, name, finding, format!("chmod 600 {shown}"))
         }
         Ok(_) => Check::ok(AREA, name, "readable by its owner alone"),
     }

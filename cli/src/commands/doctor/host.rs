@@ -131,12 +131,12 @@ fn nftables(facts: &Facts) -> Check {
         None => Check::fail(AREA, name, "missing", "apt-get install nftables"),
         Some((version, true)) => Check::ok(AREA, name, version.as_str()),
         Some((version, false)) if !facts.root => {
-            let found = format!("{version}; rules not readable without root");
-            Check::warn(AREA, name, found, "run `doctor` as root")
+            let finding = format!("{version}; rules not readable without root");
+            Check::warn(AREA, name, finding, "run `doctor` as root")
         }
         Some((version, false)) => {
-            let found = format!("{version}; the kernel refuses to list rules");
-            Check::fail(AREA, name, found, "modprobe nf_tables, or another kernel")
+            let finding = format!("{version}; the kernel refuses to list rules");
+            Check::fail(AREA, name, finding, "modprobe nf_tables, or another kernel")
         }
     }
 }
@@ -185,24 +185,24 @@ fn modules(facts: &Facts) -> Check {
 }
 
 fn limits(files_max: u64) -> Check {
-    let found = format!("{files_max} open files");
+    let finding = format!("{files_max} open files");
     match files_max < FILES_MIN {
         true => {
             let todo = format!("ulimit -n {FILES_MIN}, or LimitNOFILE in the unit");
-            Check::warn(AREA, "limits", found, todo)
+            Check::warn(AREA, "limits", finding, todo)
         }
-        false => Check::ok(AREA, "limits", found),
+        false => Check::ok(AREA, "limits", finding),
     }
 }
 
 fn memory(free_mib: u64) -> Check {
-    let found = format!("{free_mib} MiB free");
+    let finding = format!("{free_mib} MiB free");
     match free_mib < MEMORY_MIB_MIN {
         true => {
             let todo = "stop guests or offer less: the kernel ends processes when it runs out";
-            Check::warn(AREA, "memory", found, todo)
+            Check::warn(AREA, "memory", finding, todo)
         }
-        false => Check::ok(AREA, "memory", found),
+        false => Check::ok(AREA, "memory", finding),
     }
 }
 
@@ -211,14 +211,14 @@ fn space(disk: &Disk) -> Check {
     let percent = (disk.free_mib * 100)
         .checked_div(disk.size_mib)
         .unwrap_or(0);
-    let found = format!("{} MiB free, {percent} %", disk.free_mib);
+    let finding = format!("{} MiB free, {percent} %", disk.free_mib);
     let todo = "free some space: a full disk stops writes";
     if disk.free_mib < DISK_MIB_MIN / 4 {
-        return Check::fail(AREA, name, found, todo);
+        return Check::fail(AREA, name, finding, todo);
     }
     match disk.free_mib < DISK_MIB_MIN || percent < DISK_PERCENT_MIN {
-        true => Check::warn(AREA, name, found, todo),
-        false => Check::ok(AREA, name, found),
+        true => Check::warn(AREA, name, finding, todo),
+        false => Check::ok(AREA, name, finding),
     }
 }
 
@@ -234,14 +234,15 @@ fn speed(disk: &Disk) -> Check {
         );
     };
     let ms = |time: Duration| time.as_secs_f64() * 1_000.0;
-    let (median, most) = (ms(middle), ms(slowest));
-    let found = format!("4 KiB in {median:.1} ms (median), {most:.1} ms (slowest)");
+    let median = ms(middle);
+    let most = ms(slowest);
+    let finding = format!("4 KiB in {median:.1} ms (median), {most:.1} ms (slowest)");
     let todo = "put the log on a faster disk: each write waits for it";
     if middle >= SYNC_BAD {
-        return Check::fail(AREA, name, found, todo);
+        return Check::fail(AREA, name, finding, todo);
     }
     match middle >= SYNC_SLOW || slowest >= SYNC_BAD {
-        true => Check::warn(AREA, name, found, todo),
-        false => Check::ok(AREA, name, found),
+        true => Check::warn(AREA, name, finding, todo),
+        false => Check::ok(AREA, name, finding),
     }
 }

@@ -56,16 +56,17 @@ pub(super) async fn delete_leftovers(client: &Client) -> Result<()> {
 
 async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
     delete_leftovers(client).await?;
-    let (mut checks, mut kinds) = (Vec::new(), Vec::new());
+    let mut checks = Vec::new();
+    let mut kinds = Vec::new();
     for kind @ (word, name, _) in KINDS {
         match image::get(client, name.to_owned()).await {
             Ok(_) => kinds.push(kind),
             Err(error) if error.exit() == Exit::NotFound => {
-                let found = format!("not tried: this project has no image `{name}`");
+                let finding = format!("not tried: this project has no image `{name}`");
                 checks.push(Check::warn(
                     AREA,
                     word,
-                    found,
+                    finding,
                     format!("cloudctl image build {name}"),
                 ));
             }

@@ -102,7 +102,8 @@ fn cgroups(mountinfo: &str) -> Cgroups {
                 return false;
             };
             let mut fields = rest.split(' ');
-            let (kind, options) = (fields.next(), fields.nth(1).unwrap_or_default());
+            let kind = fields.next();
+            let options = fields.nth(1).unwrap_or_default();
             kind == Some("cgroup") && options.split(',').any(|option| option == wanted)
         })
     };
@@ -194,10 +195,10 @@ fn write_synced(mut file: fs::File) -> std::io::Result<Vec<Duration>> {
     let begun = Instant::now();
     let mut times = Vec::new();
     while times.len() < WRITES && begun.elapsed() < MEASURE {
-        let each = Instant::now();
+        let write_started = Instant::now();
         file.write_all(&[0; 4096])?;
         file.sync_data()?;
-        times.push(each.elapsed());
+        times.push(write_started.elapsed());
     }
     Ok(times)
 }

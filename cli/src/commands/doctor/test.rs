@@ -97,7 +97,8 @@ fn ill() -> Vec<Check> {
         credentials::expiry("CA certificate", 0, days(-1), days(0)),
         credentials::expiry("client certificate", 0, days(12), days(0)),
     ];
-    let (mut one, mut two) = (answer(1), answer(2));
+    let mut one = answer(1);
+    let mut two = answer(2);
     reply_of(&mut one).skew_ms = Some(90_000);
     reply_of(&mut one).cluster.applied_index = 3;
     reply_of(&mut one).hashes = BTreeMap::from([(43, "cd".repeat(32))]);
@@ -207,7 +208,8 @@ fn learners_do_not_count_and_nobody_is_no_leader() {
 fn hashes_count_at_one_entry_only() {
     let verdict = |first: &[(u64, &str)], second: &[(u64, &str)]| {
         let map = |of: &[(u64, &str)]| of.iter().map(|(i, h)| (*i, (*h).to_owned())).collect();
-        let (mut one, mut two) = (answer(1), answer(2));
+        let mut one = answer(1);
+        let mut two = answer(2);
         reply_of(&mut one).hashes = map(first);
         reply_of(&mut two).hashes = map(second);
         let checks = cluster::check(&[one, two]);

@@ -93,13 +93,14 @@ async fn download(
     let file = std::sync::Mutex::new((File::create(to).context("create a file")?, 0_u64));
     let file = std::sync::Arc::new(file);
     let fetch = |channel| {
-        let (file, id) = (file.clone(), image.id.clone());
+        let file = file.clone();
+        let id = image.id.clone();
         async move {
-            let here = || {
+            let lock_file = || {
                 file.lock()
                     .unwrap_or_else(std::sync::PoisonError::into_inner)
             };
-            let offset_bytes = here().1;
+            let (_, offset_bytes) = *lock_file();
             let request = DownloadImageRequest {
                 image: id,
                 offset_bytes,
@@ -109,11 +110,12 @@ async fn download(
             let mut service = ImageServiceClient::new(channel);
             let mut chunks = service.download_image(request).await?.into_inner();
             while let Some(chunk) = chunks.message().await? {
-                let mut here = here();
-                let written = here.0.write_all(&chunk.data);
+                let mut guard = lock_file();
+                let (output, written_bytes) = &mut *guard;
+                let written = output.write_all(&chunk.data);
                 written.map_err(|error| tonic::Status::aborted(error.to_string()))?;
-                here.1 += chunk.data.len() as u64;
-                meter.set(here.1);
+                *written_bytes += chunk.data.len() as u64;
+                meter.set(*written_bytes);
             }
             Ok(tonic::Response::new(()))
         }

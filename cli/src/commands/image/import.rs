@@ -140,8 +140,8 @@ async fn rehearse(client: &Client, image: Image) -> Result<Image> {
 
 /// Runs the cluster's checks before the upload. Returns the image if it already exists.
 async fn preview(client: &Client, wanted: &Image) -> Result<Option<Image>> {
-    if let Some(there) = existing(client, wanted).await? {
-        return Ok(Some(there));
+    if let Some(stored) = existing(client, wanted).await? {
+        return Ok(Some(stored));
     }
     let image = Some(wanted.clone());
     match client
@@ -185,7 +185,7 @@ async fn send(
     files: &[Checked],
     progress: &Progress,
 ) -> Result<Image> {
-    let there = preview(client, &wanted).await?;
+    let stored = preview(client, &wanted).await?;
     // Upload even if the image exists: its files may be missing after a restore.
     for file in files {
         let answer = upload(client, file, progress).await?;
@@ -199,9 +199,9 @@ async fn send(
             file.what, file.blob.size_bytes
         ));
     }
-    if let Some(there) = there {
-        progress.print(&format!("{}: already there, identical", there.name));
-        return Ok(there);
+    if let Some(stored) = stored {
+        progress.print(&format!("{}: already there, identical", stored.name));
+        return Ok(stored);
     }
     let request = RegisterImageRequest {
         request_id: client.request_id(),
@@ -214,27 +214,28 @@ async fn send(
 /// Returns the project's image with this name and version if it is identical. A different image is
 /// a conflict, as is a new unversioned image under an existing name.
 async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
-    let (name, version) = (&wanted.name, &wanted.version);
+    let name = &wanted.name;
+    let version = &wanted.version;
     let reference = match version.as_str() {
         "" => name.clone(),
         version => format!("{name}@{version}"),
     };
-    let there = match super::get(client, reference.clone()).await {
-        Ok(there) if there.offered_by.is_empty() => there,
+    let stored = match super::get(client, reference.clone()).await {
+        Ok(stored) if stored.offered_by.is_empty() => stored,
         // Another project's image does not conflict.
         Ok(_) => return Ok(None),
         Err(error) if error.exit() == Exit::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    if same_content(&there, wanted) {
+    if same_content(&stored, wanted) {
         let devices = |image: &Image| image.hardware.unwrap_or_default().devices().ok();
-        if devices(&there) != devices(wanted) {
+        if devices(&stored) != devices(wanted) {
             warn(&format!(
                 "`{reference}` keeps the hardware that it was imported with; for the one above, \
                  import it with a new --version"
             ));
         }
-        return Ok(Some(there));
+        return Ok(Some(stored));
     }
     let text = format!("an image `{reference}` exists and is a different one");
     Err(Error::new(Exit::Conflict, text).hint(format!(
@@ -245,32 +246,32 @@ async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
 
 /// Compares all fields except those that the cluster assigns.
 fn same_content(there: &Image, wanted: &Image) -> bool {
-    let mut there = there.clone();
-    there.id = wanted.id.clone();
-    there.project_id = wanted.project_id.clone();
-    there.created_at_ms = wanted.created_at_ms;
-    there.revision = wanted.revision;
-    there.stored_mib = wanted.stored_mib;
-    there.price_nanos_per_month = wanted.price_nanos_per_month;
-    there.public = wanted.public;
+    let mut stored = there.clone();
+    stored.id = wanted.id.clone();
+    stored.project_id = wanted.project_id.clone();
+    stored.created_at_ms = wanted.created_at_ms;
+    stored.revision = wanted.revision;
+    stored.stored_mib = wanted.stored_mib;
+    stored.price_nanos_per_month = wanted.price_nanos_per_month;
+    stored.public = wanted.public;
     // An earlier release stored no hints, and the minimum includes the disk's own size.
-    there.default_memory_mib = wanted.default_memory_mib;
-    there.default_vcpus = wanted.default_vcpus;
-    there.user_data_support = wanted.user_data_support;
-    there.disk_mib_min = wanted.disk_mib_min;
-    there.shared_with.clone_from(&wanted.shared_with);
+    stored.default_memory_mib = wanted.default_memory_mib;
+    stored.default_vcpus = wanted.default_vcpus;
+    stored.user_data_support = wanted.user_data_support;
+    stored.disk_mib_min = wanted.disk_mib_min;
+    stored.shared_with.clone_from(&wanted.shared_with);
     // An earlier release stored no hardware, and UEFI variables are never returned.
-    there.hardware = wanted.hardware;
-    there.uefi_variables = wanted.uefi_variables.clone();
+    stored.hardware = wanted.hardware;
+    stored.uefi_variables = wanted.uefi_variables.clone();
     // An older controller leaves the firmware unset, which means BIOS.
-    if there.firmware() == Firmware::Unspecified {
-        there.set_firmware(Firmware::Bios);
+    if stored.firmware() == Firmware::Unspecified {
+        stored.set_firmware(Firmware::Bios);
     }
     // An older controller leaves the datasource unset, which means the seed.
-    if there.datasource() == Datasource::Unspecified {
-        there.set_datasource(Datasource::Seed);
+    if stored.datasource() == Datasource::Unspecified {
+        stored.set_datasource(Datasource::Seed);
     }
-    there == *wanted
+    stored == *wanted
 }
 
 async fn upload(
@@ -313,7 +314,8 @@ async fn feed(
     }
     let broken = |error: std::io::Error| Status::data_loss(error.to_string());
     let mut source = tokio::fs::File::open(&file.path).await.map_err(broken)?;
-    let (mut buffer, mut sent) = (vec![0; CHUNK_BYTES], 0);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut sent = 0;
     loop {
         let len = source.read(&mut buffer).await.map_err(broken)?;
         if len == 0 {

@@ -143,9 +143,9 @@ impl Manifest {
     pub fn check_files(&self, dir: &Path) -> Result<Vec<Checked>> {
         let kernel = self.kernel.as_ref().map(|entry| ("kernel", entry));
         let initrd = self.initrd.as_ref().map(|entry| ("initrd", entry));
-        let all = [kernel, initrd, Some(("disk", &self.disk.entry))];
+        let entries = [kernel, initrd, Some(("disk", &self.disk.entry))];
         let check = |(what, entry): (&'static str, &Entry)| entry.check(what, dir);
-        all.into_iter().flatten().map(check).collect()
+        entries.into_iter().flatten().map(check).collect()
     }
 }
 

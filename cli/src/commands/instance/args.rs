@@ -129,7 +129,8 @@ fn parse_volume(text: &str) -> Result<VolumeAttachment, &'static str> {
     if volume.is_empty() || (text.contains(':') && !path.starts_with('/')) {
         return Err("a volume, optionally with an absolute path, such as data or data:/srv");
     }
-    let (volume, path) = (volume.to_owned(), path.to_owned());
+    let volume = volume.to_owned();
+    let path = path.to_owned();
     Ok(VolumeAttachment { volume, path })
 }
 

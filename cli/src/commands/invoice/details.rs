@@ -108,7 +108,8 @@ pub async fn exchange_rate(
         rate_nanos,
     };
     let details = client.call("exchange rate", request).await?;
-    let (rate, currency) = (money(rate_nanos, 2), &details.tax_currency);
+    let rate = money(rate_nanos, 2);
+    let currency = &details.tax_currency;
     let text = format!("the rate of {month} is {rate} {currency}");
     app.output.line(&details, &text)
 }
@@ -184,7 +185,8 @@ fn view(details: &BillingDetails) -> String {
             0 => "not set".to_owned(),
             nanos => money(nanos, 2),
         };
-        let (month, currency) = (&details.open_month, &details.tax_currency);
+        let month = &details.open_month;
+        let currency = &details.tax_currency;
         fields = fields.with("exchange rate", format!("{currency} in {month}: {rate}"));
     }
     lines(fields)

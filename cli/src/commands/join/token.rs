@@ -30,7 +30,9 @@ impl Token {
 
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('.');
-        let (prefix, digits, secret) = (parts.next()?, parts.next()?, parts.next()?);
+        let prefix = parts.next()?;
+        let digits = parts.next()?;
+        let secret = parts.next()?;
         let whole = prefix == "nubejoin1" && !secret.is_empty() && parts.next().is_none();
         if !whole || digits.len() != 64 || text.len() > BYTES_MAX || !text.is_ascii() {
             return None;

@@ -45,7 +45,7 @@ fn normalize(bytes: Vec<u8>) -> Vec<u8> {
 fn is_for_cloud_init(text: &str) -> bool {
     let start: String = text.chars().take(20).collect();
     let start = start.to_ascii_lowercase();
-    CLOUD_INIT.iter().any(|known| start.starts_with(known))
+    CLOUD_INIT.iter().any(|prefix| start.starts_with(prefix))
 }
 
 /// Returns a warning if the guest will not run the user-data as intended.

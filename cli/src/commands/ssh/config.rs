@@ -114,7 +114,8 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 pub async fn run(app: &App, args: SshConfig) -> Result<()> {
-    let (locations, domain) = (app.locations()?, &args.domain);
+    let locations = app.locations()?;
+    let domain = &args.domain;
     let dir = locations.config_dir().join("ssh").join(domain);
     let hosts = dir.join("hosts");
     files::private_dir(&hosts)?;
@@ -181,7 +182,7 @@ fn install(line: &str) -> Result<PathBuf> {
     };
     if !String::from_utf8_lossy(&before)
         .lines()
-        .any(|known| known.trim() == line)
+        .any(|existing| existing.trim() == line)
     {
         let text = [line.as_bytes(), b"\n", &before].concat();
         nube_os::durable::replace(&target, &text, nube_os::durable::SECRET).context(&name)?;
@@ -206,7 +207,8 @@ async fn describe(
     let id: InstanceId = now.id.parse().context("the instance")?;
     let keys = hosts.join(format!("{id}.keys"));
     write(&keys, &known_hosts_line(id, &now)?, 0o600)?;
-    let (program, user) = (program(locations, &now.project_id)?, login_user(&now)?);
+    let program = program(locations, &now.project_id)?;
+    let user = login_user(&now)?;
     let mut text = format!(
         "Match originalhost {name}.{domain}\n\
          User {user}\n\

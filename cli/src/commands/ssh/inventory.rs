@@ -32,8 +32,8 @@ pub struct Inventory {
 }
 
 pub async fn run(app: &App, args: Inventory) -> Result<()> {
-    let all = instance::list_all(&app.client()?, args.filter.labels(), false).await?;
-    let mut answer = inventory(&all.instances, &args.domain);
+    let response = instance::list_all(&app.client()?, args.filter.labels(), false).await?;
+    let mut answer = inventory(&response.instances, &args.domain);
     if let Some(host) = args.host {
         answer = answer["_meta"]["hostvars"]
             .get(&host)

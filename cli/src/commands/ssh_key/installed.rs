@@ -91,11 +91,11 @@ async fn follow(
     let progress = Progress::new();
     let track = progress.track("keys");
     let (all, behind) = loop {
-        let mut all = list(client, Labels::new()).await?;
-        all.instances.retain(&is_wanted);
-        let behind = all.instances.iter().filter(is_behind).count();
+        let mut response = list(client, Labels::new()).await?;
+        response.instances.retain(&is_wanted);
+        let behind = response.instances.iter().filter(is_behind).count();
         if behind == 0 || !waiter.again().await {
-            break (all, behind);
+            break (response, behind);
         }
         track.doing(&format!("waiting for {}", plural(behind, "guest")));
     };

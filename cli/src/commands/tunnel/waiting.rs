@@ -29,12 +29,13 @@ pub struct Boot {
 }
 
 impl Boot {
-    /// A line about the boot, if it has advanced.
-    pub async fn news(&mut self, client: &Client, now: &Instance) -> Option<String> {
-        let line = match (now.state(), now.stage()) {
+    /// Returns a line about the boot, if the boot has advanced.
+    pub async fn progress_line(&mut self, client: &Client, instance: &Instance) -> Option<String> {
+        let line = match (instance.state(), instance.stage()) {
             (InstanceState::Running, _) => {
                 // Progress is optional, and the caller reports what is wrong with the instance.
-                let log = tokio::time::timeout(ATTEMPT, serial_log(client, &now.id, CONSOLE_BYTES));
+                let log =
+                    tokio::time::timeout(ATTEMPT, serial_log(client, &instance.id, CONSOLE_BYTES));
                 let log = plain(&log.await.ok()?.ok()?);
                 let last = log.lines().map(str::trim).rfind(|line| !line.is_empty());
                 self.console = last
@@ -55,18 +56,18 @@ impl Boot {
 }
 
 /// Fails unless the instance runs or is about to.
-pub fn check_state(now: &Instance) -> Result<()> {
+pub fn check_state(instance: &Instance) -> Result<()> {
     use InstanceState::{Pending, Running, Starting};
-    let name = &now.name;
-    if nube_present::instance::is_paused(now) {
-        return Err(Error::failed(format!("`{name}` is paused")).detail(&now.reason));
+    let name = &instance.name;
+    if nube_present::instance::is_paused(instance) {
+        return Err(Error::failed(format!("`{name}` is paused")).detail(&instance.reason));
     }
-    if matches!(now.state(), Pending | Starting | Running) {
+    if matches!(instance.state(), Pending | Starting | Running) {
         return Ok(());
     }
-    let state = enum_word(now.state().as_str_name(), "INSTANCE_STATE");
+    let state = enum_word(instance.state().as_str_name(), "INSTANCE_STATE");
     let error = Error::failed(format!("`{name}` is {state}"));
-    Err(match now.reason.as_str() {
+    Err(match instance.reason.as_str() {
         "" => error.hint(format!("`cloudctl start {name} --wait`")),
         reason => error.detail(reason),
     })
@@ -94,29 +95,33 @@ pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> 
             Ok(open) => return Ok(open),
             Err(cause) => cause,
         };
-        let now = instance::get(client, name).await?;
-        check_state(&now)?;
+        let instance = instance::get(client, name).await?;
+        check_state(&instance)?;
         let is_first = boot.shown.is_empty();
-        let news = boot.news(client, &now).await;
-        if news.is_some() && !is_first || now.state() != InstanceState::Running {
+        let progress_line = boot.progress_line(client, &instance).await;
+        if progress_line.is_some() && !is_first || instance.state() != InstanceState::Running {
             advanced = Instant::now();
         }
         if wait.is_zero() || advanced.elapsed() >= wait || begun.elapsed() >= BOOT_MAX {
-            let error = gave_up(&now, port, &cause, &boot, begun.elapsed());
+            let error = gave_up(&instance, port, &cause, &boot, begun.elapsed());
             return Err(match port {
-                22 if !wait.is_zero() => hardware::explain(client, &now.id, error).await,
+                22 if !wait.is_zero() => hardware::explain(client, &instance.id, error).await,
                 _ => error,
             });
         }
-        if let Some(line) = news {
-            progress.print(&format!("{}: waiting for port {port}; {line}", now.name));
+        if let Some(line) = progress_line {
+            progress.print(&format!(
+                "{}: waiting for port {port}; {line}",
+                instance.name
+            ));
         }
         tokio::time::sleep_until(next_at).await;
     }
 }
 
 fn gave_up(now: &Instance, port: u16, cause: &str, boot: &Boot, waited: Duration) -> Error {
-    let (name, seconds) = (&now.name, waited.as_secs());
+    let name = &now.name;
+    let seconds = waited.as_secs();
     let text = match now.state() {
         InstanceState::Running => {
             format!("`{name}` is running, but its port {port} did not open in {seconds} s")

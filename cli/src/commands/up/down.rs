@@ -48,7 +48,7 @@ pub async fn run(app: &App, args: &Down) -> Result<()> {
 async fn stop(dir: &Path, names: &[String], track: &Track<'_>) -> Result<()> {
     let running: Vec<(&String, Process)> = names
         .iter()
-        .map(|name| (name, Process::of(&dir.join(name))))
+        .map(|name| (name, Process::in_directory(&dir.join(name))))
         .filter(|(_, process)| process.is_running())
         .collect();
     for (_, process) in &running {

@@ -134,7 +134,8 @@ pub fn disk_free_mib(dir: &Path) -> u64 {
 }
 
 fn free_space(dir: &Path, report: &mut Report) {
-    let (memory, disk) = (memory_free_mib(), disk_free_mib(dir));
+    let memory = memory_free_mib();
+    let disk = disk_free_mib(dir);
     if memory < MEMORY_MIB_MIN {
         report.missing.push(format!(
             "memory: {memory} MiB free, {MEMORY_MIB_MIN} MiB needed"
@@ -157,8 +158,9 @@ fn ports(dir: &Path, cluster: &LocalCluster, starts_fresh: bool, report: &mut Re
         false => "this cluster needs it: stop the program that `ss -ltnp` shows there",
     };
     for number in 1..=cluster.controllers {
-        let (name, port) = (format!("controller-{number}"), cluster.port(number));
-        let starts = names.contains(&name) && !Process::of(&dir.join(&name)).is_running();
+        let name = format!("controller-{number}");
+        let port = cluster.port(number);
+        let starts = names.contains(&name) && !Process::in_directory(&dir.join(&name)).is_running();
         if starts && TcpListener::bind(("127.0.0.1", port)).is_err() {
             let line = format!("port {port} is in use; {next}");
             report.missing.push(line);

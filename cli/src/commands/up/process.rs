@@ -49,7 +49,7 @@ fn parse(text: &str) -> Option<Identity> {
 }
 
 impl Process {
-    pub fn of(dir: &Path) -> Self {
+    pub fn in_directory(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
         }
@@ -141,7 +141,7 @@ mod test {
     #[tokio::test]
     async fn a_started_process_is_known_and_ends() {
         let dir = tempfile::tempdir().expect("a directory");
-        let process = Process::of(dir.path());
+        let process = Process::in_directory(dir.path());
         assert!(!process.is_running());
         process
             .start(Path::new("/bin/sleep"), &["60"])
@@ -163,7 +163,7 @@ mod test {
             "x".to_owned(),
         ] {
             fs::write(dir.path().join("pid"), text).expect("written");
-            assert!(!Process::of(dir.path()).is_running());
+            assert!(!Process::in_directory(dir.path()).is_running());
         }
     }
 }

@@ -197,7 +197,7 @@ async fn stop(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> Result<(
         .into_iter()
         .chain(cluster.controller_names(dir));
     for name in names {
-        let process = Process::of(&dir.join(&name));
+        let process = Process::in_directory(&dir.join(&name));
         if process.is_running() {
             track.doing(&format!("waiting for {name}"));
             process.terminate();

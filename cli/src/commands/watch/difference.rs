@@ -30,16 +30,17 @@ impl Known {
     pub fn see(&mut self, change: &Change, initial: bool) -> Seen {
         let key = (change.kind.clone(), change.id.clone());
         let Some(object) = change.object.as_ref().filter(|_| !change.removed) else {
-            let was = self.records.remove(&key);
+            let old = self.records.remove(&key);
             return Seen {
-                name: was.map(|(name, _)| name).unwrap_or_default(),
+                name: old.map(|(name, _)| name).unwrap_or_default(),
                 what: "removed".to_owned(),
                 tone: Tone::Neutral,
             };
         };
         let fields = fields(change);
         let (name, summary) = nube_present::resource::summary(object);
-        let (name, tone) = (name.to_owned(), summary.tone.unwrap_or(Tone::Neutral));
+        let name = name.to_owned();
+        let tone = summary.tone.unwrap_or(Tone::Neutral);
         let summary = summary.text;
         if let Object::Event(_) = object {
             // Events never change, so they need not be stored.
@@ -87,18 +88,18 @@ fn differences(before: &Fields, now: &Fields) -> String {
     let first = now.get_key_value("state").into_iter();
     let rest = now.iter().filter(|(field, _)| *field != "state");
     for (field, value) in first.chain(rest) {
-        let was = before.get(field);
-        if was == Some(value) || IGNORED.contains(&field.as_str()) {
+        let old = before.get(field);
+        if old == Some(value) || IGNORED.contains(&field.as_str()) {
             continue;
         }
         let name = field.strip_suffix("_ms").unwrap_or(field).replace('_', " ");
         told.push(
-            match (was.and_then(|v| word(field, v)), word(field, value)) {
+            match (old.and_then(|v| word(field, v)), word(field, value)) {
                 (_, None) => format!("{name} changed"),
                 (None, Some(now)) => format!("{name} {now}"),
-                (Some(was), Some(now)) if was.is_empty() => format!("{name} {now}"),
+                (Some(old), Some(now)) if old.is_empty() => format!("{name} {now}"),
                 (Some(_), Some(now)) if now.is_empty() => format!("{name} cleared"),
-                (Some(was), Some(now)) => format!("{name} {was} → {now}"),
+                (Some(old), Some(now)) => format!("{name} {old} → {now}"),
             },
         );
     }

@@ -108,7 +108,8 @@ impl Report {
         text += "\n";
         for part in &self.parts {
             let [before, after] = [part.load_before[0], part.load_after[0]];
-            let (first, last) = (&part.floor_before, &part.floor_after);
+            let first = &part.floor_before;
+            let last = &part.floor_after;
             let _ = writeln!(
                 text,
                 "- {}: {} s; load {before:.1} to {after:.1}; 512 B fdatasync {} ms before, {} ms after",
@@ -170,8 +171,9 @@ fn number(value: f64) -> String {
 fn grid(rows: &[[String; 6]]) -> String {
     let heads = HEADS.map(str::to_owned);
     let width = |column: usize| {
-        let all = rows.iter().chain([&heads]);
-        all.map(|row| row[column].chars().count())
+        let rows_with_heads = rows.iter().chain([&heads]);
+        rows_with_heads
+            .map(|row| row[column].chars().count())
             .max()
             .unwrap_or(0)
     };

@@ -53,16 +53,16 @@ fn packages_of_a_host() -> String {
 
 /// All files below `at`, sorted.
 fn files(at: &Path) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for entry in fs::read_dir(at).with_context(|| format!("read `{}`", at.display()))? {
         let path = entry?.path();
         match path.is_dir() {
-            true => found.extend(files(&path)?),
-            false => found.push(path),
+            true => paths.extend(files(&path)?),
+            false => paths.push(path),
         }
     }
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }
 
 /// Checksums for `dpkg --verify`.

@@ -41,8 +41,8 @@ pub fn inspect(package: &Path) -> Result<String> {
     );
     let programs = PROGRAMS.map(|program| format!("./usr/bin/{program}"));
     for file in programs.iter().map(String::as_str).chain(WANTED) {
-        let there = contents.lines().any(|line| line.ends_with(file));
-        ensure!(there, "`{file}` is not in the package:\n{contents}");
+        let is_packaged = contents.lines().any(|line| line.ends_with(file));
+        ensure!(is_packaged, "`{file}` is not in the package:\n{contents}");
     }
     let scratch = tempfile::tempdir().context("make a scratch directory")?;
     process::capture(

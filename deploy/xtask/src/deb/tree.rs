@@ -92,7 +92,8 @@ pub fn stage(sources: &Sources, stage: &Path, changelog: &str) -> Result<()> {
 fn place_all(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from).with_context(|| format!("read `{}`", from.display()))? {
         let entry = entry?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         match from.is_dir() {
             true => place_all(&from, &to)?,
             false => place(&from, &to, 0o644)?,

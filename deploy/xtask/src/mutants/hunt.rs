@@ -130,7 +130,8 @@ fn read_catch(checker: &Checker, said: &str) -> Option<Catch> {
     let by = match checker {
         Checker::Simulator => {
             let (seed, by) = said.lines().find_map(broken_seed)?;
-            let (seed, after) = (Some(seed), said.lines().find_map(simulated));
+            let seed = Some(seed);
+            let after = said.lines().find_map(simulated);
             return Some(Catch { seed, after, by });
         }
         Checker::Model | Checker::Consensus => {
@@ -177,8 +178,8 @@ fn listen(command: &mut Command) -> Result<(bool, String)> {
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("start {command:?}"))?;
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    Ok((output.status.success(), said))
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Ok((output.status.success(), printed))
 }
 
 #[cfg(test)]
