@@ -148,7 +148,8 @@ impl World {
         let Some(pending) = &self.clients[at].call else {
             return;
         };
-        let (call, number) = (Box::new(pending.call.clone()), pending.call.number);
+        let call = Box::new(pending.call.clone());
+        let number = pending.call.number;
         let ms = self.random.random_range(1..5);
         self.after(ms, Event::Call { at: to, call });
         self.after(PATIENCE_MS, Event::Client { client: at, number });
@@ -188,7 +189,9 @@ impl World {
         if pending.call.number != reply.number {
             return;
         }
-        let (began_ms, call, maybe) = (pending.began_ms, pending.call.clone(), pending.maybe);
+        let began_ms = pending.began_ms;
+        let call = pending.call.clone();
+        let maybe = pending.maybe;
         let span = (began_ms, self.now_ms);
         match reply.answer {
             Answer::Unavailable if reply.attempt == call.attempt => return self.again(at, false),

@@ -36,7 +36,7 @@ enum Kind {
 }
 
 fn kinds(faults: &Faults) -> Vec<Kind> {
-    let all = [
+    let kinds = [
         (faults.partitions, Kind::Partition),
         (faults.one_way, Kind::OneWay),
         (faults.crashes, Kind::Crash),
@@ -59,7 +59,8 @@ fn kinds(faults: &Faults) -> Vec<Kind> {
         (faults.lying_agents, Kind::Lie),
         (faults.full_host_disks, Kind::HostDiskFull),
     ];
-    all.into_iter()
+    kinds
+        .into_iter()
         .filter(|(on, _)| *on)
         .map(|(_, kind)| kind)
         .collect()
@@ -123,7 +124,8 @@ impl World {
         let count = self.controllers.len();
         let from = self.random.random_range(0..count);
         let to = (from + self.random.random_range(1..count)) % count;
-        let (from, to) = (self.controllers[from].id, self.controllers[to].id);
+        let from = self.controllers[from].id;
+        let to = self.controllers[to].id;
         self.mark("fault: one-way cut", from);
         self.network.cut(from, to);
         let ms = self.random.random_range(300..8_000);
@@ -207,10 +209,8 @@ impl World {
             -1_000,
         ];
         let by = JUMPS_MS[self.random.random_range(0..JUMPS_MS.len())];
-        let (id, right_again) = (
-            self.controllers[at].id,
-            self.controllers[at].clock.is_wrong(),
-        );
+        let id = self.controllers[at].id;
+        let right_again = self.controllers[at].clock.is_wrong();
         if !right_again && !self.clocks_stay_right(Some(id), None) {
             return;
         }
@@ -221,7 +221,8 @@ impl World {
     fn transfer(&mut self, at: usize) {
         let Some(leader) = self.leader() else { return };
         self.mark("leadership was handed over", self.controllers[at].id);
-        let (life, to) = (self.controllers[leader].life, self.controllers[at].id);
+        let life = self.controllers[leader].life;
+        let to = self.controllers[at].id;
         self.input(leader, life, Input::TransferLeader(to));
     }
 

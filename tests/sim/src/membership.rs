@@ -31,8 +31,8 @@ impl World {
         }
         let id = present[self.random.random_range(0..present.len())];
         let first = self.scenario.controllers as u64;
-        let known = present.iter().filter(|id| **id <= first).count();
-        if id <= first && known <= 1 {
+        let founders = present.iter().filter(|id| **id <= first).count();
+        if id <= first && founders <= 1 {
             // Keep one initial member. A controller that was down while all members it knows were
             // replaced cannot find the cluster until an operator configures the new addresses.
             return;
@@ -82,8 +82,8 @@ impl World {
         }
         let mut newcomer = Controller::new(*member, &[]);
         newcomer.address = address;
-        let known = member::present(&self.controllers[at].state).map(|m| m.id);
-        newcomer.told_of = known.filter(|id| id != member).collect();
+        let members = member::present(&self.controllers[at].state).map(|m| m.id);
+        newcomer.told_of = members.filter(|id| id != member).collect();
         self.controllers.push(newcomer);
         let at = self.controllers.len() - 1;
         self.draw_clock(at);
@@ -95,18 +95,18 @@ impl World {
     /// nothing is guaranteed about it (D4).
     pub(crate) fn clocks_stay_right(&self, wrong: Option<u64>, gone: Option<u64>) -> bool {
         // Clocks also jump while controllers are down, even all of them.
-        let known = |c: &Controller| c.status().or_else(|| c.ended_as.clone());
-        let newest = self.controllers.iter().filter_map(known);
+        let last_status = |c: &Controller| c.status().or_else(|| c.ended_as.clone());
+        let newest = self.controllers.iter().filter_map(last_status);
         let newest = newest.max_by_key(|status| (status.applied, status.id));
         let members = newest.map(|status| status.members).unwrap_or_default();
         let voters = members.iter().filter(|m| m.voter).map(|m| m.id);
         let is_wrong = |id: &u64| {
-            let known = self.place_of(*id).map(|at| &self.controllers[at]);
-            Some(*id) == wrong || known.is_some_and(|c| c.clock.is_wrong())
+            let controller = self.place_of(*id).map(|at| &self.controllers[at]);
+            Some(*id) == wrong || controller.is_some_and(|c| c.clock.is_wrong())
         };
         let leaves = |id: &u64| {
-            let known = self.place_of(*id).map(|at| &self.controllers[at]);
-            Some(*id) == gone || known.is_some_and(|c| c.leaving)
+            let controller = self.place_of(*id).map(|at| &self.controllers[at]);
+            Some(*id) == gone || controller.is_some_and(|c| c.leaving)
         };
         let (wrong, right): (Vec<u64>, Vec<u64>) = voters.partition(is_wrong);
         // A member that is being removed may be gone before the others, or stay.

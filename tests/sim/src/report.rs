@@ -106,7 +106,7 @@ pub fn head() -> Option<String> {
 }
 
 fn git(arguments: &[&str]) -> Option<String> {
-    let asked = Command::new("git").args(arguments).output();
-    let said = asked.ok().filter(|out| out.status.success())?.stdout;
-    Some(String::from_utf8(said).ok()?.trim().to_owned())
+    let output = Command::new("git").args(arguments).output();
+    let stdout = output.ok().filter(|out| out.status.success())?.stdout;
+    Some(String::from_utf8(stdout).ok()?.trim().to_owned())
 }

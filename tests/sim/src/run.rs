@@ -271,11 +271,11 @@ impl World {
         };
         let status = self.controllers[leader].status()?;
         let commit = status.commit;
-        for known in member::present(&self.controllers[leader].state) {
-            let voter = |m: &nube_consensus::Member| m.id == known.id && m.voter;
+        for recorded in member::present(&self.controllers[leader].state) {
+            let voter = |m: &nube_consensus::Member| m.id == recorded.id && m.voter;
             // If the answer to a join was lost, a member has an id but no process.
-            if self.place_of(known.id).is_some() && !status.members.iter().any(voter) {
-                return Some(format!("member {} has no vote yet", known.id));
+            if self.place_of(recorded.id).is_some() && !status.members.iter().any(voter) {
+                return Some(format!("member {} has no vote yet", recorded.id));
             }
         }
         for controller in self.controllers.iter().filter(|c| !c.over) {
@@ -342,37 +342,37 @@ impl World {
 
     /// Compares what is on a host with the state of the cluster (C5, C8, C9).
     fn differs(&self, state: &State, agent: usize) -> Option<String> {
-        let known = &self.agents[agent];
-        let runs = state.instances_on(known.node);
+        let sim_agent = &self.agents[agent];
+        let runs = state.instances_on(sim_agent.node);
         let mut runs = runs.filter(|i| i.state == InstanceState::Running);
-        if known.is_removed() {
+        if sim_agent.is_removed() {
             let lost = runs.next();
             return lost.map(|i| format!("{} is running on host {agent}, which is gone", i.id));
         }
-        for (id, guest) in &known.host.guests {
+        for (id, guest) in &sim_agent.host.guests {
             let instance = state.instances.get(id);
-            let here = instance.filter(|i| i.node == known.node && i.holds_place());
+            let here = instance.filter(|i| i.node == sim_agent.node && i.holds_place());
             let Some(instance) = here else {
                 return Some(format!("{id} is gone, but not from host {agent}"));
             };
             let runs = guest.run.is_some();
-            if has_forgotten_failure(known, instance) {
+            if has_forgotten_failure(sim_agent, instance) {
                 return Some(format!("host {agent} tries {id} once more"));
             }
             if runs != (instance.state == InstanceState::Running) {
                 let word = instance.state.word();
                 return Some(format!("{id} is {word}; running on host {agent}: {runs}"));
             }
-            if !known.host.sleepers.is_settled(instance) {
+            if !sim_agent.host.sleepers.is_settled(instance) {
                 return Some(format!("host {agent} differs on the sleep of {instance:?}"));
             }
-            let paused = known.host.paused.contains(id);
-            let executes = runs && !paused && !known.host.sleepers.is_asleep(*id);
+            let paused = sim_agent.host.paused.contains(id);
+            let executes = runs && !paused && !sim_agent.host.sleepers.is_asleep(*id);
             if paused != instance.is_paused() || instance.is_metered(state) != executes {
                 return Some(format!("{id} is shown or billed wrongly; paused: {paused}"));
             }
         }
-        let lost = runs.find(|i| !known.host.guests.contains_key(&i.id));
+        let lost = runs.find(|i| !sim_agent.host.guests.contains_key(&i.id));
         lost.map(|i| format!("{} is running, but not on host {agent}", i.id))
     }
 

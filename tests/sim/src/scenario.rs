@@ -284,7 +284,9 @@ impl Faults {
             lying_agents: kind(),
             ..Self::default()
         };
-        let (loss, twice, late) = (kind(), kind(), kind());
+        let loss = kind();
+        let twice = kind();
+        let late = kind();
         // A member with a damaged disk may be lost. If members with intact disks were removed too,
         // no majority would be left.
         faults.membership &= !faults.rot;

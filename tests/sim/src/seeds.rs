@@ -82,7 +82,8 @@ mod test {
 
     #[test]
     fn a_commit_has_its_own_seeds_and_the_clock_has_others() {
-        let (one, other) = (of_commit("042676a\n", 300), of_commit("4e8d8c2", 300));
+        let one = of_commit("042676a\n", 300);
+        let other = of_commit("4e8d8c2", 300);
         assert_eq!(one, of_commit("042676a", 300));
         assert_eq!(one.clone().count(), 300);
         assert!(!one.contains(&other.start) && !other.contains(&one.start));

@@ -56,7 +56,8 @@ pub struct Total {
 
 /// Runs seeds until there are no more, the time is over, or one fails.
 pub fn simulate(seeds: impl Iterator<Item = u64> + Send, manner: &Manner) -> Total {
-    let (seeds, stop) = (Mutex::new(seeds), AtomicBool::new(false));
+    let seeds = Mutex::new(seeds);
+    let stop = AtomicBool::new(false);
     let total = Mutex::new(Total::default());
     std::thread::scope(|scope| {
         for _ in 0..manner.threads.max(1) {
@@ -126,8 +127,8 @@ fn one(seed: u64, manner: &Manner, total: &Mutex<Total>) -> bool {
 fn elsewhere(seed: u64, cut: &Cut) -> Option<String> {
     let mut again = Command::new(std::env::current_exe().ok()?);
     again.args(["--fingerprint", "--seed", &seed.to_string()]);
-    let said = again.args(cut.options()).output().ok()?.stdout;
-    Some(String::from_utf8(said).ok()?.trim().to_owned())
+    let stdout = again.args(cut.options()).output().ok()?.stdout;
+    Some(String::from_utf8(stdout).ok()?.trim().to_owned())
 }
 
 impl Total {

@@ -418,7 +418,8 @@ impl World {
     fn send_snapshot(&mut self, at: usize, to: usize, message: Outgoing, lost: bool) {
         let Some(meta) = message.snapshot else { return };
         let ms = self.random.random_range(5..400);
-        let (from, life) = (self.controllers[at].id, self.controllers[at].life);
+        let from = self.controllers[at].id;
+        let life = self.controllers[at].life;
         let file = self.controllers[at].disk.file(&meta);
         let delivered = !lost && file.is_some() && self.controllers[to].core.is_some();
         if let Some(file) = file.filter(|_| delivered) {

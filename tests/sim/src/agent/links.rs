@@ -77,20 +77,25 @@ impl World {
     }
 
     pub(crate) fn connect(&mut self, agent: usize, life: u64, link: usize) {
-        let known = &self.agents[agent];
-        let Some(process) = known.process.as_ref().filter(|_| known.life == life) else {
+        let sim_agent = &self.agents[agent];
+        let Some(process) = sim_agent
+            .process
+            .as_ref()
+            .filter(|_| sim_agent.life == life)
+        else {
             return;
         };
         let Some(address) = process.links.get(&link).map(|l| l.controller.clone()) else {
             return;
         };
         let member = self.member_of(&address).unwrap_or_default();
-        let (node, agent_epoch) = (known.node, process.agent_epoch);
+        let node = sim_agent.node;
+        let agent_epoch = process.agent_epoch;
         let reachable = |world: &Self, at: usize| {
-            let there = &world.controllers[at];
+            let controller = &world.controllers[at];
             let open = world.network.is_open(HOST + agent as u64, member);
-            let up = there.core.is_some() && there.paused_until_ms <= world.now_ms;
-            open && up && world.listens(&there.state, agent)
+            let up = controller.core.is_some() && controller.paused_until_ms <= world.now_ms;
+            open && up && world.listens(&controller.state, agent)
         };
         let at = self.place_of(member).filter(|at| reachable(self, *at));
         let Some(at) = at else {
@@ -124,13 +129,13 @@ impl World {
     }
 
     fn hello(&self, agent: usize, agent_epoch: u64) -> AgentMessage {
-        let known = &self.agents[agent];
+        let sim_agent = &self.agents[agent];
         let hello = Hello {
-            node_id: known.node.to_string(),
+            node_id: sim_agent.node.to_string(),
             node_name: format!("node-{agent}"),
             zone: format!("zone-{}", agent % 3),
             agent_epoch,
-            boot_id: format!("boot-{}", known.host.boot),
+            boot_id: format!("boot-{}", sim_agent.host.boot),
             vcpus: 4,
             vcpu_overcommit_percent: 200,
             memory_mib: 2_048,
@@ -149,11 +154,11 @@ impl World {
             .into(),
             overlay_address: format!("192.0.2.{}", agent + 1),
             // The key changes with each start.
-            overlay_key: [known.node.0, agent_epoch, 0, 0]
+            overlay_key: [sim_agent.node.0, agent_epoch, 0, 0]
                 .map(u64::to_be_bytes)
                 .concat()
                 .into(),
-            accepts_changes: !known.is_old(),
+            accepts_changes: !sim_agent.is_old(),
             ..Hello::default()
         };
         AgentMessage {
@@ -220,7 +225,9 @@ impl World {
         let Some(session) = self.controllers[at].sessions.get(&number) else {
             return;
         };
-        let (agent, life, link) = (session.agent, session.life, session.link);
+        let agent = session.agent;
+        let life = session.life;
+        let link = session.link;
         if session.broken {
             return;
         }
@@ -277,10 +284,8 @@ impl World {
         }
         let agent = session.agent;
         self.check.marks.hit("fault: session broken");
-        let (near, far) = (
-            self.random.random_range(500..8_000),
-            self.random.random_range(500..8_000),
-        );
+        let near = self.random.random_range(500..8_000);
+        let far = self.random.random_range(500..8_000);
         self.after(near, Event::LinkLost { agent, number });
         self.after(far, Event::SessionLost { at, number });
     }

@@ -30,10 +30,8 @@ impl World {
         for number in 0..self.scenario.agents {
             self.agents.push(super::Agent::new(number as u64 + 1));
             self.drawing_as(Owner::Host(number), |world| {
-                let (drift_ppm, ms) = (
-                    world.random.random_range(-4_000..=4_000),
-                    world.random.random_range(100..1_500),
-                );
+                let drift_ppm = world.random.random_range(-4_000..=4_000);
+                let ms = world.random.random_range(100..1_500);
                 if world.scenario.faults.clock_drift {
                     world.agents[number].clock.drift_ppm = drift_ppm;
                 }
@@ -46,23 +44,26 @@ impl World {
     pub(crate) fn agent_start(&mut self, agent: usize) {
         let first = (1..=self.scenario.controllers).map(|id| format!("controller-{id}:7400"));
         let seeds: Vec<String> = first.collect();
-        let known = &mut self.agents[agent];
-        if known.process.is_some() || known.fate == Fate::Destroyed {
+        let sim_agent = &mut self.agents[agent];
+        if sim_agent.process.is_some() || sim_agent.fate == Fate::Destroyed {
             return;
         }
-        let host = &mut known.host;
-        host.sleepers.recover(known.clock.wall(self.now_ms).0);
+        let host = &mut sim_agent.host;
+        host.sleepers.recover(sim_agent.clock.wall(self.now_ms).0);
         host.agent_epoch += 1;
         let agent_epoch = host.agent_epoch;
         let core = Core::recover(host.journal.clone(), host.found(), Vec::new());
         let core = core.with_deadline(host.deadline_ms);
         let view = core.view().clone();
-        self.check.reference.reports.recovered(known.node, &view);
+        self.check
+            .reference
+            .reports
+            .recovered(sim_agent.node, &view);
         let (roster, wanted) = Roster::new(seeds, host.controllers.clone());
         let hub = Hub::recover(agent_epoch, host.leader_term, roster, view.clone());
-        known.life += 1;
-        let life = known.life;
-        known.process = Some(Process {
+        sim_agent.life += 1;
+        let life = sim_agent.life;
+        sim_agent.process = Some(Process {
             core,
             hub,
             storage: Storage::default(),
@@ -83,11 +84,11 @@ impl World {
 
     /// Kills an agent's process. Steps in progress end up done, half done or not done.
     pub(crate) fn agent_kill(&mut self, agent: usize) {
-        let known = &mut self.agents[agent];
-        let Some(process) = known.process.take() else {
+        let sim_agent = &mut self.agents[agent];
+        let Some(process) = sim_agent.process.take() else {
             return;
         };
-        known.life += 1;
+        sim_agent.life += 1;
         self.storage_dies(process.storage);
         for at in 0..self.controllers.len() {
             let open = self
@@ -119,9 +120,9 @@ impl World {
     }
 
     pub(crate) fn agent_wake(&mut self, agent: usize, life: u64, at_ms: u64) {
-        let known = &self.agents[agent];
-        let due = known.process.as_ref().and_then(|p| p.wake_at_ms) == Some(at_ms);
-        if known.life != life || !due {
+        let sim_agent = &self.agents[agent];
+        let due = sim_agent.process.as_ref().and_then(|p| p.wake_at_ms) == Some(at_ms);
+        if sim_agent.life != life || !due {
             return;
         }
         self.core(agent, Input::Wake);
@@ -132,12 +133,12 @@ impl World {
         (agent, life, link, number): (usize, u64, usize, u64),
         message: ControllerMessage,
     ) {
-        let known = &self.agents[agent];
-        let open = known
+        let sim_agent = &self.agents[agent];
+        let open = sim_agent
             .process
             .as_ref()
             .and_then(|p| p.links.get(&link)?.session);
-        if known.life != life || open != Some(number) {
+        if sim_agent.life != life || open != Some(number) {
             return;
         }
         if let Some(message) = message.message {
@@ -209,30 +210,30 @@ impl World {
 
     fn carry_out(&mut self, agent: usize, output: Output) -> Option<Input> {
         let full = self.chance(10) && self.scenario.faults.failing_verbs && !self.calm;
-        let known = &mut self.agents[agent];
-        let process = known.process.as_mut()?;
-        let life = known.life;
+        let sim_agent = &mut self.agents[agent];
+        let process = sim_agent.process.as_mut()?;
+        let life = sim_agent.life;
         match output {
             Output::PinImages(_) => {}
             Output::AbortFetch(instance) => {
                 process.fetches.remove(&instance);
             }
             Output::Prolong { deadline_ms } => {
-                known.host.deadline_ms = deadline_ms;
-                let here = known.boottime_ms(self.now_ms);
+                sim_agent.host.deadline_ms = deadline_ms;
+                let here = sim_agent.boottime_ms(self.now_ms);
                 let ms = deadline_ms.saturating_sub(here);
                 self.after(ms + ms / 100 + 1, Event::Fencer { agent });
             }
             Output::WriteRecord(record) => {
                 let instance = record.instance;
                 if !full {
-                    known.host.journal.insert(instance, *record);
+                    sim_agent.host.journal.insert(instance, *record);
                 }
                 let durable = !full;
                 return Some(Input::Recorded { instance, durable });
             }
             Output::Forget(instance) => {
-                known.host.journal.remove(&instance);
+                sim_agent.host.journal.remove(&instance);
                 let durable = true;
                 return Some(Input::Recorded { instance, durable });
             }
@@ -254,12 +255,15 @@ impl World {
                 self.begin_step(agent, life, step);
             }
             Output::Show(change) => {
-                self.check.reference.reports.changed(known.node, &change);
+                self.check
+                    .reference
+                    .reports
+                    .changed(sim_agent.node, &change);
                 process.view.apply(change);
             }
             Output::WakeAt(at_ms) => {
                 process.wake_at_ms = Some(at_ms);
-                let here = known.boottime_ms(self.now_ms);
+                let here = sim_agent.boottime_ms(self.now_ms);
                 // The clock of the host may be slow, so this adds one percent and one millisecond.
                 let ms = at_ms.saturating_sub(here);
                 let ms = ms + ms / 100 + 1;
@@ -288,7 +292,9 @@ impl World {
         if !alive && self.random.random_bool(0.5) {
             return;
         }
-        let (instance, token, verb) = (step.instance, step.token, step.verb);
+        let instance = step.instance;
+        let token = step.token;
+        let verb = step.verb;
         let fails = self.chance(80) && self.scenario.faults.failing_verbs && !self.calm;
         if alive && verb == Verb::Fetch && !self.still_fetches(agent, instance, token) {
             return;
@@ -402,18 +408,18 @@ impl World {
     /// When the host's lease has expired, kills all leased guests, whether or not the agent is
     /// alive.
     pub(crate) fn fencer(&mut self, agent: usize) {
-        let known = &mut self.agents[agent];
-        let here = known.boottime_ms(self.now_ms);
-        if known.host.deadline_ms > here {
+        let sim_agent = &mut self.agents[agent];
+        let here = sim_agent.boottime_ms(self.now_ms);
+        if sim_agent.host.deadline_ms > here {
             // The lease was renewed, or the clock of the host is slow and has not reached its end
             // yet.
-            let ms = known.host.deadline_ms - here;
+            let ms = sim_agent.host.deadline_ms - here;
             return self.after(ms + ms / 100 + 1, Event::Fencer { agent });
         }
         let leased = |(id, guest): (&InstanceId, &super::host::Guest)| {
             (guest.spec.leased && guest.run.is_some()).then_some(*id)
         };
-        let over: Vec<_> = known.host.guests.iter().filter_map(leased).collect();
+        let over: Vec<_> = sim_agent.host.guests.iter().filter_map(leased).collect();
         for instance in over {
             let exit = GuestExit::Crashed("its host's lease ran out".to_owned());
             self.mark("a lease ran out and its guest was ended", agent as u64);

@@ -98,7 +98,8 @@ impl Calls {
         ends.sort_unstable();
         let mut begins = all;
         begins.sort_unstable_by_key(|done| done.began_ms);
-        let (mut at, mut newest) = (0, 0);
+        let mut at = 0;
+        let mut newest = 0;
         for done in begins {
             while at < ends.len() && ends[at].0 < done.began_ms {
                 newest = newest.max(ends[at].1);

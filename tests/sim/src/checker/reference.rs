@@ -127,22 +127,24 @@ impl Reference {
         if index > self.state.index {
             self.advance(now_ms, index, term, data);
         }
-        let Some(known) = self.log.get(&index) else {
+        let Some(logged) = self.log.get(&index) else {
             fail(
                 "A6",
                 format!("member {member} applied {index}, where others have no entry"),
             );
         };
-        hold("A6", (known.term, &known.data[..]) == (term, data), || {
-            format!("member {member} applied another entry at {index}")
-        });
-        hold("A4", known.outcome == *outcome, || {
+        hold(
+            "A6",
+            (logged.term, &logged.data[..]) == (term, data),
+            || format!("member {member} applied another entry at {index}"),
+        );
+        hold("A4", logged.outcome == *outcome, || {
             format!(
                 "member {member} answered {outcome:?} at {index}, others {:?}",
-                known.outcome
+                logged.outcome
             )
         });
-        hold("A4", known.hash == codec::replica_hash(replica), || {
+        hold("A4", logged.hash == codec::replica_hash(replica), || {
             format!("member {member} has another state after {index}")
         });
     }
@@ -153,9 +155,10 @@ impl Reference {
         };
         let recalled = envelope
             .request
-            .and_then(|asked| request::recall(&self.state, &asked));
+            .and_then(|request| request::recall(&self.state, &request));
         let before = self.state.time;
-        let (enabled, issued) = (version::of(&self.state), self.certificates());
+        let enabled = version::of(&self.state);
+        let issued = self.certificates();
         let command = networks::unlabeled(&envelope.command);
         let compares = recalled.is_none() && Books::compares(&self.state, command);
         let earlier = compares.then(|| self.state.clone());
@@ -169,15 +172,15 @@ impl Reference {
             || format!("entry {index} needs more than cluster version {enabled}, or lowers it"),
         );
         self.check_time(now_ms, before, index);
-        if let Some(asked) = envelope.request
+        if let Some(request) = envelope.request
             && recalled.is_none()
             && !matches!(outcome, Outcome::Refused(_))
         {
-            let first = self.effects.insert((asked.project, asked.id), index);
+            let first = self.effects.insert((request.project, request.id), index);
             hold("A3", first.is_none(), || {
                 format!(
                     "request {:?} took effect at {first:?} and at {index}",
-                    asked.id
+                    request.id
                 )
             });
         }
@@ -242,7 +245,9 @@ impl Reference {
         };
         let rows = project::quota_rows(&self.state, launch.project, size, 0);
         if let Some(row) = rows.iter().find(|row| row.used > row.limit) {
-            let (resource, used, limit) = (row.resource, row.used, row.limit);
+            let resource = row.resource;
+            let used = row.used;
+            let limit = row.limit;
             fail(
                 "C19",
                 format!("{used} {resource} of {limit} after a launch at {index}"),

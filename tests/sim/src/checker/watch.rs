@@ -37,24 +37,24 @@ impl Watchers {
     }
 
     pub fn record_changes(&mut self, watcher: usize, revision: u64, mut changes: Vec<Seen>) {
-        let known = self.0.entry(watcher).or_default();
-        hold("A9", revision > known.position, || {
+        let received = self.0.entry(watcher).or_default();
+        hold("A9", revision > received.position, || {
             format!(
                 "watcher {watcher} received {revision} after {}",
-                known.position
+                received.position
             )
         });
-        known.position = revision;
+        received.position = revision;
         changes.sort_unstable();
         if !changes.is_empty() {
-            known.revisions.insert(revision, changes);
+            received.revisions.insert(revision, changes);
         }
     }
 
     /// The watcher learns that it has everything up to this revision.
     pub fn reached(&mut self, watcher: usize, head: u64) {
-        let known = self.0.entry(watcher).or_default();
-        known.position = known.position.max(head);
+        let received = self.0.entry(watcher).or_default();
+        received.position = received.position.max(head);
     }
 
     /// Restricts the watcher to one project.
@@ -68,20 +68,20 @@ impl Watchers {
 
     /// The last revision that the watcher has received.
     pub fn position(&self, watcher: usize) -> u64 {
-        self.0.get(&watcher).map_or(0, |known| known.position)
+        self.0.get(&watcher).map_or(0, |received| received.position)
     }
 
     fn check_one(&self, watcher: usize, reference: &Reference) {
-        let Some(known) = self.0.get(&watcher) else {
+        let Some(received) = self.0.get(&watcher) else {
             return;
         };
-        let of = known.of.map(|project| project.to_string());
+        let of = received.of.map(|project| project.to_string());
         let may = |seen: &&Seen| of.as_ref().is_none_or(|project| seen.project == *project);
-        let after = reference.visible.range(known.from + 1..);
-        let due = after.take_while(|(at, _)| **at <= known.position);
+        let after = reference.visible.range(received.from + 1..);
+        let due = after.take_while(|(at, _)| **at <= received.position);
         let due = due.map(|(at, seen)| (at, seen.iter().filter(may).collect::<Vec<_>>()));
         let due: Vec<_> = due.filter(|(_, seen)| !seen.is_empty()).collect();
-        let seen = known.revisions.iter();
+        let seen = received.revisions.iter();
         let seen: Vec<_> = seen.map(|(at, seen)| (at, seen.iter().collect())).collect();
         let first = due.iter().zip(&seen).find(|(due, seen)| due != seen);
         hold("A9", due == seen, || {
@@ -89,7 +89,7 @@ impl Watchers {
                 "watcher {watcher} saw {} of {} revisions up to {}; the first that differs: {first:?}",
                 seen.len(),
                 due.len(),
-                known.position
+                received.position
             )
         });
     }

@@ -123,7 +123,8 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
         _ => {
             let node = state.nodes.iter().choose(random)?.facts.id;
             let mut percent = || [None, Some(100), Some(400)][random.random_range(0..3)];
-            let (vcpus, disk) = (percent(), percent());
+            let vcpus = percent();
+            let disk = percent();
             Command::SetNodeOvercommit(
                 node,
                 Overcommit {
@@ -141,12 +142,12 @@ fn limit(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
     match random.random_range(0..7) {
         0..=2 => {
             let spent = budget::spent(state, project, UtcMonth::of(state.time));
-            let all = [
+            let candidates = [
                 (50, Action::Warn),
                 (90, Action::Refuse),
                 (100, Action::Stop),
             ];
-            let chosen = all.into_iter().filter(|_| random.random_bool(0.7));
+            let chosen = candidates.into_iter().filter(|_| random.random_bool(0.7));
             let thresholds = chosen.map(|(percent, action)| Threshold { percent, action });
             let budget = Budget {
                 thresholds: thresholds.collect(),

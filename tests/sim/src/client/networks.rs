@@ -51,8 +51,8 @@ impl Port {
                 launch.options.get_or_insert_default().public_address = self.public_address;
             }
             if self.is_labeled {
-                let (project, kinds) =
-                    (launch.project, [Kind::Instance, Kind::RootDisk, Kind::Port]);
+                let project = launch.project;
+                let kinds = [Kind::Instance, Kind::RootDisk, Kind::Port];
                 return Made::Command(Box::new(labeled(project, *command, &kinds)));
             }
         }

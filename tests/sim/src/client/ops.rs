@@ -167,8 +167,8 @@ impl Op {
     pub fn read(&self, state: &State) -> Option<Value> {
         match self {
             Self::GetQuota { project } => {
-                let found = state.projects.get(project).map(|p| p.quota.instances);
-                Some(Value::Quota(*project, found))
+                let quota = state.projects.get(project).map(|p| p.quota.instances);
+                Some(Value::Quota(*project, quota))
             }
             Self::List { project } => {
                 let of = state.instances_of(*project, None);
@@ -215,8 +215,10 @@ impl Op {
                 port,
             } => {
                 let how = (*pack, *replace, *options);
-                let made = launch((state, hosts), random, (*project, name, *count), how);
-                return port.iter().fold(made, |made, port| port.apply(made));
+                let command = launch((state, hosts), random, (*project, name, *count), how);
+                return port
+                    .iter()
+                    .fold(command, |command, port| port.apply(command));
             }
             Self::Change {
                 project,
@@ -247,12 +249,12 @@ fn resize(
     instance_type: &str,
     grows: bool,
 ) -> Command {
-    let known = state.instances.get(&instance).filter(|_| grows);
+    let existing = state.instances.get(&instance).filter(|_| grows);
     Command::ResizeInstance(ResizeInstance {
         project,
         instance,
         instance_type: Some(instance_type.to_owned()),
-        disk: known.map(|known| Mib(known.disk.0 + 256)),
+        disk: existing.map(|existing| Mib(existing.disk.0 + 256)),
         keeps_disk: false,
     })
 }

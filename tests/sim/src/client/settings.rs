@@ -116,7 +116,8 @@ fn sleep(random: &mut StdRng, instance: &Instance) -> Command {
 
 /// Registers a disc and a rescue system first.
 fn media(random: &mut StdRng, state: &State, instance: &Instance) -> Option<Command> {
-    let (project, is_disc) = (instance.project, random.random_bool(0.6));
+    let project = instance.project;
+    let is_disc = random.random_bool(0.6);
     let wanted = if is_disc { "disc" } else { "rescue" };
     let Some(image) = nube_state::image::find(state, project, wanted) else {
         let mut image = state.images.get(&instance.image)?.spec.clone();

@@ -216,7 +216,8 @@ fn launch_with_new(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    let (what, how) = ((project, fresh, 1), (false, false, None));
+    let what = (project, fresh, 1);
+    let how = (false, false, None);
     let Made::Command(mut command) = ops::launch((state, &Hosts::default()), random, what, how)
     else {
         return None;

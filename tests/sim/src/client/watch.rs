@@ -26,14 +26,15 @@ impl World {
             return;
         }
         let of = self.check.watch.project(watcher);
-        let Ok(news) = past.after(position, of) else {
+        let Ok(changes) = past.after(position, of) else {
             self.check.marks.hit("a watcher hit a compacted revision");
             let state = &controller.state;
-            let (reference, index) = (&self.check.reference, state.index);
+            let reference = &self.check.reference;
+            let index = state.index;
             return self.check.watch.begin(watcher, reference, index);
         };
         let mut moved = false;
-        for revision in news {
+        for revision in changes {
             let shown = revision.shown(&controller.state).iter();
             let shown = shown.filter(|change| of.is_none() || change.project == of);
             let seen = shown.filter_map(decode_change).collect();

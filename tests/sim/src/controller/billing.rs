@@ -21,7 +21,8 @@ impl World {
         }
         commands.extend(budget::plan(state));
         for delivery in webhook::due(state) {
-            let (key, fails) = (delivery.key, self.random.random_bool(0.4));
+            let key = delivery.key;
+            let fails = self.random.random_bool(0.4);
             let error = fails.then(|| "HTTP 503".to_owned());
             commands.push(Command::RecordDelivery(RecordDelivery { key, error }));
         }

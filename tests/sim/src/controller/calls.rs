@@ -88,7 +88,9 @@ impl World {
 
     fn reply(&mut self, call: &Call, answer: Answer) {
         let ms = 1 + call.number % 3;
-        let (client, number, attempt) = (call.client, call.number, call.attempt);
+        let client = call.client;
+        let number = call.number;
+        let attempt = call.attempt;
         let reply = Box::new(Reply {
             number,
             attempt,
@@ -129,8 +131,8 @@ impl World {
             let revision = state.index;
             return self.finish(at, id, Answer::Read(revision, value));
         }
-        let asked = task.call.request();
-        if let Some(outcome) = request::recall(state, &asked) {
+        let request_key = task.call.request();
+        if let Some(outcome) = request::recall(state, &request_key) {
             self.check
                 .marks
                 .hit("a repeated request got its first answer");
@@ -155,7 +157,7 @@ impl World {
             }
         };
         let at_ms = controller.clock.wall(self.now_ms);
-        task.envelope = Some(envelope(at_ms, asked, command));
+        task.envelope = Some(envelope(at_ms, request_key, command));
         self.attempt(at, id);
     }
 
@@ -181,7 +183,8 @@ impl World {
             return self.pause(at, id);
         };
         self.check.marks.hit("a call was forwarded to the leader");
-        let (from_id, to_id) = (self.controllers[at].id, self.controllers[to].id);
+        let from_id = self.controllers[at].id;
+        let to_id = self.controllers[to].id;
         let life = self.controllers[at].life;
         if !self.network.is_open(from_id, to_id) {
             return self.pause(at, id);
@@ -237,7 +240,8 @@ impl World {
         (to, life, task): (usize, u64, u64),
         result: Result<(u64, Outcome), ProposeError>,
     ) {
-        let (from_id, to_id) = (self.controllers[at].id, self.controllers[to].id);
+        let from_id = self.controllers[at].id;
+        let to_id = self.controllers[to].id;
         let result = match self.network.is_open(from_id, to_id) {
             true => result,
             false => Err(ProposeError::UnknownOutcome),

@@ -12,8 +12,10 @@ use crate::world::World;
 impl World {
     /// Replaces the loops in `nube_controller::reconcile::scaling`.
     pub(crate) fn scale(&mut self, at: usize) {
-        let (controller, random) = (&self.controllers[at], &mut self.random);
-        let (state, hosts) = (&controller.state, &controller.hosts);
+        let controller = &self.controllers[at];
+        let random = &mut self.random;
+        let state = &controller.state;
+        let hosts = &controller.hosts;
         let mut commands = Vec::new();
         for group in state.scaling_groups.iter() {
             if self.busy && random.random_bool(0.05) {

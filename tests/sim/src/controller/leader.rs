@@ -35,7 +35,8 @@ impl World {
         let Some(status) = self.controllers[at].status() else {
             return;
         };
-        let (now_ms, me) = (self.now_ms, self.controllers[at].id);
+        let now_ms = self.now_ms;
+        let me = self.controllers[at].id;
         let mono_ms = self.controllers[at].clock.monotonic_ms(now_ms);
         let voters = status.members.iter().filter(|m| m.voter);
         let voters: Vec<u64> = voters.map(|m| m.id).collect();
@@ -135,7 +136,8 @@ impl World {
 
     /// One round of the leader's loop.
     fn lead(&mut self, at: usize, term: u64, leading_ms: u64) {
-        let (now_ms, now) = (self.now_ms, self.stamp(at));
+        let now_ms = self.now_ms;
+        let now = self.stamp(at);
         let is_upgraded = self.calm || now_ms >= self.scenario.upgraded_at_ms;
         let controller = &mut self.controllers[at];
         let mono_ms = controller.clock.monotonic_ms(now_ms);
@@ -191,8 +193,8 @@ impl World {
     /// A fence was committed, was refused, or was certainly never proposed.
     pub(crate) fn fence_settled(&mut self, at: usize, node: NodeId) {
         let controller = &mut self.controllers[at];
-        let known = controller.state.nodes.get(&node);
-        let fence_epoch = known.map_or(0, |node| node.fence_epoch);
+        let record = controller.state.nodes.get(&node);
+        let fence_epoch = record.map_or(0, |node| node.fence_epoch);
         controller.leases.fence_settled(node, fence_epoch);
     }
 

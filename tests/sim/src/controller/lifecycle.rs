@@ -42,10 +42,8 @@ impl World {
     }
 
     pub(crate) fn draw_clock(&mut self, at: usize) {
-        let (drift, offset) = (
-            self.random.random_range(-4_000..=4_000),
-            self.random.random_range(-40..=40),
-        );
+        let drift = self.random.random_range(-4_000..=4_000);
+        let offset = self.random.random_range(-40..=40);
         let clock = &mut self.controllers[at].clock;
         clock.wall_offset_ms = offset;
         if self.scenario.faults.clock_drift {
@@ -58,7 +56,8 @@ impl World {
         if self.controllers[at].over {
             return;
         }
-        let (seed, from_store) = (self.random.random(), self.random.random_bool(0.6));
+        let seed = self.random.random();
+        let from_store = self.random.random_bool(0.6);
         let controller = &mut self.controllers[at];
         let config = config(controller, &self.scenario);
         controller.disk.set_now(self.now_ms);
@@ -80,7 +79,8 @@ impl World {
         let mono_ms = controller.clock.monotonic_ms(self.now_ms);
         let time = self.scenario.calendar.clock_time(controller.state.time);
         controller.cluster_clock = ClusterClock::new(mono_ms, time);
-        let (id, life) = (controller.id, controller.life);
+        let id = controller.id;
+        let life = controller.life;
         // The snapshot may be at one of raft's own entries, above the last entry that the state
         // knows.
         let index = controller.state.index.max(snapshot.index);

@@ -50,7 +50,8 @@ impl World {
         let (Event::Peer { at, .. } | Event::PeerSnapshot { at, .. }) = event else {
             return;
         };
-        let (life, id) = (self.controllers[at].life, self.controllers[at].id);
+        let life = self.controllers[at].life;
+        let id = self.controllers[at].id;
         let (Event::Peer { from, .. } | Event::PeerSnapshot { from, .. }) = &event else {
             return;
         };
@@ -215,7 +216,8 @@ impl World {
         let mut entries = Vec::new();
         for entry in committed {
             let controller = &mut self.controllers[at];
-            let (id, index) = (controller.id, entry.index);
+            let id = controller.id;
+            let index = entry.index;
             hold("A6", index > controller.state.index, || {
                 format!(
                     "member {id} applies {index} after {}",
@@ -284,7 +286,8 @@ impl World {
             return;
         };
         let body = codec::encode_snapshot(&controller.state);
-        let (id, index) = (controller.id, controller.state.index);
+        let id = controller.id;
+        let index = controller.state.index;
         match store.write(&meta, &body) {
             Ok(_) => {
                 controller.snapshot_index = applied;
@@ -306,7 +309,8 @@ impl World {
         // Writes finish in order, so this one is done no earlier than the one before
         // it.
         controller.disk_busy_until_ms = controller.disk_busy_until_ms.max(now_ms) + latency;
-        let (wait, life) = (controller.disk_busy_until_ms - now_ms, controller.life);
+        let wait = controller.disk_busy_until_ms - now_ms;
+        let life = controller.life;
         self.after(wait, Event::DiskDone { at, life });
     }
 
