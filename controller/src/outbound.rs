@@ -34,7 +34,7 @@ pub struct Targets {
 }
 
 impl Targets {
-    pub fn of(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         let hosts = state.hosts().filter_map(|host| host.facts.overlay_address);
         let mut own: BTreeSet<_> = hosts.map(|bits| IpAddr::V4(bits.into())).collect();
         let survey = &nube_state::uplink::of(state).survey;

@@ -95,7 +95,8 @@ pub async fn run(context: SharedContext) {
         let (Some(term), Some(leading_ms)) = (term, leading_ms) else {
             continue;
         };
-        let (state, silence) = (context.views.now(), context.agents.silence());
+        let state = context.views.now();
+        let silence = context.agents.silence();
         let with_seen = seen_at.elapsed() >= Duration::from_millis(NODE_SEEN_COMMIT_MS);
         if with_seen {
             seen_at = Instant::now();

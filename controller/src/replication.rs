@@ -51,7 +51,8 @@ async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
             return before;
         }
     };
-    let (mut lacking, mut reason) = (0, None);
+    let mut lacking = 0;
+    let mut reason = None;
     for file in missing {
         let sha256 = hex::encode(file.sha256);
         match keep(context, &file, None).await {
@@ -194,7 +195,8 @@ pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
     let voters: Vec<u64> = voters.map(|member| member.id).collect();
     let (answer, mut answers) = mpsc::channel(voters.len().max(1));
     for member in voters.iter().copied().filter(|id| *id != context.config.id) {
-        let (channel, answer) = (context.peers.channel(member), answer.clone());
+        let channel = context.peers.channel(member);
+        let answer = answer.clone();
         let request = KeepFileRequest {
             sha256: hex::encode(file.sha256),
             size_bytes: file.size_bytes,

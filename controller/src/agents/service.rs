@@ -73,8 +73,8 @@ impl AgentService for Service {
     ) -> Reply<Self::SessionStream> {
         let (node, installation) = node_of(&request)?;
         check_current(&self.context.views.now(), node, installation)?;
-        let (down, said) = mpsc::channel(SESSION_QUEUE);
-        let (streams, asked) = mpsc::channel(SESSION_QUEUE);
+        let (down, session_messages) = mpsc::channel(SESSION_QUEUE);
+        let (streams, stream_requests) = mpsc::channel(SESSION_QUEUE);
         let session = Session {
             context: Arc::clone(&self.context),
             cache: Arc::clone(&self.cache),
@@ -85,7 +85,10 @@ impl AgentService for Service {
             streams,
         };
         tokio::spawn(session.run(request.into_inner()));
-        let both = futures::stream::select(ReceiverStream::new(said), ReceiverStream::new(asked));
+        let both = futures::stream::select(
+            ReceiverStream::new(session_messages),
+            ReceiverStream::new(stream_requests),
+        );
         Ok(Response::new(Box::pin(both)))
     }
 

@@ -127,7 +127,8 @@ impl Session {
 
     fn handle(&self, agent_session: &mut AgentSession, event: Event) -> Option<Vec<Output>> {
         let context = &self.context;
-        let (status, state) = (context.raft.status(), context.views.now());
+        let status = context.raft.status();
+        let state = context.views.now();
         let controller_view = ControllerView {
             state: &state,
             cache: &self.cache,
@@ -166,7 +167,8 @@ impl Session {
                 .agents
                 .record_contact(self.node, number, is_known),
             Output::Propose(command) => {
-                let (context, place) = (Arc::clone(&self.context), Arc::clone(&self.place));
+                let context = Arc::clone(&self.context);
+                let place = Arc::clone(&self.place);
                 let node = self.node;
                 under_way.proposal = Some(Box::pin(async move {
                     let _turn = place.turn(&command).await;

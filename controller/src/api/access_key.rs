@@ -26,7 +26,8 @@ pub fn ttl_ms(seconds: u64) -> Result<Option<u64>, Status> {
         0 => Ok(None),
         ACCESS_KEY_TTL_SECONDS_MIN..=ACCESS_KEY_TTL_SECONDS_MAX => Ok(Some(seconds * 1000)),
         _ => {
-            let (min, max) = (ACCESS_KEY_TTL_SECONDS_MIN, ACCESS_KEY_TTL_SECONDS_MAX);
+            let min = ACCESS_KEY_TTL_SECONDS_MIN;
+            let max = ACCESS_KEY_TTL_SECONDS_MAX;
             let rule = format!("{min} to {max}, or 0 for no expiry");
             Err(status::invalid("ttl_seconds", rule))
         }
@@ -61,7 +62,7 @@ fn authorize_creation(
         "" => None,
         text => Some(resolve::project_of(state, caller, text)?.id),
     };
-    let permit = KeyPermissions::of(caller).makes(principal, project, role)?;
+    let permit = KeyPermissions::new(caller).makes(principal, project, role)?;
     let calling_key = caller.access_key.and_then(|id| state.access_keys.get(&id));
     let end = calling_key.and_then(|key| key.expires_at);
     if let (Some(end), Some(ttl_ms)) = (end, ttl_ms)
@@ -84,7 +85,7 @@ fn authorize_creation(
 fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Option<&'a AccessKey> {
     let id = reference.parse::<AccessKeyId>().ok()?;
     let key = state.access_keys.get(&id)?;
-    KeyPermissions::of(caller).sees(key).then_some(key)
+    KeyPermissions::new(caller).sees(key).then_some(key)
 }
 
 fn require<'a>(state: &'a State, caller: &Caller, id: &str) -> Result<&'a AccessKey, Status> {
@@ -178,7 +179,7 @@ impl AccessKeyService for Service {
     ) -> Reply<v1::ListAccessKeysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let permissions = KeyPermissions::of(&caller);
+        let permissions = KeyPermissions::new(&caller);
         let keys = state.access_keys.iter().filter(|key| permissions.sees(key));
         let show = |key: &_| convert::access_key(&state, key);
         page::list(&message, &state, keys, |key| key.id, show)
@@ -194,11 +195,11 @@ impl AccessKeyService for Service {
             return Err(status::invalid("access_key", "required: an id"));
         }
         let may_end =
-            |state: &State| KeyPermissions::of(&caller).ends(find(state, &caller, reference));
+            |state: &State| KeyPermissions::new(&caller).ends(find(state, &caller, reference));
         let permit = mutate::look(&self.context, may_end).await?;
         let delete = |state: &State| {
             // Check again: the key may have appeared since the check above.
-            KeyPermissions::of(&caller).ends(find(state, &caller, reference))?;
+            KeyPermissions::new(&caller).ends(find(state, &caller, reference))?;
             let key = require(state, &caller, reference)?;
             Ok(Command::DeleteAccessKey(key.id))
         };
@@ -215,7 +216,7 @@ impl AccessKeyService for Service {
         let may_rotate = |state: &State| {
             let key = find(state, &caller, &change.access_key);
             let owner = key.and_then(|key| state.principals.get(&key.principal));
-            KeyPermissions::of(&caller).rotates(
+            KeyPermissions::new(&caller).rotates(
                 key,
                 owner.is_some_and(|owner| owner.kind == PrincipalKind::Service),
             )
@@ -320,7 +321,7 @@ impl AccessKeyService for Service {
         request: Request<v1::EndSessionRequest>,
     ) -> Reply<v1::EndSessionResponse> {
         let (caller, change) = mutate::ask(request)?;
-        let (permit, command) = KeyPermissions::of(&caller).logs_out()?;
+        let (permit, command) = KeyPermissions::new(&caller).logs_out()?;
         // The stored outcome of the same request id could be the logout of another session.
         mutate(&self.context, &change.aside(), &permit, |_| {
             Ok(command.clone())
@@ -338,7 +339,7 @@ impl AccessKeyService for Service {
             "" => convert::id_or_empty(caller.access_key),
             named => named.to_owned(),
         };
-        let permit = KeyPermissions::of(&caller).signs(reference.parse().ok())?;
+        let permit = KeyPermissions::new(&caller).signs(reference.parse().ok())?;
         if reference.is_empty() {
             return Err(status::invalid(
                 "access_key",

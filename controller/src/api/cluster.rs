@@ -326,7 +326,7 @@ impl ClusterService for Service {
         };
         let members = members(&state, &raft, &self.context.config);
         let with_version = |member: v1::Member| {
-            let reported = self.context.versions.of(member.id);
+            let reported = self.context.versions.reported_by(member.id);
             v1::Member {
                 version: reported.version,
                 cluster_version_max: reported.cluster_version_max,

@@ -55,7 +55,7 @@ fn parse_token(token: &str) -> Result<Option<(u64, u32)>, Status> {
 fn page(
     reader: &Reader<'_>,
     caller: &Caller,
-    whose: Option<ProjectId>,
+    only_project: Option<ProjectId>,
     message: &v1::ListEventsRequest,
     (size, before): (usize, Option<(u64, u32)>),
 ) -> Result<v1::ListEventsResponse, Status> {
@@ -64,36 +64,36 @@ fn page(
     let is_before = |position| before.is_none_or(|before| position < before);
     let is_wanted = |event: &&Event| {
         is_before((event.index, event.ordinal))
-            && whose.is_none_or(|project| event.project == Some(project))
+            && only_project.is_none_or(|project| event.project == Some(project))
             && matches(message, &id, event)
     };
     // One more than a page shows that another page follows.
     let live = state.events.iter().rev().filter(is_wanted);
-    let mut found: Vec<Event> = live.take(size + 1).cloned().collect();
+    let mut events: Vec<Event> = live.take(size + 1).cloned().collect();
     let files: Vec<_> = archive::events(state)
         .filter(|file| file.first_event.is_some_and(is_before))
-        .filter(|file| whose.is_none_or(|project| file.has(project)))
+        .filter(|file| only_project.is_none_or(|project| file.has(project)))
         .take(FILES_PER_PAGE + 1)
         .collect();
     let mut next = None;
     for file in files.iter().take(FILES_PER_PAGE) {
-        if found.len() > size {
+        if events.len() > size {
             break;
         }
         let archived = reader.contents(file)?.events;
-        found.extend(archived.iter().rev().filter(is_wanted).cloned());
+        events.extend(archived.iter().rev().filter(is_wanted).cloned());
         next = file.first_event.filter(|_| files.len() > FILES_PER_PAGE);
     }
-    if found.len() > size {
-        found.truncate(size);
-        next = found.last().map(|event| (event.index, event.ordinal));
+    if events.len() > size {
+        events.truncate(size);
+        next = events.last().map(|event| (event.index, event.ordinal));
     }
     let next_page_token = next.map(|(index, ordinal)| format!("{index}.{ordinal}"));
     Ok(v1::ListEventsResponse {
-        events: found.iter().map(|event| shown(caller, event)).collect(),
+        events: events.iter().map(|event| shown(caller, event)).collect(),
         next_page_token: next_page_token.unwrap_or_default(),
         revision: state.index,
-        oldest_revision: nube_state::event::oldest(state, whose),
+        oldest_revision: nube_state::event::oldest(state, only_project),
     })
 }
 
@@ -108,11 +108,12 @@ impl EventService for Service {
         let before = parse_token(&message.page_token)?;
         field::printable("actor", &message.actor, ACTOR_BYTES_MAX)?;
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
-        let whose = caller.scope(message.all_projects)?;
+        let only_project = caller.scope(message.all_projects)?;
         let state = self.context.read().await?;
         let own = caller.clone();
-        let work =
-            move |reader: &mut Reader<'_>| page(reader, &own, whose, &message, (size, before));
+        let work = move |reader: &mut Reader<'_>| {
+            page(reader, &own, only_project, &message, (size, before))
+        };
         with_reader(&self.context, &caller, state, work).await
     }
 }

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use nube_proto::agent::v1::open_stream::Kind;
 use nube_proto::agent::v1::{ExecTarget, StreamDown};
 use nube_proto::v1;
-use nube_proto::v1::exec_request::Message as Asked;
+use nube_proto::v1::exec_request::Message as ClientMessage;
 use nube_proto::v1::exec_response::Message as Answer;
 use nube_state::exec::NoteExec;
 use nube_state::{Command, Instance, InstanceState};
@@ -54,7 +54,7 @@ pub async fn exec(
     mut client: Streaming<v1::ExecRequest>,
 ) -> Result<BoxStream<v1::ExecResponse>, Status> {
     let first = client.message().await?.and_then(|request| request.message);
-    let Some(Asked::Open(wanted)) = first else {
+    let Some(ClientMessage::Open(wanted)) = first else {
         return Err(status::invalid("open", "required in the first message"));
     };
     let instance = find(context, caller.project, &wanted.instance).await?;
@@ -63,7 +63,7 @@ pub async fn exec(
     let opened = v1::ExecOpened {
         is_machine: kind == v1::InstanceKind::Machine,
     };
-    let way = open(context, &instance, Kind::Exec(ExecTarget {}), 0).await?;
+    let attached = open(context, &instance, Kind::Exec(ExecTarget {}), 0).await?;
     let (answers, answer) = mpsc::channel(ANSWERS_UNDER_WAY);
     let session = Session {
         context: Arc::clone(context),
@@ -73,7 +73,7 @@ pub async fn exec(
     tokio::spawn(async move {
         // `run` detects a disconnected client.
         let _ = send_response(&answers, Answer::Opened(opened)).await;
-        session.run(client, way, answers).await;
+        session.run(client, attached, answers).await;
     });
     Ok(Box::pin(ReceiverStream::new(answer)))
 }
@@ -81,7 +81,8 @@ pub async fn exec(
 /// Fails early, without contacting the host.
 fn must_run(instance: &Instance) -> Result<(), Status> {
     if instance.state != InstanceState::Running {
-        let (name, word) = (&instance.name, instance.state.word());
+        let name = &instance.name;
+        let word = instance.state.word();
         let text = format!("`{name}` is {word}, and takes commands while it runs");
         return Err(status::precondition("NOT_RUNNING", text));
     }
@@ -95,9 +96,9 @@ struct Session {
 }
 
 impl Session {
-    async fn run(self, client: Streaming<v1::ExecRequest>, way: Attached, answers: Answers) {
+    async fn run(self, client: Streaming<v1::ExecRequest>, attached: Attached, answers: Answers) {
         let ended = tokio::select! {
-            ended = self.serve(client, way, &answers) => ended,
+            ended = self.serve(client, attached, &answers) => ended,
             () = self.permission_ended() => Err(status::unauthenticated("permission was revoked")),
             () = deleted(self.context.views.clone(), self.instance) => {
                 Err(status::precondition("NOT_RUNNING", "the instance is gone".to_owned()))
@@ -120,7 +121,7 @@ impl Session {
     async fn serve(
         &self,
         mut client: Streaming<v1::ExecRequest>,
-        way: Attached,
+        attached: Attached,
         answers: &Answers,
     ) -> Result<(), Status> {
         let second = timeout(COMMAND_WITHIN, client.message()).await;
@@ -128,21 +129,21 @@ impl Session {
             second.map_err(|_| Status::deadline_exceeded("no command was received in time"))??;
         let mut message = StreamDown::default();
         match second.and_then(|request| request.message) {
-            Some(Asked::Command(asked)) => {
-                command::check(&asked)?;
-                let program = asked.arguments.first().map_or("", String::as_str);
+            Some(ClientMessage::Command(requested)) => {
+                command::check(&requested)?;
+                let program = requested.arguments.first().map_or("", String::as_str);
                 self.note(program).await?;
-                message.command = Some(asked);
+                message.command = Some(requested);
             }
-            Some(Asked::Copy(asked)) => {
-                command::check_copy(&asked)?;
-                self.note(if asked.into { COPY_IN } else { COPY_OUT })
+            Some(ClientMessage::Copy(copy)) => {
+                command::check_copy(&copy)?;
+                self.note(if copy.into { COPY_IN } else { COPY_OUT })
                     .await?;
-                message.copy = Some(asked);
+                message.copy = Some(copy);
             }
             _ => return Err(status::invalid("command", "required in the second message")),
         }
-        let Attached { up, down } = way;
+        let Attached { up, down } = attached;
         // If the host is gone, `relay` reports it.
         down.send_message(message).await;
         tokio::select! {
@@ -164,8 +165,8 @@ impl Session {
 
 async fn send_response(answers: &Answers, message: Answer) -> Result<(), Status> {
     let message = Some(message);
-    let told = answers.send(Ok(v1::ExecResponse { message })).await;
-    told.map_err(|_| Status::cancelled("the client has gone"))
+    let sent = answers.send(Ok(v1::ExecResponse { message })).await;
+    sent.map_err(|_| Status::cancelled("the client has gone"))
 }
 
 /// Forwards the client's input. A clean end of the stream closes only the command's input. Returns
@@ -177,9 +178,9 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
             Ok(None) => break,
             Err(broken) => return broken,
         };
-        let is_there = match message {
-            Some(Asked::Input(data)) => down.send_in_chunks(data).await,
-            Some(Asked::TerminalSize(size)) => {
+        let is_connected = match message {
+            Some(ClientMessage::Input(data)) => down.send_in_chunks(data).await,
+            Some(ClientMessage::TerminalSize(size)) => {
                 if let Err(refused) = command::check_size(&size) {
                     return refused;
                 }
@@ -194,7 +195,7 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
                 return status::invalid("message", rule);
             }
         };
-        if !is_there {
+        if !is_connected {
             break;
         }
     }
@@ -231,11 +232,11 @@ mod test {
         let (answers, mut answer) = mpsc::channel(10);
         let ended = relay(up(messages), &answers).await;
         drop(answers);
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         while let Some(Ok(answer)) = answer.recv().await {
-            told.extend(answer.message);
+            received.extend(answer.message);
         }
-        (told, ended.err().map(|status| status.code()))
+        (received, ended.err().map(|status| status.code()))
     }
 
     #[tokio::test]
@@ -244,7 +245,7 @@ mod test {
             code: 3,
             reason: String::new(),
         };
-        let (told, code) = relayed(vec![
+        let (received, code) = relayed(vec![
             Ok(FromGuest::Data("out".into())),
             Ok(FromGuest::Errors("err".into())),
             Ok(FromGuest::Exit(exit.clone())),
@@ -256,14 +257,14 @@ mod test {
             Answer::Errors("err".into()),
             Answer::Exit(exit),
         ];
-        assert_eq!((told.as_slice(), code), (&expected[..], None));
+        assert_eq!((received.as_slice(), code), (&expected[..], None));
     }
 
     #[tokio::test]
     async fn an_end_without_an_exit_is_an_error() {
         for messages in [vec![], vec![Err(Status::unavailable("lost"))]] {
-            let (told, code) = relayed(messages).await;
-            assert_eq!((told.len(), code), (0, Some(Code::Unavailable)));
+            let (received, code) = relayed(messages).await;
+            assert_eq!((received.len(), code), (0, Some(Code::Unavailable)));
         }
     }
 }

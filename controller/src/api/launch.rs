@@ -228,7 +228,9 @@ fn options(
 ) -> Result<LaunchOptions, Status> {
     let disk = (request.disk_mib != 0).then_some(Mib(request.disk_mib));
     if let Some(disk) = disk.filter(|disk| !(size.disk.0..=DISK_MIB_MAX).contains(&disk.0)) {
-        let (min, max, name) = (size.disk, Mib(DISK_MIB_MAX), &size.name);
+        let min = size.disk;
+        let max = Mib(DISK_MIB_MAX);
+        let name = &size.name;
         let rule = format!("{disk} is not {min} to {max}; {name} with this image needs {min}");
         return Err(status::invalid("disk_mib", rule));
     }

@@ -122,7 +122,7 @@ impl Done {
     }
 
     /// The record that a command has created or changed. A retry may come after its deletion.
-    pub fn made<N: Resource>(&self, key: fn(u64) -> N::Key) -> Result<&N, Status> {
+    pub fn record<N: Resource>(&self, key: fn(u64) -> N::Key) -> Result<&N, Status> {
         resolve::by_id(&self.state, key(self.digits()?))
     }
 

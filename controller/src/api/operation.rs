@@ -21,7 +21,7 @@ pub struct Service {
 }
 
 pub(super) fn shown(done: &Done, caller: &Caller) -> Reply<v1::Operation> {
-    show(&done.state, done.made(OperationId)?, caller)
+    show(&done.state, done.record(OperationId)?, caller)
 }
 
 fn show(state: &State, operation: &Operation, caller: &Caller) -> Reply<v1::Operation> {

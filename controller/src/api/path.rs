@@ -66,14 +66,15 @@ pub fn explain(
     let packet = Packet::read(message)?;
     let from = From::read(state, project, &message.from)?;
     let to = To::read(state, project, from, &message.to)?;
-    let (from_name, to_name) = (from.words(), to.words());
+    let from_name = from.words();
+    let to_name = to.words();
     let mut walk = Walk::new(state, packet);
     let passes = walk.go(from, to).is_ok();
     let (steps, advice) = walk.into_parts();
-    let what = packet.words();
+    let traffic = packet.words();
     let summary = match advice {
-        None => format!("{what} from {from_name} reaches {to_name}"),
-        Some(advice) => format!("{what} from {from_name} does not reach {to_name}: {advice}"),
+        None => format!("{traffic} from {from_name} reaches {to_name}"),
+        Some(advice) => format!("{traffic} from {from_name} does not reach {to_name}: {advice}"),
     };
     Ok(v1::PathExplanation {
         passes,

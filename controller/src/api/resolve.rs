@@ -42,8 +42,8 @@ pub fn id<I: FromStr>(kind: Kind, reference: &str) -> Result<I, Status> {
 
 /// Does not check the owner, so the id must not come from a request.
 pub fn by_id<N: Resource>(state: &State, id: N::Key) -> Result<&N, Status> {
-    let found = N::table(state).get(&id);
-    found.ok_or_else(|| not_found(N::KIND, &id.to_string()))
+    let record = N::table(state).get(&id);
+    record.ok_or_else(|| not_found(N::KIND, &id.to_string()))
 }
 
 /// `owner` is `None` for a record that belongs to no project, such as a node.
@@ -71,8 +71,8 @@ pub fn image<'a>(
     reference: &str,
 ) -> Result<&'a Image, Status> {
     required("image", reference)?;
-    let found = image::find(state, project, &image_reference(reference));
-    found.ok_or_else(|| not_found(Kind::Image, reference))
+    let image = image::find(state, project, &image_reference(reference));
+    image.ok_or_else(|| not_found(Kind::Image, reference))
 }
 
 /// Docker's `NAME:TAG` means `NAME@TAG`, and `NAME:latest` the newest version.
@@ -93,13 +93,13 @@ pub fn own_image<'a>(
     project: ProjectId,
     reference: &str,
 ) -> Result<&'a Image, Status> {
-    let found = image(state, project, reference)?;
-    if found.spec.project != project {
-        let name = found.name();
+    let image = image(state, project, reference)?;
+    if image.spec.project != project {
+        let name = image.name();
         let text = format!("image `{name}` is another project's: you can only launch it");
         return Err(precondition("NOT_OWN", text));
     }
-    Ok(found)
+    Ok(image)
 }
 
 pub fn ssh_key<'a>(
@@ -133,11 +133,11 @@ pub fn project_of<'a>(
     caller: &Caller,
     reference: &str,
 ) -> Result<&'a Project, Status> {
-    let found = project(state, reference)?;
-    if !caller.sees_all_projects() && found.id != caller.project {
+    let project = project(state, reference)?;
+    if !caller.sees_all_projects() && project.id != caller.project {
         return Err(not_found(Kind::Project, reference));
     }
-    Ok(found)
+    Ok(project)
 }
 
 pub fn principal<'a>(state: &'a State, reference: &str) -> Result<&'a Principal, Status> {
@@ -150,15 +150,15 @@ pub fn network<'a>(
     project: ProjectId,
     reference: &str,
 ) -> Result<&'a Network, Status> {
-    let found = match reference.parse::<NetworkId>() {
+    let network = match reference.parse::<NetworkId>() {
         Ok(id) => state
             .networks
             .get(&id)
-            .filter(|found| found.project == project),
+            .filter(|network| network.project == project),
         Err(_) if reference.is_empty() => network::default_of(state, project),
         Err(_) => network::by_name(state, project, reference),
     };
-    found.ok_or_else(|| not_found(Kind::Network, reference))
+    network.ok_or_else(|| not_found(Kind::Network, reference))
 }
 
 /// Like [`network()`], but an empty reference is an error.
@@ -183,7 +183,7 @@ pub fn subnet(
     let (place, id) = match reference.parse::<SubnetId>() {
         Ok(id) => {
             let place = match state.subnets.get(&id) {
-                Some(found) => found.network,
+                Some(subnet) => subnet.network,
                 // A network's first subnet has no record of its own. Its id has the digits of
                 // the network's.
                 None => NetworkId(id.0),
@@ -195,17 +195,17 @@ pub fn subnet(
     let place = state
         .networks
         .get(&place)
-        .filter(|found| found.project == project)
+        .filter(|network| network.project == project)
         .ok_or_else(absent)?;
     if id.is_some() && !within.is_empty() && network(state, project, within)?.id != place.id {
         return Err(absent());
     }
-    let wanted = |one: &network::SubnetView| match id {
-        Some(id) => one.id == id,
-        None => one.name == reference,
+    let wanted = |subnet: &network::SubnetView| match id {
+        Some(id) => subnet.id == id,
+        None => subnet.name == reference,
     };
-    let found = network::subnets(state, place.id).into_iter().find(wanted);
-    Ok((place.id, found.ok_or_else(absent)?))
+    let subnet = network::subnets(state, place.id).into_iter().find(wanted);
+    Ok((place.id, subnet.ok_or_else(absent)?))
 }
 
 pub fn security_group(
@@ -215,13 +215,13 @@ pub fn security_group(
     reference: &str,
 ) -> Result<SecurityGroup, Status> {
     required(field, reference)?;
-    let found = match reference.parse::<SecurityGroupId>() {
+    let group = match reference.parse::<SecurityGroupId>() {
         Ok(id) => security_group::find(state, project, id),
         Err(_) => security_group::of_project(state, project)
             .into_iter()
             .find(|group| group.name.as_str() == reference),
     };
-    found.ok_or_else(|| not_found(Kind::SecurityGroup, reference))
+    group.ok_or_else(|| not_found(Kind::SecurityGroup, reference))
 }
 
 /// By id, name, or the address itself.
@@ -233,12 +233,12 @@ pub fn address<'a>(
 ) -> Result<&'a Address, Status> {
     required(field, reference)?;
     let mut own = address::of_project(state, project);
-    let found = if let Ok(id) = reference.parse::<AddressId>() {
+    let elastic = if let Ok(id) = reference.parse::<AddressId>() {
         own.find(|held| held.id == id)
     } else if let Ok(address) = reference.parse::<Ipv4Addr>() {
         own.find(|held| held.address == address.to_bits())
     } else {
         own.find(|held| held.name.as_str() == reference)
     };
-    found.ok_or_else(|| not_found(Kind::Address, reference))
+    elastic.ok_or_else(|| not_found(Kind::Address, reference))
 }

@@ -6,7 +6,7 @@ mod suggest;
 use std::net::{IpAddr, Ipv4Addr};
 
 use nube_proto::v1;
-use nube_proto::v1::change_uplink_request::Change as Asked;
+use nube_proto::v1::change_uplink_request::Change as RequestedChange;
 use nube_proto::v1::uplink_service_server::UplinkService;
 use nube_state::uplink::external::{self, Lan};
 use nube_state::uplink::port_range::{self, Ports};
@@ -134,31 +134,31 @@ fn lan(hosts: &[HostLinks<'_>], network: &v1::ExternalNetwork) -> Result<Lan, St
 fn validate_change(
     state: &State,
     hosts: &[HostLinks<'_>],
-    requested: &Asked,
+    requested: &RequestedChange,
 ) -> Result<Change, Status> {
     let name = |text| field::host_name("name", text);
     Ok(match requested {
-        Asked::LinkMtu(mtu) => Change::LinkMtu(*mtu),
-        Asked::ExportTable(table) => Change::ExportTable(*table),
-        Asked::AddPortRange(range) => Change::AddPorts(
+        RequestedChange::LinkMtu(mtu) => Change::LinkMtu(*mtu),
+        RequestedChange::ExportTable(table) => Change::ExportTable(*table),
+        RequestedChange::AddPortRange(range) => Change::AddPorts(
             ports(range)?,
             edge(state, hosts, ports(range)?, &range.node)?,
         ),
-        Asked::RemovePortRange(range) => Change::RemovePorts(ports(range)?),
-        Asked::AddIpv6Prefix(added) => {
+        RequestedChange::RemovePortRange(range) => Change::RemovePorts(ports(range)?),
+        RequestedChange::AddIpv6Prefix(added) => {
             Change::AddPrefix(prefix(&added.cidr)?, node(state, &added.node)?)
         }
-        Asked::RemoveIpv6Prefix(cidr) => Change::RemovePrefix(prefix(cidr)?),
-        Asked::AddExternalNetwork(network) => {
+        RequestedChange::RemoveIpv6Prefix(cidr) => Change::RemovePrefix(prefix(cidr)?),
+        RequestedChange::AddExternalNetwork(network) => {
             Change::AddExternal(name(&network.name)?, lan(hosts, network)?)
         }
-        Asked::RemoveExternalNetwork(removed) => Change::RemoveExternal(name(removed)?),
-        Asked::Grant(grant) => Change::Grant(
+        RequestedChange::RemoveExternalNetwork(removed) => Change::RemoveExternal(name(removed)?),
+        RequestedChange::Grant(grant) => Change::Grant(
             name(&grant.network)?,
             resolve::project(state, &grant.project)?.id,
             NetworkId(rand::random()),
         ),
-        Asked::Revoke(grant) => Change::Revoke(
+        RequestedChange::Revoke(grant) => Change::Revoke(
             name(&grant.network)?,
             resolve::project(state, &grant.project)?.id,
         ),
@@ -244,8 +244,10 @@ impl UplinkService for Service {
         }
         let state = self.context.views.now();
         let hosts = match requested {
-            Asked::LinkMtu(_) => links::ask_all(&self.context, &state, true).await,
-            Asked::AddPortRange(_) | Asked::AddIpv6Prefix(_) | Asked::AddExternalNetwork(_) => {
+            RequestedChange::LinkMtu(_) => links::ask_all(&self.context, &state, true).await,
+            RequestedChange::AddPortRange(_)
+            | RequestedChange::AddIpv6Prefix(_)
+            | RequestedChange::AddExternalNetwork(_) => {
                 links::ask_all(&self.context, &state, false).await
             }
             _ => Vec::new(),

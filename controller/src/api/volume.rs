@@ -30,7 +30,7 @@ pub struct Service {
 }
 
 fn shown(done: &Done, caller: &Caller) -> Reply<v1::Volume> {
-    show(&done.state, done.made(VolumeId)?, caller)
+    show(&done.state, done.record(VolumeId)?, caller)
 }
 
 fn show(state: &State, volume: &Volume, caller: &Caller) -> Reply<v1::Volume> {

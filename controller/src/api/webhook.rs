@@ -82,7 +82,7 @@ impl WebhookService for Service {
         let create = |state: &State| {
             // Names are checked when a message is sent, because their addresses can change.
             if let Some(address) = literal(&url) {
-                let checked = Targets::of(state).check(address);
+                let checked = Targets::from_state(state).check(address);
                 checked.map_err(|rule| {
                     status::precondition("INTERNAL_ADDRESS", format!("url: {rule}"))
                 })?;

@@ -36,7 +36,7 @@ impl Default for Attempts {
         let rates = |burst, seconds| {
             let quota =
                 Quota::with_period(Duration::from_secs(seconds)).zip(NonZeroU32::new(burst));
-            Rates::of(
+            Rates::from_quota(
                 quota
                     .map(|(quota, burst)| quota.allow_burst(burst))
                     .expect("neither is zero"),

@@ -82,7 +82,7 @@ pub struct KeyPermissions<'a> {
 }
 
 impl<'a> KeyPermissions<'a> {
-    pub fn of(caller: &'a Caller) -> Self {
+    pub fn new(caller: &'a Caller) -> Self {
         Self { caller }
     }
 

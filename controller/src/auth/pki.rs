@@ -110,10 +110,11 @@ impl Issuer {
     /// Whether the certificate in `path` has a valid signature of this CA.
     pub fn vouches_for(&self, path: &Path) -> anyhow::Result<bool> {
         let read = |pem: &[u8]| x509_parser::pem::parse_x509_pem(pem).map(|(_, pem)| pem);
-        let what = || format!("reading {}", path.display());
+        let describe = || format!("reading {}", path.display());
         let ca = read(self.ca_pem.as_bytes())?;
-        let own = read(&std::fs::read(path).with_context(what)?).with_context(what)?;
-        let (ca, own) = (ca.parse_x509()?, own.parse_x509().with_context(what)?);
+        let own = read(&std::fs::read(path).with_context(describe)?).with_context(describe)?;
+        let ca = ca.parse_x509()?;
+        let own = own.parse_x509().with_context(describe)?;
         Ok(own.verify_signature(Some(ca.public_key())).is_ok())
     }
 
@@ -269,8 +270,8 @@ fn parse(csr_der: &[u8]) -> Result<CertificateSigningRequestParams, CsrError> {
 fn same_key(certificate_der: &[u8], csr_der: &[u8]) -> Option<bool> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate_der).ok()?;
     let (rest, request) = X509CertificationRequest::from_der(csr_der).ok()?;
-    let asked = &request.certification_request_info.subject_pki;
-    Some(rest.is_empty() && certificate.public_key().raw == asked.raw)
+    let requested = &request.certification_request_info.subject_pki;
+    Some(rest.is_empty() && certificate.public_key().raw == requested.raw)
 }
 
 #[cfg(test)]

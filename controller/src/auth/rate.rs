@@ -34,7 +34,7 @@ impl Default for Rates {
 }
 
 impl Rates {
-    pub(super) fn of(quota: Quota) -> Self {
+    pub(super) fn from_quota(quota: Quota) -> Self {
         Self::with(quota, MonotonicClock)
     }
 }

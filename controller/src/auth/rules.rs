@@ -37,7 +37,8 @@ impl Rule {
         if has.is_some_and(|has| has >= needed) {
             return Ok(());
         }
-        let (needed, has) = (needed.word(), has.map_or("none", AccessRole::word));
+        let needed = needed.word();
+        let has = has.map_or("none", AccessRole::word);
         let text = format!("this needs role `{needed}` in {place}; your role there: {has}");
         Err(Denied::Forbidden(text))
     }

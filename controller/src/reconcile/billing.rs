@@ -11,7 +11,7 @@ use crate::context::{Context, SharedContext};
 
 /// Half a tick, so that a limit acts soon after the tick that reaches it.
 const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
-/// After a failure to store an archive file, such as a full disk.
+/// The pause after a failure to store an archive file, such as a full disk.
 const RETRY: Duration = Duration::from_secs(30);
 
 pub(super) async fn planned<T: Send + 'static>(
@@ -46,22 +46,24 @@ pub async fn enforce_budgets(context: SharedContext) {
         {
             // Projects are independent, and many may reach a limit at once.
             for chunk in commands.chunks(64) {
-                let each = |command: &Command| propose(&context, term, command.clone());
-                futures::future::join_all(chunk.iter().map(each)).await;
+                let propose_one = |command: &Command| propose(&context, term, command.clone());
+                futures::future::join_all(chunk.iter().map(propose_one)).await;
             }
         }
     }
 }
 
 pub async fn close_months(context: SharedContext) {
-    let mut since = (0, Instant::now());
+    let mut current_term = 0;
+    let mut leading_since = Instant::now();
     loop {
         tokio::time::sleep(EVERY).await;
         while let Some(term) = leading_term(&context) {
-            if term != since.0 {
-                since = (term, Instant::now());
+            if term != current_term {
+                current_term = term;
+                leading_since = Instant::now();
             }
-            let leading_ms = u64::try_from(since.1.elapsed().as_millis()).unwrap_or(u64::MAX);
+            let leading_ms = u64::try_from(leading_since.elapsed().as_millis()).unwrap_or(u64::MAX);
             let commands = planned(&context, move |state| closing::plan(state, leading_ms)).await;
             let commands = match commands {
                 Some(commands) if !commands.is_empty() => commands,

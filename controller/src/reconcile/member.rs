@@ -77,7 +77,8 @@ pub async fn run(context: SharedContext) {
     leader.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         leader.tick().await;
-        let (raft, state) = (context.raft.status(), context.views.now());
+        let raft = context.raft.status();
+        let state = context.views.now();
         if !raft.leader_ready || state.cluster.is_none() {
             continue;
         }

@@ -64,7 +64,7 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
         .map(|stored| stored.spec.url.clone());
     Message {
         url: url.unwrap_or_default(),
-        targets: Targets::of(state),
+        targets: Targets::from_state(state),
         key: context.secret.webhook_key(webhook_id),
         id: format!("msg_{}_{index}_{position}", webhook_id.hex()),
         body: body.to_string(),

@@ -29,7 +29,8 @@ pub fn synchronized() -> Option<TimestampMs> {
 /// an outdated timestamp.
 pub fn mono_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
-    let (seconds, nanos) = (now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs());
+    let seconds = now.tv_sec.unsigned_abs();
+    let nanos = now.tv_nsec.unsigned_abs();
     seconds * 1_000 + nanos / 1_000_000
 }
 
@@ -100,7 +101,9 @@ impl Clock {
         let mono_ms = mono_ms();
         self.with(|cluster| Comparison {
             own_error_ms: cluster.error_ms(self.own, mono_ms),
-            agreeing: cluster.agreement(mono_ms).map_or(0, |known| known.members),
+            agreeing: cluster
+                .agreement(mono_ms)
+                .map_or(0, |agreement| agreement.members),
         })
     }
 }

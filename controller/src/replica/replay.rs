@@ -57,11 +57,14 @@ pub async fn prove<'a>(
     log: &Path,
     read: impl Fn() -> BoxFuture<'a, Result<View, Status>>,
 ) -> Result<Arc<Proof>, Status> {
-    let asked = read().await?.index;
+    let wanted_index = read().await?.index;
     proofs.waiting.fetch_add(1, Ordering::AcqRel);
     let waiting = Waiting(proofs);
     let mut newest = proofs.newest.lock().await;
-    if let Some(proof) = newest.as_ref().filter(|proof| proof.state.index >= asked) {
+    if let Some(proof) = newest
+        .as_ref()
+        .filter(|proof| proof.state.index >= wanted_index)
+    {
         return Ok(Arc::clone(proof));
     }
     // Retry if a snapshot has passed the view, or if a committed entry is not on this disk yet.

@@ -143,7 +143,8 @@ fn put_aside(dir: &Path) -> anyhow::Result<()> {
 
 fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
     loop {
-        let (taken, begun) = (wait(shared), Instant::now());
+        let taken = wait(shared);
+        let begun = Instant::now();
         let result = taken
             .replace
             .as_deref()

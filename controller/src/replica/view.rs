@@ -65,9 +65,9 @@ impl Publisher {
         while let Some(first) = waiting.first_entry()
             && *first.key() <= index
         {
-            for one in first.remove() {
+            for waiter in first.remove() {
                 // The caller may have given up.
-                let _ = one.send(());
+                let _ = waiter.send(());
             }
         }
         view

@@ -168,7 +168,8 @@ impl Past {
             let Some((owner, index, _)) = self.own.next_out() else {
                 break;
             };
-            let (owner, index) = (*owner, *index);
+            let owner = *owner;
+            let index = *index;
             self.own.remove(&owner, &index);
             self.own_floors.insert(owner, index);
         }

@@ -87,23 +87,19 @@ where
         // Call the instance that `poll_ready` prepared, and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
-        let (context, asked) = (
-            Arc::clone(&self.context),
-            Asked::of(&request, &self.context),
-        );
-        if let Some((path, _)) = asked.rule {
+        let context = Arc::clone(&self.context);
+        let call = Call::from_request(&request, &self.context);
+        if let Some((path, _)) = call.rule {
             request.extensions_mut().insert(Method(path));
-            request
-                .extensions_mut()
-                .insert(Source(asked.source.clone()));
+            request.extensions_mut().insert(Source(call.source.clone()));
         }
         Box::pin(async move {
-            let connection = asked.connection.clone();
-            let certificate = match &asked.credentials {
+            let connection = call.connection.clone();
+            let certificate = match &call.credentials {
                 Credentials::Certificate(identity) => Some(identity.actor()),
                 _ => None,
             };
-            let decided = decide(&context, asked).await;
+            let decided = decide(&context, call).await;
             let holder = match &decided {
                 // Calling a public method does not authenticate the connection.
                 Ok(Passed::Nobody) => certificate,
@@ -170,7 +166,7 @@ fn refuse(mut rest: Body, status: &Status) -> http::Response<Body> {
 }
 
 /// The inputs of the authorization decision.
-struct Asked {
+struct Call {
     rule: Option<(&'static str, Rule)>,
     credentials: Credentials,
     project: Option<String>,
@@ -178,8 +174,8 @@ struct Asked {
     connection: Option<Connection>,
 }
 
-impl Asked {
-    fn of<B>(request: &http::Request<B>, context: &Context) -> Self {
+impl Call {
+    fn from_request<B>(request: &http::Request<B>, context: &Context) -> Self {
         let text = |name: &str| {
             let value = request.headers().get(name)?;
             Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
@@ -211,9 +207,10 @@ impl Asked {
     }
 }
 
-async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
-    let (path, rule) = asked.rule.ok_or_else(|| Denied::NoMethod.status())?;
-    let (rates, credentials) = (&context.rates, &asked.credentials);
+async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
+    let (path, rule) = call.rule.ok_or_else(|| Denied::NoMethod.status())?;
+    let rates = &context.rates;
+    let credentials = &call.credentials;
     if let Credentials::Certificate(identity) = credentials
         && identity.is_expired()
         && path != RENEWAL
@@ -222,7 +219,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
     }
     let by_address = || match credentials {
         Credentials::Certificate(_) => Ok(()),
-        _ => rates.of_address(asked.source.as_deref()),
+        _ => rates.of_address(call.source.as_deref()),
     };
     match (rule, credentials) {
         (Rule::Anyone, _) => {
@@ -236,17 +233,17 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
         }
         _ => {}
     }
-    let look = |state: &State| {
-        let project = asked.project.as_deref();
-        admit(state, rule, credentials, project, asked.source.clone())
+    let admit_on = |state: &State| {
+        let project = call.project.as_deref();
+        admit(state, rule, credentials, project, call.source.clone())
     };
-    let mut checked = look(&context.views.now());
+    let mut checked = admit_on(&context.views.now());
     if checked
         .as_ref()
         .is_err_and(|denied| may_be_late(denied, credentials))
     {
         by_address().map_err(status::too_fast)?;
-        checked = look(&*context.read().await?);
+        checked = admit_on(&*context.read().await?);
     }
     let (mut caller, mut permit) = checked.map_err(|denied| denied.status())?;
     rates.of_caller(&caller).map_err(status::too_fast)?;
@@ -257,7 +254,7 @@ async fn decide(context: &Context, asked: Asked) -> Result<Passed, Status> {
         } else {
             context.read().await?;
         }
-        (caller, permit) = look(&context.views.now()).map_err(|denied| denied.status())?;
+        (caller, permit) = admit_on(&context.views.now()).map_err(|denied| denied.status())?;
     }
     Ok(Passed::Caller(Box::new(caller), permit))
 }

@@ -130,17 +130,20 @@ async fn serve(
     mut incoming: listener::Incoming,
     services: impl Fn(TlsConnectInfo<Connection>) -> (Services, Arc<dyn Keys>),
 ) {
-    let (router, http) = (nube_console::router(Access::Sessions), Arc::new(http()));
+    let router = nube_console::router(Access::Sessions);
+    let http = Arc::new(http());
     while let Some(arrived) = incoming.next().await {
         let Ok(stream) = arrived else { continue };
         let peer = stream.connect_info();
         let address = nube_types::net::subscriber(peer.get_ref().remote().ip());
         let (services, keys) = services(peer);
-        let (router, http) = (router.clone(), Arc::clone(&http));
+        let router = router.clone();
+        let http = Arc::clone(&http);
         let pages = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(services.clone());
             request.extensions_mut().insert(address);
-            let (router, keys) = (router.clone(), Arc::clone(&keys));
+            let router = router.clone();
+            let keys = Arc::clone(&keys);
             async move {
                 match nube_ec2::is_for_endpoint(&request) {
                     true => Ok(nube_ec2::serve(&*keys, request.map(nube_ec2::Body::new)).await),

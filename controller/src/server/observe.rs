@@ -147,7 +147,8 @@ impl Call {
         if std::mem::replace(&mut self.ended, true) {
             return;
         }
-        let (took, word) = (self.begun.elapsed(), word(code));
+        let took = self.begun.elapsed();
+        let word = word(code);
         let method = ("method", self.method.name);
         let events = events();
         events.rpcs.get_or_create(&[method, ("code", word)]).inc();

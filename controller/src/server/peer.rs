@@ -91,23 +91,23 @@ impl PeerService for Service {
         let mut hello = None;
         while let Some(frame) = frames.message().await? {
             self.check_removed(member)?;
-            let known = match &hello {
+            let checked = match &hello {
                 None => {
-                    let known = self.check(member, &frame.hello)?;
+                    let checked = self.check(member, &frame.hello)?;
                     self.context.peers.introduce(member, &frame.address);
-                    known
+                    checked
                 }
                 // A newer incarnation of the peer may have connected since.
-                Some(known) => {
-                    let known: &PeerHello = known;
+                Some(checked) => {
+                    let checked: &PeerHello = checked;
                     self.context
                         .raft
-                        .check_peer(known)
+                        .check_peer(checked)
                         .map_err(|error| Status::permission_denied(error.to_string()))?;
-                    known.clone()
+                    checked.clone()
                 }
             };
-            hello = Some(known);
+            hello = Some(checked);
             let refused = self.context.raft.step_peer(member, frame.messages);
             if refused > 0 {
                 tracing::debug!(member, refused, "inbox full, messages dropped");

@@ -25,7 +25,8 @@ pub(super) type Holds = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Checks the permission against the local view.
 pub(super) fn holds(context: &SharedContext, caller: &Caller) -> Holds {
-    let (context, caller) = (Arc::clone(context), caller.clone());
+    let context = Arc::clone(context);
+    let caller = caller.clone();
     Arc::new(move || caller.still_holds(&context.views.now()))
 }
 

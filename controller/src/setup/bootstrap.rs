@@ -216,13 +216,13 @@ fn address(args: &Args, id: u64) -> anyhow::Result<String> {
 /// Loopback, and the addresses used by agents and peers.
 fn listen(args: &Args, id: u64) -> anyhow::Result<Vec<String>> {
     let port = u16::try_from(port(args, id))?;
-    let mut all = vec![std::net::Ipv4Addr::LOCALHOST.into(), args.underlay];
-    if !all.contains(&args.address) {
-        all.push(args.address);
+    let mut addresses = vec![std::net::Ipv4Addr::LOCALHOST.into(), args.underlay];
+    if !addresses.contains(&args.address) {
+        addresses.push(args.address);
     }
-    all.dedup();
+    addresses.dedup();
     let socket = |ip| std::net::SocketAddr::new(ip, port).to_string();
-    Ok(all.into_iter().map(socket).collect())
+    Ok(addresses.into_iter().map(socket).collect())
 }
 
 /// Derived from the base port. `None` if it would exceed 65535.

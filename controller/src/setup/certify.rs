@@ -47,8 +47,9 @@ pub fn operator(args: &OperatorArgs) -> anyhow::Result<()> {
         certificate: args.out.join("operator.pem"),
         key: args.out.join("operator.key"),
     };
-    let is_fresh =
-        |known: std::sync::Arc<Identity>| !known.life().is_due(crate::time::wall().seconds(), 0.0);
+    let is_fresh = |current: std::sync::Arc<Identity>| {
+        !current.life().is_due(crate::time::wall().seconds(), 0.0)
+    };
     if args.if_due && Identity::load(files.clone()).is_ok_and(is_fresh) {
         return Ok(());
     }
@@ -96,8 +97,8 @@ fn certify(dir: &Path, issuer: &Issuer, cluster_id: &str) -> anyhow::Result<()> 
         key: dir.join("tls.key"),
     })?;
     if renew::is_due(&identity, issuer, 0.0) {
-        let known = identity::of_file(&dir.join("tls.pem"), cluster_id);
-        let installation = known.map_or(0, |known| known.installation);
+        let current = identity::of_file(&dir.join("tls.pem"), cluster_id);
+        let installation = current.map_or(0, |current| current.installation);
         let name = identity::agent_name(&node.to_string(), installation);
         renew::renew(&identity, issuer, cluster_id, Role::Agent, &name)?;
         println!("{node} has a new certificate");

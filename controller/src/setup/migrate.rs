@@ -94,7 +94,8 @@ async fn wait_for_peers(config: &Config, state: &State) -> anyhow::Result<()> {
 
 fn stage(config: &Config, source: &Source, staging: &Path) -> anyhow::Result<()> {
     remove(staging)?;
-    let (from, to) = (config.data_dir.join(RAFT), staging.join(RAFT));
+    let from = config.data_dir.join(RAFT);
+    let to = staging.join(RAFT);
     let raft = nube_consensus::Config::new(config.id, config.cluster_id_bytes()?, to.clone());
     let body = codec::encode_snapshot(&source.state);
     nube_failpoint::reach("migrate-read");

@@ -357,7 +357,8 @@ fn install(staging: &Path, dir: &Path, hosts: &[Host], state: &State) -> anyhow:
         fs::rename(&from, &to).with_context(|| format!("moving {} into place", from.display()))
     };
     for host in hosts {
-        let (from, to) = (staging.join(&host.name), dir.join(&host.name));
+        let from = staging.join(&host.name);
+        let to = dir.join(&host.name);
         fs::create_dir_all(&to)?;
         for file in NODE_FILES {
             place(from.join(file), to.join(file))?;

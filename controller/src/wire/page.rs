@@ -41,7 +41,8 @@ pub fn list<'a, R: Paged<Item: prost::Message>, T: 'a, K: FromStr + Ord + ToStri
 ) -> Reply<R::Response> {
     let (page_size, token) = request.asked();
     let (page, mut next) = cut(items, &key, page_size, token)?;
-    let (mut messages, mut bytes) = (Vec::with_capacity(page.len()), 0);
+    let mut messages = Vec::with_capacity(page.len());
+    let mut bytes = 0;
     for item in &page {
         let message = convert(item);
         bytes += prost::Message::encoded_len(&message);

@@ -93,7 +93,8 @@ fn record(
     held: &HeldInstance,
     new: NewInstance,
 ) -> Result<NewRecord, Status> {
-    let (id, project) = (new.id, network.project);
+    let id = new.id;
+    let project = network.project;
     if held.has_root_volume {
         return Err(refuse(
             id,

@@ -21,8 +21,8 @@ pub fn image<'a>(
         return of_volume(state, project, request);
     }
     let named = &request.image;
-    let found = resolve::image(state, project, named)?;
-    let asked = match v1::InstanceKind::try_from(request.kind) {
+    let resolved = resolve::image(state, project, named)?;
+    let wants_container = match v1::InstanceKind::try_from(request.kind) {
         Ok(v1::InstanceKind::Unspecified) => None,
         Ok(v1::InstanceKind::Machine) => Some(false),
         Ok(v1::InstanceKind::Container) => Some(true),
@@ -31,16 +31,16 @@ pub fn image<'a>(
     let size = state
         .instance_types
         .get(&field::type_or_alias(state, &request.instance_type));
-    let wanted = asked.unwrap_or_else(|| size.is_some_and(|size| size.for_containers));
+    let wanted = wants_container.unwrap_or_else(|| size.is_some_and(|size| size.for_containers));
     let fitting = image::candidates(state, project, &resolve::image_reference(named))
         .into_iter()
         .filter(|image| image.is_for_containers() == wanted)
         .max_by_key(|image| (image.spec.project == project, image.edition));
-    match (fitting, asked) {
+    match (fitting, wants_container) {
         // Without an explicit kind, do not switch to an image of another project.
-        (Some(image), None) if image.spec.project != found.spec.project => Ok(found),
+        (Some(image), None) if image.spec.project != resolved.spec.project => Ok(resolved),
         (Some(image), _) => Ok(image),
-        (None, None) => Ok(found),
+        (None, None) => Ok(resolved),
         (None, Some(_)) => {
             let (has, lacks) = match wanted {
                 true => ("VMs", "containers"),
@@ -90,7 +90,8 @@ pub(super) fn reference(
         return Some(named.to_owned());
     }
     let owner = &state.projects.get(&image.spec.project)?.name;
-    let (name, version) = (image.name(), &image.spec.version);
+    let name = image.name();
+    let version = &image.spec.version;
     Some(format!("{owner}/{name}@{version}"))
 }
 
@@ -135,13 +136,13 @@ mod test {
         use v1::InstanceKind::{Application, Container, Machine, Unspecified};
         let cluster = cluster();
         let means = |image: &str, kind, size: &str| {
-            let found = super::image(&cluster.state, PROJECT, &launch(image, kind, size))?;
+            let resolved = super::image(&cluster.state, PROJECT, &launch(image, kind, size))?;
             // `apply` must resolve the reference to the same image.
-            let named = reference(&cluster.state, PROJECT, image, found);
+            let named = reference(&cluster.state, PROJECT, image, resolved);
             let named = named.expect("a name, not an id");
             let applied = image::find(&cluster.state, PROJECT, &named).map(|image| image.id);
-            assert_eq!(applied, Some(found.id), "{named}");
-            Ok::<u64, Status>(found.id.0)
+            assert_eq!(applied, Some(resolved.id), "{named}");
+            Ok::<u64, Status>(resolved.id.0)
         };
         for (name, kind, size, id) in [
             ("micro", Unspecified, "", 2),
@@ -152,8 +153,8 @@ mod test {
             ("micro@2+container", Unspecified, "", 3),
             ("micro@", Machine, "", 1),
         ] {
-            let found = means(name, kind, size).expect(name);
-            assert_eq!(found, id, "{name} {kind:?} {size}");
+            let resolved = means(name, kind, size).expect(name);
+            assert_eq!(resolved, id, "{name} {kind:?} {size}");
         }
         let refused = means("micro@2", Container, "").expect_err("for VMs");
         assert!(refused.message().contains("is for VMs"), "{refused}");

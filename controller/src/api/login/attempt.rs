@@ -42,7 +42,8 @@ impl<'a> Attempt<'a> {
 
     /// Shows the cause of a refusal to the operator, without delaying the answer.
     pub fn report(&self, cause: String) {
-        let (context, source) = (Arc::clone(self.context), self.source.clone());
+        let context = Arc::clone(self.context);
+        let source = self.source.clone();
         tokio::spawn(async move { context.report_refused_login(source, cause).await });
     }
 

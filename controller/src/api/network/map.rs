@@ -30,9 +30,9 @@ impl Hosts {
     }
 
     fn name(&self, state: &State, node: NodeId) -> String {
-        let known = state.nodes.get(&node).filter(|_| self.named);
-        match (known, self.nodes.binary_search(&node)) {
-            (Some(known), _) => known.facts.name.to_string(),
+        let host = state.nodes.get(&node).filter(|_| self.named);
+        match (host, self.nodes.binary_search(&node)) {
+            (Some(host), _) => host.facts.name.to_string(),
             (None, Ok(at)) => format!("host-{}", at + 1),
             (None, Err(_)) => String::new(),
         }
@@ -41,13 +41,13 @@ impl Hosts {
 
 pub fn draw(state: &State, networks: &[&Network], sees_hosts: bool) -> v1::NetworkMap {
     let hosts = Hosts::of(state, networks, sees_hosts);
-    let drawn = networks.iter().map(|one| {
-        let ports = network::instances(state, one.id);
-        let balancers = load_balancer::of_network(state, one.id);
+    let drawn = networks.iter().map(|network| {
+        let ports = network::instances(state, network.id);
+        let balancers = load_balancer::of_network(state, network.id);
         v1::MappedNetwork {
-            network: Some(convert::network(state, one)),
+            network: Some(convert::network(state, network)),
             ports: ports
-                .map(|instance| port(state, one, instance, &hosts))
+                .map(|instance| port(state, network, instance, &hosts))
                 .collect(),
             load_balancers: balancers.map(|b| balancer(state, b)).collect(),
         }
@@ -69,7 +69,9 @@ fn port(state: &State, network: &Network, instance: &Instance, hosts: &Hosts) ->
         subnet_id: convert::subnet_of(state, network, instance.address).to_string(),
         private_ip: address.to_string(),
         ipv6: instance.ipv6().to_string(),
-        elastic_address: elastic.map(|one| one.to_string()).unwrap_or_default(),
+        elastic_address: elastic
+            .map(|address| address.to_string())
+            .unwrap_or_default(),
         security_groups: groups.iter().map(|group| group.name.to_string()).collect(),
         host: hosts.name(state, instance.node),
     }

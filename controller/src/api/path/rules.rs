@@ -73,7 +73,8 @@ pub(super) fn check(
             .iter()
             .filter(|rule| rule.direction == direction)
         {
-            let (id, words) = (rule.id, words(rule, groups));
+            let id = rule.id;
+            let words = words(rule, groups);
             match mismatch(rule, packet, other) {
                 None => {
                     let detail = format!("{id} of group {} allows {words}", group.name);

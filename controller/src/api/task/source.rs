@@ -74,7 +74,7 @@ impl Source {
             status::invalid("source", "a name from the catalog, or an http or https URL")
         })?;
         if let Some(Err(rule)) =
-            outbound::literal(&url).map(|address| Targets::of(state).check(address))
+            outbound::literal(&url).map(|address| Targets::from_state(state).check(address))
         {
             return Err(status::precondition(
                 "INTERNAL_ADDRESS",
@@ -93,7 +93,8 @@ pub async fn download(
 ) -> Result<(u64, Data), Status> {
     let mirror = is_mirror.then(|| url.origin());
     for _ in 0..=REDIRECTS_MAX {
-        let targets = (Some(url.origin()) != mirror).then(|| Targets::of(&context.views.now()));
+        let targets =
+            (Some(url.origin()) != mirror).then(|| Targets::from_state(&context.views.now()));
         let host = url.host_str().unwrap_or_default().to_owned();
         let broken = move |cause: String| failed(format!("downloading from {host}: {cause}"));
         let client = outbound::client(&url, targets).await.map_err(&broken)?;

@@ -35,14 +35,14 @@ struct Credentials {
 impl Credentials {
     fn load(file: Option<&Path>) -> anyhow::Result<Self> {
         let Some(file) = file else {
-            let said = |name| {
+            let from_environment = |name| {
                 std::env::var(name).with_context(|| {
                     format!("image_bucket: it names no `credentials`, and {name} is not set")
                 })
             };
             return Ok(Self {
-                access_key_id: said("AWS_ACCESS_KEY_ID")?,
-                secret_access_key: said("AWS_SECRET_ACCESS_KEY")?,
+                access_key_id: from_environment("AWS_ACCESS_KEY_ID")?,
+                secret_access_key: from_environment("AWS_SECRET_ACCESS_KEY")?,
             });
         };
         let name = file.display();
@@ -232,12 +232,12 @@ mod test {
             let error = bucket.open().expect_err(name);
             format!("{error:#} {error:?}")
         };
-        let said = open("open", 0o644, "\"hidden\"");
-        assert!(said.contains("chmod 600"), "{said}");
-        let said = open("broken", 0o600, "hidden");
+        let error = open("open", 0o644, "\"hidden\"");
+        assert!(error.contains("chmod 600"), "{error}");
+        let error = open("broken", 0o600, "hidden");
         assert!(
-            said.contains("are needed") && !said.contains("hidden"),
-            "{said}"
+            error.contains("are needed") && !error.contains("hidden"),
+            "{error}"
         );
     }
 }

@@ -33,12 +33,12 @@ impl Directory {
 
     /// Records the address that an authenticated peer reports. Returns true if it is new.
     pub fn introduce(&mut self, id: u64, address: &str) -> bool {
-        let known = self
+        let is_unchanged = self
             .introduced
             .get(&id)
-            .is_some_and(|known| known == address);
+            .is_some_and(|stored| stored == address);
         let room = self.introduced.len() < INTRODUCED_MAX || self.introduced.contains_key(&id);
-        if known || !room || member::check_address(address).is_err() {
+        if is_unchanged || !room || member::check_address(address).is_err() {
             return false;
         }
         self.introduced.insert(id, address.to_owned());
@@ -58,9 +58,9 @@ impl Directory {
             let seeds = self.seeds.iter();
             peers.extend(seeds.map(|seed| (seed.id, seed.address.clone())));
         }
-        for known in state.members.iter() {
-            if known.removed_at.is_none() || raft.is_member(known.id) {
-                peers.insert(known.id, known.address.clone());
+        for member in state.members.iter() {
+            if member.removed_at.is_none() || raft.is_member(member.id) {
+                peers.insert(member.id, member.address.clone());
             }
         }
         peers.remove(&self.own);

@@ -110,7 +110,8 @@ impl Peers {
     }
 
     fn look(&self, handle: &Handle<Outcome>, views: &Views) {
-        let (state, raft) = (views.now(), handle.status());
+        let state = views.now();
+        let raft = handle.status();
         let wanted = self.directory(|directory| directory.peers(&state, &raft));
         self.talk_to(&wanted);
         if directory::may_end(&state, &raft) {
@@ -296,7 +297,8 @@ fn why<T>(answer: Result<Result<T, tonic::Status>, tokio::task::JoinError>) -> t
 /// Batches queued messages up to the frame size, for fewer writes under load without exceeding the
 /// receiver's limit.
 fn frame(waiting: &mut VecDeque<Bytes>, queue: &mut mpsc::Receiver<Vec<Bytes>>) -> Vec<Bytes> {
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     loop {
         if waiting.is_empty() {
             match queue.try_recv() {
@@ -322,7 +324,8 @@ async fn send_snapshot(
     mut snapshot: OutgoingSnapshot,
 ) -> anyhow::Result<()> {
     let (sender, receiver) = mpsc::channel(2);
-    let (hello, preamble) = (handle.hello(to).encode(), snapshot.preamble());
+    let hello = handle.hello(to).encode();
+    let preamble = snapshot.preamble();
     let reading = tokio::task::spawn_blocking(move || {
         let mut chunk = SnapshotChunk {
             hello,

@@ -37,13 +37,13 @@ impl Versions {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn of(&self, member: u64) -> GetVersionResponse {
+    pub fn reported_by(&self, member: u64) -> GetVersionResponse {
         self.lock().get(&member).cloned().unwrap_or_default()
     }
 
     /// The highest cluster version that all controllers support, learners included.
     pub fn common(&self, state: &State, raft: &nube_consensus::Status) -> u32 {
-        let supported = members(state, raft).map(|id| self.of(id).cluster_version_max);
+        let supported = members(state, raft).map(|id| self.reported_by(id).cluster_version_max);
         supported.min().unwrap_or(0)
     }
 
@@ -66,8 +66,8 @@ impl Versions {
 
 fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item = u64> {
     let in_table = member::present(state).map(|member| member.id);
-    let all = in_table.chain(raft.members.iter().map(|member| member.id));
-    all.collect::<std::collections::BTreeSet<_>>().into_iter()
+    let ids = in_table.chain(raft.members.iter().map(|member| member.id));
+    ids.collect::<std::collections::BTreeSet<_>>().into_iter()
 }
 
 /// Whether a controller answers, and runs one of the releases without `GetVersion`.

@@ -31,11 +31,11 @@ impl Source {
         if !data.join(RAFT).join("superblock").exists() {
             return Ok(None);
         }
-        let what = || format!("{} cannot be opened, and it is unchanged", data.display());
+        let describe = || format!("{} cannot be opened, and it is unchanged", data.display());
         let log = match nube_consensus::replay(&data.join(RAFT)) {
             Ok(log) => log,
             Err(error) if matches!(read_store(data), Ok(Ok(_))) => {
-                return Err(error).with_context(what);
+                return Err(error).with_context(describe);
             }
             // Not known to be format 1: consensus repairs the log or reports the damage.
             Err(_) => return Ok(None),
@@ -43,8 +43,8 @@ impl Source {
         let payloads = std::iter::once(&log.body[..]).chain(log.all().map(|(.., data)| data));
         match payloads.filter_map(<[u8]>::first).next().copied() {
             None | Some(FORMAT) => Ok(None),
-            Some(format1::NUMBER) => Self::convert(data).map(Some).with_context(what),
-            Some(found) => Err(CodecError::Format { found }).with_context(what),
+            Some(format1::NUMBER) => Self::convert(data).map(Some).with_context(describe),
+            Some(found) => Err(CodecError::Format { found }).with_context(describe),
         }
     }
 
@@ -80,7 +80,8 @@ impl Source {
 
 /// The error is the index of an entry that cannot be converted.
 fn convert_entries(mut state: State, log: &Replay) -> Result<BTreeMap<u64, Vec<u8>>, u64> {
-    let (base, alone) = (state.index, member::present(&state).count() == 1);
+    let base = state.index;
+    let alone = member::present(&state).count() == 1;
     let later = log.all().filter(|(index, ..)| *index > base);
     later
         .map(|(index, _, data)| {
@@ -93,7 +94,8 @@ fn convert_entries(mut state: State, log: &Replay) -> Result<BTreeMap<u64, Vec<u
 /// Reads a copy, because sled writes to the files that it opens. The inner error is a missing
 /// or damaged store, which the log may make up for.
 fn read_store(data: &Path) -> anyhow::Result<anyhow::Result<State>> {
-    let (dir, copy) = (data.join(STORE), data.join(format!("{STAGING}-{STORE}")));
+    let dir = data.join(STORE);
+    let copy = data.join(format!("{STAGING}-{STORE}"));
     if !dir.exists() {
         return Ok(Err(anyhow::anyhow!("it is missing")));
     }
