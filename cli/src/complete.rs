@@ -11,7 +11,7 @@ use crate::names;
 
 /// Completes the names of one resource kind, such as `ssh_key`.
 pub fn names(kind: &'static str) -> ArgValueCompleter {
-    // Too slow for each start of this program.
+    // This check is too slow for each start of this program.
     #[cfg(test)]
     assert!(
         crate::descriptors::List::for_kind(kind).is_some(),

@@ -40,7 +40,7 @@ pub fn read_text(path: &Path) -> Result<String> {
     nube_types::text::decode(&read_argument(path)?).context(format!("`{}`", path.display()))
 }
 
-/// `None` if the file does not exist.
+/// Returns `None` if the file does not exist.
 pub fn read_text_if_there(path: &Path) -> Result<Option<String>> {
     match path.try_exists().context(format!("`{}`", path.display()))? {
         true => read_text(path).map(Some),

@@ -16,7 +16,7 @@ use crate::unpack;
 use crate::workspace::Workspace;
 
 const DESCRIPTOR_BYTES_MAX: usize = 1 << 20;
-/// In order of preference: an exported VM's folder may hold several.
+/// The descriptors in the order of preference, because an exported VM's folder may hold several.
 const DESCRIPTORS: [(&str, Descriptor); 3] = [
     (".ovf", Descriptor::Ovf),
     (".vmx", Descriptor::Vmx),
@@ -208,7 +208,7 @@ fn incus_architecture(work: &Workspace<'_>, files: &Container) -> Result<Option<
 struct Vagrant {
     provider: Option<String>,
     architecture: Option<String>,
-    /// In GiB; a number, or in some boxes a string.
+    /// The size in GiB. It is a number, or in some boxes a string.
     #[serde(default)]
     virtual_size: serde_json::Value,
     #[serde(default)]

@@ -68,7 +68,7 @@ pub fn each_member(
             EntryType::GNUSparse => entry.header().entry_size().map_err(broken)?,
             _ => entry.size(),
         };
-        // Not the entry's own position, which for a sparse file is that of its map.
+        // The entry's own position would be wrong: for a sparse file, it is that of its map.
         let at = records.position();
         let data = archive.slice(at, len).ok_or_else(cut)?;
         end = (at + len).next_multiple_of(BLOCK_BYTES);

@@ -15,13 +15,13 @@ pub struct Options {
     pub hardware: Choice,
     /// The host starts a separate kernel, so the disk needs no boot loader.
     pub has_kernel: bool,
-    /// Of the disk, after decompression and unpacking.
+    /// The format of the disk, after decompression and unpacking.
     pub format: Option<Format>,
-    /// Of the file as published, in lower-case hexadecimal.
+    /// The digest of the file as published, in lower-case hexadecimal.
     pub sha256: Option<String>,
     /// The same, from its vendor's list.
     pub checksum: Option<Checksum>,
-    /// For a registry. Without it, the logins that Docker and Podman store are used.
+    /// The login for a registry. Without it, the logins that Docker and Podman store are used.
     pub login: Option<Login>,
     pub plain_http: bool,
     /// How many disks of an OVF package are converted besides its boot disk.

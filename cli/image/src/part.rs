@@ -81,7 +81,7 @@ impl Part {
         Self { name, ..self }
     }
 
-    /// `None` if the range ends after this part.
+    /// Returns `None` if the range ends after this part.
     pub fn slice(&self, at: u64, len: u64) -> Option<Self> {
         (at.checked_add(len)? <= self.len).then(|| Self {
             at: self.at + at,
@@ -105,7 +105,7 @@ impl Part {
         (&self.backing.file, self.at)
     }
 
-    /// `None` if this is less than a whole file.
+    /// Returns `None` if this is less than a whole file.
     pub fn path(&self) -> Option<&Path> {
         (self.len == self.backing.len).then_some(&self.backing.path)
     }

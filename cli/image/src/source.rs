@@ -90,7 +90,7 @@ pub fn name_of_file(url: &str) -> Result<String> {
     name_of(stem(file.unwrap_or(path)))
 }
 
-/// Without the last extension, or for a compressed file without all that name a format.
+/// Removes the last extension, or for a compressed file all extensions that name a format.
 fn stem(file: &str) -> &str {
     let is_in = |list: &[&str], ending: &str| list.contains(&&*ending.to_ascii_lowercase());
     let Some((mut stem, ending)) = file.rsplit_once('.') else {

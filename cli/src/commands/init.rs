@@ -129,7 +129,7 @@ fn needs_link(principals: &[Principal], open: &[Invitation]) -> bool {
             .all(|invitation| !invitation.project_name.is_empty())
 }
 
-/// Empty if none is needed, or the controller serves no console.
+/// Returns an empty string if no link is needed, or if the controller serves no console.
 async fn owners_link(client: &Client) -> Result<String> {
     let users = client.all("list users", ListPrincipalsRequest::default());
     let open = client.call("list invitations", ListInvitationsRequest {});

@@ -243,7 +243,7 @@ pub fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// As in a shell: the exit code, or 128 plus the signal number.
+/// Returns the exit code, or 128 plus the signal number, as a shell does.
 fn exit_code(status: ExitStatus) -> u8 {
     let by_signal = status.signal().map(|signal| 128 + signal);
     let code = status.code().or(by_signal);

@@ -37,7 +37,7 @@ impl Calendar {
         }
     }
 
-    /// `None` without a skip, and for a cluster clock that is not set yet.
+    /// Returns `None` without a skip, and for a cluster clock that is not set yet.
     fn has_skipped(self, time: TimestampMs) -> Option<bool> {
         let begin_ms = BEGIN_MS.unsigned_abs();
         let skips_at_ms = self.skips_at_ms.filter(|_| time.0 > begin_ms / 2)?;

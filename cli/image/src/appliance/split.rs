@@ -23,7 +23,7 @@ pub fn join(
         let data = file.slice(at, bytes);
         data.ok_or(Refused::Cut("the extent's data")).in_file(&file)
     };
-    // As ESXi stores a disk: the one extent is the raw disk already.
+    // ESXi stores a disk as one flat extent, which is the raw disk already.
     if let [(bytes, Extent::Flat { file, at })] = &extents[..] {
         return flat(file, *at, *bytes);
     }

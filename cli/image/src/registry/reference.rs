@@ -15,7 +15,7 @@ const LATEST: &str = "latest";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// With the port, if there is one.
+    /// The registry's host, with the port if there is one.
     pub host: String,
     pub repository: String,
     /// A tag or a digest.
@@ -120,7 +120,7 @@ impl Reference {
     }
 }
 
-/// By Docker's rule; other first parts belong to the name.
+/// Applies Docker's rule for a host. Other first parts belong to the name.
 fn is_host(text: &str) -> bool {
     let is_known = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
     let is_marked = text == "localhost" || text.contains(['.', ':']);

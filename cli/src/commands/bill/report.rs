@@ -120,7 +120,7 @@ pub async fn feed(app: &App, client: &Client, cursor: String, all_projects: bool
 pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) -> Result<()> {
     let first = match first {
         Some(first) => first,
-        // By the cluster's clock.
+        // The cluster's clock decides.
         None => {
             let now = crate::commands::price::get(client).await?.as_of_ms;
             let now = jiff::Timestamp::from_millisecond(now.cast_signed()).context("time")?;

@@ -15,7 +15,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// From the argument, or from standard input for `-`.
+    /// Reads the token from the argument, or from standard input for `-`.
     pub fn read(argument: &str) -> Result<Self> {
         let text = match argument {
             "-" => files::read_text(std::path::Path::new("-"))?,

@@ -119,10 +119,10 @@ pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> 
     }
 }
 
-fn gave_up(now: &Instance, port: u16, cause: &str, boot: &Boot, waited: Duration) -> Error {
-    let name = &now.name;
+fn gave_up(instance: &Instance, port: u16, cause: &str, boot: &Boot, waited: Duration) -> Error {
+    let name = &instance.name;
     let seconds = waited.as_secs();
-    let text = match now.state() {
+    let text = match instance.state() {
         InstanceState::Running => {
             format!("`{name}` is running, but its port {port} did not open in {seconds} s")
         }

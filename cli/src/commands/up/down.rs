@@ -87,7 +87,7 @@ fn stop_guests(dir: &Path, cluster: &LocalCluster, purge: bool, track: &Track<'_
     Ok(())
 }
 
-/// Empty if `up` exited before it created any hosts.
+/// Returns no hosts if `up` exited before it created any.
 fn hosts(cluster: &LocalCluster) -> Result<Vec<Host>> {
     let mut command = Command::new(binary("cloud-agent")?);
     command.args(["testbed", "show", "--cell", &cluster.id]);

@@ -22,7 +22,7 @@ const CENT: i64 = 10_000_000;
 /// The hourly price at which a second costs a cent.
 const CENT_PER_SECOND: u64 = 3_600 * CENT.unsigned_abs();
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,

@@ -15,7 +15,7 @@ use super::ops::{LARGER, TYPE, name};
 const GROUPS_MAX: usize = 3;
 const SIZE_MAX: u32 = 5;
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,

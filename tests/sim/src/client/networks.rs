@@ -19,7 +19,7 @@ use rand::seq::IteratorRandom;
 
 use super::ops::{Made, TYPE, name};
 
-/// Of each kind in a project. With few, commands meet the same ones.
+/// The limit for each kind in a project. With few resources, commands meet the same ones.
 const RESOURCES_MAX: usize = 3;
 
 /// What a launch has beyond the defaults.
@@ -72,7 +72,7 @@ fn labeled(project: ProjectId, command: Command, kinds: &[Kind]) -> Command {
     }))
 }
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,

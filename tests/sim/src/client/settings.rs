@@ -27,7 +27,7 @@ use super::ops::name;
 /// A run converges only after the last expiry, so this is far below the time allowed for that.
 const EXPIRY_MS_MAX: u64 = 10_000;
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,

@@ -26,7 +26,7 @@ use super::ops::{self, Made, name};
 /// With few volumes in a project, each is attached, moved and backed up several times.
 const VOLUMES_MAX: usize = 4;
 
-/// `None` if the client makes another kind of call. `fresh` is an unused name.
+/// Returns `None` if the client makes another kind of call. `fresh` is an unused name.
 pub fn draw(
     random: &mut StdRng,
     state: &State,

@@ -27,7 +27,7 @@ enum Stage {
     Proposing,
     /// The next attempt.
     Pausing,
-    /// For this controller to apply what the leader has committed.
+    /// The call waits for this controller to apply what the leader has committed.
     ReadingBack(u64, Outcome),
 }
 
