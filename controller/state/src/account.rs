@@ -40,7 +40,7 @@ pub struct Account {
     /// Instances stop when the credit is used up.
     #[n(5)]
     pub is_prepaid: bool,
-    /// That has happened, and no credit was added since.
+    /// The prepaid credit is used up, and none was added since.
     #[n(6)]
     pub is_exhausted: bool,
     #[n(7)]
@@ -80,7 +80,7 @@ impl Account {
         self.vat_as(state, self.buyer.as_deref())
     }
 
-    /// Whether the buyer pays less VAT than one without details. The operator's override may end.
+    /// Returns whether the buyer pays less VAT than one without details, ignoring any override.
     fn buyer_lowers_vat(&self, state: &State) -> bool {
         let automatic = Self {
             vat_rate: None,
@@ -93,7 +93,7 @@ impl Account {
         let seller = books::of(state).seller.as_deref();
         match version::of(state) >= version::ACCOUNTING {
             true => Vat::between(seller, buyer, self.vat_rate),
-            false => Vat::by_place(seller, buyer, self.vat_rate, |it| &it.country),
+            false => Vat::by_place(seller, buyer, self.vat_rate, |party| &party.country),
         }
     }
 }
@@ -111,7 +111,7 @@ pub struct AddCredit {
     pub note: String,
 }
 
-/// A copy of the account, with defaults if there is no record.
+/// Returns a copy of the account, with defaults if there is no record.
 pub fn of(state: &State, project: ProjectId) -> Account {
     state.accounts.get(&project).cloned().unwrap_or(Account {
         project,
@@ -132,9 +132,9 @@ pub fn of(state: &State, project: ProjectId) -> Account {
     })
 }
 
-/// Also of a deleted project. Its id if the name is unknown.
+/// Returns the name of a project, also of a deleted one, or its id if the name is unknown.
 pub fn project_name(state: &State, project: ProjectId) -> String {
-    let existing = state.projects.get(&project).map(|it| &it.name);
+    let existing = state.projects.get(&project).map(|project| &project.name);
     let name = existing.or_else(|| state.accounts.get(&project)?.last_name.as_ref());
     name.map_or_else(|| project.to_string(), ToString::to_string)
 }
@@ -209,7 +209,8 @@ pub(crate) fn set_buyer(
     project::find(state, project)?;
     buyer.check().map_err(broken)?;
     budget::change(state, project, |account| {
-        (account.buyer, account.pending_buyer) = (Some(buyer), None);
+        account.buyer = Some(buyer);
+        account.pending_buyer = None;
         account.is_buyer_unapproved = false;
     });
     Ok(Outcome::Done)
@@ -229,8 +230,8 @@ pub(crate) fn request_buyer(
             vat_rate: None,
             ..account.clone()
         };
-        let is_lower = |it: &Account| {
-            it.vat_as(state, Some(buyer)).basis_points() < it.vat(state).basis_points()
+        let is_lower = |account: &Account| {
+            account.vat_as(state, Some(buyer)).basis_points() < account.vat(state).basis_points()
         };
         if !is_lower(&account) && !is_lower(&automatic) {
             set_buyer(state, project, buyer.clone())?;
@@ -271,7 +272,7 @@ pub(crate) fn set_prepaid(
     Ok(Outcome::Done)
 }
 
-/// `None` resumes the project. Its instances stay stopped.
+/// Suspends the project, or resumes it if `reason` is `None`. Its instances then stay stopped.
 pub(crate) fn suspend(
     state: &mut State,
     project: ProjectId,
@@ -280,7 +281,9 @@ pub(crate) fn suspend(
     project::find(state, project)?;
     party::check_text("reason", reason.as_deref().unwrap_or_default()).map_err(broken)?;
     if of(state, project).suspension != reason {
-        budget::change(state, project, |it| it.suspension.clone_from(&reason));
+        budget::change(state, project, |account| {
+            account.suspension.clone_from(&reason)
+        });
         if reason.is_some() {
             budget::stop_all(state, project);
         }
@@ -293,7 +296,8 @@ pub(crate) fn suspend(
 pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> {
     let unit = code::minor_unit(&state.prices.currency);
     if amount.0 == 0 || amount.0 % unit.0 != 0 {
-        let (amount, unit) = (amount.text(2), unit.text(2));
+        let amount = amount.text(2);
+        let unit = unit.text(2);
         let rule = format!("{amount} must be a multiple of {unit}, and not zero");
         return Err(Refusal::invalid("amount_nanos", rule));
     }
@@ -315,18 +319,20 @@ pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outco
     };
     let sum = part.saturating_add(command.amount);
     if !(0..=AMOUNT_NANOS_MAX).contains(&sum.0) {
-        let (has, max) = (part.text(2), Nanos(AMOUNT_NANOS_MAX).text(2));
-        let rule = format!("this kind of credit is {has} now, and must stay from 0 to {max}");
+        let current = part.text(2);
+        let max = Nanos(AMOUNT_NANOS_MAX).text(2);
+        let rule = format!("this kind of credit is {current} now, and must stay from 0 to {max}");
         return Err(Refusal::invalid("amount_nanos", rule));
     }
     *part = sum;
     budget::change(state, command.project, |account| {
-        (account.credit, account.warned_at) = (credit, None)
+        account.credit = credit;
+        account.warned_at = None;
     });
     Ok(Outcome::Done)
 }
 
-/// An event about a project's account.
+/// Returns an event about a project's account.
 pub(crate) fn note(action: &'static str, state: &State, project: ProjectId) -> Note {
     Note::new(action, Kind::Project, project, project_name(state, project)).of(project)
 }
@@ -344,8 +350,8 @@ pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: impl AsRef<Pa
 pub(crate) fn note_request(state: &State, project: ProjectId, buyer: Option<Box<Party>>) -> Note {
     match (buyer, of(state, project).pending_buyer) {
         (Some(buyer), None) => note_buyer(state, project, buyer),
-        (_, Some(it)) => {
-            let detail = format!("{}, {} {}", it.name, it.country, it.vat_id);
+        (_, Some(pending)) => {
+            let detail = format!("{}, {} {}", pending.name, pending.country, pending.vat_id);
             note("invoice.buyer_request", state, project).detail(detail.trim_end())
         }
         (None, None) => note("invoice.buyer_reject", state, project),
@@ -367,7 +373,8 @@ pub(crate) fn note_credit(state: &State, command: &AddCredit) -> Note {
     } else {
         "paid"
     };
-    let (amount, currency) = (command.amount.text(2), &state.prices.currency);
+    let amount = command.amount.text(2);
+    let currency = &state.prices.currency;
     let detail = format!("{amount} {currency} {kind} {}", command.note);
     note("credit.add", state, command.project).detail(detail.trim_end())
 }

@@ -90,8 +90,8 @@ pub struct Address {
 
 owned_resource!(Address, AddressId, by_name: by_name, refers: references);
 
-fn references(it: &Address) -> Vec<Reference> {
-    let target = it.target.map(AddressTarget::key);
+fn references(address: &Address) -> Vec<Reference> {
+    let target = address.target.map(AddressTarget::key);
     Vec::from_iter(target.map(|(kind, digits)| OnDelete::Ends.of(kind, digits)))
 }
 
@@ -101,8 +101,8 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a A
 
 /// A project's addresses in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Address> {
-    let all = (project, AddressId(0))..=(project, AddressId(u64::MAX));
-    let ids = state.derived.network.addresses.range(all);
+    let keys = (project, AddressId(0))..=(project, AddressId(u64::MAX));
+    let ids = state.derived.network.addresses.range(keys);
     ids.filter_map(|(_, id)| state.addresses.get(id))
 }
 
@@ -124,7 +124,10 @@ pub fn of_load_balancer(state: &State, balancer: LoadBalancerId) -> Option<&Addr
 
 fn network_of(state: &State, target: AddressTarget) -> Option<NetworkId> {
     match target {
-        AddressTarget::Instance(id) => state.instances.get(&id).map(|i| i.network),
-        AddressTarget::LoadBalancer(id) => state.load_balancers.get(&id).map(|lb| lb.network),
+        AddressTarget::Instance(id) => state.instances.get(&id).map(|instance| instance.network),
+        AddressTarget::LoadBalancer(id) => state
+            .load_balancers
+            .get(&id)
+            .map(|balancer| balancer.network),
     }
 }

@@ -38,7 +38,7 @@ pub struct AdoptInstance {
     /// The instance's local volumes that the host has too. Its others are detached.
     #[n(6)]
     pub volumes: Vec<VolumeId>,
-    /// For an instance that the state does not know.
+    /// The record to create, if the state does not know the instance.
     #[n(7)]
     pub new: Option<NewRecord>,
 }
@@ -47,14 +47,14 @@ pub struct AdoptInstance {
 pub struct NewRecord {
     #[n(0)]
     pub launch: LaunchInstances,
-    /// Kept unless another instance has got it since.
+    /// The instance keeps this address unless another instance has got it since.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub mac: [u8; 6],
     #[n(2)]
     pub hardware: Hardware,
     #[n(3)]
     pub mtu: Option<u32>,
-    /// Of the guest's IPv6 address, which it keeps if the cluster has this prefix.
+    /// The prefix of the guest's IPv6 address, which it keeps if the cluster has this prefix.
     #[n(4)]
     pub prefix: Option<PublicPrefix>,
 }
@@ -67,10 +67,10 @@ pub struct AdoptVolume {
     pub id: VolumeId,
     #[n(2)]
     pub size: Mib,
-    /// Unless the state knows it.
+    /// The content applies only if the state does not know it.
     #[n(3)]
     pub content: Content,
-    /// For a volume that the state does not know.
+    /// The record to create, if the state does not know the volume.
     #[n(4)]
     pub new: Option<CreateVolume>,
 }
@@ -97,27 +97,26 @@ fn check_idle(state: &State, node: NodeId, disk: Origin) -> Result<(), Refusal> 
     }
 }
 
-/// Whether the cluster itself is changing where the disk is, so that the host may differ.
+/// Returns whether the cluster itself is changing where the disk is, so that the host may differ.
 pub fn is_in_transit(state: &State, node: NodeId, disk: Origin) -> bool {
     let is_owed = match disk {
         Origin::Instance(id) => state.evictions.get(&(id, node)).is_some(),
         Origin::Volume(id) => state.remnants.get(&(node, id)).is_some(),
     };
-    is_owed
-        || crate::operation::open(state).any(|operation| {
-            let carries =
-                |it: &moves::Move| matches!(disk, Origin::Volume(id) if it.volumes.contains(&id));
-            let moving = operation.as_move();
-            moving.is_some_and(|it| operation.subject == disk || carries(it))
-        })
+    is_owed || crate::operation::open(state).any(|operation| {
+        let carries =
+            |work: &moves::Move| matches!(disk, Origin::Volume(id) if work.volumes.contains(&id));
+        let moving = operation.as_move();
+        moving.is_some_and(|work| operation.subject == disk || carries(work))
+    })
 }
 
 fn refuse(disk: Origin, why: impl Into<String>) -> Refusal {
     Refusal::blocked(disk.kind(), disk, why)
 }
 
-/// A launch or create answers some problems with a refusal that makes the proposer try again.
-fn for_good(disk: Origin, refusal: Refusal) -> Refusal {
+/// Replaces a refusal that would make the proposer try again with one that is final.
+fn final_refusal(disk: Origin, refusal: Refusal) -> Refusal {
     match refusal {
         Refusal::StalePlacement { why, .. } => {
             refuse(disk, format!("does not fit its host: {why}"))
@@ -131,15 +130,17 @@ pub(crate) fn adopt_instance(
     state: &mut State,
     command: &AdoptInstance,
 ) -> Result<Outcome, Refusal> {
-    let (id, node, disk) = (command.id, command.node, Origin::Instance(command.id));
+    let id = command.id;
+    let node = command.node;
+    let disk = Origin::Instance(id);
     check_idle(state, node, disk)?;
     state.atomically(|state| {
         if let Some(new) = &command.new {
             create(state, command, new)?;
         }
-        let known = state.instances.get(&id);
-        let known = known.filter(|it| it.desired != DesiredState::Deleted);
-        let mut instance = known
+        let existing = state.instances.get(&id);
+        let existing = existing.filter(|instance| instance.desired != DesiredState::Deleted);
+        let mut instance = existing
             .ok_or_else(|| resource::absent::<Instance>(&id))?
             .clone();
         let has_moved = instance.node != node;
@@ -150,15 +151,18 @@ pub(crate) fn adopt_instance(
             return Err(refuse(disk, "is on a fenced host; start its agent"));
         }
         let image = resource::get::<Image>(state, &command.image)?;
-        (instance.image, instance.user) = (image.id, image.spec.user.clone());
+        instance.image = image.id;
+        instance.user = image.spec.user.clone();
         instance.pinned = instance::pinned::size(state, image.id);
-        (instance.epoch, instance.disk) = (command.epoch, instance.disk.max(command.disk));
+        instance.epoch = command.epoch;
+        instance.disk = instance.disk.max(command.disk);
         instance.generation += 1;
         if has_moved {
             trust::end_run(state, &instance, EndReason::Stopped);
             state.overruns.remove(&id);
             state.placements.remove(&id);
-            (instance.node, instance.applied_generation) = (node, 0);
+            instance.node = node;
+            instance.applied_generation = 0;
         }
         if has_moved || command.new.is_some() {
             follow_power(state, instance, command.is_running);
@@ -175,19 +179,26 @@ pub(crate) fn adopt_instance(
 
 fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result<(), Refusal> {
     let disk = Origin::Instance(command.id);
-    if !matches!(&new.launch.instances[..], [it] if (it.id, it.node) == (command.id, command.node))
+    if !matches!(&new.launch.instances[..], [planned] if (planned.id, planned.node) == (command.id, command.node))
     {
         return Err(Refusal::invalid("instances", "only the adopted one"));
     }
     // One entry cannot both start and change the disk's metering.
-    if new.launch.options.and_then(|it| it.disk) != Some(command.disk) {
+    if new.launch.options.and_then(|options| options.disk) != Some(command.disk) {
         return Err(Refusal::invalid("disk", "that of the adopted instance"));
     }
-    instance::launch::launch(state, &new.launch).map_err(|it| for_good(disk, it))?;
+    instance::launch::launch(state, &new.launch).map_err(|refusal| final_refusal(disk, refusal))?;
     let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
     let [_, digits @ ..] = new.mac;
-    let number = digits.iter().fold(0, |all, it| all << 8 | u64::from(*it));
-    if network::mac(number) == new.mac && state.instances.iter().all(|it| it.mac != new.mac) {
+    let number = digits
+        .iter()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte));
+    if network::mac(number) == new.mac
+        && state
+            .instances
+            .iter()
+            .all(|instance| instance.mac != new.mac)
+    {
         instance.mac = new.mac;
         state.mac_count = state.mac_count.max(number);
     }
@@ -195,20 +206,20 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
     let number = resource::get::<crate::Network>(state, &instance.network)?.number;
     let prefix = new
         .prefix
-        .filter(|it| crate::uplink::of(state).prefixes.contains_key(it));
-    (instance.mtu, instance.public_ipv6) = (
-        new.mtu,
-        prefix.map(|it| it.address(number, instance.address.into())),
-    );
+        .filter(|prefix| crate::uplink::of(state).prefixes.contains_key(prefix));
+    instance.mtu = new.mtu;
+    instance.public_ipv6 = prefix.map(|prefix| prefix.address(number, instance.address.into()));
     network::touch(state, instance.network);
     instance::store(state, instance);
     Ok(())
 }
 
-/// The guest stays as it is, unless a spending limit stops it.
+/// Keeps the guest running or stopped as it is, unless a spending limit stops it.
 fn follow_power(state: &mut State, mut instance: Instance, is_running: bool) {
-    (instance.desired, instance.state) = (DesiredState::Stopped, InstanceState::Stopped);
-    (instance.stage, instance.force) = (InstanceStage::None, false);
+    instance.desired = DesiredState::Stopped;
+    instance.state = InstanceState::Stopped;
+    instance.stage = InstanceStage::None;
+    instance.force = false;
     instance.reason.clear();
     if !is_running || instance::power::start(state, instance.clone()).is_err() {
         instance.state = InstanceState::Stopping;
@@ -234,22 +245,25 @@ fn bring_volumes(state: &mut State, command: &AdoptInstance) -> Result<(), Refus
     Ok(())
 }
 
-/// Unlike [`volume::assign`], leaves a copy on the former host for the operator to look at.
+/// Assigns the volume. Unlike [`volume::assign`], it leaves the former host's copy to the operator.
 fn place(state: &mut State, volume: &mut Volume, node: NodeId) {
     volume.node = Some(node);
     volume::assign(state, volume, node);
-    (volume.is_filled, volume.source) = (true, None);
+    volume.is_filled = true;
+    volume.source = None;
 }
 
 pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<Outcome, Refusal> {
-    let (id, node, disk) = (command.id, command.node, Origin::Volume(command.id));
+    let id = command.id;
+    let node = command.node;
+    let disk = Origin::Volume(id);
     check_idle(state, node, disk)?;
     state.atomically(|state| {
         if let Some(new) = &command.new {
             if (new.id, new.size) != (id, Some(command.size)) {
                 return Err(Refusal::invalid("volume", "only the adopted one"));
             }
-            volume::change::create(state, new).map_err(|it| for_good(disk, it))?;
+            volume::change::create(state, new).map_err(|refusal| final_refusal(disk, refusal))?;
         }
         let project = resource::get::<Volume>(state, &id)?.project;
         let mut volume = volume::change::changeable(state, project, id)?;
@@ -276,8 +290,8 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
     let DiscardDisk { node, disk, epoch } = *command;
     check_idle(state, node, disk)?;
     let host = match disk {
-        Origin::Instance(id) => state.instances.get(&id).map(|it| it.node),
-        Origin::Volume(id) => state.volumes.get(&id).and_then(|it| it.node),
+        Origin::Instance(id) => state.instances.get(&id).map(|instance| instance.node),
+        Origin::Volume(id) => state.volumes.get(&id).and_then(|volume| volume.node),
     };
     if host == Some(node) {
         return Err(refuse(
@@ -316,16 +330,21 @@ pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note_instance(state: &State, c: &AdoptInstance) -> Option<Note> {
-    let project = state.instances.get(&c.id)?.project;
-    Some(Note::of_instance("instance.adopt", state, project, c.id))
+pub(crate) fn note_instance(state: &State, command: &AdoptInstance) -> Option<Note> {
+    let project = state.instances.get(&command.id)?.project;
+    Some(Note::of_instance(
+        "instance.adopt",
+        state,
+        project,
+        command.id,
+    ))
 }
 
-pub(crate) fn note_volume(state: &State, c: &AdoptVolume) -> Option<Note> {
-    let note = Note::about::<Volume>("volume.adopt", state, &c.id);
-    Some(note.of(state.volumes.get(&c.id)?.project))
+pub(crate) fn note_volume(state: &State, command: &AdoptVolume) -> Option<Note> {
+    let note = Note::about::<Volume>("volume.adopt", state, &command.id);
+    Some(note.of(state.volumes.get(&command.id)?.project))
 }
 
-pub(crate) fn note_discard(state: &State, c: &DiscardDisk) -> Note {
-    Note::about::<Node>("node.discard", state, &c.node).detail(c.disk.to_string())
+pub(crate) fn note_discard(state: &State, command: &DiscardDisk) -> Note {
+    Note::about::<Node>("node.discard", state, &command.node).detail(command.disk.to_string())
 }

@@ -7,15 +7,16 @@ use crate::{clock, event, hash_check, instance, invoice, kept, request};
 
 /// Applies the entry at `index`. Deterministic, synchronous and free of I/O.
 ///
-/// A refusal only advances the index and the time, and notes a gap in it. A replay must skip entries that were already
-/// applied.
+/// A refusal only advances the index and the time, and notes a gap in the time. A replay must skip
+/// entries that were already applied.
 ///
 /// # Panics
 /// If `index` does not increase: continuing would make this replica diverge.
 pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     assert!(index > state.index, "entry {index} after {}", state.index);
     hash_check::note(state, index);
-    let is_just_restored = state.cluster.and_then(|it| it.restored_at) == Some(state.index);
+    let is_just_restored =
+        state.cluster.and_then(|cluster| cluster.restored_at) == Some(state.index);
     state.index = index;
     clock::advance(state, envelope.at);
     if is_just_restored {
@@ -24,9 +25,9 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
         crate::volume::host::review_restore(state);
     }
     if let Some(request) = &envelope.request
-        && let Some(known) = request::recall(state, request)
+        && let Some(earlier_outcome) = request::recall(state, request)
     {
-        return known;
+        return earlier_outcome;
     }
     let command = &envelope.command;
     if state.cluster.is_none() && !matches!(command, Command::InitCluster(_)) {
@@ -52,12 +53,12 @@ pub fn apply(state: &mut State, index: u64, envelope: &Envelope) -> Outcome {
     outcome
 }
 
-/// Dry run of a command.
+/// Runs a command on a copy of the state, and returns its refusal, if any.
 pub fn preview(state: &State, command: &Command) -> Result<(), Refusal> {
     previewed(state, command).map(drop)
 }
 
-/// The copy of the state that [`preview`] discards.
+/// Returns the copy of the state that [`preview`] discards.
 pub fn previewed(state: &State, command: &Command) -> Result<State, Refusal> {
     let mut after = state.clone();
     command.run(&mut after)?;

@@ -1,6 +1,6 @@
-//! Moves invoiced usage, old invoices and old events out of memory. The leader writes some rows to a file, and
-//! stores it on a majority of the controllers. An entry then records the file's checksum and drops
-//! those rows. A row is in memory or in one file, never in both.
+//! Moves invoiced usage, old invoices and old events out of memory. The leader writes some rows to
+//! a file, and stores it on a majority of the controllers. An entry then records the file's
+//! checksum and drops those rows. A row is in memory or in one file, never in both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +105,7 @@ pub enum Dropped {
         /// The oldest ones, up to this number.
         #[n(0)]
         last: u64,
-        /// Of the table in the leader's view. Another one means that an invoice has changed since.
+        /// The digest of the leader's table. Another one means that an invoice has changed since.
         #[n(1)]
         digest: [u64; 4],
     },
@@ -137,9 +137,13 @@ impl Batch {
         self.contents == Contents::default()
     }
 
-    /// `file` holds the encoded contents, unless the batch is empty.
+    /// Returns the command. `file` holds the encoded contents, unless the batch is empty.
     pub fn command(self, file: Option<Blob>) -> Command {
-        let owners = self.contents.events.iter().filter_map(|it| it.project);
+        let owners = self
+            .contents
+            .events
+            .iter()
+            .filter_map(|event| event.project);
         let projects: BTreeSet<_> = self.contents.usage.into_keys().chain(owners).collect();
         Command::ArchiveRows(ArchiveRows {
             number: self.number,
@@ -150,29 +154,31 @@ impl Batch {
     }
 }
 
-/// The files that may hold usage or invoices from `since` on, newest first.
+/// Returns the files that may hold usage or invoices from `since` on, newest first.
 pub fn usage_since(state: &State, since: TimestampMs) -> impl Iterator<Item = &Archive> {
-    let all = state.archives.iter().rev();
-    let all = all.filter(|archive| archive.first_event.is_none());
+    let archives = state.archives.iter().rev();
+    let archives = archives.filter(|archive| archive.first_event.is_none());
     // A file of invoices is newer than the usage of its months.
-    let all = all.take_while(move |it| it.until > since || it.invoices.is_some());
-    all.filter(move |archive| archive.until > since)
+    let archives =
+        archives.take_while(move |archive| archive.until > since || archive.invoices.is_some());
+    archives.filter(move |archive| archive.until > since)
 }
 
-/// The files of invoices with their first and last numbers, oldest first.
+/// Returns the files of invoices with their first and last numbers, oldest first.
 pub fn invoices(state: &State) -> impl DoubleEndedIterator<Item = (&Archive, (u64, u64))> {
     state
         .archives
         .iter()
-        .filter_map(|it| Some((it, it.invoices?)))
+        .filter_map(|archive| Some((archive, archive.invoices?)))
 }
 
-/// The files of events, newest first.
+/// Returns the files of events, newest first.
 pub fn events(state: &State) -> impl Iterator<Item = &Archive> {
-    let all = state.archives.iter().rev();
-    all.filter(|archive| archive.first_event.is_some())
+    let archives = state.archives.iter().rev();
+    archives.filter(|archive| archive.first_event.is_some())
 }
 
+/// Returns the next rows to archive, if any are due.
 pub fn plan(state: &State) -> Option<Batch> {
     let (contents, dropped) = match books::of(state).closing {
         Some(Closing::Archiving(first)) => {
@@ -194,12 +200,15 @@ fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
             .past_labels
             .range_from((project, 0))
             .next()
-            .map(|it| it.project)
+            .map(|past| past.project)
     };
     let next = |last: &ProjectId| first(ProjectId(last.0.checked_add(1)?));
-    let old = std::iter::successors(first(ProjectId(0)), next)
-        .flat_map(|project| history::of_project(state, project).take_while(|it| it.until < until));
-    let (mut contents, mut keys, mut bytes) = (Contents::default(), Vec::new(), 0);
+    let old = std::iter::successors(first(ProjectId(0)), next).flat_map(|project| {
+        history::of_project(state, project).take_while(|past| past.until < until)
+    });
+    let mut contents = Contents::default();
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     for past in old.take(ROWS_PER_FILE) {
         let rows = contents.usage.entry(past.project).or_default();
         rows.past_labels.push(past.clone());
@@ -212,7 +221,7 @@ fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
     (!keys.is_empty()).then_some((contents, Dropped::Labels(keys, until)))
 }
 
-/// The newest invoice stays, because the next one is chained to it.
+/// Returns the next invoices to archive. The newest stays, because the next is chained to it.
 fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
     let sealed = books::of(state)
         .sealed
@@ -224,8 +233,9 @@ fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
         .saturating_sub(1)
         .min(INVOICES_PER_FILE);
     let oldest = state.invoices.iter().take(count);
-    let (mut contents, mut last) = (Contents::default(), None);
-    for old in oldest.take_while(|it| it.document.issued < kept_from) {
+    let mut contents = Contents::default();
+    let mut last = None;
+    for old in oldest.take_while(|invoice| invoice.document.issued < kept_from) {
         let rows = contents.usage.entry(old.document.project).or_default();
         rows.invoices.push(invoice::Invoice {
             archived_credit: Some(invoice::credit::credited_due(state, old)),
@@ -233,7 +243,8 @@ fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
         });
         last = Some(old.key());
     }
-    let (last, digest) = (last?, state.invoices.digest());
+    let last = last?;
+    let digest = state.invoices.digest();
     Some((contents, Dropped::Invoices { last, digest }))
 }
 
@@ -246,7 +257,7 @@ fn next_events(state: &State) -> Option<(Contents, Dropped)> {
         .collect();
     let id = |event: &&Event| (event.index, event.ordinal);
     let dropped = Dropped::Events(id(old.first()?), id(old.last()?));
-    let today = events(state).take_while(|it| state.time.since_ms(it.until) < 86_400_000);
+    let today = events(state).take_while(|archive| state.time.since_ms(archive.until) < 86_400_000);
     if version::of(state) < version::BILLING || today.count() >= EVENT_FILES_PER_DAY {
         return None;
     }
@@ -257,18 +268,22 @@ fn next_events(state: &State) -> Option<(Contents, Dropped)> {
     Some((contents, dropped))
 }
 
-/// The transitions that belong to a run. One that also starts the next run belongs to that.
+/// Returns the transitions of a run. One that also starts the next run belongs to that run.
 fn transitions<'a>(state: &'a State, run: &UsageInterval) -> impl Iterator<Item = &'a Transition> {
     let at = |index| state.transitions.get(&(index, run.subject));
     let end = run.end_index.filter(|end| *end != run.start_index);
-    let end = end.and_then(at).filter(|it| !it.kind.starts_a_run());
+    let end = end
+        .and_then(at)
+        .filter(|transition| !transition.kind.starts_a_run());
     at(run.start_index).into_iter().chain(end)
 }
 
 fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped) {
     let until = books::sealed_until(state);
     let mut contents = Contents::default();
-    let (mut intervals, mut traffic, mut next) = (Vec::new(), Vec::new(), None);
+    let mut intervals = Vec::new();
+    let mut traffic = Vec::new();
+    let mut next = None;
     for (count, &(project, subject)) in state.derived.billed.range(first..).enumerate() {
         // The last run of an existing resource stays, because the next run's number follows it.
         let exists = ledger::existing(state, subject).is_some();
@@ -279,7 +294,8 @@ fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped)
         let left = ROWS_PER_FILE - intervals.len() - traffic.len();
         let runs = ledger::runs(state, subject).take_while(is_done);
         let runs: Vec<_> = runs.take(left).collect();
-        let days = ledger::traffic(state, subject).take_while(|it| it.row().day.start() < until);
+        let days =
+            ledger::traffic(state, subject).take_while(|usage| usage.row().day.start() < until);
         let days: Vec<_> = days.take(left - runs.len()).collect();
         if !runs.is_empty() || !days.is_empty() {
             let rows = contents.usage.entry(project).or_default();
@@ -298,7 +314,8 @@ fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped)
         }
     }
     for rows in contents.usage.values_mut() {
-        rows.descriptions.sort_by_key(|it| it.subject);
+        rows.descriptions
+            .sort_by_key(|description| description.subject);
         rows.descriptions.dedup();
     }
     let dropped = Dropped::Usage {
@@ -314,7 +331,8 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
     if command.number != state.archives.len() as u64 + 1 {
         return Err(closing::stale());
     }
-    let (mut runs, mut invoices) = (None, None);
+    let mut runs = None;
+    let mut invoices = None;
     let (until, first_event) = match &command.dropped {
         Dropped::Usage {
             intervals,
@@ -351,8 +369,8 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             invoices = first.zip(Some(*last));
             (drop_invoices(state, *last), None)
         }
-        Dropped::Events(first, last) => {
-            drop_events(state, EventId(last.0, last.1));
+        Dropped::Events(first, (last_index, last_ordinal)) => {
+            drop_events(state, EventId(*last_index, *last_ordinal));
             (state.time, Some(*first))
         }
     };
@@ -370,7 +388,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-/// The value of [`Archive::runs`].
+/// Returns the value of [`Archive::runs`].
 fn bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey)> {
     let runs = intervals.iter().filter_map(|key| state.usage.get(key));
     let keys = runs.map(|run| (run.project, run.key()));
@@ -379,17 +397,29 @@ fn bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey
     (version::of(state) >= version::ACCOUNTING).then_some(bounds)
 }
 
-/// Returns the end of their newest month.
+/// Drops the invoices up to the number `last`, and returns the end of their newest month.
 fn drop_invoices(state: &mut State, last: u64) -> TimestampMs {
-    let old = state.invoices.iter().take_while(|it| it.key() <= last);
+    let old = state
+        .invoices
+        .iter()
+        .take_while(|invoice| invoice.key() <= last);
     let old: Vec<_> = old
-        .map(|it| (it.document.project, it.key(), it.document.month))
+        .map(|invoice| {
+            (
+                invoice.document.project,
+                invoice.key(),
+                invoice.document.month,
+            )
+        })
         .collect();
     for &(project, number, _) in &old {
         state.derived.invoiced.remove(&(project, number));
         state.invoices.remove(&number);
     }
-    old.iter().map(|it| it.2.end()).max().unwrap_or_default()
+    old.iter()
+        .map(|(.., month)| month.end())
+        .max()
+        .unwrap_or_default()
 }
 
 fn drop_usage(

@@ -9,7 +9,7 @@ use crate::event::Note;
 use crate::table::Record;
 use crate::{Kind, Outcome, Refusal, State, resource};
 
-/// See `AwsSettings` in the API. As a command, it has only what changes.
+/// The API's `AwsSettings` documents the fields. In a command, only those that change are set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct AwsSettings {
     #[n(0)]
@@ -34,52 +34,67 @@ impl Record for AwsSettings {
     }
 }
 
+/// Returns the settings, or the defaults if none were stored.
 pub fn of(state: &State) -> AwsSettings {
     state.aws.get(&0).cloned().unwrap_or_default()
 }
 
 pub(crate) fn update(state: &mut State, change: &AwsSettings) -> Result<Outcome, Refusal> {
-    let (mut all, mut count) = (of(state), 0_usize);
-    for (own, new) in [
-        (&mut all.zones, &change.zones),
-        (&mut all.owners, &change.owners),
-        (&mut all.images, &change.images),
+    let mut settings = of(state);
+    let mut count = 0_usize;
+    for (aliases, changed) in [
+        (&mut settings.zones, &change.zones),
+        (&mut settings.owners, &change.owners),
+        (&mut settings.images, &change.images),
     ] {
-        own.extend(new.clone());
-        own.retain(|_, target| !target.is_empty());
-        count += own.len();
+        aliases.extend(changed.clone());
+        aliases.retain(|_, target| !target.is_empty());
+        count += aliases.len();
     }
     resource::check_room("aliases", count.saturating_sub(1), AWS_ALIASES_MAX)?;
-    let was_public = all.public_default_subnets == Some(true);
-    if let Some(on) = change.public_default_subnets.filter(|it| *it != was_public) {
-        if on && state.address_pools.is_empty() {
-            return Err(Refusal::invalid(
-                "public_default_subnets",
-                "the cluster has no address pool; add one first",
-            ));
-        }
-        let (index, defaults) = (
-            state.index,
-            state.networks.iter().filter(|it| it.is_default()),
-        );
-        for id in Vec::from_iter(defaults.map(|it| it.id)) {
-            state
-                .networks
-                .update(&id, |it| (it.public_addresses, it.revision) = (on, index));
-        }
+    let was_public = settings.public_default_subnets == Some(true);
+    if let Some(is_public) = change
+        .public_default_subnets
+        .filter(|is_public| *is_public != was_public)
+    {
+        set_default_subnets_public(state, is_public)?;
     }
-    all.public_default_subnets = change.public_default_subnets.or(all.public_default_subnets);
-    all.lists_zone_aliases = change.lists_zone_aliases.or(all.lists_zone_aliases);
-    all.public_domain = change.public_domain.clone().or(all.public_domain);
-    state.aws.put(all);
+    settings.public_default_subnets = change
+        .public_default_subnets
+        .or(settings.public_default_subnets);
+    settings.lists_zone_aliases = change.lists_zone_aliases.or(settings.lists_zone_aliases);
+    settings.public_domain = change.public_domain.clone().or(settings.public_domain);
+    state.aws.put(settings);
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note(_: &State, it: &AwsSettings) -> Note {
-    let public = it
+fn set_default_subnets_public(state: &mut State, is_public: bool) -> Result<(), Refusal> {
+    if is_public && state.address_pools.is_empty() {
+        return Err(Refusal::invalid(
+            "public_default_subnets",
+            "the cluster has no address pool; add one first",
+        ));
+    }
+    let index = state.index;
+    let default_networks = state.networks.iter().filter(|network| network.is_default());
+    for id in Vec::from_iter(default_networks.map(|network| network.id)) {
+        state.networks.update(&id, |network| {
+            network.public_addresses = is_public;
+            network.revision = index;
+        });
+    }
+    Ok(())
+}
+
+pub(crate) fn note(_: &State, change: &AwsSettings) -> Note {
+    let public = change
         .public_default_subnets
         .map(|on| format!("public_default_subnets={on}"));
-    let aliases = it.zones.iter().chain(&it.owners).chain(&it.images);
+    let aliases = change
+        .zones
+        .iter()
+        .chain(&change.owners)
+        .chain(&change.images);
     let parts = public
         .into_iter()
         .chain(aliases.map(|(alias, target)| format!("{alias}={target}")));

@@ -92,7 +92,7 @@ pub struct Backup {
     pub project: ProjectId,
     #[n(2)]
     pub name: Name,
-    /// It may no longer exist.
+    /// The origin may no longer exist.
     #[n(3)]
     pub origin: Origin,
     #[n(4)]
@@ -124,10 +124,10 @@ pub struct Backup {
     /// Log index of the last change.
     #[n(15)]
     pub revision: u64,
-    /// `None` if it boots as its image does.
+    /// The value is `None` if the disk boots as its image does.
     #[n(16)]
     pub boot: Option<crate::hardware::Boot>,
-    /// Only for a root disk, from cluster version 2 on.
+    /// Only the backup of a root disk has a setup, from cluster version 2 on.
     #[n(17)]
     pub setup: Option<Box<setup::Setup>>,
     /// The backup of the root disk that was copied at the same instant. It may no longer exist.
@@ -140,9 +140,11 @@ pub struct Backup {
 
 owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: references);
 
-fn references(it: &Backup) -> Vec<Reference> {
-    let image = it.image.map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
-    let origin = OnDelete::Outlives.of(it.origin.kind(), it.origin.digits());
+fn references(backup: &Backup) -> Vec<Reference> {
+    let image = backup
+        .image
+        .map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
+    let origin = OnDelete::Outlives.of(backup.origin.kind(), backup.origin.digits());
     image.into_iter().chain([origin]).collect()
 }
 
@@ -159,7 +161,8 @@ impl Backup {
 
 impl Derived {
     pub(crate) fn index_backup(&mut self, backup: &Backup, is_present: bool) {
-        let (index, id) = (&mut self.storage, backup.id);
+        let index = &mut self.storage;
+        let id = backup.id;
         volume::mark(&mut index.backups, Some((backup.project, id)), is_present);
         if let Some(image) = backup.image {
             self.files.count_use(backup.project, image, is_present);
@@ -167,7 +170,7 @@ impl Derived {
     }
 }
 
-/// The content of the root disk of an instance of this image.
+/// Returns the content of the root disk of an instance of this image.
 pub(crate) fn content_of(image: &Image) -> Content {
     match image.is_for_containers() {
         true => Content::ContainerRoot,
@@ -175,46 +178,53 @@ pub(crate) fn content_of(image: &Image) -> Content {
     }
 }
 
-/// A project's backups, ordered by id and not by age.
+/// Returns a project's backups, ordered by id and not by age.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Backup> {
-    let all = (project, BackupId(0))..=(project, BackupId(u64::MAX));
-    let ids = state.derived.storage.backups.range(all);
+    let keys = (project, BackupId(0))..=(project, BackupId(u64::MAX));
+    let ids = state.derived.storage.backups.range(keys);
     ids.filter_map(|(_, id)| state.backups.get(id))
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Backup> {
-    of_project(state, project).find(|it| it.name.as_str() == name)
+    of_project(state, project).find(|backup| backup.name.as_str() == name)
 }
 
-/// The backups of one disk, oldest first.
+/// Returns the backups of one disk, oldest first.
 pub fn of_origin(state: &State, project: ProjectId, origin: Origin) -> Vec<&Backup> {
-    let mut all: Vec<_> = of_project(state, project)
-        .filter(|it| it.origin == origin)
+    let mut backups: Vec<_> = of_project(state, project)
+        .filter(|backup| backup.origin == origin)
         .collect();
-    all.sort_by_key(|it| it.created_index);
-    all
+    backups.sort_by_key(|backup| backup.created_index);
+    backups
 }
 
-/// The size of the files that are not in `seen` yet, which are added to it.
+/// Returns the size of the files that are not in `seen` yet, and adds them to it.
 fn unseen<'a>(files: impl Iterator<Item = &'a Blob>, seen: &mut BTreeSet<[u8; 32]>) -> Mib {
     let sizes = files
-        .filter(|it| seen.insert(it.sha256))
-        .map(|it| it.size_bytes);
+        .filter(|file| seen.insert(file.sha256))
+        .map(|file| file.size_bytes);
     Mib(sizes.fold(0, u64::saturating_add).div_ceil(1 << 20))
 }
 
-/// Meters the backups of one disk after some were added or removed. Once per entry.
+/// Meters the backups of one disk after some were added or removed. Call it once per entry.
 fn meter(state: &mut State, project: ProjectId, origin: Origin) {
     state.derived.files.touched.insert(project);
     let mut seen = BTreeSet::new();
-    let all = of_origin(state, project, origin).into_iter();
-    let sizes = all.map(|it| (it.id, it.stored, unseen(it.blobs(), &mut seen).max(Mib(1))));
+    let backups = of_origin(state, project, origin).into_iter();
+    let sizes = backups.map(|backup| {
+        (
+            backup.id,
+            backup.stored,
+            unseen(backup.blobs(), &mut seen).max(Mib(1)),
+        )
+    });
     for (id, before, stored) in sizes.collect::<Vec<_>>() {
         if before != stored {
             let index = state.index;
-            state
-                .backups
-                .update(&id, |it| (it.stored, it.revision) = (stored, index));
+            state.backups.update(&id, |backup| {
+                backup.stored = stored;
+                backup.revision = index;
+            });
         }
         usage::hold(state, id, project, nube_billing::SNAPSHOT, stored.0);
     }
@@ -227,7 +237,10 @@ fn remove(state: &mut State, backup: &Backup) {
     state.derived.index_backup(backup, false);
     state.backups.remove(&backup.id);
     let others = of_origin(state, backup.project, backup.origin).into_iter();
-    let mut seen = others.flat_map(Backup::blobs).map(|it| it.sha256).collect();
+    let mut seen = others
+        .flat_map(Backup::blobs)
+        .map(|file| file.sha256)
+        .collect();
     let bytes = unseen(backup.blobs(), &mut seen).0.saturating_mul(1 << 20);
     released::note(state, backup.project, released::Files::Backups, bytes);
 }

@@ -40,7 +40,7 @@ pub struct Books {
     /// See [`crate::clock`].
     #[n(8)]
     pub unconfirmed_since: Option<TimestampMs>,
-    /// Of the newest months that have one.
+    /// The exchange rates of the newest months that have one.
     #[cbor(n(9), skip_if = "BTreeMap::is_empty")]
     pub exchange_rates: BTreeMap<UtcMonth, ExchangeRate>,
     /// No invoice gets a lower number.
@@ -65,6 +65,7 @@ impl Record for Books {
     }
 }
 
+/// Returns the cluster's books, or the defaults if none were stored.
 pub fn of(state: &State) -> &Books {
     static DEFAULTS: Books = Books {
         seller: None,
@@ -88,19 +89,21 @@ pub(crate) fn update(state: &mut State, change: impl FnOnce(&mut Books)) {
     state.books.put(books);
 }
 
-/// Usage before this instant can no longer change.
+/// Returns the instant before which usage can no longer change.
 pub fn sealed_until(state: &State) -> TimestampMs {
     of(state).sealed.map_or(TimestampMs(0), UtcMonth::end)
 }
 
-/// The oldest month that is not sealed.
+/// Returns the oldest month that is not sealed.
 pub fn first_open(state: &State) -> UtcMonth {
-    let created = state.cluster.map_or(state.time, |it| it.created_at);
+    let created = state
+        .cluster
+        .map_or(state.time, |cluster| cluster.created_at);
     let sealed = of(state).sealed;
     sealed.map_or_else(|| UtcMonth::of(created), UtcMonth::next)
 }
 
-/// The oldest month for which the project is not invoiced.
+/// Returns the oldest month for which the project is not invoiced.
 pub fn first_uninvoiced(state: &State, project: ProjectId) -> UtcMonth {
     match (of(state).sealed, of(state).closing) {
         (Some(sealed), Some(Closing::Invoicing(last))) if Some(project) > last => sealed,

@@ -51,7 +51,7 @@ pub struct Threshold {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Budget {
-    /// After discounts, without VAT and credit.
+    /// The monthly amount, after discounts and without VAT and credit.
     #[n(0)]
     pub monthly: Nanos,
     /// Sorted by percent and then by action, without duplicates.
@@ -69,11 +69,19 @@ impl Budget {
             let rule = format!("above 0, and at most {}", Nanos(AMOUNT_NANOS_MAX).text(2));
             return Err(Refusal::invalid("monthly_nanos", rule));
         }
-        let all = &self.thresholds;
-        let count = |action| all.iter().filter(|it| it.action == action).count();
-        let rule = if all.len() > THRESHOLDS_PER_BUDGET_MAX {
+        let thresholds = &self.thresholds;
+        let count = |action| {
+            thresholds
+                .iter()
+                .filter(|threshold| threshold.action == action)
+                .count()
+        };
+        let rule = if thresholds.len() > THRESHOLDS_PER_BUDGET_MAX {
             format!("at most {THRESHOLDS_PER_BUDGET_MAX}")
-        } else if let Some(bad) = all.iter().find(|it| !(1..=1000).contains(&it.percent)) {
+        } else if let Some(bad) = thresholds
+            .iter()
+            .find(|threshold| !(1..=1000).contains(&threshold.percent))
+        {
             format!("{}% is not 1% to 1000%", bad.percent)
         } else if count(Action::Refuse).max(count(Action::Stop)) > 1 {
             "at most one refuses, and at most one stops".to_owned()
@@ -103,17 +111,17 @@ pub struct BudgetMonth {
 pub(crate) fn waived(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
     let account = state.accounts.get(&project);
     let month = account.and_then(|account| account.months.get(&month));
-    month.map_or(Nanos(0), |it| {
-        it.waived.saturating_add(it.waived_for_credit)
+    month.map_or(Nanos(0), |record| {
+        record.waived.saturating_add(record.waived_for_credit)
     })
 }
 
-/// The net charges of one month that is not invoiced.
+/// Returns the net charges of one month that is not invoiced.
 pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
     statement::net(&Ledger::live(state, project).items(month))
 }
 
-/// The net charges of all months that are not invoiced.
+/// Returns the net charges of all months that are not invoiced.
 pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
     let months = books::first_uninvoiced(state, project).through(UtcMonth::of(state.time));
     let charged = |month| statement::net(account::charge::of(state, project, month));
@@ -122,20 +130,23 @@ pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
         .sum()
 }
 
-/// The net usage that the credit still pays for. Negative if it is overdrawn.
+/// Returns the net usage that the credit still pays for. It is negative if that is overdrawn.
 pub fn credit_left(state: &State, account: &Account) -> Nanos {
     let currency = &state.prices.currency;
     let covered = account.credit.covers(account.vat(state), currency);
     covered.saturating_sub(uninvoiced(state, account.project))
 }
 
-/// The strongest action that applies now.
+/// Returns the strongest action that applies now.
 pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
     let month = account.months.get(&UtcMonth::of(state.time));
     let reached = month.into_iter().flat_map(|month| &month.reached);
     let exhausted = (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
-    reached.map(|it| it.action).chain(exhausted).max()
+    reached
+        .map(|threshold| threshold.action)
+        .chain(exhausted)
+        .max()
 }
 
 /// Refuses anything that would add to the bill, while a limit is in force or the ledger is full.
@@ -162,7 +173,7 @@ pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refus
     })
 }
 
-/// The limits that are reached and have not acted yet.
+/// Returns the limits that are reached and have not acted yet.
 fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
     let mut notices = Vec::new();
     if clock::unconfirmed_since(state).is_some() {
@@ -170,7 +181,10 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
     }
     if let Some(budget) = &account.budget {
         for month in books::first_open(state).through(UtcMonth::of(state.time)) {
-            let reached = account.months.get(&month).map(|it| it.reached.as_slice());
+            let reached = account
+                .months
+                .get(&month)
+                .map(|record| record.reached.as_slice());
             let spent = spent(state, account.project, month);
             let is_new = |threshold: &&Threshold| {
                 !reached.unwrap_or_default().contains(threshold)
@@ -191,7 +205,7 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
     notices
 }
 
-/// The commands that the leader must propose.
+/// Returns the commands that the leader must propose.
 pub fn plan(state: &State) -> Vec<Command> {
     let accounts = state.accounts.iter();
     let due = accounts.filter(|account| !newly_reached(state, account).is_empty());
@@ -211,7 +225,8 @@ pub(crate) fn enforce(state: &mut State, project: ProjectId) -> Result<Outcome, 
     Ok(Outcome::Done)
 }
 
-/// Must precede any change to what the limits depend on.
+/// Carries out the limits that were newly reached, and waives what was used past them. It must
+/// precede any change to what the limits depend on.
 pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
     for notice in act(state, project) {
         match notice {
@@ -223,15 +238,15 @@ pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
             } if threshold.action == Action::Stop => {
                 let limit = scale(monthly, threshold.percent, 100);
                 let excess = spent(state, project, month).saturating_sub(limit);
-                waive(state, (project, month), excess, |it| &mut it.waived);
+                waive(state, (project, month), excess, |record| &mut record.waived);
             }
             Notice::CreditExhausted => {
                 let open = books::first_open(state).through(UtcMonth::of(state.time));
                 for month in open.rev() {
                     let left = credit_left(state, &account::of(state, project));
                     let excess = Nanos(0).saturating_sub(left);
-                    waive(state, (project, month), excess, |it| {
-                        &mut it.waived_for_credit
+                    waive(state, (project, month), excess, |record| {
+                        &mut record.waived_for_credit
                     });
                 }
             }
@@ -274,7 +289,8 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
             } => {
                 let reached = &mut account.months.entry(*month).or_default().reached;
                 reached.push(*threshold);
-                let (monthly, currency) = (monthly.text(2), &state.prices.currency);
+                let monthly = monthly.text(2);
+                let currency = &state.prices.currency;
                 let action = action.word();
                 let detail = format!("{percent}% of {monthly} {currency} in {month}: {action}");
                 account::note("budget.threshold", state, project).detail(detail)
@@ -301,8 +317,8 @@ fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
 }
 
 pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
-    let all = state.instances_of(project, None);
-    let running = all.filter(|instance| instance.desired == DesiredState::Running);
+    let instances = state.instances_of(project, None);
+    let running = instances.filter(|instance| instance.desired == DesiredState::Running);
     for instance in running.cloned().collect::<Vec<Instance>>() {
         // The tenant did not ask for this stop, so it must not bill time that no host has proven.
         let proven = instance::observe::last_proof(state, &instance);
@@ -343,7 +359,7 @@ pub(crate) fn review(state: &mut State, project: ProjectId) {
     act(state, project);
 }
 
-/// Drops the months that are invoiced, because their invoices show what was waived.
+/// Stores the account without its invoiced months, because their invoices show what was waived.
 fn put(state: &mut State, mut account: Account) {
     let first = books::first_uninvoiced(state, account.project);
     account.months.retain(|month, _| *month >= first);
@@ -357,34 +373,37 @@ pub(crate) fn set(
 ) -> Result<Outcome, Refusal> {
     project::find(state, project)?;
     budget.as_ref().map_or(Ok(()), Budget::check)?;
-    let (first, now) = (books::first_open(state), UtcMonth::of(state.time));
+    let first = books::first_open(state);
+    let now = UtcMonth::of(state.time);
     act_and_waive(state, project);
     let still_waived = budget
         .as_ref()
-        .and_then(|it| past_limit(state, project, it));
+        .and_then(|budget| past_limit(state, project, budget));
     let still_waived = still_waived.unwrap_or_default();
     change(state, project, |account| {
         // A new budget does not apply to months that have ended.
-        let all = budget.as_ref().map(|budget| budget.thresholds.clone());
+        let thresholds = budget.as_ref().map(|budget| budget.thresholds.clone());
         for month in first.through(now).filter(|month| *month < now) {
-            account.months.entry(month).or_default().reached = all.clone().unwrap_or_default();
+            account.months.entry(month).or_default().reached =
+                thresholds.clone().unwrap_or_default();
         }
         if let Some(month) = account.months.get_mut(&now) {
             month.waived = month.waived.min(still_waived);
         }
-        (account.budget, account.warned_at) = (budget, None);
+        account.budget = budget;
+        account.warned_at = None;
     });
     Ok(Outcome::Done)
 }
 
-/// What a new budget still keeps off the current month's bill. Otherwise a tenant could compute for
-/// free by reaching and raising a limit in turn.
+/// Returns what a new budget still keeps off the current month's bill. Otherwise a tenant could
+/// compute for free by reaching and raising a limit in turn.
 fn past_limit(state: &State, project: ProjectId, budget: &Budget) -> Option<Nanos> {
     let month = UtcMonth::of(state.time);
     let stop = budget
         .thresholds
         .iter()
-        .find(|it| it.action == Action::Stop)?;
+        .find(|threshold| threshold.action == Action::Stop)?;
     let waived = state.accounts.get(&project)?.months.get(&month)?.waived;
     let used = spent(state, project, month).saturating_add(waived);
     Some(used.saturating_sub(budget.amount(*stop)).max(Nanos(0)))

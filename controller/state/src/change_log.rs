@@ -7,7 +7,7 @@ use nube_types::{InstanceId, NetworkId, NodeId};
 
 use crate::state::State;
 
-/// A launch takes two. A host that is further behind gets a snapshot.
+/// A launch takes two entries. A host that is further behind gets a snapshot.
 const ENTRIES_MAX: usize = 100_000;
 
 /// Who must receive a change: one host, or all hosts of a network.
@@ -49,32 +49,36 @@ impl ChangeLog {
         }
     }
 
-    /// Whether it has every change after this log index.
+    /// Returns whether the log has every change after this log index.
     pub fn reaches(&self, index: u64) -> bool {
         index >= self.floor
     }
 
-    /// Nothing has changed after this log index.
+    /// Returns the log index after which nothing has changed.
     pub fn newest(&self) -> u64 {
-        self.by_index.get_max().map_or(self.floor, |it| it.0)
+        self.by_index
+            .get_max()
+            .map_or(self.floor, |(index, ..)| *index)
     }
 
-    /// What has changed in a scope after a log index that the log reaches. Items may repeat.
+    /// Returns what has changed in a scope after an index that the log reaches. Items may repeat.
     pub fn items(&self, scope: Scope, index: u64) -> impl Iterator<Item = Item> {
         let later = self
             .by_scope
             .range((scope, index.saturating_add(1), None)..);
-        later.take_while(move |it| it.0 == scope).map(|it| it.2)
+        later
+            .take_while(move |(changed_scope, ..)| *changed_scope == scope)
+            .map(|(.., item)| *item)
     }
 
     pub fn may_have_changed(&self, scope: Scope, index: u64) -> bool {
         !self.reaches(index) || self.items(scope, index).next().is_some()
     }
 
-    /// The scopes of the changes after a log index that the log reaches. They may repeat.
+    /// Returns the scopes of the changes after an index that the log reaches. They may repeat.
     pub fn scopes(&self, index: u64) -> impl Iterator<Item = Scope> {
         let first = (index.saturating_add(1), Scope::Node(NodeId(0)), None);
-        self.by_index.range(first..).map(|it| it.1)
+        self.by_index.range(first..).map(|(_, scope, _)| *scope)
     }
 }
 
@@ -90,21 +94,22 @@ mod test {
 
     #[test]
     fn a_full_log_admits_what_it_has_dropped() {
-        let (one, two) = (Scope::Node(NodeId(1)), Scope::Network(NetworkId(1)));
+        let host = Scope::Node(NodeId(1));
+        let network = Scope::Network(NetworkId(1));
         let mut log = ChangeLog::after(4);
-        assert!(log.may_have_changed(one, 3) && !log.may_have_changed(one, 4));
-        log.note(5, one, None);
+        assert!(log.may_have_changed(host, 3) && !log.may_have_changed(host, 4));
+        log.note(5, host, None);
         for id in 1..ENTRIES_MAX as u64 {
-            log.note(6, two, Some(InstanceId(id)));
+            log.note(6, network, Some(InstanceId(id)));
         }
-        assert_eq!(Vec::from_iter(log.items(one, 4)), [None]);
-        assert!(log.reaches(4) && !log.may_have_changed(one, 5));
-        log.note(7, two, None);
-        assert!(!log.reaches(4) && log.may_have_changed(one, 4));
-        assert!(log.reaches(5) && !log.may_have_changed(one, 5));
+        assert_eq!(Vec::from_iter(log.items(host, 4)), [None]);
+        assert!(log.reaches(4) && !log.may_have_changed(host, 5));
+        log.note(7, network, None);
+        assert!(!log.reaches(4) && log.may_have_changed(host, 4));
+        assert!(log.reaches(5) && !log.may_have_changed(host, 5));
         assert_eq!(
             (log.newest(), Vec::from_iter(log.scopes(6))),
-            (7, vec![two])
+            (7, vec![network])
         );
     }
 }

@@ -9,11 +9,11 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{books, version};
 
-/// A longer gap needs a confirmation. A smaller value holds billing after a weekend without NTP, and
-/// a larger one lets a wrong clock use up more credit.
+/// A longer gap needs a confirmation. A smaller value holds billing after a weekend without NTP,
+/// and a larger one lets a wrong clock use up more credit.
 pub const GAP_MS_MAX: u64 = 24 * 3_600_000;
 
-/// The time before the earliest gap that is not confirmed.
+/// Returns the time before the earliest gap that is not confirmed.
 pub fn unconfirmed_since(state: &State) -> Option<TimestampMs> {
     books::of(state).unconfirmed_since
 }

@@ -32,6 +32,8 @@ const RESTART_WAIT_MS: u64 = 3_600_000;
 const AUTOMATIC_MS: u64 = 62 * 86_400_000;
 /// Invoices and their items in one entry, which takes a few milliseconds to apply.
 const WEIGHT_PER_ENTRY: usize = 1_000;
+/// The weight of an invoice without its items, each of which weighs 1.
+const INVOICE_WEIGHT: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct IssueInvoices {
@@ -46,11 +48,14 @@ pub struct IssueInvoices {
     pub is_last: bool,
 }
 
-/// The hosts with open intervals and no heartbeat since `since`. Those intervals may still be cut
-/// back to the last heartbeat.
+/// Returns the hosts with open intervals and no heartbeat since `since`. Those intervals may still
+/// be cut back to the last heartbeat.
 fn unproven(state: &State, since: TimestampMs) -> impl Iterator<Item = &Node> {
     let is_open = |subject| usage::newest(state, subject).is_some_and(UsageInterval::is_open);
-    let silent = state.nodes.iter().filter(move |it| it.last_seen < since);
+    let silent = state
+        .nodes
+        .iter()
+        .filter(move |node| node.last_seen < since);
     silent.filter(move |node| {
         let mut placed = state.instances_on(node.facts.id);
         placed.any(|instance| {
@@ -61,15 +66,15 @@ fn unproven(state: &State, since: TimestampMs) -> impl Iterator<Item = &Node> {
     })
 }
 
-/// The bill's lines before this instant are final.
+/// Returns the instant before which the bill's lines are final.
 pub fn settled_until(state: &State) -> TimestampMs {
     let seen = unproven(state, state.time).map(|node| node.last_seen).min();
     let settled = TimestampMs(seen.unwrap_or(state.time).0.saturating_sub(GRACE_MS));
     settled.max(books::sealed_until(state))
 }
 
-/// Why the oldest open month does not close although its time has come. `leading_ms` is how long
-/// the leader has been in office.
+/// Returns why the oldest open month does not close although its time has come. `leading_ms` is
+/// how long the leader has been in office.
 pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
     if invoice::numbering::is_awaited(state) {
         return Some(invoice::numbering::AWAITED.to_owned());
@@ -96,12 +101,12 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
         || state
             .instances
             .iter()
-            .any(|it| it.is_catching_up(state.time));
+            .any(|instance| instance.is_catching_up(state.time));
     (is_unproven && !has_waited)
         .then(|| "a host with running instances has not reported since it ended".to_owned())
 }
 
-/// Called when invoices become available. The operator has had no chance to set a seller yet.
+/// Holds the past months when invoices become available, as no seller could be set before.
 pub(crate) fn hold_past_months(state: &mut State) {
     let month = UtcMonth::of(state.time);
     if books::first_open(state) < month {
@@ -109,7 +114,7 @@ pub(crate) fn hold_past_months(state: &mut State) {
     }
 }
 
-/// The next commands, to be proposed in order. Invoicing reads the whole ledger.
+/// Returns the next commands, to be proposed in order. Invoicing reads the whole ledger.
 pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
     if invoice::numbering::is_awaited(state) {
         return Vec::new();
@@ -131,14 +136,14 @@ pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Every project's charges, from one pass over the ledger.
+/// Returns every project's charges, from one pass over the ledger.
 pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Item>> {
     let new = |project| Meter::new(&state.prices, project, month, state.time);
     let mut meters = BTreeMap::new();
     let mut intervals = state.usage.iter().peekable();
     while let Some(&&UsageInterval { project, .. }) = intervals.peek() {
         let meter = meters.entry(project).or_insert_with(|| new(project));
-        while let Some(interval) = intervals.next_if(|it| it.project == project) {
+        while let Some(interval) = intervals.next_if(|interval| interval.project == project) {
             meter.add(interval);
         }
     }
@@ -161,7 +166,9 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
         statements: BTreeMap::new(),
         is_last: false,
     };
-    let (mut commands, mut next, mut weight) = (Vec::new(), empty(after), 0);
+    let mut commands = Vec::new();
+    let mut next = empty(after);
+    let mut weight = 0;
     let mut statements = statements(state, month);
     for &account::Account { project, .. } in state.accounts.iter() {
         let charges = account::charge::of(state, project, month);
@@ -174,7 +181,7 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
         if Some(project) <= after || !is_billable(&items, &state.prices.currency) {
             continue;
         }
-        weight += 5 + items.len();
+        weight += INVOICE_WEIGHT + items.len();
         next.statements.insert(project, items);
         if weight >= WEIGHT_PER_ENTRY {
             commands.push(std::mem::replace(&mut next, empty(Some(project))));
@@ -186,7 +193,7 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
     commands.into_iter().map(Command::IssueInvoices).collect()
 }
 
-/// The refusal of a step that an earlier leader has already taken.
+/// Returns the refusal of a step that an earlier leader has already taken.
 pub(crate) fn stale() -> Refusal {
     Refusal::invalid("month", "this step of closing is not the next one")
 }
@@ -198,7 +205,8 @@ pub(crate) fn seal(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusa
         return Err(stale());
     }
     books::update(state, |books| {
-        (books.sealed, books.closing) = (Some(month), Some(Closing::Invoicing(None)));
+        books.sealed = Some(month);
+        books.closing = Some(Closing::Invoicing(None));
     });
     let note = Note::new("invoice.close", Kind::Invoice, month, month);
     state.notes.push(note);
@@ -206,7 +214,8 @@ pub(crate) fn seal(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusa
 }
 
 pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcome, Refusal> {
-    let (books, month) = (books::of(state), command.month);
+    let books = books::of(state);
+    let month = command.month;
     let is_new = |project: &ProjectId| Some(*project) > command.after;
     if (books.sealed, books.closing) != (Some(month), Some(Closing::Invoicing(command.after)))
         || !command.statements.keys().all(is_new)
@@ -232,7 +241,9 @@ pub(crate) fn confirm(state: &mut State, month: UtcMonth) -> Result<Outcome, Ref
         let rule = format!("{month} can close one hour after its end at the earliest");
         return Err(Refusal::invalid("month", rule));
     }
-    books::update(state, |it| it.confirmed = it.confirmed.max(Some(month)));
+    books::update(state, |books| {
+        books.confirmed = books.confirmed.max(Some(month))
+    });
     Ok(Outcome::Done)
 }
 
@@ -240,7 +251,7 @@ pub(crate) fn note_confirm(_: &State, month: UtcMonth) -> Note {
     Note::new("invoice.confirm", Kind::Invoice, month, month)
 }
 
-/// The earliest end that leaves a run's charges in sealed months as they were invoiced.
+/// Returns the earliest end that leaves a run's charges in sealed months as they were invoiced.
 pub(crate) fn earliest_end(state: &State, run: &UsageInterval) -> TimestampMs {
     let sealed_until = books::sealed_until(state);
     if run.start >= sealed_until {
@@ -249,6 +260,6 @@ pub(crate) fn earliest_end(state: &State, run: &UsageInterval) -> TimestampMs {
     // A shorter run would owe more of the minimum charge.
     let start = TimestampMs(run.start_second() * 1000);
     let version = state.prices.version_at(start);
-    let minimum_ms = version.map_or(0, |it| u64::from(it.minimum_seconds) * 1000);
+    let minimum_ms = version.map_or(0, |version| u64::from(version.minimum_seconds) * 1000);
     sealed_until.max(TimestampMs(start.0 + minimum_ms))
 }

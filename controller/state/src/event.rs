@@ -68,9 +68,9 @@ impl Event {
 
 /// The log index from which the events of a project (`None`: of all owners) are complete; 0 if none
 /// was dropped.
-pub fn oldest(state: &State, of: Option<ProjectId>) -> u64 {
+pub fn oldest(state: &State, project: Option<ProjectId>) -> u64 {
     let forgotten = state.events_forgotten.iter();
-    let mine = forgotten.filter(|(owner, _)| of.is_none() || **owner == of);
+    let mine = forgotten.filter(|(owner, _)| project.is_none() || **owner == project);
     mine.map(|(_, index)| *index).max().unwrap_or_default()
 }
 
@@ -80,7 +80,8 @@ pub struct EventId(pub u64, pub u32);
 
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.0, self.1)
+        let Self(index, ordinal) = *self;
+        write!(f, "{index}.{ordinal}")
     }
 }
 
@@ -88,11 +89,13 @@ impl KeyBytes for EventId {
     type Plain = (u64, u64);
 
     fn plain(&self) -> Self::Plain {
-        (self.0, self.1).plain()
+        let Self(index, ordinal) = *self;
+        (index, ordinal).plain()
     }
 
     fn append_to(&self, bytes: &mut Vec<u8>) {
-        (self.0, self.1).append_to(bytes);
+        let Self(index, ordinal) = *self;
+        (index, ordinal).append_to(bytes);
     }
 }
 
@@ -178,14 +181,17 @@ pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance:
     if before.is_some_and(|before| word(before) == word(instance)) {
         return;
     }
-    let (host, to) = (&host_name(state, instance.node), word(instance));
+    let host = &host_name(state, instance.node);
+    let to = word(instance);
     let woken = instance
         .sleep
         .as_ref()
         .filter(|_| (before.map(word), to) == (Some("asleep"), "running"));
     let detail = match (
         before.map(word),
-        woken.map_or(&instance.reason, |it| &it.last.cause).as_str(),
+        woken
+            .map_or(&instance.reason, |sleep| &sleep.last.cause)
+            .as_str(),
     ) {
         (None, _) => Reason::Placed { host },
         (Some(from), "") => Reason::StateChanged { from, to },
@@ -201,7 +207,8 @@ pub(crate) fn note_replaced(state: &mut State, instance: &Instance, lost: &str) 
 }
 
 pub(crate) fn note_moved(state: &mut State, instance: &Instance, from: NodeId) {
-    let (host, from) = (&host_name(state, instance.node), &host_name(state, from));
+    let host = &host_name(state, instance.node);
+    let from = &host_name(state, from);
     note_instance(state, instance, Reason::Moved { host, from });
 }
 
@@ -259,10 +266,13 @@ pub(crate) fn record(state: &mut State, envelope: &Envelope, mutation: Option<No
         let Some((ring, oldest, ())) = state.derived.event_rings.next_out() else {
             break;
         };
-        let (ring, oldest) = (*ring, *oldest);
+        let ring = *ring;
+        let oldest = *oldest;
         state.derived.event_rings.remove(&ring, &oldest);
         state.events.remove(&oldest);
-        let known_from = state.events_forgotten.entry(ring.0).or_default();
-        *known_from = oldest.0.saturating_add(1).max(*known_from);
+        let (owner, _) = ring;
+        let EventId(dropped_index, _) = oldest;
+        let known_from = state.events_forgotten.entry(owner).or_default();
+        *known_from = dropped_index.saturating_add(1).max(*known_from);
     }
 }

@@ -113,7 +113,8 @@ pub(crate) fn fence(state: &mut State, command: &FenceNode) -> Result<Outcome, R
     node.fence_epoch = command.fence_epoch;
     node.fenced = true;
     node.revision = state.index;
-    let (id, name) = (reference(), node.facts.name.to_string());
+    let id = reference();
+    let name = node.facts.name.to_string();
     state.nodes.put(node);
     // The desired state that its agent receives includes the fence epoch.
     notify_node(state, command.node, None);
@@ -238,7 +239,7 @@ fn check_new_host(
     };
     let to = state.nodes.get(&command.to);
     let to = to.ok_or_else(|| stale("it is gone".to_owned()))?;
-    if !volume::of_instance(state, instance.id).all(|it| it.backend.is_on(to)) {
+    if !volume::of_instance(state, instance.id).all(|volume| volume.backend.is_on(to)) {
         return Err(stale("it lacks the backend of a volume".to_owned()));
     }
     let links = crate::uplink::lack(state, to, instance.network, &instance.instance_type);

@@ -36,19 +36,19 @@ pub struct ExposedPort {
     pub id: ExposedPortId,
     #[n(1)]
     pub project: ProjectId,
-    /// For bills; not unique.
+    /// The name appears on bills. It is not unique.
     #[n(2)]
     pub name: Name,
     #[n(3)]
     pub network: NetworkId,
     #[n(4)]
     pub target: AddressTarget,
-    /// Exposed only once, so that a reply's source says which edge it leaves through.
+    /// A service is exposed only once, so that a reply's source says which edge it leaves through.
     #[n(5)]
     pub service: Service,
     #[n(6)]
     pub address: u32,
-    /// Unique on the address. Also unique in the network, which tells its flows apart by the port.
+    /// The port is unique on the address, and in the network, which tells its flows apart by it.
     #[n(7)]
     pub public_port: u16,
     #[n(8)]
@@ -73,9 +73,9 @@ pub struct ExposePort {
 
 owned_resource!(ExposedPort, ExposedPortId, refers: references);
 
-fn references(it: &ExposedPort) -> Vec<Reference> {
-    let (kind, digits) = it.target.key();
-    vec![OnDelete::Ends.of(kind, digits)]
+fn references(exposed: &ExposedPort) -> Vec<Reference> {
+    let (kind, id) = exposed.target.key();
+    vec![OnDelete::Ends.of(kind, id)]
 }
 
 impl Service {
@@ -99,6 +99,7 @@ impl fmt::Display for Service {
 }
 
 impl ExposedPort {
+    /// Returns the address and port that clients connect to.
     pub fn public(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address.into(), self.public_port)
     }
@@ -112,16 +113,21 @@ pub struct Place<'a> {
     pub node: Option<NodeId>,
 }
 
+/// Returns where the target is, or `None` if it does not exist.
 pub fn place(state: &State, target: AddressTarget) -> Option<Place<'_>> {
     let (name, network, address, node) = match target {
-        AddressTarget::Instance(id) => state
-            .instances
-            .get(&id)
-            .map(|it| (&it.name, it.network, it.address, Some(it.node))),
+        AddressTarget::Instance(id) => state.instances.get(&id).map(|instance| {
+            (
+                &instance.name,
+                instance.network,
+                instance.address,
+                Some(instance.node),
+            )
+        }),
         AddressTarget::LoadBalancer(id) => state
             .load_balancers
             .get(&id)
-            .map(|it| (&it.name, it.network, it.address, None)),
+            .map(|balancer| (&balancer.name, balancer.network, balancer.address, None)),
     }?;
     Some(Place {
         name,
@@ -131,83 +137,97 @@ pub fn place(state: &State, target: AddressTarget) -> Option<Place<'_>> {
     })
 }
 
-/// In id order. `owner` is a project, a network or a target.
+/// Returns the exposed ports of a project, a network or a target, in id order.
 pub fn of(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &ExposedPort> {
-    let all = (owner, ExposedPortId(0))..=(owner, ExposedPortId(u64::MAX));
+    let keys = (owner, ExposedPortId(0))..=(owner, ExposedPortId(u64::MAX));
     state
         .derived
         .network
         .exposed
-        .range(all)
-        .filter_map(|it| state.exposed_ports.get(&it.1))
+        .range(keys)
+        .filter_map(|(_, id)| state.exposed_ports.get(id))
 }
 
 pub fn find(state: &State, target: AddressTarget, service: Service) -> Option<&ExposedPort> {
-    of(state, target.key()).find(|it| it.service == service)
+    of(state, target.key()).find(|exposed| exposed.service == service)
 }
 
-fn check_target<'a>(state: &'a State, c: &ExposePort) -> Result<Place<'a>, Refusal> {
-    let listens = match c.target {
+fn check_target<'a>(state: &'a State, command: &ExposePort) -> Result<Place<'a>, Refusal> {
+    let listens = match command.target {
         AddressTarget::Instance(id) => {
-            instance::living(state, c.project, id).map(|_| c.service.port > 0)?
+            instance::living(state, command.project, id).map(|_| command.service.port > 0)?
         }
         AddressTarget::LoadBalancer(id) => {
-            let mut listeners = resource::owned::<LoadBalancer>(state, c.project, &id)?
+            let mut listeners = resource::owned::<LoadBalancer>(state, command.project, &id)?
                 .listeners
                 .iter();
-            listeners.any(|it| (it.protocol, it.port) == (c.service.protocol(), c.service.port))
+            listeners.any(|listener| {
+                (listener.protocol, listener.port)
+                    == (command.service.protocol(), command.service.port)
+            })
         }
     };
-    let place = place(state, c.target).expect("it was just found");
+    let place = place(state, command.target).expect("it was just found");
     external::refuse(state, place.network, "exposed ports")?;
     let mut hosts = network::hosts(state, place.network).filter_map(|id| state.nodes.get(&id));
     let why = if !listens {
         format!(
             "has no listener on {}; expose one of its listeners",
-            c.service
+            command.service
         )
     } else if !subnet::has_internet(state, place.network, place.address) {
         "is in a subnet without internet access; attach a gateway and set a route first".to_owned()
-    } else if hosts.any(|it| !it.trust.gone && !has_current_agent(it)) {
+    } else if hosts.any(|host| !host.trust.gone && !has_current_agent(host)) {
         "shares its network with a host whose agent is too old; ask the operator".to_owned()
     } else {
         return Ok(place);
     };
-    Err(Refusal::conflict(c.target.key().0, place.name, why))
+    Err(target_conflict(command.target, place.name, why))
 }
 
-/// Prefers the target's own host, and leaves small ranges to those who ask for their ports. The
-/// search starts at a random port, so that a port is rarely reused soon.
-fn choose(state: &State, c: &ExposePort, place: &Place<'_>) -> Result<(u32, u16), Refusal> {
+fn target_conflict(target: AddressTarget, name: &Name, why: String) -> Refusal {
+    let (kind, _) = target.key();
+    Refusal::conflict(kind, name, why)
+}
+
+/// Returns a free public address and port. It prefers the target's own host, and leaves small
+/// ranges to callers who ask for their ports. The search starts at a random port, so that a port
+/// is rarely reused soon.
+fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32, u16), Refusal> {
     let mut ranges = uplink::of(state).port_ranges.clone();
-    let offered = Vec::from_iter(ranges.iter().take(5).map(|it| it.ports.to_string())).join(", ");
-    ranges.retain(|it| c.public_port.is_none_or(|port| it.ports.has(port)));
-    ranges.sort_by_key(|it| {
-        let is_up = state.nodes.get(&it.node).is_some_and(|it| it.reachable);
+    let offered =
+        Vec::from_iter(ranges.iter().take(5).map(|range| range.ports.to_string())).join(", ");
+    ranges.retain(|range| command.public_port.is_none_or(|port| range.ports.has(port)));
+    ranges.sort_by_key(|range| {
+        let is_up = state
+            .nodes
+            .get(&range.node)
+            .is_some_and(|node| node.reachable);
         Reverse((
             is_up,
-            Some(it.node) == place.node,
-            it.ports.last - it.ports.first,
+            Some(range.node) == place.node,
+            range.ports.last - range.ports.first,
         ))
     });
-    let near = of(state, (Kind::Network, place.network.0))
-        .filter(|it| it.service.is_udp == c.service.is_udp);
-    let near = Vec::from_iter(near.map(|it| it.public_port));
-    let mut candidates = ranges.iter().flat_map(|it| {
-        let (first, last) = c
+    let neighbors = of(state, (Kind::Network, place.network.0))
+        .filter(|exposed| exposed.service.is_udp == command.service.is_udp);
+    let used_in_network = Vec::from_iter(neighbors.map(|exposed| exposed.public_port));
+    let mut candidates = ranges.iter().flat_map(|range| {
+        let (first, last) = command
             .public_port
-            .map_or((it.ports.first, it.ports.last), |port| (port, port));
-        let start = first + (c.id.0 % (u64::from(last - first) + 1)) as u16;
+            .map_or((range.ports.first, range.ports.last), |port| (port, port));
+        let start = first + (command.id.0 % (u64::from(last - first) + 1)) as u16;
         (start..=last)
             .chain(first..start)
-            .map(|port| (it.ports.address, port))
+            .map(|port| (range.ports.address, port))
     });
     let taken = &state.derived.network.public_ports;
-    let free = candidates.find(|it| {
-        !taken.contains_key(&(it.0, it.1, c.service.protocol())) && !near.contains(&it.1)
+    let free = candidates.find(|(address, port)| {
+        !taken.contains_key(&(*address, *port, command.service.protocol()))
+            && !used_in_network.contains(port)
     });
     free.ok_or_else(|| {
-        let why = match c.public_port {
+        let why = match command.public_port {
             _ if offered.is_empty() => {
                 "none is offered; the operator adds some with `cloudctl uplink add-ports`"
                     .to_owned()
@@ -220,35 +240,39 @@ fn choose(state: &State, c: &ExposePort, place: &Place<'_>) -> Result<(u32, u16)
                 format!("{port} is taken; choose another, or leave the choice to the cloud")
             }
         };
-        Refusal::conflict(
-            c.target.key().0,
+        target_conflict(
+            command.target,
             place.name,
             format!("gets no public port: {why}"),
         )
     })
 }
 
-pub(crate) fn expose(state: &mut State, c: &ExposePort) -> Result<Outcome, Refusal> {
-    let (place, subject) = (check_target(state, c)?, Subject::ExposedPort(c.id));
-    if let Some(known) = find(state, c.target, c.service) {
+pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome, Refusal> {
+    let place = check_target(state, command)?;
+    let subject = Subject::ExposedPort(command.id);
+    if let Some(existing) = find(state, command.target, command.service) {
         let why = format!(
             "has {} at {} already; unexpose it first",
-            c.service,
-            known.public()
+            command.service,
+            existing.public()
         );
-        return match c.public_port.is_none_or(|it| it == known.public_port) {
-            true => Ok(Outcome::Made(known.id.0)),
-            false => Err(Refusal::conflict(c.target.key().0, place.name, why)),
+        return match command
+            .public_port
+            .is_none_or(|port| port == existing.public_port)
+        {
+            true => Ok(Outcome::Made(existing.id.0)),
+            false => Err(target_conflict(command.target, place.name, why)),
         };
     }
-    if state.exposed_ports.get(&c.id).is_some() || state.usage.get(&(subject, 1)).is_some() {
-        return Err(Refusal::IdTaken(c.id.to_string()));
+    if state.exposed_ports.get(&command.id).is_some() || state.usage.get(&(subject, 1)).is_some() {
+        return Err(Refusal::IdTaken(command.id.to_string()));
     }
-    budget::admit(state, c.project)?;
-    let count = of(state, (Kind::Project, c.project.0)).count() as u64;
+    budget::admit(state, command.project)?;
+    let count = of(state, (Kind::Project, command.project.0)).count() as u64;
     project::check_one_more(
         state,
-        c.project,
+        command.project,
         "exposed_ports",
         count,
         project::Quota::exposed_ports_max,
@@ -259,34 +283,34 @@ pub(crate) fn expose(state: &mut State, c: &ExposePort) -> Result<Outcome, Refus
         count,
         EXPOSED_PORTS_PER_NETWORK_MAX,
     )?;
-    let (address, public_port) = choose(state, c, &place)?;
+    let (address, public_port) = choose(state, command, &place)?;
     let name = Name::general(&format!(
         "{}-{}-{}",
         place.name,
-        c.service.word(),
-        c.service.port
+        command.service.word(),
+        command.service.port
     ));
     let port = ExposedPort {
-        id: c.id,
-        project: c.project,
-        // It may be too long.
+        id: command.id,
+        project: command.project,
+        // The combined name may be too long.
         name: name.unwrap_or_else(|_| place.name.clone()),
         network: place.network,
-        target: c.target,
-        service: c.service,
+        target: command.target,
+        service: command.service,
         address,
         public_port,
         created_at: state.time,
         revision: state.index,
     };
-    usage::hold(state, subject, c.project, EXPOSED_PORT, 1);
+    usage::hold(state, subject, command.project, EXPOSED_PORT, 1);
     state.derived.network.index_exposed(&port, true);
     network::touch(state, port.network);
     state.exposed_ports.put(port);
-    Ok(Outcome::Made(c.id.0))
+    Ok(Outcome::Made(command.id.0))
 }
 
-/// The ids are derived from the instance's.
+/// Exposes the services of a new instance. The ports' ids are derived from the instance's.
 pub(crate) fn at_launch(
     state: &mut State,
     project: ProjectId,
@@ -294,20 +318,14 @@ pub(crate) fn at_launch(
     services: &[Service],
 ) -> Result<(), Refusal> {
     for (service, number) in services.iter().zip(0_u64..) {
-        let (id, target) = (
-            ExposedPortId(id.0 ^ number << 56),
-            AddressTarget::Instance(id),
-        );
-        expose(
-            state,
-            &ExposePort {
-                project,
-                id,
-                target,
-                service: *service,
-                public_port: None,
-            },
-        )?;
+        let command = ExposePort {
+            project,
+            id: ExposedPortId(id.0 ^ (number << 56)),
+            target: AddressTarget::Instance(id),
+            service: *service,
+            public_port: None,
+        };
+        expose(state, &command)?;
     }
     Ok(())
 }
@@ -323,7 +341,7 @@ pub(crate) fn unexpose(
 }
 
 pub(crate) fn forget_target(state: &mut State, target: AddressTarget) {
-    for id in Vec::from_iter(of(state, target.key()).map(|it| it.id)) {
+    for id in Vec::from_iter(of(state, target.key()).map(|exposed| exposed.id)) {
         remove(state, id);
     }
 }
@@ -345,21 +363,22 @@ pub(crate) fn remove(state: &mut State, id: ExposedPortId) {
     label::forget(state, Kind::ExposedPort, id.0);
 }
 
-fn note(action: &'static str, it: &ExposedPort) -> Note {
-    Note::new(action, Kind::ExposedPort, it.id, &it.name)
-        .of(it.project)
-        .detail(it.public().to_string())
+fn note(action: &'static str, exposed: &ExposedPort) -> Note {
+    Note::new(action, Kind::ExposedPort, exposed.id, &exposed.name)
+        .of(exposed.project)
+        .detail(exposed.public().to_string())
 }
 
-pub(crate) fn note_expose(state: &State, c: &ExposePort) -> Option<Note> {
-    let own = find(state, c.target, c.service).filter(|it| it.project == c.project);
-    own.map(|it| note("exposed_port.create", it))
+pub(crate) fn note_expose(state: &State, command: &ExposePort) -> Option<Note> {
+    let own = find(state, command.target, command.service)
+        .filter(|exposed| exposed.project == command.project);
+    own.map(|exposed| note("exposed_port.create", exposed))
 }
 
 pub(crate) fn note_unexpose(state: &State, project: ProjectId, id: ExposedPortId) -> Option<Note> {
     let own = state
         .exposed_ports
         .get(&id)
-        .filter(|it| it.project == project);
-    own.map(|it| note("exposed_port.delete", it))
+        .filter(|exposed| exposed.project == project);
+    own.map(|exposed| note("exposed_port.delete", exposed))
 }

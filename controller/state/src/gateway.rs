@@ -51,17 +51,21 @@ impl Watchable for Gateway {
     }
 
     fn stamp(&self) -> Stamp {
-        let (project, revision) = (Some(self.project), self.revision);
-        Stamp { project, revision }
+        Stamp {
+            project: Some(self.project),
+            revision: self.revision,
+        }
     }
 }
 
 fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = Gateway> {
-    let all = state.gateways.range_from((project, GatewayId(0)));
-    all.take_while(move |it| it.project == project).copied()
+    let gateways = state.gateways.range_from((project, GatewayId(0)));
+    gateways
+        .take_while(move |gateway| gateway.project == project)
+        .copied()
 }
 
-/// The gateway that is attached to a network.
+/// Returns the gateway that is attached to a network.
 pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
     let own = Gateway {
         id: GatewayId(network.id.0),
@@ -69,24 +73,26 @@ pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
         network: Some(network.id),
         revision: 0,
     };
-    let attached = || recorded(state, network.project).find(|it| it.network == own.network);
+    let attached =
+        || recorded(state, network.project).find(|gateway| gateway.network == own.network);
     (!network.isolated).then(|| attached().unwrap_or(own))
 }
 
-/// In id order.
+/// Returns the project's gateways in id order.
 pub fn of_project(state: &State, project: ProjectId) -> Vec<Gateway> {
-    let attached = network::of_project(state, project).filter_map(|it| of_network(state, it));
-    let detached = recorded(state, project).filter(|it| it.network.is_none());
-    let mut all: Vec<_> = attached.chain(detached).collect();
-    all.sort_by_key(|it| it.id);
-    all
+    let attached =
+        network::of_project(state, project).filter_map(|network| of_network(state, network));
+    let detached = recorded(state, project).filter(|gateway| gateway.network.is_none());
+    let mut gateways: Vec<_> = attached.chain(detached).collect();
+    gateways.sort_by_key(|gateway| gateway.id);
+    gateways
 }
 
 pub fn find(state: &State, project: ProjectId, id: GatewayId) -> Result<Gateway, Refusal> {
     let own = || of_network(state, network::find(state, project, NetworkId(id.0)).ok()?);
-    let found = state.gateways.get(&(project, id)).copied();
-    let found = found.or_else(|| own().filter(|it| it.id == id));
-    found.ok_or_else(|| Refusal::not_found(Kind::Gateway, id))
+    let gateway = state.gateways.get(&(project, id)).copied();
+    let gateway = gateway.or_else(|| own().filter(|gateway| gateway.id == id));
+    gateway.ok_or_else(|| Refusal::not_found(Kind::Gateway, id))
 }
 
 pub(crate) fn store(state: &mut State, mut gateway: Gateway) {
@@ -99,7 +105,7 @@ fn forget(state: &mut State, project: ProjectId, id: GatewayId) {
     label::forget(state, Kind::Gateway, id.0);
 }
 
-/// Brings the records in line before a network's switch is turned, or the network is deleted.
+/// Updates the records before a network's isolation changes, or the network is deleted.
 pub(crate) fn follow(state: &mut State, network: &Network, attached: bool) {
     let own = GatewayId(network.id.0);
     match of_network(state, network) {
@@ -126,9 +132,9 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     }
 }
 
-/// Whether a gateway with a record has these digits. Its labels are stored by them.
+/// Returns whether a gateway with a record has these digits. Its labels are stored by them.
 pub(crate) fn has_digits(state: &State, digits: u64) -> bool {
-    state.gateways.iter().any(|it| it.id.0 == digits)
+    state.gateways.iter().any(|gateway| gateway.id.0 == digits)
 }
 
 pub(crate) fn create(
@@ -140,8 +146,9 @@ pub(crate) fn create(
     if !network::id_is_free(state, id.0) {
         return Err(Refusal::IdTaken(id.to_string()));
     }
-    let is_made = |it: &Gateway| state.networks.get(&NetworkId(it.id.0)).is_none();
-    let count = recorded(state, project).filter(is_made).count();
+    let is_user_created =
+        |gateway: &Gateway| state.networks.get(&NetworkId(gateway.id.0)).is_none();
+    let count = recorded(state, project).filter(is_user_created).count();
     resource::check_room("gateways", count, GATEWAYS_PER_PROJECT_MAX)?;
     let gateway = Gateway {
         id,
@@ -168,8 +175,8 @@ pub(crate) fn attach(
     let mut gateway = find(state, project, id)?;
     let changed = match (gateway.network, to) {
         (None, None) => return Ok(Outcome::Made(id.0)),
-        (Some(now), Some(to)) if now == to => return Ok(Outcome::Made(id.0)),
-        (Some(now), Some(_)) => return Err(attached_to(state, id, now)),
+        (Some(current), Some(to)) if current == to => return Ok(Outcome::Made(id.0)),
+        (Some(current), Some(_)) => return Err(attached_to(state, id, current)),
         (Some(changed), None) | (None, Some(changed)) => changed,
     };
     let network = network::find(state, project, changed)?.clone();

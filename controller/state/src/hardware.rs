@@ -23,16 +23,16 @@ use crate::{resource, version, volume};
 pub struct Boot {
     #[n(0)]
     pub devices: Devices,
-    /// Opaque here. Empty if there are none.
+    /// The variables are opaque here, and empty if there are none.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub uefi_variables: Vec<u8>,
-    /// Encrypted for the project. Images have none, so that each of their VMs gets a new TPM.
+    /// The state is encrypted for the project. Images have none, so each VM gets a new TPM.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub tpm_state: Vec<u8>,
 }
 
 impl Boot {
-    /// With what a host has reported. What is empty stays as it is.
+    /// Returns it with what a host has reported. An empty argument changes nothing.
     pub fn updated(mut self, uefi_variables: &[u8], tpm_state: &[u8]) -> Self {
         if !uefi_variables.is_empty() {
             self.uefi_variables = uefi_variables.to_vec();
@@ -43,7 +43,7 @@ impl Boot {
         self
     }
 
-    /// `None` for the defaults, which need no cluster version.
+    /// Returns `None` for the defaults, which need no cluster version.
     pub fn unless_default(self) -> Option<Self> {
         (self != Self::default()).then_some(self)
     }
@@ -52,7 +52,7 @@ impl Boot {
 /// A change of a stopped VM's hardware.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Change {
-    /// `None` keeps it, unless the devices need a higher one.
+    /// `None` keeps the version, unless the devices need a higher one.
     #[n(0)]
     pub version: Option<u32>,
     #[n(1)]
@@ -60,7 +60,7 @@ pub struct Change {
 }
 
 impl Instance {
-    /// What its host must be able to run. A rescue system has a screen.
+    /// Returns what its host must be able to run. A rescue system has a screen.
     pub fn hardware_needed(&self) -> Hardware {
         let mut hardware = self.hardware();
         if self.rescue().is_some() {
@@ -77,7 +77,7 @@ impl Instance {
     }
 }
 
-/// The oldest hardware that has these devices.
+/// Returns the oldest hardware that has these devices.
 pub fn oldest(devices: Devices) -> Hardware {
     let version = match devices.is_default() {
         true => VERSION_FIRST,
@@ -86,14 +86,14 @@ pub fn oldest(devices: Devices) -> Hardware {
     Hardware { version, devices }
 }
 
-/// Whether the host's agent is of 0.3.0 or later.
+/// Returns whether the host's agent is of 0.3.0 or later.
 pub fn has_current_agent(node: &Node) -> bool {
-    node.facts.drivers.iter().any(|it| it == DRIVER)
+    node.facts.drivers.iter().any(|name| name == DRIVER)
 }
 
-/// Why a host cannot run this hardware; `None` if it can.
+/// Returns why a host cannot run this hardware, or `None` if it can.
 pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
-    let has = |driver| node.facts.drivers.iter().any(|it| it == driver);
+    let has = |driver| node.facts.drivers.iter().any(|name| name == driver);
     if hardware.version >= VERSION_DEVICES && !has(DRIVER) {
         Some("its agent is too old for hardware version 2")
     } else if hardware.version >= VERSION_SEED_CD && !has(DRIVER_3) {
@@ -105,7 +105,7 @@ pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
     }
 }
 
-/// The highest hardware version that the cluster version allows.
+/// Returns the highest hardware version that the cluster version allows.
 pub fn latest_version(state: &State) -> u32 {
     match version::of(state) {
         version::V3.. => VERSION_SEED_CD,
@@ -114,7 +114,7 @@ pub fn latest_version(state: &State) -> u32 {
     }
 }
 
-/// The hardware of a new VM: the latest version that the cluster and its host have.
+/// Returns the hardware of a new VM: the latest version that the cluster and its host have.
 pub(crate) fn at_launch(state: &State, node: NodeId, devices: Devices) -> Hardware {
     let host = state.nodes.get(&node);
     (VERSION_DEVICES..=latest_version(state))
@@ -139,7 +139,7 @@ pub fn check_image(image: &Image, devices: Devices) -> Result<(), Refusal> {
     checked.map_err(|rule| Refusal::invalid("hardware", rule))
 }
 
-/// The number of ports for volumes.
+/// Returns the number of ports for volumes.
 pub(crate) fn ports(image: &Image, devices: Devices) -> u8 {
     let has_disc = image.spec.disk_format == DiskFormat::Cd;
     devices.disk_bus.volumes_max(has_disc)
@@ -156,9 +156,15 @@ pub(crate) fn set(
     hardware.version = hardware.version.max(oldest(devices).version);
     check_image(image, devices)?;
     let refuse = |why| Err(Refusal::conflict(Kind::Instance, &instance.name, why));
-    let (bus, ports) = (devices.disk_bus, ports(image, devices));
-    let has_no_port =
-        |it: &&volume::Volume| it.attachment.as_ref().and_then(|it| it.slot) >= Some(ports);
+    let bus = devices.disk_bus;
+    let ports = ports(image, devices);
+    let has_no_port = |volume: &&volume::Volume| {
+        volume
+            .attachment
+            .as_ref()
+            .and_then(|attachment| attachment.slot)
+            >= Some(ports)
+    };
     if let Some(volume) = volume::of_instance(state, instance.id).find(has_no_port) {
         let name = &volume.name;
         return refuse(format!(
@@ -167,7 +173,10 @@ pub(crate) fn set(
     }
     let host = state.nodes.get(&instance.node);
     let is_new = hardware != instance.hardware();
-    if let Some(why) = host.filter(|_| is_new).and_then(|it| lack(it, hardware)) {
+    if let Some(why) = host
+        .filter(|_| is_new)
+        .and_then(|host| lack(host, hardware))
+    {
         return refuse(format!(
             "cannot get this hardware on its host: {why}; ask the operator to move it"
         ));
@@ -181,16 +190,14 @@ pub(crate) fn change(
     instance: &mut Instance,
     change: Change,
 ) -> Result<(), Refusal> {
-    let (before, image) = (
-        instance.hardware(),
-        resource::get::<Image>(state, &instance.image)?,
-    );
+    let before = instance.hardware();
+    let image = resource::get::<Image>(state, &instance.image)?;
     if image.is_for_containers() {
         return Err(Refusal::invalid("hardware", "a container has none"));
     }
     let mut choice = change.devices;
     // An installed system boots only with the firmware that it has.
-    if choice.os.is_some_and(|it| it != before.devices.os) && choice.secure_boot != Some(Switch::On)
+    if choice.os.is_some_and(|os| os != before.devices.os) && choice.secure_boot != Some(Switch::On)
     {
         let is_uefi = before
             .devices
@@ -210,8 +217,10 @@ pub(crate) fn change(
         devices: before.devices.with(choice),
     };
     if after.version < before.version {
-        let (asked, has) = (after.version, before.version);
-        let rule = format!("{asked} is lower than the VM's {has}; a version can only be raised");
+        let requested = after.version;
+        let current = before.version;
+        let rule =
+            format!("{requested} is lower than the VM's {current}; a version can only be raised");
         return Err(Refusal::invalid("hardware.version", rule));
     }
     if after == before {
@@ -232,7 +241,7 @@ pub(crate) fn change(
     set(state, instance, image, after)
 }
 
-/// Whether it has no process, and gets none without a new request.
+/// Returns whether the instance has no process, and gets none without a new request.
 pub(crate) fn is_off(instance: &Instance) -> bool {
     let is_ended = matches!(
         instance.state,
@@ -243,32 +252,32 @@ pub(crate) fn is_off(instance: &Instance) -> bool {
     is_ended && !is_starting
 }
 
-/// What the root disk of an instance boots with, as far as the state knows. The host has newer
-/// variables if the VM has run on it.
+/// Returns what the root disk of an instance boots with, as far as the state knows. The host has
+/// newer variables if the VM has run on it.
 pub fn boot_of(state: &State, instance: &Instance) -> Boot {
-    let root = volume::root_of(state, instance.id).and_then(|it| it.boot.as_ref());
-    let known = root.or_else(|| state.images.get(&instance.image)?.spec.boot.as_ref());
+    let root = volume::root_of(state, instance.id).and_then(|volume| volume.boot.as_ref());
+    let recorded = root.or_else(|| state.images.get(&instance.image)?.spec.boot.as_ref());
     Boot {
         devices: instance.hardware().devices,
-        ..known.cloned().unwrap_or_default()
+        ..recorded.cloned().unwrap_or_default()
     }
 }
 
-/// What a volume boots with, if its instance's image is `image`.
+/// Returns what a volume boots with, if its instance's image is `image`.
 pub fn boot_of_volume(volume: &volume::Volume, image: &Image) -> Boot {
-    let known = volume.boot.as_ref().or(image.spec.boot.as_ref());
-    known.cloned().unwrap_or_default()
+    let recorded = volume.boot.as_ref().or(image.spec.boot.as_ref());
+    recorded.cloned().unwrap_or_default()
 }
 
 /// Lets a root volume keep its instance's devices, for the next instance that boots from it.
 pub(crate) fn remember(state: &mut State, instance: InstanceId) {
-    let found = state.instances.get(&instance).and_then(|instance| {
+    let changed = state.instances.get(&instance).and_then(|instance| {
         let root = volume::root_of(state, instance.id)?;
-        let known = boot_of_volume(root, state.images.get(&instance.image)?);
+        let recorded = boot_of_volume(root, state.images.get(&instance.image)?);
         let boot = boot_of(state, instance);
-        (boot != known).then(|| (root.clone(), boot))
+        (boot != recorded).then(|| (root.clone(), boot))
     });
-    if let Some((mut root, boot)) = found {
+    if let Some((mut root, boot)) = changed {
         root.boot = Some(boot);
         volume::store(state, root);
     }

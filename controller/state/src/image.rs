@@ -206,7 +206,7 @@ impl Image {
         self.spec
             .boot
             .as_ref()
-            .map(|it| it.devices)
+            .map(|boot| boot.devices)
             .unwrap_or_default()
     }
 
@@ -261,8 +261,8 @@ pub enum UserDataSupport {
 
 /// A project's images in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Image> {
-    let all = (project, ImageId(0))..=(project, ImageId(u64::MAX));
-    let ids = state.derived.files.images.range(all);
+    let keys = (project, ImageId(0))..=(project, ImageId(u64::MAX));
+    let ids = state.derived.files.images.range(keys);
     ids.filter_map(|(_, id)| state.images.get(id))
 }
 
@@ -284,15 +284,17 @@ pub fn edition(
     version: &str,
 ) -> Result<Option<u32>, Refusal> {
     let Some(newest) = versions(state, project, name)
-        .map(|known| known.edition)
+        .map(|image| image.edition)
         .max()
     else {
         return Ok(None);
     };
-    let mut known = versions(state, project, name);
-    if version.is_empty() || known.any(|known| known.spec.version == version) {
-        let (kind, name) = (Kind::Image, name.clone());
-        return Err(Refusal::NameTaken { kind, name });
+    let mut existing = versions(state, project, name);
+    if version.is_empty() || existing.any(|image| image.spec.version == version) {
+        return Err(Refusal::NameTaken {
+            kind: Kind::Image,
+            name: name.clone(),
+        });
     }
     Ok(Some(newest.unwrap_or_default().saturating_add(1)))
 }
@@ -302,7 +304,8 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
     resource::check_id::<Image>(state, &command.id)?;
     let edition = edition(state, command.project, &command.name, &command.version)?;
     resource::check_room("images", state.images.len(), IMAGES_MAX)?;
-    let (project, count) = (command.project, of_project(state, command.project).count());
+    let project = command.project;
+    let count = of_project(state, project).count();
     project::check_one_more(state, project, "images", count as u64, |quota| quota.images)?;
     let image = Image {
         id: command.id,
@@ -355,7 +358,12 @@ pub(crate) fn expire(state: &mut State) {
     let is_over = |image: &&Image| {
         is_spare(state, image) && state.time.0 >= image.created_at.0.saturating_add(UNUSED_MS_MAX)
     };
-    let over: Vec<ImageId> = state.images.iter().filter(is_over).map(|i| i.id).collect();
+    let over: Vec<ImageId> = state
+        .images
+        .iter()
+        .filter(is_over)
+        .map(|image| image.id)
+        .collect();
     for id in over {
         forget(state, id);
     }
@@ -389,11 +397,12 @@ pub(crate) fn delete_versions(
     let name = &resource::owned::<Image>(state, command.project, &command.image)?
         .spec
         .name;
-    let all: Vec<&Image> = versions(state, command.project, name).collect();
-    all.iter()
+    let images: Vec<&Image> = versions(state, command.project, name).collect();
+    images
+        .iter()
         .try_for_each(|image| check_unused(state, image))?;
-    let all: Vec<ImageId> = all.into_iter().map(|image| image.id).collect();
-    all.into_iter().for_each(|id| remove(state, id));
+    let ids: Vec<ImageId> = images.into_iter().map(|image| image.id).collect();
+    ids.into_iter().for_each(|id| remove(state, id));
     Ok(Outcome::Done)
 }
 
@@ -456,8 +465,10 @@ pub(crate) fn forget(state: &mut State, id: ImageId) {
     if let Some(image) = take(state, id) {
         let unheld = image
             .blobs()
-            .filter(|it| !state.derived.files.is_held(it.sha256));
-        let bytes = unheld.map(|it| it.size_bytes).fold(0, u64::saturating_add);
+            .filter(|file| !state.derived.files.is_held(file.sha256));
+        let bytes = unheld
+            .map(|file| file.size_bytes)
+            .fold(0, u64::saturating_add);
         released::note(state, image.spec.project, released::Files::Images, bytes);
     }
 }

@@ -108,7 +108,7 @@ pub struct Instance {
     /// IPv4 address in `network`.
     #[n(15)]
     pub address: u32,
-    /// From a counter: never used twice.
+    /// The address comes from a counter, so it is never used twice.
     #[cbor(n(16), with = "minicbor::bytes")]
     pub mac: [u8; 6],
     /// The id of each of `authorized_keys`.
@@ -208,29 +208,29 @@ pub struct Instance {
 
 owned_resource!(Instance, InstanceId, by_name: by_name, takes: takes, refers: references);
 
-fn references(it: &Instance) -> Vec<Reference> {
-    let mut all = Vec::new();
-    if it.state != InstanceState::Deleted {
-        let images = BTreeSet::from_iter(it.images().map(|(id, _)| id.0));
-        all.extend(
+fn references(instance: &Instance) -> Vec<Reference> {
+    let mut references = Vec::new();
+    if instance.state != InstanceState::Deleted {
+        let images = BTreeSet::from_iter(instance.images().map(|(id, _)| id.0));
+        references.extend(
             images
                 .into_iter()
                 .map(|id| OnDelete::Blocks.of(Kind::Image, id)),
         );
     }
     // A deleted instance keeps its port until its host has removed it.
-    if it.holds_place() {
-        all.push(OnDelete::Blocks.of(Kind::Network, it.network.0));
-        let groups = it.security_groups.iter();
-        all.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
+    if instance.holds_place() {
+        references.push(OnDelete::Blocks.of(Kind::Network, instance.network.0));
+        let groups = instance.security_groups.iter();
+        references.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
     }
-    let group = it
+    let group = instance
         .scaling_group
-        .filter(|_| it.desired != DesiredState::Deleted);
-    all.extend(group.map(|id| OnDelete::Ends.of(Kind::ScalingGroup, id.0)));
-    let keys = it.ssh_keys.iter();
-    all.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
-    all
+        .filter(|_| instance.desired != DesiredState::Deleted);
+    references.extend(group.map(|id| OnDelete::Ends.of(Kind::ScalingGroup, id.0)));
+    let keys = instance.ssh_keys.iter();
+    references.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
+    references
 }
 
 /// A deleted instance that awaits cleanup uses no quota, but still holds an address in the
@@ -261,24 +261,24 @@ impl Instance {
 
     pub(crate) fn entry(&self) -> Option<Entry> {
         self.public_ipv6
-            .map(|it| Entry::Prefix(PublicPrefix::of(it)))
+            .map(|address| Entry::Prefix(PublicPrefix::of(address)))
     }
 
     pub fn hardware(&self) -> Hardware {
         self.hardware.unwrap_or_default()
     }
 
-    /// Version 1 is stored as earlier releases store it.
+    /// Sets the hardware. Version 1 is stored as earlier releases store it.
     pub(crate) fn set_hardware(&mut self, hardware: Hardware) {
         self.hardware = (hardware != Hardware::default()).then_some(hardware);
     }
 
-    /// Whether its capacity and address are still reserved.
+    /// Returns whether its capacity and address are still reserved.
     pub fn holds_place(&self) -> bool {
         self.state != InstanceState::Deleted || self.host_owes_cleanup
     }
 
-    /// Whether its last billed run is open.
+    /// Returns whether its last billed run is open.
     pub fn is_metered(&self, state: &State) -> bool {
         state
             .usage
@@ -296,7 +296,7 @@ pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&
     state.instances.get(id)
 }
 
-/// The project's instance with this id, unless its deletion was requested.
+/// Returns the project's instance with this id, unless its deletion was requested.
 pub(crate) fn living(
     state: &State,
     project: ProjectId,
@@ -316,7 +316,10 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         return;
     }
     let before_was_absent = before.is_none();
-    if before.as_ref().is_none_or(|b| b.state != instance.state) {
+    if before
+        .as_ref()
+        .is_none_or(|before| before.state != instance.state)
+    {
         instance.state_changed_at = state.time;
     }
     // A removed host will never confirm the cleanup.
@@ -327,7 +330,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     }
     let reindexes = !before
         .as_ref()
-        .is_some_and(|it| Derived::indexes_alike(it, &instance));
+        .is_some_and(|before| Derived::indexes_alike(before, &instance));
     if let Some(before) = &before {
         state.derived.index_deadlines(before, false);
         if reindexes {
@@ -338,24 +341,12 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     resize::meter_disk(state, &instance);
     note_networks(state, before.as_ref(), &instance);
     crate::event::note_state(state, before.as_ref(), &instance);
-    let reserved = |b: &Instance| {
-        let is_deleted = b.state == InstanceState::Deleted;
-        let image = b.pinned.zip(Some(b.image));
-        (
-            b.holds_place(),
-            is_deleted,
-            b.node,
-            b.reserved(),
-            image,
-            b.discs(),
-            b.rescue(),
-        )
-    };
-    let changes_room = before.as_ref().map(reserved) != Some(reserved(&instance));
+    let changes_room = changes_reservation(before.as_ref(), &instance);
     if changes_room {
         state.placement_revision = state.index;
     }
-    let released = before.as_ref().is_some_and(|b| b.holds_place()) && !instance.holds_place();
+    let released =
+        before.as_ref().is_some_and(|before| before.holds_place()) && !instance.holds_place();
     if released {
         network::release(state, instance.network, instance.address);
     }
@@ -367,8 +358,8 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
         state.derived.note_instance(&instance);
     }
     if changes_room {
-        let hosts = before.iter().chain([&instance]);
-        hosts.for_each(|it| crate::node::settle(state, it.node));
+        let records = before.iter().chain([&instance]);
+        records.for_each(|record| crate::node::settle(state, record.node));
     }
     if let Some(before) = &before {
         crate::node::overcommit::count_sleeper(state, before, &instance);
@@ -381,22 +372,53 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     }
 }
 
+/// Returns whether the change affects what the instance reserves, or on which host.
+fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
+    let reserved = |record: &Instance| {
+        let is_deleted = record.state == InstanceState::Deleted;
+        let image = record.pinned.zip(Some(record.image));
+        (
+            record.holds_place(),
+            is_deleted,
+            record.node,
+            record.reserved(),
+            image,
+            record.discs(),
+            record.rescue(),
+        )
+    };
+    before.map(reserved) != Some(reserved(instance))
+}
+
 fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     // A new disk size, disc, name or key does not change the generation, but the host needs it.
     // The same holds for the hardware and the rescue system of a VM that has failed.
-    let action = |b: &Instance| {
-        let keys = b.key_changes.as_ref().map(|keys| keys.version);
-        let rest = (b.disk, keys, b.discs(), b.boot_drive(), b.media.is_some());
-        let boot = (b.hardware, b.rescue());
-        (b.generation, b.epoch, b.node, b.holds_place(), rest, boot)
+    let action = |record: &Instance| {
+        let keys = record.key_changes.as_ref().map(|keys| keys.version);
+        let rest = (
+            record.disk,
+            keys,
+            record.discs(),
+            record.boot_drive(),
+            record.media.is_some(),
+        );
+        let boot = (record.hardware, record.rescue());
+        (
+            record.generation,
+            record.epoch,
+            record.node,
+            record.holds_place(),
+            rest,
+            boot,
+        )
     };
-    let is_renamed = before.is_some_and(|b| b.name != instance.name);
+    let is_renamed = before.is_some_and(|before| before.name != instance.name);
     if is_renamed
-        || before.is_some_and(|b| b.sleep != instance.sleep)
+        || before.is_some_and(|before| before.sleep != instance.sleep)
         || before.map(action) != Some(action(instance))
     {
-        for it in before.into_iter().chain([instance]) {
-            notify_node(state, it.node, Some(it.id));
+        for record in before.into_iter().chain([instance]) {
+            notify_node(state, record.node, Some(record.id));
         }
     }
 }
@@ -404,28 +426,29 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
 /// Notes what the change means for the instance's port, its network's groups and load balancers.
 fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     let network = instance.network;
-    let port = |it: &Instance| {
-        let groups: Vec<_> = security_group::ids_of(it).collect();
+    let port = |record: &Instance| {
+        let groups: Vec<_> = security_group::ids_of(record).collect();
         let limit = state
             .instance_types
-            .get(&it.instance_type)
-            .and_then(|it| it.bandwidth_mbit);
+            .get(&record.instance_type)
+            .and_then(|size| size.bandwidth_mbit);
         let port = (
             groups,
-            it.name.clone(),
-            it.node,
-            it.epoch,
-            it.image,
-            it.mac,
+            record.name.clone(),
+            record.node,
+            record.epoch,
+            record.image,
+            record.mac,
             limit,
-            it.behavior,
+            record.behavior,
         );
-        it.holds_place().then_some(port)
+        record.holds_place().then_some(port)
     };
-    let (old, new) = (before.and_then(port), port(instance));
+    let old = before.and_then(port);
+    let new = port(instance);
     if old != new {
         network::touch_port(state, network, instance.id);
-        let [old, new] = [old, new].map(|it| it.map(|it| it.0).unwrap_or_default());
+        let [old, new] = [old, new].map(|port| port.map(|(groups, ..)| groups).unwrap_or_default());
         // If its groups differ, the index counts only the other ports now.
         let counts = &state.derived.network.group_ports;
         let is_first_or_last = |id: &SecurityGroupId| {
@@ -433,7 +456,7 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
         };
         let is_alone = instance
             .entry()
-            .is_some_and(|it| !uplink::uses(state, network, it));
+            .is_some_and(|entry| !uplink::uses(state, network, entry));
         if is_alone || old.iter().chain(&new).any(is_first_or_last) {
             network::touch(state, network);
         }

@@ -31,10 +31,10 @@ pub struct InstanceType {
     /// Otherwise it is for VMs.
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub for_containers: bool,
-    /// Of a VM's own disk.
+    /// The limits of a VM's own disk.
     #[n(5)]
     pub disk_limits: Option<DiskLimits>,
-    /// Per second, in each direction.
+    /// The bandwidth per second, in each direction.
     #[n(6)]
     pub bandwidth_mbit: Option<u32>,
     /// Its VMs get no nested virtualization. Types from before cluster version 3 allow it.
@@ -124,22 +124,26 @@ pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceTy
 
 /// Refuses a type that is retired, of the wrong family, or with too little memory for the image.
 pub fn check(state: &State, size: &InstanceType, image: &Image) -> Result<(), Refusal> {
-    let (own, name) = (&size.name, image.name());
-    let rule = if is_retired(state, own) {
-        format!("{own} is retired; choose one from `cloudctl type list`")
+    let type_name = &size.name;
+    let name = image.name();
+    let rule = if is_retired(state, type_name) {
+        format!("{type_name} is retired; choose one from `cloudctl type list`")
     } else if size.for_containers != image.is_for_containers() {
-        let (of, makes) = match size.for_containers {
+        let (type_is_for, image_makes) = match size.for_containers {
             true => ("containers", "VMs"),
             false => ("VMs", "containers"),
         };
-        let like = for_image(state, image)
+        let alternative = for_image(state, image)
             .filter(|other| other.vcpus >= size.vcpus && other.memory >= size.memory)
             .min_by_key(|other| (other.memory, other.vcpus));
-        let advice = like.map_or_else(String::new, |like| format!(": take {}", like.name));
-        format!("{own} is for {of}, and image `{name}` makes {makes}{advice}")
+        let advice = alternative.map_or_else(String::new, |alternative| {
+            format!(": take {}", alternative.name)
+        });
+        format!("{type_name} is for {type_is_for}, and image `{name}` makes {image_makes}{advice}")
     } else if size.memory < image.spec.memory_min {
-        let (needed, memory) = (image.spec.memory_min, size.memory);
-        format!("image `{name}` needs {needed} of memory; {own} has {memory}")
+        let needed = image.spec.memory_min;
+        let memory = size.memory;
+        format!("image `{name}` needs {needed} of memory; {type_name} has {memory}")
     } else {
         return Ok(());
     };
@@ -171,12 +175,28 @@ fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
     containers.filter_map(scaled).max()
 }
 
-/// `price` is in nano-units per hour.
+/// Adds a type. `price` is in nano-units per hour.
 pub(crate) fn create(
     state: &mut State,
     size: InstanceType,
     price: u64,
 ) -> Result<Outcome, Refusal> {
+    check_new(state, &size)?;
+    if size.bandwidth_mbit.is_some() {
+        crate::uplink::check_agents(state)?;
+    }
+    let asleep = asleep_price(state, &size).map(|asleep| asleep.min(price));
+    state.atomically(|state| {
+        price::add_resource(state, &size.name, price)?;
+        if let Some(asleep) = asleep {
+            price::add_resource(state, &asleep_resource(&size), asleep)?;
+        }
+        state.instance_types.put(size);
+        Ok(Outcome::Done)
+    })
+}
+
+fn check_new(state: &State, size: &InstanceType) -> Result<(), Refusal> {
     let shown: String = size.name.chars().take(70).collect();
     let shown = shown.escape_debug();
     // The dot keeps types apart from the price book's other resources, also from future ones.
@@ -219,25 +239,14 @@ pub(crate) fn create(
         ("disk_mib_per_second", rule)
     } else if let Some(mbit) = size
         .bandwidth_mbit
-        .filter(|it| !(1..=BANDWIDTH_MBIT_MAX).contains(it))
+        .filter(|mbit| !(1..=BANDWIDTH_MBIT_MAX).contains(mbit))
     {
         (
             "bandwidth_mbit_per_second",
             format!("{mbit} is not 1 to {BANDWIDTH_MBIT_MAX}"),
         )
     } else {
-        if size.bandwidth_mbit.is_some() {
-            crate::uplink::check_agents(state)?;
-        }
-        let asleep = asleep_price(state, &size).map(|asleep| asleep.min(price));
-        return state.atomically(|state| {
-            price::add_resource(state, &size.name, price)?;
-            if let Some(asleep) = asleep {
-                price::add_resource(state, &asleep_resource(&size), asleep)?;
-            }
-            state.instance_types.put(size);
-            Ok(Outcome::Done)
-        });
+        return Ok(());
     };
     Err(Refusal::invalid(field, rule))
 }
@@ -249,8 +258,10 @@ pub(crate) fn set_retired(
     retired: bool,
 ) -> Result<Outcome, Refusal> {
     if state.instance_types.get(&name).is_none() {
-        let (kind, reference) = (Kind::InstanceType, name);
-        return Err(Refusal::NotFound { kind, reference });
+        return Err(Refusal::NotFound {
+            kind: Kind::InstanceType,
+            reference: name,
+        });
     }
     books::update(state, |books| {
         match retired {
@@ -277,7 +288,7 @@ pub(crate) fn set_alias(
     name: Option<String>,
 ) -> Result<Outcome, Refusal> {
     let is_part = |part: &str| {
-        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         !part.is_empty() && part.bytes().all(allowed)
     };
     let shown: String = alias.chars().take(70).collect();
@@ -297,7 +308,7 @@ pub(crate) fn set_alias(
         let others = books::of(state)
             .type_aliases
             .keys()
-            .filter(|it| **it != alias);
+            .filter(|other| **other != alias);
         resource::check_room("aliases of types", others.count(), TYPE_ALIASES_MAX)?;
     }
     books::update(state, |books| {

@@ -19,42 +19,42 @@ use crate::project::Project;
 use crate::state::{Derived, State};
 use crate::{budget, codec, invoice, label, ledger, overlay, reference, session};
 
-/// Every broken invariant as a sentence that starts with its number.
+/// Returns every broken invariant as a sentence that starts with its number.
 pub fn broken(state: &State) -> Vec<String> {
-    let mut found = broken_in_place(state);
-    reads_back(state, &mut found);
-    found
+    let mut violations = broken_in_place(state);
+    reads_back(state, &mut violations);
+    violations
 }
 
 /// Like [`broken`], but without the snapshot round trip, which takes most of the time. A simulator
 /// can run that less often, because it would find the same problems later.
 pub fn broken_in_place(state: &State) -> Vec<String> {
-    let mut found = Vec::new();
-    capacity(state, &mut found);
-    placement(state, &mut found);
-    uniqueness(state, &mut found);
-    life(state, &mut found);
-    usage(state, &mut found);
-    money(state, &mut found);
-    accounting::broken(state, &mut found);
-    derived(state, &mut found);
-    membership(state, &mut found);
-    snapshots(state, &mut found);
-    settings(state, &mut found);
-    scaling::broken(state, &mut found);
-    sessions(state, &mut found);
-    reference::broken(state, &mut found);
-    networks::broken(state, &mut found);
-    storage::broken(state, &mut found);
-    found
+    let mut violations = Vec::new();
+    capacity(state, &mut violations);
+    placement(state, &mut violations);
+    uniqueness(state, &mut violations);
+    life(state, &mut violations);
+    usage(state, &mut violations);
+    money(state, &mut violations);
+    accounting::broken(state, &mut violations);
+    derived(state, &mut violations);
+    membership(state, &mut violations);
+    snapshots(state, &mut violations);
+    settings(state, &mut violations);
+    scaling::broken(state, &mut violations);
+    sessions(state, &mut violations);
+    reference::broken(state, &mut violations);
+    networks::broken(state, &mut violations);
+    storage::broken(state, &mut violations);
+    violations
 }
 
 /// C13: no label outlives its resource, no instance has a revoked key, and a protected instance
 /// neither expires nor is deleted.
-fn settings(state: &State, found: &mut Vec<String>) {
+fn settings(state: &State, violations: &mut Vec<String>) {
     for set in state.labels.iter() {
         if label::find(state, set.project, set.kind, set.id).is_err() {
-            found.push(format!(
+            violations.push(format!(
                 "C13: the labels of {} {:x} are left",
                 set.kind, set.id
             ));
@@ -63,53 +63,53 @@ fn settings(state: &State, found: &mut Vec<String>) {
     for instance in state.instances.iter() {
         let is_living = instance.desired != DesiredState::Deleted;
         if instance.protected && (instance.expires_at.is_some() || !is_living) {
-            found.push(format!("C13: {} is protected and ends", instance.id));
+            violations.push(format!("C13: {} is protected and ends", instance.id));
         }
         let revoked = keys::revoked(state, instance.project);
         let is_revoked = |line: &String| revoked.iter().any(|key| key == ssh::marker(line));
         let is_paired = instance.ssh_keys.len() == instance.authorized_keys.len();
         let has_login = keys::state_of(state, instance).is_some();
         if has_login && (!is_paired || instance.authorized_keys.iter().any(is_revoked)) {
-            found.push(format!("C13: {} has a revoked or unknown key", instance.id));
+            violations.push(format!("C13: {} has a revoked or unknown key", instance.id));
         }
     }
 }
 
 /// C17: the ended sessions of an access key are bounded, and do not outlive it. The same holds for
 /// the logins of a principal.
-fn sessions(state: &State, found: &mut Vec<String>) {
+fn sessions(state: &State, violations: &mut Vec<String>) {
     for person in state.people.iter() {
         let fits = person.logins.len() <= LOGINS_PER_PERSON_MAX;
         if !fits || state.principals.get(&person.id).is_none() {
-            found.push(format!("C17: the logins of {} are invalid", person.id));
+            violations.push(format!("C17: the logins of {} are invalid", person.id));
         }
     }
     for ended in state.ended_sessions.iter() {
         let fits = (1..=session::ENDED_PER_KEY_MAX).contains(&ended.sessions.len());
         if !fits || state.access_keys.get(&ended.key).is_none() {
-            found.push(format!("C17: the logouts of {} are invalid", ended.key));
+            violations.push(format!("C17: the logouts of {} are invalid", ended.key));
         }
     }
 }
 
 /// C9: every snapshot has an image that names its source instance.
-fn snapshots(state: &State, found: &mut Vec<String>) {
+fn snapshots(state: &State, violations: &mut Vec<String>) {
     for snapshot in state.snapshots.iter() {
         let image = state.images.get(&snapshot.image());
         let made_for = image.map(|image| (image.spec.project, image.spec.clones_of));
         if made_for != Some((snapshot.project, Some(snapshot.instance))) {
-            found.push(format!("C9: {} has no file", snapshot.id));
+            violations.push(format!("C9: {} has no file", snapshot.id));
         }
     }
 }
 
 /// A7: member names are unique, a token admits one host or controller of its own role, and both
 /// tables are bounded.
-fn membership(state: &State, found: &mut Vec<String>) {
+fn membership(state: &State, violations: &mut Vec<String>) {
     let mut names = BTreeSet::new();
     for member in crate::member::present(state) {
         if member.name.as_ref().is_some_and(|name| !names.insert(name)) {
-            found.push(format!(
+            violations.push(format!(
                 "A7: the name of member {} is used twice",
                 member.id
             ));
@@ -118,7 +118,7 @@ fn membership(state: &State, found: &mut Vec<String>) {
     let removed = state.members.len() - crate::member::present(state).count();
     // The highest id is always kept.
     if removed > MEMBERS_REMOVED_KEPT + 1 || state.join_tokens.len() > JOIN_TOKENS_MAX {
-        found.push("A7: more tombstones or join tokens than are kept".to_owned());
+        violations.push("A7: more tombstones or join tokens than are kept".to_owned());
     }
     let mut bound = BTreeSet::new();
     for token in state.join_tokens.iter() {
@@ -133,18 +133,18 @@ fn membership(state: &State, found: &mut Vec<String>) {
             }
         };
         if !fits || !bound.insert((token.role, &token.name)) {
-            found.push(format!("A7: the join token of `{}` is invalid", token.name));
+            violations.push(format!("A7: the join token of `{}` is invalid", token.name));
         }
     }
 }
 
 /// C2: reservations never exceed a node's capacity, unless that was reduced. Then nothing is
 /// added (see `Node::oversold`).
-fn capacity(state: &State, found: &mut Vec<String>) {
+fn capacity(state: &State, violations: &mut Vec<String>) {
     for node in state.nodes.iter() {
         let used = state.node_use(node.facts.id);
         if node.exceeded_by(&used) != node.oversold {
-            found.push(format!(
+            violations.push(format!(
                 "C2: node {} is oversubscribed: {used:?}",
                 node.facts.name
             ));
@@ -154,33 +154,34 @@ fn capacity(state: &State, found: &mut Vec<String>) {
 
 /// C1: an instance runs on one host. Its evictions have older epochs. A fenced host is unreachable,
 /// and no replaceable instance is billed there.
-fn placement(state: &State, found: &mut Vec<String>) {
+fn placement(state: &State, violations: &mut Vec<String>) {
     for eviction in state.evictions.iter() {
-        let now = state.instances.get(&eviction.instance);
-        let over = now.is_none_or(|instance| {
+        let current = state.instances.get(&eviction.instance);
+        let over = current.is_none_or(|instance| {
             let is_discarded = eviction.generation == crate::adoption::DISCARDED;
             (eviction.epoch < instance.epoch || is_discarded) && eviction.node != instance.node
         });
         if !over || state.nodes.get(&eviction.node).is_none() {
-            let (id, node) = (eviction.instance, eviction.node);
-            found.push(format!("C1: {id} is both on {node} and told to leave it"));
+            let id = eviction.instance;
+            let node = eviction.node;
+            violations.push(format!("C1: {id} is both on {node} and told to leave it"));
         }
     }
     for node in state.nodes.iter().filter(|node| node.fenced) {
         if node.reachable || node.fence_epoch == 0 {
-            found.push(format!("C1: {} is fenced and answers", node.facts.name));
+            violations.push(format!("C1: {} is fenced and answers", node.facts.name));
         }
         for instance in state.instances_on(node.facts.id) {
             let replaced = instance.on_host_failure == HostFailurePolicy::Replace;
             if replaced && instance.is_metered(state) {
-                found.push(format!("C1: {} is billed on a lost host", instance.id));
+                violations.push(format!("C1: {} is billed on a lost host", instance.id));
             }
         }
     }
 }
 
 /// H: the desired and observed states are consistent, so that every instance can make progress.
-fn life(state: &State, found: &mut Vec<String>) {
+fn life(state: &State, violations: &mut Vec<String>) {
     use InstanceState as S;
     for instance in state.instances.iter() {
         let fits = match instance.desired {
@@ -195,39 +196,42 @@ fn life(state: &State, found: &mut Vec<String>) {
         };
         let owes = !instance.host_owes_cleanup || instance.state == S::Deleted;
         if !fits || !owes || instance.applied_generation > instance.generation {
-            found.push(format!("H: {} is {:?}", instance.id, instance.state));
+            violations.push(format!("H: {} is {:?}", instance.id, instance.state));
         }
     }
 }
 
 /// C3: MACs, names of undeleted instances and image versions are unique, and a public image name
 /// belongs to one project. Addresses are checked in `networks`.
-fn uniqueness(state: &State, found: &mut Vec<String>) {
-    let (mut macs, mut names) = (BTreeSet::new(), BTreeSet::new());
+fn uniqueness(state: &State, violations: &mut Vec<String>) {
+    let mut macs = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for instance in state.instances.iter() {
         if !macs.insert(instance.mac) {
-            found.push(format!("C3: MAC of {} is used twice", instance.id));
+            violations.push(format!("C3: MAC of {} is used twice", instance.id));
         }
         let living = instance.state != InstanceState::Deleted;
         if living && !names.insert((instance.project, instance.name.clone())) {
-            found.push(format!("C3: name of {} is used twice", instance.id));
+            violations.push(format!("C3: name of {} is used twice", instance.id));
         }
     }
-    let (mut versions, mut editions) = (BTreeSet::new(), BTreeSet::new());
+    let mut versions = BTreeSet::new();
+    let mut editions = BTreeSet::new();
     let mut public = BTreeMap::new();
-    for image in state.images.iter().filter(|it| !it.deleted) {
-        let (owner, name) = (image.spec.project, &image.spec.name);
+    for image in state.images.iter().filter(|image| !image.deleted) {
+        let owner = image.spec.project;
+        let name = &image.spec.name;
         let is_new = versions.insert((owner, name, &image.spec.version))
             && editions.insert((owner, name, image.edition));
         let is_theirs = image.public && *public.entry(name).or_insert(owner) != owner;
         if !is_new || is_theirs {
-            found.push(format!("C3: name or version of {} is used twice", image.id));
+            violations.push(format!("C3: name or version of {} is used twice", image.id));
         }
     }
     let mut claims = BTreeSet::new();
     for facts in state.nodes.iter().map(|node| &node.facts) {
         if !overlay::claims(facts).all(|claim| claims.insert(claim)) {
-            found.push(format!(
+            violations.push(format!(
                 "C21: {} has another host's address or key",
                 facts.id
             ));
@@ -236,19 +240,19 @@ fn uniqueness(state: &State, found: &mut Vec<String>) {
 }
 
 /// D2: runs are disjoint and in order, and exactly what runs or is allocated is metered.
-fn usage(state: &State, found: &mut Vec<String>) {
+fn usage(state: &State, violations: &mut Vec<String>) {
     let mut previous: Option<&UsageInterval> = None;
     for interval in state.usage.iter() {
-        if let Some(before) = previous.filter(|b| b.subject == interval.subject) {
+        if let Some(before) = previous.filter(|previous| previous.subject == interval.subject) {
             let ended = before.end.is_some_and(|end| end <= interval.start);
             if !ended || before.run + 1 != interval.run {
-                found.push(format!("D2: runs of {} overlap or skip", interval.subject));
+                violations.push(format!("D2: runs of {} overlap or skip", interval.subject));
             }
         }
         previous = Some(interval);
         if interval.is_open() && !is_billable(state, interval.subject) {
             let subject = interval.subject;
-            found.push(format!(
+            violations.push(format!(
                 "D2: {subject} is metered and not running, or not held"
             ));
         }
@@ -258,7 +262,7 @@ fn usage(state: &State, found: &mut Vec<String>) {
             && !instance.is_paused()
             && !instance.is_asleep();
         if runs && !instance.is_metered(state) {
-            found.push(format!("D2: {} runs and is not metered", instance.id));
+            violations.push(format!("D2: {} runs and is not metered", instance.id));
         }
     }
     let images = state.images.iter();
@@ -268,36 +272,36 @@ fn usage(state: &State, found: &mut Vec<String>) {
     let volumes = state
         .volumes
         .iter()
-        .filter(|it| !it.is_lost)
-        .map(|it| it.id.into());
-    let backups = state.backups.iter().map(|it| it.id.into());
+        .filter(|volume| !volume.is_lost)
+        .map(|volume| volume.id.into());
+    let backups = state.backups.iter().map(|backup| backup.id.into());
     for subject in images.chain(snapshots).chain(volumes).chain(backups) {
         if !crate::usage::newest(state, subject).is_some_and(UsageInterval::is_open) {
-            found.push(format!("D2: {subject} is stored and not metered"));
+            violations.push(format!("D2: {subject} is stored and not metered"));
         }
     }
 }
 
 /// D8: invoices form one chain. D9: nothing is metered while a hard limit is in force.
-fn money(state: &State, found: &mut Vec<String>) {
+fn money(state: &State, violations: &mut Vec<String>) {
     for invoice in invoice::broken_links(state) {
-        found.push(format!("D8: {} breaks the chain", invoice.document.number));
+        violations.push(format!("D8: {} breaks the chain", invoice.document.number));
     }
     for account in state.accounts.iter() {
         let project = account.project;
         if account.credit.paid.0.min(account.credit.granted.0) < 0 {
-            found.push(format!("D8: the credit of {project} is negative"));
+            violations.push(format!("D8: the credit of {project} is negative"));
         }
         let mut instances = state.instances_of(project, None);
         if budget::in_force(state, project) == Some(budget::Action::Stop)
             && instances.any(|instance| instance.is_metered(state))
         {
-            found.push(format!("D9: {project} is metered past its hard limit"));
+            violations.push(format!("D9: {project} is metered past its hard limit"));
         }
     }
     for kept in state.descriptions.iter() {
         if !ledger::is_needed(state, kept.subject) {
-            found.push(format!("D2: the description of {} is left", kept.subject));
+            violations.push(format!("D2: the description of {} is left", kept.subject));
         }
     }
 }
@@ -320,16 +324,16 @@ fn is_billable(state: &State, subject: Subject) -> bool {
         }
         Subject::ExposedPort(id) => state.exposed_ports.get(&id).is_some(),
         Subject::Address(id) => state.addresses.get(&id).is_some(),
-        Subject::Image(id) => state.images.get(&id).is_some_and(|it| !it.deleted),
+        Subject::Image(id) => state.images.get(&id).is_some_and(|image| !image.deleted),
         Subject::Kept(id) => state.projects.get(&id).is_some(),
         Subject::Snapshot(id) => state.snapshots.get(&id).is_some(),
-        Subject::Volume(id) => state.volumes.get(&id).is_some_and(|it| !it.is_lost),
+        Subject::Volume(id) => state.volumes.get(&id).is_some_and(|volume| !volume.is_lost),
         Subject::Backup(id) => state.backups.get(&id).is_some(),
     }
 }
 
 /// A5: indexes equal what a restart would rebuild.
-fn derived(state: &State, found: &mut Vec<String>) {
+fn derived(state: &State, violations: &mut Vec<String>) {
     let rebuilt = Derived::rebuild(state);
     let used = |derived: &Derived| {
         let used = derived
@@ -359,28 +363,28 @@ fn derived(state: &State, found: &mut Vec<String>) {
         && rebuilt.event_rings == state.derived.event_rings
         && used(&rebuilt) == used(&state.derived);
     if !equal {
-        found.push("A5: derived indexes differ from a rebuild".to_owned());
+        violations.push("A5: derived indexes differ from a rebuild".to_owned());
     }
 }
 
 /// A5: decoding a snapshot gives the same state, which encodes to the same bytes.
-fn reads_back(state: &State, found: &mut Vec<String>) {
+fn reads_back(state: &State, violations: &mut Vec<String>) {
     let bytes = codec::encode_snapshot(state);
     match codec::decode_snapshot(&bytes) {
         Ok(copy) if codec::encode_snapshot(&copy) == bytes => {
             if codec::state_hash(&copy) != codec::state_hash(state) {
-                found.push("A5: a snapshot that was read back has another hash".to_owned());
+                violations.push("A5: a snapshot that was read back has another hash".to_owned());
             }
-            let used = |state: &State, of: &Project| state.project_use(of.id);
+            let used = |state: &State, project: &Project| state.project_use(project.id);
             if state
                 .projects
                 .iter()
-                .any(|of| used(&copy, of) != used(state, of))
+                .any(|project| used(&copy, project) != used(state, project))
             {
-                found.push("A5: a project's usage differs from a recount".to_owned());
+                violations.push("A5: a project's usage differs from a recount".to_owned());
             }
         }
-        Ok(_) => found.push("A5: a snapshot that was read back has other bytes".to_owned()),
-        Err(error) => found.push(format!("A5: a snapshot cannot be read back: {error}")),
+        Ok(_) => violations.push("A5: a snapshot that was read back has other bytes".to_owned()),
+        Err(error) => violations.push(format!("A5: a snapshot cannot be read back: {error}")),
     }
 }

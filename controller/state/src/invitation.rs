@@ -10,6 +10,9 @@ use crate::table::Record;
 use crate::{AccessRole, Kind, Outcome, Refusal, State, person, principal, project, resource};
 
 const DAY_MS: u64 = 86_400_000;
+const LIFETIME_DAYS: u64 = 7;
+/// An invitation for any address lasts less long, because anyone with the link can accept it.
+const ANY_ADDRESS_LIFETIME_DAYS: u64 = 1;
 
 /// The project, or `None` for the cluster, and a random number. The link is derived from it.
 pub type InvitationKey = (Option<ProjectId>, u64);
@@ -18,12 +21,12 @@ pub type InvitationKey = (Option<ProjectId>, u64);
 pub struct Invite {
     #[n(0)]
     pub key: InvitationKey,
-    /// Empty for any address.
+    /// The address is empty if any address may accept.
     #[n(1)]
     pub email: String,
     #[n(2)]
     pub role: AccessRole,
-    /// `None` for an operator certificate.
+    /// The sender is `None` for an operator certificate.
     #[n(3)]
     pub sender: Option<PrincipalId>,
     #[n(4)]
@@ -38,7 +41,7 @@ pub struct Invitation {
     pub spec: Invite,
     #[n(1)]
     pub expires_at: TimestampMs,
-    /// It was accepted, cancelled or replaced, and only counts towards the limit.
+    /// The invitation was accepted, cancelled or replaced, and only counts towards the limit.
     #[n(2)]
     pub is_closed: bool,
 }
@@ -52,13 +55,14 @@ impl Record for Invitation {
 }
 
 impl Invitation {
-    /// It lasts no longer than the permission that it was made with.
+    /// Returns whether it can be accepted. It lasts no longer than the permission that made it.
     pub fn is_open(&self, state: &State) -> bool {
+        let (scope, _) = self.spec.key;
         let is_admin = |id| {
             let role = state
                 .principals
                 .get(&id)
-                .and_then(|it| it.permissions_at(self.spec.key.0));
+                .and_then(|principal| principal.permissions_at(scope));
             role == Some(AccessRole::Admin) && !person::is_removed_by_provider(state, id)
         };
         !self.is_closed
@@ -71,25 +75,37 @@ impl Invitation {
     }
 }
 
+/// Returns the invitations of a project, or of the cluster for `None`.
 pub fn of_scope(state: &State, scope: Option<ProjectId>) -> impl Iterator<Item = &Invitation> {
     state
         .invitations
         .range_from((scope, 0))
-        .take_while(move |it| it.spec.key.0 == scope)
+        .take_while(move |invitation| {
+            let (invited_to, _) = invitation.spec.key;
+            invited_to == scope
+        })
 }
 
+/// Returns the invitation if it can still be accepted.
 pub fn open(state: &State, key: InvitationKey) -> Option<&Invitation> {
-    state.invitations.get(&key).filter(|it| it.is_open(state))
+    state
+        .invitations
+        .get(&key)
+        .filter(|invitation| invitation.is_open(state))
 }
 
 pub(crate) fn invite(state: &mut State, command: &Invite) -> Result<Outcome, Refusal> {
-    let ((scope, id), now) = (command.key, state.time);
+    let (scope, id) = command.key;
+    let now = state.time;
     if let Some(project) = scope {
         project::find(state, project)?;
     }
     principal::check_legal(Some(command.role), scope)?;
     let others = Vec::from_iter(of_scope(state, scope).cloned());
-    let count = others.iter().filter(|it| now < it.expires_at).count();
+    let count = others
+        .iter()
+        .filter(|invitation| now < invitation.expires_at)
+        .count();
     resource::check_room("invitations in 7 days", count, INVITATIONS_PER_PROJECT_MAX)?;
     if state.invitations.get(&command.key).is_some() {
         return Err(Refusal::IdTaken(id.to_string()));
@@ -100,10 +116,14 @@ pub(crate) fn invite(state: &mut State, command: &Invite) -> Result<Outcome, Ref
         } else if other.spec.email == command.email {
             state
                 .invitations
-                .update(&other.key(), |it| it.is_closed = true);
+                .update(&other.key(), |invitation| invitation.is_closed = true);
         }
     }
-    let days = if command.email.is_empty() { 1 } else { 7 };
+    let days = if command.email.is_empty() {
+        ANY_ADDRESS_LIFETIME_DAYS
+    } else {
+        LIFETIME_DAYS
+    };
     state.invitations.put(Invitation {
         spec: command.clone(),
         expires_at: TimestampMs(now.0.saturating_add(days * DAY_MS)),
@@ -116,13 +136,16 @@ pub(crate) fn invite(state: &mut State, command: &Invite) -> Result<Outcome, Ref
 }
 
 pub(crate) fn close(state: &mut State, key: InvitationKey) -> Result<Outcome, Refusal> {
-    match state.invitations.update(&key, |it| it.is_closed = true) {
+    match state
+        .invitations
+        .update(&key, |invitation| invitation.is_closed = true)
+    {
         true => Ok(Outcome::Done),
         false => Err(Refusal::LinkInvalid),
     }
 }
 
-/// Call before a principal gets a role, which must not revive what ended with an earlier one.
+/// Closes the sender's lapsed invitations. Call it first, or a new role would revive them.
 pub(crate) fn close_lapsed(state: &mut State, sender: PrincipalId) {
     close_sent_by(state, sender, |state, invitation| {
         !invitation.is_open(state)
@@ -132,14 +155,14 @@ pub(crate) fn close_lapsed(state: &mut State, sender: PrincipalId) {
 pub(crate) fn close_sent_by(
     state: &mut State,
     sender: PrincipalId,
-    is_meant: impl Fn(&State, &Invitation) -> bool,
+    must_close: impl Fn(&State, &Invitation) -> bool,
 ) {
     let sent = state
         .invitations
         .iter()
         .filter(|invitation| invitation.spec.sender == Some(sender) && !invitation.is_closed);
     let keys: Vec<_> = sent
-        .filter(|invitation| is_meant(state, invitation))
+        .filter(|invitation| must_close(state, invitation))
         .map(Invitation::key)
         .collect();
     for key in keys {
@@ -155,13 +178,15 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     }
 }
 
-pub(crate) fn note_invite(_: &State, it: &Invite) -> Note {
-    Note::new("principal.invite", Kind::Principal, "", &it.email)
-        .of(it.key.0)
-        .detail(it.role.word())
+pub(crate) fn note_invite(_: &State, command: &Invite) -> Note {
+    let (scope, _) = command.key;
+    Note::new("principal.invite", Kind::Principal, "", &command.email)
+        .of(scope)
+        .detail(command.role.word())
 }
 
 pub(crate) fn note_cancel(state: &State, key: InvitationKey) -> Option<Note> {
+    let (scope, _) = key;
     let email = &state.invitations.get(&key)?.spec.email;
-    Some(Note::new("principal.uninvite", Kind::Principal, "", email).of(key.0))
+    Some(Note::new("principal.uninvite", Kind::Principal, "", email).of(scope))
 }

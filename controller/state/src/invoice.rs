@@ -37,7 +37,7 @@ pub struct Invoice {
     /// Only in an archive file: see [`credit::credited_due`].
     #[n(4)]
     pub archived_credit: Option<Nanos>,
-    /// How many were sent. `None` if the invoice itself was not mailed.
+    /// How many reminders were sent, or `None` if the invoice itself was not mailed.
     #[n(5)]
     pub reminders: Option<u32>,
 }
@@ -49,13 +49,13 @@ impl Record for Invoice {
     }
 }
 
-/// BLAKE3 of the document's CBOR encoding, which includes the previous hash.
+/// Returns the BLAKE3 hash of the document's CBOR encoding, which includes the previous hash.
 pub fn hash(document: &Document) -> [u8; 32] {
     let bytes = minicbor::to_vec(document).expect("encoding into memory has no way to fail");
     blake3::hash(&bytes).into()
 }
 
-/// In the order of their numbers.
+/// Returns the project's invoices in memory, in the order of their numbers.
 pub fn of_project(state: &State, project: ProjectId) -> impl DoubleEndedIterator<Item = &Invoice> {
     let numbers = state
         .derived
@@ -64,34 +64,47 @@ pub fn of_project(state: &State, project: ProjectId) -> impl DoubleEndedIterator
     numbers.filter_map(|(_, number)| state.invoices.get(number))
 }
 
-/// The invoices in memory whose number or hash does not follow from the one before.
+/// Returns the invoices in memory whose number or hash does not follow from the one before.
 pub fn broken_links(state: &State) -> impl Iterator<Item = &Invoice> {
     let first = state.invoices.iter().next();
     let archived = archive::invoices(state).next_back().zip(first);
     // Only the archive files can prove the first one's link.
-    let mut chain = archived.map_or(Chain::default(), |((_, (_, last)), first)| {
-        Chain(last, first.document.previous_hash)
+    let mut chain = archived.map_or(Chain::default(), |((_, (_, last)), first)| Chain {
+        last_number: last,
+        last_hash: first.document.previous_hash,
     });
-    state.invoices.iter().filter(move |it| !chain.link(it))
+    state
+        .invoices
+        .iter()
+        .filter(move |invoice| !chain.link(invoice))
 }
 
 /// The number and hash of the last invoice so far.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Chain(u64, [u8; 32]);
+pub struct Chain {
+    last_number: u64,
+    last_hash: [u8; 32],
+}
 
 impl Chain {
     /// Adds an invoice, and returns whether it follows from the one before.
     pub fn link(&mut self, invoice: &Invoice) -> bool {
-        let Self(last, last_hash) = std::mem::replace(self, Self(invoice.key(), invoice.hash));
+        let next = Self {
+            last_number: invoice.key(),
+            last_hash: invoice.hash,
+        };
+        let previous = std::mem::replace(self, next);
         let document = &invoice.document;
         let follows = document
             .follows
-            .map_or(invoice.key().saturating_sub(1), |it| it.0);
-        (last, last_hash, invoice.hash) == (follows, document.previous_hash, hash(document))
+            .map_or(invoice.key().saturating_sub(1), |number| number.0);
+        previous.last_number == follows
+            && previous.last_hash == document.previous_hash
+            && invoice.hash == hash(document)
     }
 }
 
-/// A document without lines, with today's details.
+/// Returns a document without lines, with today's details.
 fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
     let account = account::of(state, project);
     let vat = account.vat(state);
@@ -137,7 +150,7 @@ fn fill(state: &State, document: &mut Document, items: &[Item], credit: Credit) 
     document.types = (version::of(state) >= version::ACCOUNTING).then(|| described.collect());
 }
 
-/// What is still to be paid, after credit notes.
+/// Returns what is still to be paid, after credit notes.
 pub fn open(state: &State, invoice: &Invoice) -> Nanos {
     if invoice.document.is_credit_note() || invoice.paid_at.is_some() {
         return Nanos(0);
@@ -149,7 +162,7 @@ pub fn open(state: &State, invoice: &Invoice) -> Nanos {
         .max(Nanos(0))
 }
 
-/// The same, once its due date has passed.
+/// Returns what is still to be paid if the due date has passed, and zero otherwise.
 pub fn overdue(state: &State, invoice: &Invoice) -> Nanos {
     match invoice.document.due_day() < state.time.into() {
         true => open(state, invoice),
@@ -164,7 +177,7 @@ fn without(credit: Credit, used: Credit) -> Credit {
     }
 }
 
-/// The invoice of an open month as it stands; `None` for other months.
+/// Returns the invoice of an open month as it stands, or `None` for other months.
 pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Document> {
     if month > UtcMonth::of(state.time) {
         return None;
@@ -206,12 +219,18 @@ fn append(state: &mut State, mut document: Document) {
     let last = state.invoices.iter().next_back();
     document.number = numbering::next(state);
     document.follows = Some(InvoiceNumber(numbering::last(state)));
-    document.follows.take_if(|it| it.0 + 1 == document.number.0);
+    document
+        .follows
+        .take_if(|previous| previous.0 + 1 == document.number.0);
     document.previous_hash = last.map_or([0; 32], |last| last.hash);
-    let (number, project) = (document.number, document.project);
-    let (gross, currency) = (document.gross().text(2), &document.currency);
+    let number = document.number;
+    let project = document.project;
+    let gross = document.gross().text(2);
+    let currency = &document.currency;
     let detail = match &document.corrects {
-        Some(it) if it.is_credit_note => format!("credits {gross} {currency} of {}", it.of),
+        Some(correction) if correction.is_credit_note => {
+            format!("credits {gross} {currency} of {}", correction.of)
+        }
         _ => format!("{gross} {currency} for {}", document.month),
     };
     let note = Note::new("invoice.issue", Kind::Invoice, number, number);
@@ -259,7 +278,10 @@ pub(crate) fn set_paid(
 }
 
 pub(crate) fn note(action: &'static str, state: &State, number: InvoiceNumber) -> Note {
-    let project = state.invoices.get(&number.0).map(|it| it.document.project);
+    let project = state
+        .invoices
+        .get(&number.0)
+        .map(|invoice| invoice.document.project);
     Note::new(action, Kind::Invoice, number, number).of(project)
 }
 

@@ -19,7 +19,7 @@ use crate::{Backup, Instance, backup, snapshot, usage, version};
 
 type Digest = [u8; 32];
 
-/// What has a file. Those that pay for it sort first.
+/// An image or a volume that has a file. The images that pay for the file sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Holder {
     Payer(ImageId),
@@ -27,18 +27,19 @@ enum Holder {
     Volume(VolumeId),
 }
 
+/// Derived data that says who holds each file and who uses each image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Index {
-    /// Undeleted images by owner.
+    /// The undeleted images, by owner.
     pub(crate) images: OrdSet<(ProjectId, ImageId)>,
-    /// Without the files of backups, which only their own project can need.
+    /// The files of backups are left out, because only their own project can need them.
     holders: OrdSet<(Digest, Holder)>,
     /// How many of a project's instances, volumes and backups refer to an image.
     uses: OrdMap<(ProjectId, ImageId), u32>,
     users: OrdSet<(ImageId, ProjectId)>,
-    /// Uses that the current entry has begun or ended; empty between entries.
+    /// The uses that the current entry has begun or ended. The set is empty between entries.
     changed: OrdSet<(ImageId, ProjectId)>,
-    /// Projects whose kept files the current entry may have changed; empty between entries.
+    /// The projects whose kept files the current entry may have changed. Each entry empties it.
     pub(crate) touched: OrdSet<ProjectId>,
 }
 
@@ -48,7 +49,7 @@ impl Index {
         state
             .images
             .iter()
-            .for_each(|it| self.index_image(it, true));
+            .for_each(|image| self.index_image(image, true));
         self.changed.clear();
     }
 
@@ -56,9 +57,11 @@ impl Index {
         let owned = (!image.deleted).then_some((image.spec.project, image.id));
         mark(&mut self.images, owned, is_present);
         let paid = image.own_blobs().filter(|_| image.is_billed());
-        let paid = paid.map(|it| (it.sha256, Holder::Payer(image.id)));
-        let all = image.blobs().map(|it| (it.sha256, Holder::Image(image.id)));
-        for entry in paid.chain(all) {
+        let paid = paid.map(|file| (file.sha256, Holder::Payer(image.id)));
+        let held = image
+            .blobs()
+            .map(|file| (file.sha256, Holder::Image(image.id)));
+        for entry in paid.chain(held) {
             mark(&mut self.holders, Some(entry), is_present);
         }
     }
@@ -92,64 +95,68 @@ impl Index {
     }
 
     fn holders(&self, file: Digest) -> impl Iterator<Item = Holder> {
-        let all = self.holders.range((file, Holder::Payer(ImageId(0)))..);
-        all.take_while(move |it| it.0 == file).map(|it| it.1)
+        let from_file_on = self.holders.range((file, Holder::Payer(ImageId(0)))..);
+        from_file_on
+            .take_while(move |(digest, _)| *digest == file)
+            .map(|(_, holder)| *holder)
     }
 
     fn is_paid(&self, file: Digest) -> bool {
         matches!(self.holders(file).next(), Some(Holder::Payer(_)))
     }
 
-    /// Whether an image or the source of a volume has it.
+    /// Returns whether an image or the source of a volume has the file.
     pub(crate) fn is_held(&self, file: Digest) -> bool {
         self.holders(file).next().is_some()
     }
 
-    /// The projects with instances, volumes or backups of an image.
+    /// Returns the projects that have instances, volumes or backups of an image.
     pub(crate) fn users(&self, image: ImageId) -> impl Iterator<Item = ProjectId> {
-        let all = (image, ProjectId(0))..=(image, ProjectId(u64::MAX));
-        self.users.range(all).map(|it| it.1)
+        let keys = (image, ProjectId(0))..=(image, ProjectId(u64::MAX));
+        self.users.range(keys).map(|(_, project)| *project)
     }
 }
 
-/// Called when an image is added or removed.
+/// Indexes an added or removed image, and notes the projects whose kept files this may change.
 pub(crate) fn index_image(state: &mut State, image: &Image, is_present: bool) {
-    let was = state.derived.files.clone();
+    let before = state.derived.files.clone();
     state.derived.files.index_image(image, is_present);
     let files = &state.derived.files;
     let mut touched: Vec<_> = files.users(image.id).collect();
     touched.push(image.spec.project);
-    let digests = image.blobs().map(|it| it.sha256);
-    for file in digests.filter(|it| was.is_paid(*it) != files.is_paid(*it)) {
+    let digests = image.blobs().map(|file| file.sha256);
+    for file in digests.filter(|digest| before.is_paid(*digest) != files.is_paid(*digest)) {
         for holder in files.holders(file) {
             match holder {
                 Holder::Payer(id) | Holder::Image(id) => {
                     touched.extend(files.users(id));
-                    touched.extend(state.images.get(&id).map(|it| it.spec.project));
+                    touched.extend(state.images.get(&id).map(|image| image.spec.project));
                 }
-                Holder::Volume(id) => touched.extend(state.volumes.get(&id).map(|it| it.project)),
+                Holder::Volume(id) => {
+                    touched.extend(state.volumes.get(&id).map(|volume| volume.project))
+                }
             }
         }
     }
     state.derived.files.touched.extend(touched);
 }
 
-/// The project's kept files and their sizes.
+/// Returns the project's kept files with their sizes in bytes.
 pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let index = &state.derived.files;
-    let is_snapshot = |it: &&Image| snapshot::of_image(state, it.id).is_some();
-    let own = || image::of_project(state, project);
+    let is_snapshot = |image: &&Image| snapshot::of_image(state, image.id).is_some();
+    let own_images = || image::of_project(state, project);
     let used = index
         .uses
         .range((project, ImageId(0))..=(project, ImageId(u64::MAX)));
     let used = used.filter_map(|((_, id), _)| state.images.get(id));
-    let images = used.chain(own().filter(|it| it.is_billed() || is_snapshot(it)));
+    let images = used.chain(own_images().filter(|image| image.is_billed() || is_snapshot(image)));
     let sources = volume::of_project(state, project).flat_map(Volume::blobs);
     let needed = images.flat_map(Image::blobs).chain(sources);
-    let unpaid = needed.filter(|it| !index.is_paid(it.sha256));
-    let mut kept: BTreeMap<_, _> = unpaid.map(|it| (it.sha256, it.size_bytes)).collect();
+    let unpaid = needed.filter(|file| !index.is_paid(file.sha256));
+    let mut kept: BTreeMap<_, _> = unpaid.map(|file| (file.sha256, file.size_bytes)).collect();
     if !kept.is_empty() {
-        let snapshots = own().filter(is_snapshot).flat_map(Image::own_blobs);
+        let snapshots = own_images().filter(is_snapshot).flat_map(Image::own_blobs);
         let backups = backup::of_project(state, project).flat_map(Backup::blobs);
         for file in snapshots.chain(backups) {
             kept.remove(&file.sha256);
@@ -158,16 +165,16 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     kept
 }
 
-/// The size of the project's kept files, as they are billed.
+/// Returns the size of the project's kept files, as they are billed.
 pub(crate) fn mib(state: &State, project: ProjectId) -> u64 {
     let sizes = files(state, project).into_values();
     sizes.fold(0, u64::saturating_add).div_ceil(1 << 20)
 }
 
-/// The same as of the last entry.
+/// Returns the size of the project's kept files as it was metered at the end of the last entry.
 pub fn metered_mib(state: &State, project: ProjectId) -> u64 {
-    let open = usage::newest(state, Subject::Kept(project)).filter(|it| it.is_open());
-    open.map_or(0, |run| run.size)
+    let open_run = usage::newest(state, Subject::Kept(project)).filter(|run| run.is_open());
+    open_run.map_or(0, |run| run.size)
 }
 
 /// Refuses a first use of an image, or a new source without one, while the kept files alone exceed
@@ -177,7 +184,7 @@ pub(crate) fn admit(
     project: ProjectId,
     image: Option<ImageId>,
 ) -> Result<(), Refusal> {
-    if image.is_some_and(|it| state.derived.files.uses.contains_key(&(project, it))) {
+    if image.is_some_and(|image| state.derived.files.uses.contains_key(&(project, image))) {
         return Ok(());
     }
     project::check(&[QuotaRow {
@@ -190,19 +197,21 @@ pub(crate) fn admit(
 
 /// Starts to bill what was free before cluster version 2.
 pub(crate) fn review_all(state: &mut State) {
-    let all = state.projects.iter().map(|it| it.id);
-    state.derived.files.touched.extend(all);
+    let projects = state.projects.iter().map(|project| project.id);
+    state.derived.files.touched.extend(projects);
 }
 
-/// Ends each entry: meters the kept files, and removes deleted images that have lost their last user.
+/// Ends each entry: meters the kept files, and removes deleted images that have no user left.
 pub(crate) fn settle(state: &mut State) {
     let mut touched = BTreeSet::new();
     for (id, project) in std::mem::take(&mut state.derived.files.changed) {
         let image = state.images.get(&id);
-        if !image.is_some_and(|it| it.is_billed() && it.spec.layer.is_none()) {
+        if !image.is_some_and(|image| image.is_billed() && image.spec.layer.is_none()) {
             touched.insert(project);
         }
-        if image.is_some_and(|it| it.deleted) && state.derived.files.users(id).next().is_none() {
+        if image.is_some_and(|image| image.deleted)
+            && state.derived.files.users(id).next().is_none()
+        {
             image::forget(state, id);
         }
     }

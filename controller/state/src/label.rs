@@ -124,12 +124,12 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             Target::of(instance::living(state, project, InstanceId(id))?)
         }
         Kind::Gateway => {
-            let found = gateway::find(state, project, GatewayId(id))?;
-            Target::unnamed(found.id, found.revision)
+            let gateway = gateway::find(state, project, GatewayId(id))?;
+            Target::unnamed(gateway.id, gateway.revision)
         }
         Kind::RouteTable => {
-            let found = route_table::find(state, project, RouteTableId(id))?;
-            Target::unnamed(found.id, found.revision)
+            let table = route_table::find(state, project, RouteTableId(id))?;
+            Target::unnamed(table.id, table.revision)
         }
         Kind::SecurityRule => {
             let group = security_group::with_rule(state, project, SecurityRuleId(id))?;
@@ -138,8 +138,8 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
         // A backup can have labels while its operation is running.
         Kind::Backup => match owned::<Operation>(state, project, &OperationId(id)) {
-            Ok(it) if it.is_running() && it.as_backup().is_some() => {
-                Target::unnamed(BackupId(id), it.revision)
+            Ok(operation) if operation.is_running() && operation.as_backup().is_some() => {
+                Target::unnamed(BackupId(id), operation.revision)
             }
             _ => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
         },
@@ -166,22 +166,28 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
     })
 }
 
-/// Empty if there is no such resource.
+/// Returns a resource's labels. They are empty if there is no such resource.
 pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
     static NONE: Labels = Labels::new();
     let labels = match kind {
-        Kind::Instance => state.instances.get(&InstanceId(id)).map(|it| &it.labels),
-        _ => state.labels.get(&(kind.number(), id)).map(|it| &it.labels),
+        Kind::Instance => state
+            .instances
+            .get(&InstanceId(id))
+            .map(|instance| &instance.labels),
+        _ => state
+            .labels
+            .get(&(kind.number(), id))
+            .map(|set| &set.labels),
     };
     labels.unwrap_or(&NONE)
 }
 
-/// Whether the resource has every label of `selector`.
+/// Returns whether the resource has every label of `selector`.
 pub fn selects(state: &State, kind: Kind, id: u64, selector: &Labels) -> bool {
     selector.is_empty() || label::matches(of(state, kind, id), selector)
 }
 
-/// Called when a resource is removed.
+/// Drops the labels of a resource that is removed.
 pub(crate) fn forget(state: &mut State, kind: Kind, id: u64) {
     state.labels.remove(&(kind.number(), id));
 }
@@ -217,7 +223,7 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
         _ => None,
     };
     if let Some(subject) = subject {
-        // The last check, and the first change.
+        // This is the last check that can fail, and the first change of the state.
         history::keep(state, project, subject, before)?;
     }
     if kind == Kind::Instance {
@@ -267,21 +273,24 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
                 security_group::store(state, group);
             }
         }
-        Kind::Gateway if let Ok(found) = gateway::find(state, project, GatewayId(id)) => {
-            gateway::store(state, found);
+        Kind::Gateway if let Ok(gateway) = gateway::find(state, project, GatewayId(id)) => {
+            gateway::store(state, gateway);
         }
-        Kind::RouteTable if let Ok(found) = route_table::find(state, project, RouteTableId(id)) => {
-            route_table::store(state, found);
+        Kind::RouteTable if let Ok(table) = route_table::find(state, project, RouteTableId(id)) => {
+            route_table::store(state, table);
         }
         _ => {}
     }
 }
 
-pub(crate) fn note(state: &State, c: &SetLabels) -> Option<Note> {
-    let target = find(state, c.project, c.kind, c.id).ok()?;
-    let set = c.set.iter().map(|(key, value)| format!("{key}={value}"));
-    let removed = c.remove.iter().map(|key| format!("{key}-"));
+pub(crate) fn note(state: &State, command: &SetLabels) -> Option<Note> {
+    let target = find(state, command.project, command.kind, command.id).ok()?;
+    let set = command
+        .set
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
+    let removed = command.remove.iter().map(|key| format!("{key}-"));
     let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
-    let note = Note::new("labels.set", c.kind, target.id, target.name);
-    Some(note.of(c.project).detail(detail))
+    let note = Note::new("labels.set", command.kind, target.id, target.name);
+    Some(note.of(command.project).detail(detail))
 }

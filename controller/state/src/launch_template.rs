@@ -18,7 +18,7 @@ pub struct LaunchTemplate {
     pub project: ProjectId,
     #[n(2)]
     pub name: Name,
-    /// It always exists.
+    /// The default version always exists.
     #[n(3)]
     pub default_version: u32,
     /// The highest number so far. Numbers are never reused.
@@ -79,30 +79,30 @@ fn versions_from(
     state
         .template_versions
         .range_from((project, (id, 0)))
-        .take_while(move |it| it.project == project)
+        .take_while(move |version| version.project == project)
 }
 
-/// Oldest first.
+/// Returns the versions of a template, oldest first.
 pub fn versions(
     state: &State,
     project: ProjectId,
     id: LaunchTemplateId,
 ) -> impl Iterator<Item = &TemplateVersion> {
-    versions_from(state, project, id).take_while(move |it| it.template == id)
+    versions_from(state, project, id).take_while(move |version| version.template == id)
 }
 
-/// In id order.
+/// Returns the project's templates in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &LaunchTemplate> {
     versions_from(state, project, LaunchTemplateId(0)).filter_map(|version| {
         state
             .launch_templates
             .get(&version.template)
-            .filter(|it| it.default_version == version.number)
+            .filter(|template| template.default_version == version.number)
     })
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a LaunchTemplate> {
-    of_project(state, project).find(|it| it.name.as_str() == name)
+    of_project(state, project).find(|template| template.name.as_str() == name)
 }
 
 pub(crate) fn change(
@@ -111,13 +111,13 @@ pub(crate) fn change(
     id: LaunchTemplateId,
     change: Change,
 ) -> Result<Outcome, Refusal> {
-    let known = resource::owned::<LaunchTemplate>(state, project, &id).cloned();
+    let existing = resource::owned::<LaunchTemplate>(state, project, &id).cloned();
     let (template, add, remove) = match change {
         Change::Create(name, sealed) => {
             project::find(state, project)?;
             resource::check_id::<LaunchTemplate>(state, &id)?;
             resource::check_name(of_project(state, project), &name)?;
-            let made = LaunchTemplate {
+            let template = LaunchTemplate {
                 id,
                 project,
                 name,
@@ -126,19 +126,19 @@ pub(crate) fn change(
                 created_at: state.time,
                 revision: 0,
             };
-            (made, Some(sealed), Vec::new())
+            (template, Some(sealed), Vec::new())
         }
         Change::Update {
             add,
             remove,
             default,
         } => {
-            let mut known = known?;
-            known.default_version = default.unwrap_or(known.default_version);
-            (known, add, remove)
+            let mut template = existing?;
+            template.default_version = default.unwrap_or(template.default_version);
+            (template, add, remove)
         }
         Change::Delete => {
-            state.launch_templates.remove(&known?.id);
+            state.launch_templates.remove(&existing?.id);
             for key in Vec::from_iter(versions(state, project, id).map(Record::key)) {
                 state.template_versions.remove(&key);
             }
@@ -151,15 +151,15 @@ pub(crate) fn change(
 
 fn store(
     state: &mut State,
-    mut it: LaunchTemplate,
+    mut template: LaunchTemplate,
     add: Option<ByteVec>,
     remove: &[u32],
 ) -> Result<Outcome, Refusal> {
-    let (project, template, default) = (it.project, it.id, it.default_version);
+    let project = template.project;
+    let id = template.id;
+    let default = template.default_version;
     for number in remove {
-        state
-            .template_versions
-            .remove(&(project, (template, *number)));
+        state.template_versions.remove(&(project, (id, *number)));
     }
     if let Some(sealed) = add {
         let count = versions_from(state, project, LaunchTemplateId(0)).count();
@@ -168,26 +168,26 @@ fn store(
             count,
             TEMPLATE_VERSIONS_PER_PROJECT_MAX,
         )?;
-        it.version_count = it.version_count.saturating_add(1);
+        template.version_count = template.version_count.saturating_add(1);
         state.template_versions.put(TemplateVersion {
             project,
-            template,
-            number: it.version_count,
+            template: id,
+            number: template.version_count,
             sealed,
             created_at: state.time,
         });
     }
     if state
         .template_versions
-        .get(&(project, (template, default)))
+        .get(&(project, (id, default)))
         .is_none()
     {
         let rule = format!("version {default} would not exist; choose another default first");
         return Err(Refusal::invalid("default_version", rule));
     }
-    it.revision = state.index;
-    state.launch_templates.put(it);
-    Ok(Outcome::Made(template.0))
+    template.revision = state.index;
+    state.launch_templates.put(template);
+    Ok(Outcome::Made(id.0))
 }
 
 pub(crate) fn note(

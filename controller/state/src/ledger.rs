@@ -32,7 +32,7 @@ pub struct Description {
     pub name: Name,
     #[n(2)]
     pub labels: Labels,
-    /// Whose limit it counts against; `None` before cluster version 2.
+    /// The project whose limit it counts against, or `None` before cluster version 2.
     #[n(3)]
     pub project: Option<ProjectId>,
 }
@@ -64,14 +64,15 @@ pub struct Rows {
     pub invoices: Vec<Invoice>,
 }
 
-/// The subjects of a project that have rows in memory.
+/// Returns the subjects of a project that have rows in memory.
 pub fn subjects(state: &State, project: ProjectId) -> impl Iterator<Item = Subject> {
-    let all = state.derived.billed.range((project, Subject::FIRST)..);
-    all.take_while(move |(owner, _)| *owner == project)
+    let billed = state.derived.billed.range((project, Subject::FIRST)..);
+    billed
+        .take_while(move |(owner, _)| *owner == project)
         .map(|(_, subject)| *subject)
 }
 
-/// The projects that have rows in memory, in id order from `first` on.
+/// Returns the projects that have rows in memory, in id order from `first` on.
 pub fn projects(state: &State, first: ProjectId) -> impl Iterator<Item = ProjectId> {
     let from = |first| {
         let mut billed = state.derived.billed.range((first, Subject::FIRST)..);
@@ -96,12 +97,12 @@ pub(crate) fn traffic(state: &State, subject: Subject) -> impl Iterator<Item = &
     rows.take_while(move |row| Subject::from(row.instance) == subject)
 }
 
-/// The key of a subject's [`Description`].
+/// Returns the key of a subject's [`Description`].
 pub(crate) fn described_as(subject: Subject) -> Subject {
     subject.instance().map_or(subject, Subject::Instance)
 }
 
-/// The name and labels of a resource that still exists.
+/// Returns the name and labels of a resource that still exists.
 pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Labels)> {
     let labels = |kind, id| label::of(state, kind, id);
     Some(match subject {
@@ -111,7 +112,7 @@ pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Label
         }
         Subject::Address(id) => (&state.addresses.get(&id)?.name, labels(Kind::Address, id.0)),
         Subject::Image(id) => {
-            let image = state.images.get(&id).filter(|it| !it.deleted)?;
+            let image = state.images.get(&id).filter(|image| !image.deleted)?;
             (image.name(), labels(Kind::Image, id.0))
         }
         Subject::ExposedPort(id) => (
@@ -131,7 +132,7 @@ pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Label
     })
 }
 
-/// Whether rows in memory need the description with this key.
+/// Returns whether rows in memory need the description with this key.
 pub(crate) fn is_needed(state: &State, key: Subject) -> bool {
     key.with_parts().any(|subject| has_rows(state, subject))
 }
@@ -151,7 +152,7 @@ pub(crate) fn description(state: &State, subject: Subject) -> Option<Description
     existing.or_else(|| state.descriptions.get(&subject).cloned())
 }
 
-/// Called before a billed resource's record is removed.
+/// Stores a billed resource's description. Call it before the resource's record is removed.
 pub(crate) fn keep_description(state: &mut State, subject: impl Into<Subject>) {
     let subject = subject.into();
     if version::of(state) >= version::BILLING
@@ -161,7 +162,7 @@ pub(crate) fn keep_description(state: &mut State, subject: impl Into<Subject>) {
         if version::of(state) >= version::ACCOUNTING {
             let mut runs = subject
                 .with_parts()
-                .filter_map(|it| usage::newest(state, it));
+                .filter_map(|part| usage::newest(state, part));
             description.project = runs.next().map(|run| run.project);
         }
         forget_description(state, description.subject);
@@ -182,9 +183,12 @@ pub(crate) fn check_room(state: &State, project: ProjectId) -> Result<(), Refusa
     check_share(state, project, 1)
 }
 
-/// Likewise for one of so many equal parts of that memory.
+/// Refuses while the project's past fills one of `parts` equal shares of that memory.
 pub(crate) fn check_share(state: &State, project: ProjectId, parts: u64) -> Result<(), Refusal> {
-    let instances = state.projects.get(&project).map(|it| it.quota.instances);
+    let instances = state
+        .projects
+        .get(&project)
+        .map(|project| project.quota.instances);
     let limit = HISTORY_BYTES_PER_INSTANCE
         .saturating_mul(instances.unwrap_or_default())
         .saturating_add(HISTORY_BYTES_MIN)
@@ -205,12 +209,12 @@ pub(crate) fn check_share(state: &State, project: ProjectId, parts: u64) -> Resu
 pub struct Ledger<'a> {
     pub state: &'a State,
     pub project: ProjectId,
-    /// From the archive files that the period of interest needs, oldest first.
+    /// The rows from the archive files that the period of interest needs, oldest first.
     pub archived: &'a [&'a Rows],
 }
 
 impl<'a> Ledger<'a> {
-    /// Complete for the months that are not invoiced.
+    /// Returns a ledger without archived rows. It is complete for the months not yet invoiced.
     pub fn live(state: &'a State, project: ProjectId) -> Self {
         Self {
             state,
@@ -219,22 +223,27 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// Ordered by subject and run.
+    /// Returns all intervals, ordered by subject and run.
     pub fn intervals(self) -> Vec<&'a UsageInterval> {
-        let live = subjects(self.state, self.project).flat_map(|it| runs(self.state, it));
+        let live = subjects(self.state, self.project).flat_map(|subject| runs(self.state, subject));
         let archived = self.archived.iter().flat_map(|rows| &rows.intervals);
-        let mut all: Vec<_> = archived.chain(live).collect();
-        all.sort_by_key(|interval| interval.key());
-        all
+        let mut intervals: Vec<_> = archived.chain(live).collect();
+        intervals.sort_by_key(|interval| interval.key());
+        intervals
     }
 
-    /// The intervals in memory that follow a key, in order.
+    /// Returns the intervals in memory that follow a key, in order.
     pub fn live_after(
         self,
         key: Option<(Subject, u32)>,
     ) -> impl Iterator<Item = &'a UsageInterval> {
         let first = key.unwrap_or((Subject::FIRST, 0));
-        let billed = self.state.derived.billed.range((self.project, first.0)..);
+        let (first_subject, _) = first;
+        let billed = self
+            .state
+            .derived
+            .billed
+            .range((self.project, first_subject)..);
         let own = billed.take_while(move |(owner, _)| *owner == self.project);
         own.flat_map(move |&(_, subject)| {
             let runs = self.state.usage.range_from(first.max((subject, 0)));
@@ -244,19 +253,20 @@ impl<'a> Ledger<'a> {
     }
 
     pub fn traffic(self) -> impl Iterator<Item = &'a TrafficUsage> {
-        let live = subjects(self.state, self.project).flat_map(move |it| traffic(self.state, it));
+        let live = subjects(self.state, self.project)
+            .flat_map(move |subject| traffic(self.state, subject));
         let archived = self.archived.iter().flat_map(|rows| &rows.traffic);
         archived.chain(live)
     }
 
-    /// The subject's name and labels, if they are known.
+    /// Returns the subject's name and labels, if they are known.
     pub fn describe(self, subject: Subject) -> Option<(&'a Name, &'a Labels)> {
         let key = described_as(subject);
         let archived = |rows: &&'a Rows| {
-            let at = rows
+            let position = rows
                 .descriptions
-                .binary_search_by_key(&key, |it| it.subject);
-            rows.descriptions.get(at.ok()?)
+                .binary_search_by_key(&key, |description| description.subject);
+            rows.descriptions.get(position.ok()?)
         };
         existing(self.state, key).or_else(|| {
             let kept = self.state.descriptions.get(&key);
@@ -265,13 +275,14 @@ impl<'a> Ledger<'a> {
         })
     }
 
-    /// The bill's lines, in no particular order.
+    /// Returns the bill's lines, in no particular order.
     pub fn lines(
         self,
         is_wanted: impl Fn(Subject) -> bool,
         range: Range<TimestampMs>,
     ) -> Vec<RatedLine> {
-        let (book, now) = (&self.state.prices, self.state.time);
+        let book = &self.state.prices;
+        let now = self.state.time;
         let intervals = self.intervals().into_iter();
         let intervals = intervals.filter(|interval| is_wanted(interval.subject));
         let traffic = self.traffic().filter(|row| is_wanted(row.instance.into()));
@@ -281,9 +292,9 @@ impl<'a> Ledger<'a> {
         lines
     }
 
-    /// The month's charges so far.
+    /// Returns the month's charges so far.
     pub fn items(self, month: UtcMonth) -> Vec<Item> {
-        let (state, project) = (self.state, self.project);
+        let Self { state, project, .. } = self;
         if month < books::first_uninvoiced(state, project) {
             return self.recount(month);
         }
@@ -295,27 +306,32 @@ impl<'a> Ledger<'a> {
         )
     }
 
-    /// The same from every row, without the running totals.
+    /// Computes the month's charges from every row, without the running totals.
     pub fn recount(self, month: UtcMonth) -> Vec<Item> {
         let meter = self.meter(&self.state.prices, month, self.state.time, None);
         if month >= books::first_uninvoiced(self.state, self.project) {
             return finish(self.state, self.project, month, meter);
         }
-        let first = self.invoices().find(|it| it.document.month == month);
-        let mut lines = first.into_iter().flat_map(|it| &it.document.lines);
+        let first = self
+            .invoices()
+            .find(|invoice| invoice.document.month == month);
+        let mut lines = first
+            .into_iter()
+            .flat_map(|invoice| &invoice.document.lines);
         let line = lines.find(|line| line.item.charge == Charge::SpendingLimit);
         with_waived(meter, Nanos(line.map_or(0, |line| -line.item.exact.0)))
     }
 
-    /// In the order of their numbers.
+    /// Returns the project's invoices in the order of their numbers.
     pub fn invoices(self) -> impl DoubleEndedIterator<Item = &'a Invoice> {
         let archived = self.archived.iter().flat_map(|rows| &rows.invoices);
         archived.chain(invoice::of_project(self.state, self.project))
     }
 
-    /// The current month's charges if today's resources stay and traffic keeps its average.
+    /// Returns the month's charges if today's resources stay and traffic keeps its average.
     pub fn forecast(self) -> Nanos {
-        let (state, month) = (self.state, UtcMonth::of(self.state.time));
+        let state = self.state;
+        let month = UtcMonth::of(state.time);
         let mut meter = totals::meter(state, self.project, month, month.end());
         let version = state.prices.version_at(state.time);
         let bytes = self.expected_traffic(month.end().since_ms(state.time));
@@ -323,18 +339,18 @@ impl<'a> Ledger<'a> {
         statement::net(&finish(state, self.project, month, meter))
     }
 
-    /// The bytes to expect in this time, at the average of the current month.
-    pub fn expected_traffic(self, ms: u64) -> u64 {
+    /// Returns the bytes to expect in this time, at the average of the current month.
+    pub fn expected_traffic(self, duration_ms: u64) -> u64 {
         const DAY_MS: u64 = 86_400_000;
         let month = UtcMonth::of(self.state.time);
         let sent = u128::from(self.state.derived.totals.traffic(self.project, month));
         // The first minutes of a month say little about the rest.
         let passed_ms = self.state.time.since_ms(month.start()).max(DAY_MS);
-        let expected = sent.saturating_mul(ms.into()) / u128::from(passed_ms);
+        let expected = sent.saturating_mul(duration_ms.into()) / u128::from(passed_ms);
         u64::try_from(expected).unwrap_or(u64::MAX)
     }
 
-    /// What the whole current month would cost under the newest version of `book` alone.
+    /// Returns what the whole current month would cost under the newest version of `book` alone.
     pub fn repriced(self, book: &PriceBook) -> Nanos {
         let month = UtcMonth::of(self.state.time);
         let Some(mut version) = book.versions.last().cloned() else {
@@ -352,7 +368,7 @@ impl<'a> Ledger<'a> {
         statement::net(&meter.finish())
     }
 
-    /// `version` replaces the price version that traffic was recorded under.
+    /// Meters every row. `version` replaces the price version that traffic was recorded under.
     fn meter(
         self,
         book: &'a PriceBook,
@@ -371,7 +387,7 @@ impl<'a> Ledger<'a> {
     }
 }
 
-/// The metered items of a month that is not invoiced, and what a spending limit has waived of them.
+/// Returns the metered items of an uninvoiced month, and what a spending limit has waived of them.
 pub(crate) fn finish(
     state: &State,
     project: ProjectId,
@@ -386,8 +402,10 @@ fn with_waived(meter: Meter<'_>, waived: Nanos) -> Vec<Item> {
     // Runs of a lost host may have been cut back since.
     let Nanos(waived) = waived.min(statement::compute(&items));
     if waived > 0 {
-        let (charge, exact) = (Charge::SpendingLimit, Nanos(-waived));
-        items.push(Item { charge, exact });
+        items.push(Item {
+            charge: Charge::SpendingLimit,
+            exact: Nanos(-waived),
+        });
     }
     items
 }

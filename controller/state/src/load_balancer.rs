@@ -85,8 +85,8 @@ pub struct LoadBalancer {
 
 owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name, refers: references);
 
-fn references(it: &LoadBalancer) -> Vec<Reference> {
-    vec![OnDelete::Blocks.of(Kind::Network, it.network.0)]
+fn references(balancer: &LoadBalancer) -> Vec<Reference> {
+    vec![OnDelete::Blocks.of(Kind::Network, balancer.network.0)]
 }
 
 /// A target's health, as reported by its host.
@@ -129,8 +129,8 @@ fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a L
 
 /// A project's load balancers in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &LoadBalancer> {
-    let all = (project, LoadBalancerId(0))..=(project, LoadBalancerId(u64::MAX));
-    let ids = state.derived.network.balancers.range(all);
+    let keys = (project, LoadBalancerId(0))..=(project, LoadBalancerId(u64::MAX));
+    let ids = state.derived.network.balancers.range(keys);
     ids.filter_map(|(_, id)| state.load_balancers.get(id))
 }
 
@@ -159,8 +159,8 @@ fn selected(
     state: &State,
     id: LoadBalancerId,
 ) -> impl Iterator<Item = (LoadBalancerId, u32, InstanceId)> {
-    let all = (id, 0, InstanceId(0))..=(id, u32::MAX, InstanceId(u64::MAX));
-    state.derived.network.targets.range(all).copied()
+    let keys = (id, 0, InstanceId(0))..=(id, u32::MAX, InstanceId(u64::MAX));
+    state.derived.network.targets.range(keys).copied()
 }
 
 fn target_instances<'a>(
@@ -211,7 +211,8 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
 /// The host that announces the elastic address: the reachable host with the lowest id among those
 /// with a healthy target, or else among those with any target.
 pub fn announcer(state: &State, balancer: &LoadBalancer) -> Option<NodeId> {
-    let (mut healthy, mut any) = (None::<NodeId>, None::<NodeId>);
+    let mut healthy: Option<NodeId> = None;
+    let mut any: Option<NodeId> = None;
     let lower = |best: Option<NodeId>, node| Some(best.map_or(node, |best| best.min(node)));
     for instance in target_instances(state, balancer) {
         let node = state.nodes.get(&instance.node);

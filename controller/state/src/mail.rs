@@ -21,6 +21,8 @@ use crate::{Kind, Outcome, Refusal, State, account, clock, project, site};
 const REMINDER_DAYS: [u64; 3] = [3, 10, 24];
 /// How long before a limit stops instances their project is warned, and the pause between warnings.
 pub const WARNING_MS: u64 = 3 * 86_400_000;
+/// Each log index has this many message numbers in each project.
+const NUMBERS_PER_ENTRY: u64 = 1000;
 
 /// The project, and a number that rises within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -28,9 +30,10 @@ pub struct MailId(#[n(0)] pub Option<ProjectId>, #[n(1)] pub u64);
 
 impl fmt::Display for MailId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Some(project) => write!(f, "{project}.{}", self.1),
-            None => self.1.fmt(f),
+        let Self(project, number) = *self;
+        match project {
+            Some(project) => write!(f, "{project}.{number}"),
+            None => number.fmt(f),
         }
     }
 }
@@ -49,17 +52,19 @@ impl KeyBytes for MailId {
     type Plain = (Option<u64>, u64);
 
     fn plain(&self) -> Self::Plain {
-        (self.0, self.1).plain()
+        let Self(project, number) = *self;
+        (project, number).plain()
     }
 
     fn append_to(&self, bytes: &mut Vec<u8>) {
-        (self.0, self.1).append_to(bytes);
+        let Self(project, number) = *self;
+        (project, number).append_to(bytes);
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Topic {
-    /// What webhooks get too.
+    /// A notice that webhooks get too.
     #[n(0)]
     Notice(#[n(0)] Notice),
     #[n(1)]
@@ -70,13 +75,13 @@ pub enum Topic {
     Reset(#[n(0)] PrincipalId),
     #[n(4)]
     LowFunds(#[n(0)] LowFunds),
-    /// With the reason, or `None` at its end.
+    /// The reason of a suspension, or `None` at its end.
     #[n(5)]
     Suspension(#[n(0)] Option<String>),
     /// The disk and the problem.
     #[n(6)]
     BackupFailed(#[n(0)] Name, #[n(1)] String),
-    /// With its recipient.
+    /// A test message to this recipient.
     #[n(7)]
     Test(#[n(0)] String),
     #[n(8)]
@@ -105,7 +110,7 @@ pub struct Mail {
     pub topic: Topic,
     #[n(2)]
     pub created_at: TimestampMs,
-    /// `None` if it is undeliverable.
+    /// The time of the next attempt, or `None` if the message is undeliverable.
     #[n(3)]
     pub due_at: Option<TimestampMs>,
     #[n(4)]
@@ -152,60 +157,64 @@ pub enum ChangeMail {
     Discard(#[n(0)] MailId),
     #[n(4)]
     Test(#[n(0)] String),
-    /// Has no effect unless a reminder is due.
+    /// Queues a reminder, if one is due.
     #[n(5)]
     Remind(#[n(0)] InvoiceNumber),
-    /// Has no effect soon after another warning.
+    /// Queues a warning, unless another was sent recently.
     #[n(6)]
     Warn(#[n(0)] ProjectId, #[n(1)] LowFunds),
 }
 
+/// Returns whether the site has a mail server.
 pub fn is_on(state: &State) -> bool {
     site::of(state).mail.is_some()
 }
 
-/// Somebody waits for an invitation or a reset, so no restore holds them, and invoices come last.
+/// Returns the messages to send now, with invoices last. After a restore, mail waits for the next
+/// invoice number, except for the messages that a person is waiting for.
 pub fn due(state: &State) -> Vec<&Mail> {
-    let is_due = |it: &&Mail| it.due_at.is_some_and(|at| at <= state.time) && is_on(state);
+    let is_due = |mail: &&Mail| mail.due_at.is_some_and(|at| at <= state.time) && is_on(state);
     let mut due = Vec::from_iter(state.mail.iter().filter(is_due));
     if invoice::numbering::is_awaited(state) {
-        due.retain(|it| {
+        due.retain(|mail| {
             matches!(
-                it.topic,
+                mail.topic,
                 Topic::Invitation(_) | Topic::Reset(_) | Topic::CodesReset(_) | Topic::Test(_)
             )
         });
     }
-    due.sort_by_key(|it| (it.is_invoice(), it.due_at));
+    due.sort_by_key(|mail| (mail.is_invoice(), mail.due_at));
     due
 }
 
-/// Does nothing without a mail server. A full queue drops its oldest message without an invoice or link.
+/// Queues a message if there is a mail server. A full queue drops its oldest message that has
+/// neither an invoice nor a link.
 pub(crate) fn queue(state: &mut State, project: Option<ProjectId>, topic: Topic) {
     if !is_on(state) {
         return;
     }
-    let own = || {
+    let queued = || {
         state
             .mail
             .range_from(MailId(project, 0))
-            .take_while(|it| it.id.0 == project)
+            .take_while(|mail| matches!(mail.id, MailId(owner, _) if owner == project))
     };
-    // A delivered message's number is not used again, as no entry queues a thousand for one project.
-    let number = own()
-        .last()
-        .map_or(0, |it| it.id.1 + 1)
-        .max(state.index * 1000);
+    let after_last = queued().last().map_or(0, |mail| {
+        let MailId(_, last_number) = mail.id;
+        last_number + 1
+    });
+    // A delivered message's number is not used again, as no entry uses up its numbers.
+    let number = after_last.max(state.index * NUMBERS_PER_ENTRY);
     // Anyone can ask for resets, which must not displace other people's links.
-    let is_link = |it: &Mail| {
-        it.due_at.is_some() && matches!(it.topic, Topic::Reset(_) | Topic::Invitation(_))
+    let is_link = |mail: &Mail| {
+        mail.due_at.is_some() && matches!(mail.topic, Topic::Reset(_) | Topic::Invitation(_))
     };
-    if own().any(|it| is_link(it) && it.topic == topic) {
+    if queued().any(|mail| is_link(mail) && mail.topic == topic) {
         return;
     }
     let droppable = Vec::from_iter(
-        own()
-            .filter(|it| !it.is_invoice() && !is_link(it))
+        queued()
+            .filter(|mail| !mail.is_invoice() && !is_link(mail))
             .map(Mail::key),
     );
     if droppable.len() >= DELIVERIES_PENDING_MAX {
@@ -222,13 +231,14 @@ pub(crate) fn queue(state: &mut State, project: Option<ProjectId>, topic: Topic)
     });
 }
 
-/// Queues a message that a tenant can cause at will.
+/// Queues a message that a tenant can cause at will, up to a daily limit.
 pub(crate) fn notify(state: &mut State, project: ProjectId, topic: Topic) {
-    let (mut account, today) = (account::of(state, project), UtcDay::from(state.time));
+    let mut account = account::of(state, project);
+    let today = UtcDay::from(state.time);
     let count = account
         .notices
-        .filter(|it| it.0 == today)
-        .map_or(0, |it| it.1);
+        .filter(|(day, _)| *day == today)
+        .map_or(0, |(_, count)| count);
     if is_on(state) && count < NOTICES_PER_DAY_MAX {
         account.notices = Some((today, count + 1));
         state.accounts.put(account);
@@ -236,7 +246,7 @@ pub(crate) fn notify(state: &mut State, project: ProjectId, topic: Topic) {
     }
 }
 
-/// The number of the reminder that is due, if any. Only an invoice that was mailed gets them.
+/// Returns the number of the reminder that is due. Only an invoice that was mailed gets any.
 pub fn due_reminder(state: &State, invoice: &Invoice) -> Option<u32> {
     let sent = invoice.reminders?;
     let late_days = UtcDay::from(state.time)
@@ -251,15 +261,14 @@ pub fn due_reminder(state: &State, invoice: &Invoice) -> Option<u32> {
     (reminds && due > sent && invoice::open(state, invoice).0 > 0).then_some(due)
 }
 
+/// Returns whether a warning of low funds may be mailed to the project now.
 pub fn may_warn(state: &State, project: ProjectId) -> bool {
-    let (last, notices) = state
-        .accounts
-        .get(&project)
-        .map(|it| (it.warned_at, it.notices))
-        .unwrap_or_default();
+    let account = state.accounts.get(&project);
+    let warned_at = account.and_then(|account| account.warned_at);
+    let notices = account.and_then(|account| account.notices);
     is_on(state)
         && notices != Some((state.time.into(), NOTICES_PER_DAY_MAX))
-        && last.is_none_or(|at| state.time.since_ms(at) >= WARNING_MS)
+        && warned_at.is_none_or(|at| state.time.since_ms(at) >= WARNING_MS)
 }
 
 fn find(state: &State, id: MailId) -> Result<Mail, Refusal> {
@@ -271,12 +280,13 @@ fn find(state: &State, id: MailId) -> Result<Mail, Refusal> {
 }
 
 fn retry(state: &mut State, mut mail: Mail) {
-    (mail.due_at, mail.failures) = (Some(state.time), 0);
+    mail.due_at = Some(state.time);
+    mail.failures = 0;
     state.mail.put(mail);
 }
 
 pub(crate) fn retry_failed(state: &mut State) {
-    let failed = state.mail.iter().filter(|it| it.failures > 0);
+    let failed = state.mail.iter().filter(|mail| mail.failures > 0);
     for mail in Vec::from_iter(failed.cloned()) {
         retry(state, mail);
     }
@@ -297,7 +307,8 @@ pub(crate) fn change(state: &mut State, change: ChangeMail) -> Result<Outcome, R
             let mut mail = find(state, id)?;
             mail.due_at = webhook::next_attempt(state.time, mail.failures).filter(|_| !is_final);
             mail.failures = mail.failures.saturating_add(1);
-            (mail.last_error, mail.reached) = (bounded(&error), reached);
+            mail.last_error = bounded(&error);
+            mail.reached = reached;
             if mail.due_at.is_none() {
                 state
                     .notes
@@ -313,10 +324,12 @@ pub(crate) fn change(state: &mut State, change: ChangeMail) -> Result<Outcome, R
         ChangeMail::Test(to) => queue(state, None, Topic::Test(to)),
         ChangeMail::Remind(number) => {
             let invoice = invoice::find(state, number)?;
-            if let (project, due @ Some(_)) =
-                (invoice.document.project, due_reminder(state, invoice))
-            {
-                state.invoices.update(&number.0, |it| it.reminders = due);
+            let project = invoice.document.project;
+            let due = due_reminder(state, invoice);
+            if due.is_some() {
+                state
+                    .invoices
+                    .update(&number.0, |invoice| invoice.reminders = due);
                 state
                     .notes
                     .push(invoice::note("invoice.remind", state, number));
@@ -328,7 +341,9 @@ pub(crate) fn change(state: &mut State, change: ChangeMail) -> Result<Outcome, R
             if may_warn(state, project) {
                 notify(state, project, Topic::LowFunds(funds));
                 let now = Some(state.time);
-                state.accounts.update(&project, |it| it.warned_at = now);
+                state
+                    .accounts
+                    .update(&project, |account| account.warned_at = now);
             }
         }
     }

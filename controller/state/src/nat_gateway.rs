@@ -38,17 +38,17 @@ pub struct NatGateway {
 
 owned_resource!(NatGateway, NatGatewayId, by_name: by_name, refers: references);
 
-fn references(it: &NatGateway) -> Vec<Reference> {
+fn references(gateway: &NatGateway) -> Vec<Reference> {
     let used = [
-        (Kind::Network, it.network.0),
-        (Kind::Subnet, it.subnet.0),
-        (Kind::Address, it.address.0),
+        (Kind::Network, gateway.network.0),
+        (Kind::Subnet, gateway.subnet.0),
+        (Kind::Address, gateway.address.0),
     ];
     used.map(|(kind, id)| OnDelete::Blocks.of(kind, id)).into()
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a NatGateway> {
-    of(state, (Kind::Project, project.0)).find(|it| it.name.as_str() == name)
+    of(state, (Kind::Project, project.0)).find(|gateway| gateway.name.as_str() == name)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -62,19 +62,21 @@ pub enum Change {
 impl NatGateway {
     pub fn has_internet(&self, state: &State) -> bool {
         let network = state.networks.get(&self.network);
-        network.is_some_and(|it| route_table::of_subnet(state, it, self.subnet).has_internet(state))
+        network.is_some_and(|network| {
+            route_table::of_subnet(state, network, self.subnet).has_internet(state)
+        })
     }
 }
 
-/// The gateways of a project, a network, an address or an edge, in id order.
+/// Returns the gateways of a project, a network, an address or an edge, in id order.
 pub fn of(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &NatGateway> {
-    let all = (owner, NatGatewayId(0))..=(owner, NatGatewayId(u64::MAX));
+    let keys = (owner, NatGatewayId(0))..=(owner, NatGatewayId(u64::MAX));
     state
         .derived
         .network
         .nat_gateways
-        .range(all)
-        .filter_map(|it| state.nat_gateways.get(&it.1))
+        .range(keys)
+        .filter_map(|(_, id)| state.nat_gateways.get(id))
 }
 
 fn can_forward(node: &Node) -> bool {
@@ -84,23 +86,31 @@ fn can_forward(node: &Node) -> bool {
         && node.facts.overlay_address.is_some()
 }
 
-/// If possible, a host that is not drained, in the subnet's zone. The id spreads gateways over them.
+/// Prefers a host that is not drained, and then one in the subnet's zone. The gateway's id breaks
+/// ties, which spreads the gateways over the hosts.
 fn choose_edge(state: &State, id: NatGatewayId, subnet: SubnetId) -> Option<NodeId> {
-    let zone = state.subnets.get(&subnet).and_then(|it| it.zone.as_ref());
-    let best = state.hosts().filter(|it| can_forward(it)).min_by_key(|it| {
-        let is_far = zone.is_some_and(|zone| zone.as_str() != it.facts.zone);
-        (it.drained, is_far, it.facts.id.0 ^ id.0)
-    });
-    best.map(|it| it.facts.id)
+    let zone = state
+        .subnets
+        .get(&subnet)
+        .and_then(|subnet| subnet.zone.as_ref());
+    let best = state
+        .hosts()
+        .filter(|host| can_forward(host))
+        .min_by_key(|host| {
+            let is_far = zone.is_some_and(|zone| zone.as_str() != host.facts.zone);
+            (host.drained, is_far, host.facts.id.0 ^ id.0)
+        });
+    best.map(|host| host.facts.id)
 }
 
-fn publish(state: &mut State, it: &NatGateway, is_present: bool) {
+/// Adds the gateway to the index or removes it, and marks its address and network as changed.
+fn publish(state: &mut State, gateway: &NatGateway, is_present: bool) {
     let index = state.index;
-    state.derived.network.index_nat(it, is_present);
+    state.derived.network.index_nat(gateway, is_present);
     state
         .addresses
-        .update(&it.address, |it| it.revision = index);
-    network::touch(state, it.network);
+        .update(&gateway.address, |address| address.revision = index);
+    network::touch(state, gateway.network);
 }
 
 pub(crate) fn change(
@@ -109,13 +119,28 @@ pub(crate) fn change(
     id: NatGatewayId,
     change: Change,
 ) -> Result<Outcome, Refusal> {
-    let Change::Create(name, subnet, address) = change else {
-        let found = resource::owned::<NatGateway>(state, project, &id)?.clone();
-        publish(state, &found, false);
-        state.nat_gateways.remove(&id);
-        label::forget(state, Kind::NatGateway, id.0);
-        return Ok(Outcome::Done);
-    };
+    match change {
+        Change::Create(name, subnet, address) => create(state, project, id, name, subnet, address),
+        Change::Delete => delete(state, project, id),
+    }
+}
+
+fn delete(state: &mut State, project: ProjectId, id: NatGatewayId) -> Result<Outcome, Refusal> {
+    let gateway = resource::owned::<NatGateway>(state, project, &id)?.clone();
+    publish(state, &gateway, false);
+    state.nat_gateways.remove(&id);
+    label::forget(state, Kind::NatGateway, id.0);
+    Ok(Outcome::Done)
+}
+
+fn create(
+    state: &mut State,
+    project: ProjectId,
+    id: NatGatewayId,
+    name: Name,
+    subnet: SubnetId,
+    address: AddressId,
+) -> Result<Outcome, Refusal> {
     let network = subnet::network_of(state, project, subnet)?.id;
     uplink::external::refuse(state, network, "NAT gateways")?;
     address::must_be_free(state, resource::owned(state, project, &address)?)?;
@@ -131,7 +156,7 @@ pub(crate) fn change(
     let edge =
         choose_edge(state, id, subnet).filter(|_| network::has_current_agents(state, network));
     let edge = edge.ok_or_else(|| Refusal::conflict(Kind::NatGateway, &name, why))?;
-    let made = NatGateway {
+    let gateway = NatGateway {
         id,
         project,
         name,
@@ -142,30 +167,30 @@ pub(crate) fn change(
         created_at: state.time,
         revision: state.index,
     };
-    publish(state, &made, true);
-    state.nat_gateways.put(made);
+    publish(state, &gateway, true);
+    state.nat_gateways.put(gateway);
     Ok(Outcome::Made(id.0))
 }
 
-/// Moves gateways away from silent hosts.
+/// Moves gateways away from hosts that can no longer forward.
 pub(crate) fn follow_hosts(state: &mut State) {
-    leave(state, |it| !can_forward(it));
+    leave(state, |host| !can_forward(host));
 }
 
-/// Chooses the edge again for the gateways of these hosts.
-pub(crate) fn leave(state: &mut State, is_left: impl Fn(&Node) -> bool) {
+/// Chooses the edge again for the gateways whose edge is removed or matches `must_leave`.
+pub(crate) fn leave(state: &mut State, must_leave: impl Fn(&Node) -> bool) {
     let stranded = state
         .nat_gateways
         .iter()
-        .filter(|it| state.nodes.get(&it.edge).is_none_or(&is_left));
-    for mut it in Vec::from_iter(stranded.cloned()) {
-        let Some(edge) = choose_edge(state, it.id, it.subnet) else {
+        .filter(|gateway| state.nodes.get(&gateway.edge).is_none_or(&must_leave));
+    for mut gateway in Vec::from_iter(stranded.cloned()) {
+        let Some(edge) = choose_edge(state, gateway.id, gateway.subnet) else {
             return;
         };
-        publish(state, &it, false);
-        it.edge = edge;
-        publish(state, &it, true);
-        state.nat_gateways.put(it);
+        publish(state, &gateway, false);
+        gateway.edge = edge;
+        publish(state, &gateway, true);
+        state.nat_gateways.put(gateway);
     }
 }
 

@@ -153,7 +153,7 @@ impl Record for ReleasedAddress {
 }
 
 impl ReleasedAddress {
-    /// Whether it is still in quarantine: caches and leases may refer to its last owner.
+    /// Returns whether it is still in quarantine: caches and leases may refer to its last owner.
     pub(crate) fn waits(&self, now: TimestampMs) -> bool {
         now.since_ms(self.released_at) < ADDRESS_QUARANTINE_MS
     }
@@ -180,14 +180,14 @@ pub(crate) fn default_network(id: NetworkId, project: ProjectId, number: u32) ->
     }
 }
 
-/// A project's networks in id order.
+/// Returns a project's networks in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Network> {
-    let all = (project, NetworkId(0))..=(project, NetworkId(u64::MAX));
-    let ids = state.derived.network.networks.range(all);
+    let keys = (project, NetworkId(0))..=(project, NetworkId(u64::MAX));
+    let ids = state.derived.network.networks.range(keys);
     ids.filter_map(|(_, id)| state.networks.get(id))
 }
 
-/// The network for launches that specify none.
+/// Returns the network for launches that specify none.
 pub fn default_of(state: &State, project: ProjectId) -> Option<&Network> {
     of_project(state, project).find(|network| network.is_default())
 }
@@ -196,19 +196,19 @@ pub fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&
     of_project(state, project).find(|network| network.name() == name)
 }
 
-/// Another project's network is not found.
+/// Returns the project's network. Another project's network is not found.
 pub(crate) fn find(state: &State, project: ProjectId, id: NetworkId) -> Result<&Network, Refusal> {
     resource::owned(state, project, &id)
 }
 
-/// The holders of a network's addresses, in address order.
+/// Returns the holders of a network's addresses, in address order.
 pub fn holders(state: &State, id: NetworkId) -> impl Iterator<Item = (Ipv4Addr, Holder)> {
-    let all = (id, 0)..=(id, u32::MAX);
-    let held = state.derived.addresses.range(all);
+    let keys = (id, 0)..=(id, u32::MAX);
+    let held = state.derived.addresses.range(keys);
     held.map(|((_, address), holder)| (Ipv4Addr::from(*address), *holder))
 }
 
-/// Instances with a port in it, in address order.
+/// Returns the instances with a port in the network, in address order.
 pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance> {
     holders(state, id).filter_map(|(_, holder)| match holder {
         Holder::Instance(id) => state.instances.get(&id),
@@ -216,56 +216,56 @@ pub fn instances(state: &State, id: NetworkId) -> impl Iterator<Item = &Instance
     })
 }
 
-/// The networks and targets of moves that have begun. A target prepares its tunnels and rules before
-/// the guest arrives.
+/// Returns the networks and targets of moves that have begun. A target prepares its tunnels and
+/// rules before the guest arrives.
 pub fn incoming(state: &State) -> impl Iterator<Item = (NetworkId, NodeId)> {
     let moves = crate::operation::moves::under_way(state);
     moves.filter_map(|(id, to)| Some((state.instances.get(&id)?.network, to)))
 }
 
-/// The networks that a host must know.
+/// Returns the networks that a host must know.
 pub fn of_node(state: &State, node: NodeId) -> BTreeSet<NetworkId> {
-    let all = (node, NetworkId(0))..=(node, NetworkId(u64::MAX));
-    let placed = state.derived.network.host_networks.range(all);
+    let keys = (node, NetworkId(0))..=(node, NetworkId(u64::MAX));
+    let placed = state.derived.network.host_networks.range(keys);
     let incoming = incoming(state).filter(|(_, to)| *to == node);
     placed
-        .map(|it| it.1)
-        .chain(incoming.map(|it| it.0))
+        .map(|(_, network)| *network)
+        .chain(incoming.map(|(network, _)| network))
         .chain(uplink::entering_at(state, node))
         .collect()
 }
 
-/// The hosts that must know a network. One may come twice.
+/// Returns the hosts that must know a network. A host may appear twice.
 pub fn hosts(state: &State, id: NetworkId) -> impl Iterator<Item = NodeId> {
-    let all = (id, NodeId(0))..=(id, NodeId(u64::MAX));
-    let placed = state.derived.network.port_hosts.range(all);
-    let incoming = incoming(state).filter(move |(of, _)| *of == id);
+    let keys = (id, NodeId(0))..=(id, NodeId(u64::MAX));
+    let placed = state.derived.network.port_hosts.range(keys);
+    let incoming = incoming(state).filter(move |(network, _)| *network == id);
     placed
-        .map(|(it, _)| it.1)
-        .chain(incoming.map(|it| it.1))
+        .map(|((_, node), _)| *node)
+        .chain(incoming.map(|(_, node)| node))
         .chain(uplink::edges(state, id))
 }
 
 pub(crate) fn has_current_agents(state: &State, id: NetworkId) -> bool {
     hosts(state, id)
-        .filter_map(|it| state.nodes.get(&it))
+        .filter_map(|node| state.nodes.get(&node))
         .all(crate::hardware::has_current_agent)
 }
 
-/// The security groups of its ports, in id order.
+/// Returns the security groups of the network's ports, in id order.
 pub fn groups(state: &State, id: NetworkId) -> impl Iterator<Item = SecurityGroupId> {
-    let all = (id, SecurityGroupId(0))..=(id, SecurityGroupId(u64::MAX));
-    let groups = state.derived.network.network_groups.range(all);
-    groups.map(|it| it.1)
+    let keys = (id, SecurityGroupId(0))..=(id, SecurityGroupId(u64::MAX));
+    let groups = state.derived.network.network_groups.range(keys);
+    groups.map(|(_, group)| *group)
 }
 
-/// Load balancers in it, in id order.
+/// Returns the load balancers in the network, in id order.
 pub(crate) fn load_balancers(
     state: &State,
     id: NetworkId,
 ) -> impl Iterator<Item = LoadBalancerId> + '_ {
-    let all = (id, LoadBalancerId(0))..=(id, LoadBalancerId(u64::MAX));
-    let ids = state.derived.network.network_balancers.range(all);
+    let keys = (id, LoadBalancerId(0))..=(id, LoadBalancerId(u64::MAX));
+    let ids = state.derived.network.network_balancers.range(keys);
     ids.map(|(_, id)| *id)
 }
 
@@ -276,14 +276,22 @@ pub fn port_count(state: &State, id: NetworkId) -> u32 {
 
 /// Describes the holder of an address for error messages.
 pub(crate) fn holder_text(state: &State, holder: Holder) -> String {
-    let instance = |id: InstanceId| state.instances.get(&id).map(|i| i.name.to_string());
+    let instance = |id: InstanceId| {
+        state
+            .instances
+            .get(&id)
+            .map(|instance| instance.name.to_string())
+    };
     match holder {
         Holder::Instance(id) => {
             let name = instance(id).unwrap_or_else(|| id.to_string());
             format!("instance `{name}`")
         }
         Holder::LoadBalancer(id) => {
-            let name = state.load_balancers.get(&id).map(|lb| lb.name.to_string());
+            let name = state
+                .load_balancers
+                .get(&id)
+                .map(|balancer| balancer.name.to_string());
             format!("load balancer `{}`", name.unwrap_or_else(|| id.to_string()))
         }
     }
@@ -294,8 +302,8 @@ pub(crate) fn put(state: &mut State, network: Network) {
     state.networks.put(network);
 }
 
-/// Whether these digits are unused. A network shares its own with its first subnet, its gateway and
-/// its main route table.
+/// Returns whether these digits are unused. A network shares its own with its first subnet, its
+/// gateway and its main route table.
 pub(crate) fn id_is_free(state: &State, digits: u64) -> bool {
     digits != PUBLIC.0
         && state.networks.get(&NetworkId(digits)).is_none()
@@ -328,8 +336,8 @@ pub(crate) fn create_with_any_range(
         of_project(state, command.project).count(),
         NETWORKS_PER_PROJECT_MAX,
     )?;
-    let made = state.network_number_max as usize;
-    resource::check_room("networks ever made", made, NUMBER_MAX as usize)?;
+    let created_count = state.network_number_max as usize;
+    resource::check_room("networks ever made", created_count, NUMBER_MAX as usize)?;
     state.network_number_max += 1;
     let network = Network {
         id: command.id,
@@ -402,7 +410,7 @@ pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
         route_table::forget_network(state, &network);
         security_group::forget_network(state, &network);
     }
-    let subnets: Vec<SubnetId> = subnet::further(state, id).map(|s| s.id).collect();
+    let subnets: Vec<SubnetId> = subnet::further(state, id).map(|subnet| subnet.id).collect();
     for subnet in subnets {
         state.derived.network.subnets.remove(&(id, subnet));
         state.subnets.remove(&subnet);
@@ -415,7 +423,7 @@ pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
     crate::label::forget(state, Kind::Subnet, subnet::first_id(id).0);
 }
 
-/// A locally administered MAC from a number that is never used twice.
+/// Returns a locally administered MAC from a number that is never used twice.
 pub fn mac(number: u64) -> [u8; 6] {
     let bytes = number.to_be_bytes();
     [0x02, bytes[3], bytes[4], bytes[5], bytes[6], bytes[7]]

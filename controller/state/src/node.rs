@@ -45,7 +45,7 @@ pub struct NodeFacts {
     pub boot_id: String,
     #[n(5)]
     pub agent_version: String,
-    /// Of QEMU.
+    /// The version of QEMU.
     #[n(6)]
     pub hypervisor_version: String,
     #[n(7)]
@@ -56,10 +56,10 @@ pub struct NodeFacts {
     /// 400 = four virtual CPUs per core.
     #[n(9)]
     pub vcpu_overcommit_percent: u32,
-    /// For guests.
+    /// The memory for guests.
     #[n(10)]
     pub memory: Mib,
-    /// For guests.
+    /// The disk space for guests.
     #[n(11)]
     pub disk: Mib,
     #[n(12)]
@@ -130,7 +130,7 @@ pub struct Node {
     pub trust: Trust,
     #[n(12)]
     pub overcommit: Option<overcommit::Overcommit>,
-    /// Of its sleeping VMs. `None` for 0.
+    /// The memory that its sleeping VMs have freed. `None` stands for 0.
     #[n(13)]
     pub freed_memory: Option<Mib>,
 }
@@ -241,7 +241,7 @@ impl Node {
         labels
     }
 
-    /// More is reserved than the host offers.
+    /// Returns whether more is reserved than the host offers.
     pub fn exceeded_by(&self, used: &NodeUse) -> bool {
         u64::from(used.vcpus) > self.vcpus_promised_max()
             || used.memory > self.memory_promised_max()
@@ -311,10 +311,12 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
     })?;
     let mut node = match state.nodes.get(&facts.id) {
         // A stale handshake from an agent that has restarted since.
-        Some(known) if known.facts.agent_epoch > facts.agent_epoch => return Ok(Outcome::Done),
+        Some(existing) if existing.facts.agent_epoch > facts.agent_epoch => {
+            return Ok(Outcome::Done);
+        }
         // Keep `last_seen`: guests that are found dead after a restart were last seen running by
         // the previous agent.
-        Some(known) => known.clone(),
+        Some(existing) => existing.clone(),
         None => new(state, facts)?,
     };
     if node.trust.gone {
@@ -379,7 +381,7 @@ pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// Called when a reservation shrinks or ends: the host may no longer be oversold.
+/// Clears `oversold` if the host fits again, after a reservation has shrunk or ended.
 pub(crate) fn settle(state: &mut State, id: NodeId) {
     let used = state.node_use(id);
     let settled = |node: &Node| node.oversold && !node.exceeded_by(&used);
@@ -393,17 +395,19 @@ pub(crate) fn settle(state: &mut State, id: NodeId) {
     }
 }
 
-/// Called after reservations were converted into others, which [`settle`] saw one by one.
+/// Recomputes `oversold` after reservations were converted, which [`settle`] saw one by one.
 pub(crate) fn review(state: &mut State, id: NodeId) {
-    let (used, index) = (state.node_use(id), state.index);
+    let used = state.node_use(id);
+    let index = state.index;
     if state
         .nodes
         .get(&id)
-        .is_some_and(|it| it.oversold != it.exceeded_by(&used))
+        .is_some_and(|node| node.oversold != node.exceeded_by(&used))
     {
-        state
-            .nodes
-            .update(&id, |it| (it.oversold, it.revision) = (!it.oversold, index));
+        state.nodes.update(&id, |node| {
+            node.oversold = !node.oversold;
+            node.revision = index;
+        });
     }
 }
 
@@ -411,9 +415,10 @@ pub(crate) fn set_reachable(
     state: &mut State,
     command: &SetNodeReachable,
 ) -> Result<Outcome, Refusal> {
-    let (index, time) = (state.index, state.time);
+    let index = state.index;
+    let time = state.time;
     let mut changed = None;
-    let found = state.nodes.update(&command.node, |node| {
+    let exists = state.nodes.update(&command.node, |node| {
         if node.reachable != command.reachable {
             changed = Some(node.facts.name.to_string());
         }
@@ -421,7 +426,7 @@ pub(crate) fn set_reachable(
         node.prove(command.last_seen.min(time));
         node.revision = index;
     });
-    if !found {
+    if !exists {
         return Err(resource::absent::<Node>(&command.node));
     }
     if let Some(name) = changed {
@@ -448,18 +453,18 @@ pub(crate) fn set_drained(
     drained: bool,
 ) -> Result<Outcome, Refusal> {
     // A removed host may still count as reachable. Only its drain keeps new instances away.
-    let is_removed = state.nodes.get(&node).is_some_and(|it| it.trust.gone);
+    let is_removed = state.nodes.get(&node).is_some_and(|node| node.trust.gone);
     if is_removed && !drained && version::of(state) >= version::CONTINUITY {
         return Err(resource::absent::<Node>(&node));
     }
     let index = state.index;
-    let found = state.nodes.update(&node, |node| {
+    let exists = state.nodes.update(&node, |node| {
         if node.drained != drained {
             node.drained = drained;
             node.revision = index;
         }
     });
-    if !found {
+    if !exists {
         return Err(resource::absent::<Node>(&node));
     }
     state.placement_revision = index;

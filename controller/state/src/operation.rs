@@ -86,14 +86,15 @@ pub struct Operation {
 
 owned_resource!(Operation, OperationId, takes: takes, refers: references);
 
-fn references(it: &Operation) -> Vec<Reference> {
+fn references(operation: &Operation) -> Vec<Reference> {
     // A delete aborts a move or a scheduled backup, which nobody is waiting for.
-    let is_awaited = it.is_running() && it.as_backup().is_some_and(|job| !job.is_scheduled);
+    let is_awaited =
+        operation.is_running() && operation.as_backup().is_some_and(|job| !job.is_scheduled);
     let on_delete = match is_awaited {
         true => OnDelete::Guards,
         false => OnDelete::Outlives,
     };
-    vec![on_delete.of(it.subject.kind(), it.subject.digits())]
+    vec![on_delete.of(operation.subject.kind(), operation.subject.digits())]
 }
 
 /// A backup's files count towards the quota from before their upload.
@@ -140,23 +141,23 @@ impl Operation {
 
     pub fn as_move(&self) -> Option<&Move> {
         match &self.work {
-            Work::Move(it) => Some(it),
+            Work::Move(work) => Some(work),
             Work::Backup(_) | Work::Task(_) => None,
         }
     }
 
     pub fn as_backup(&self) -> Option<&BackupJob> {
         match &self.work {
-            Work::Backup(it) => Some(it),
+            Work::Backup(job) => Some(job),
             Work::Move(_) | Work::Task(_) => None,
         }
     }
 
     pub fn is_import(&self) -> bool {
-        matches!(self.work, Work::Task(it) if it.kind == task::TaskKind::Import)
+        matches!(self.work, Work::Task(task) if task.kind == task::TaskKind::Import)
     }
 
-    /// The end of a refusal that this move causes.
+    /// Returns the end of a refusal that this move causes.
     pub(crate) fn advice(&self) -> String {
         let id = self.id;
         format!("is being moved; wait, or run `cloudctl operation cancel {id}`")
@@ -166,13 +167,15 @@ impl Operation {
         self.is_running()
             || self
                 .as_move()
-                .is_some_and(|it| it.source_owes || it.target_owes)
+                .is_some_and(|work| work.source_owes || work.target_owes)
     }
 }
 
 impl Derived {
     pub(crate) fn index_operation(&mut self, operation: &Operation, is_present: bool) {
-        let (index, id, is_open) = (&mut self.storage, operation.id, operation.is_open());
+        let index = &mut self.storage;
+        let id = operation.id;
+        let is_open = operation.is_open();
         let closed = operation.ended_at.filter(|_| !is_open).zip(Some(id));
         volume::mark(
             &mut index.open_operations,
@@ -186,21 +189,22 @@ impl Derived {
     }
 }
 
-/// The operations that are running or wait for a host's cleanup, in id order.
+/// Returns the operations that are running or wait for a host's cleanup, in id order.
 pub fn open(state: &State) -> impl Iterator<Item = &Operation> {
     let ids = state.derived.storage.open_operations.iter();
     ids.filter_map(|id| state.operations.get(id))
 }
 
 pub fn running(state: &State) -> impl Iterator<Item = &Operation> {
-    open(state).filter(|it| it.is_running())
+    open(state).filter(|operation| operation.is_running())
 }
 
 pub(crate) fn check_new(state: &State, project: ProjectId, id: OperationId) -> Result<(), Refusal> {
     resource::check_id::<Operation>(state, &id)?;
-    let own = running(state).filter(|it| it.project == project && !it.by_operator);
-    let what = "running operations in a project";
-    resource::check_room(what, own.count(), OPERATIONS_PER_PROJECT_MAX)
+    let own =
+        running(state).filter(|operation| operation.project == project && !operation.by_operator);
+    let limit_name = "running operations in a project";
+    resource::check_room(limit_name, own.count(), OPERATIONS_PER_PROJECT_MAX)
 }
 
 /// Stores an operation and updates the indexes. All changes to operations go through here.
@@ -211,18 +215,18 @@ pub(crate) fn store(state: &mut State, mut operation: Operation) {
     }
     state.derived.index_operation(&operation, true);
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
-    if let Some(network) = instance.map(|it| it.network)
+    if let Some(network) = instance.map(|instance| instance.network)
         && before.as_ref().and_then(moves::target) != moves::target(&operation)
     {
         // Its hosts learn the target's WireGuard key now, which shortens the downtime.
         crate::network::touch(state, network);
     }
-    let is_changed = before.is_none_or(|it| it.work != operation.work);
-    if let Some(it) = operation
+    let is_changed = before.is_none_or(|before| before.work != operation.work);
+    if let Some(work) = operation
         .as_move()
-        .filter(|it| is_changed && it.step != Step::Queued)
+        .filter(|work| is_changed && work.step != Step::Queued)
     {
-        for node in [Some(it.from), it.to].into_iter().flatten() {
+        for node in [Some(work.from), work.to].into_iter().flatten() {
             volume::notify_host(state, node);
             crate::change_log::notify_node(state, node, operation.instance());
         }
@@ -243,7 +247,8 @@ pub(crate) fn end(state: &mut State, mut operation: Operation, status: Status, p
     if status == Status::Succeeded {
         operation.done_bytes = operation.total_bytes;
     }
-    (operation.status, operation.problem) = (status, bounded(problem));
+    operation.status = status;
+    operation.problem = bounded(problem);
     operation.ended_at = Some(state.time);
     store(state, operation);
 }
@@ -266,7 +271,7 @@ pub(crate) fn cancel(
     if operation.is_running() {
         if operation
             .as_move()
-            .is_some_and(|it| it.step == Step::Switched)
+            .is_some_and(|work| work.step == Step::Switched)
         {
             let why = "belongs to its new host already; move it back afterwards";
             return Err(Refusal::conflict(
@@ -280,7 +285,7 @@ pub(crate) fn cancel(
     Ok(Outcome::Made(id.0))
 }
 
-/// The leader cannot carry out an operation.
+/// Fails an operation that the leader cannot carry out.
 pub(crate) fn fail(
     state: &mut State,
     id: OperationId,
@@ -288,23 +293,32 @@ pub(crate) fn fail(
 ) -> Result<Outcome, Refusal> {
     let operation = resource::get::<Operation>(state, &id)?.clone();
     // A leader's verdict about a queued move may arrive after the move has begun.
-    if operation.is_running() && operation.as_move().is_none_or(|it| it.step == Step::Queued) {
+    if operation.is_running()
+        && operation
+            .as_move()
+            .is_none_or(|work| work.step == Step::Queued)
+    {
         abort(state, operation, Status::Failed, &problem);
     }
     Ok(Outcome::Done)
 }
 
+/// Aborts the operations that cannot go on, and drops those that ended long ago.
 pub(crate) fn advance(state: &mut State) {
     // Ending one may end another, so each is read when its turn comes.
     for id in state.derived.storage.open_operations.clone() {
-        let Some(operation) = state.operations.get(&id).filter(|it| it.is_running()) else {
+        let Some(operation) = state
+            .operations
+            .get(&id)
+            .filter(|operation| operation.is_running())
+        else {
             continue;
         };
         let problem = match &operation.work {
             _ if operation.deadline <= state.time => Some("it did not finish in time"),
-            Work::Move(it) => moves::obstacle(state, it),
+            Work::Move(work) => moves::obstacle(state, work),
             Work::Backup(_) => job::obstacle(state, operation),
-            Work::Task(it) => task::obstacle(state, it),
+            Work::Task(task) => task::obstacle(state, task),
         };
         if let Some(problem) = problem {
             abort(state, operation.clone(), Status::Failed, problem);

@@ -332,19 +332,25 @@ pub enum Refusal {
 
 fn instances(count: u64, names: Option<&str>) -> String {
     let kind = if count == 1 { "instance" } else { "instances" };
-    let names = names.map(|it| format!(" ({it})")).unwrap_or_default();
+    let names = names.map(|names| format!(" ({names})")).unwrap_or_default();
     format!("{count} {kind}{names}")
 }
 
 impl Refusal {
     pub(crate) fn conflict(kind: Kind, name: &Name, why: impl Into<String>) -> Self {
-        let (name, why) = (name.clone(), why.into());
-        Self::Conflict { kind, name, why }
+        Self::Conflict {
+            kind,
+            name: name.clone(),
+            why: why.into(),
+        }
     }
 
     pub(crate) fn blocked(kind: Kind, id: impl ToString, why: impl Into<String>) -> Self {
-        let (id, why) = (id.to_string(), why.into());
-        Self::Blocked { kind, id, why }
+        Self::Blocked {
+            kind,
+            id: id.to_string(),
+            why: why.into(),
+        }
     }
 
     pub(crate) fn not_found(kind: Kind, id: impl ToString) -> Self {

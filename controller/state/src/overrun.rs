@@ -14,7 +14,7 @@ use crate::state::State;
 use crate::table::Record;
 use crate::{trust, usage, version};
 
-/// Longer than an agent waits for a resumed guest.
+/// How long a resuming guest is billed. It is longer than an agent waits for such a guest.
 const RESUME_MS: u64 = 120_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -39,25 +39,28 @@ impl Record for Overrun {
     }
 }
 
-/// Whether the host's reports can open and end the instance's run.
+/// Returns whether the host's reports can open and end the instance's run.
 fn follows_reports(state: &State, instance: &Instance) -> bool {
     let node = state.nodes.get(&instance.node);
     version::of(state) >= version::ACCOUNTING
-        && node.is_some_and(|it| it.reachable && !it.trust.gone)
+        && node.is_some_and(|node| node.reachable && !node.trust.gone)
 }
 
-fn extend(state: &mut State, instance: &Instance, ms: u64) {
-    let known = state.overruns.get(&instance.id).map(|it| &it.resource);
+fn extend(state: &mut State, instance: &Instance, duration_ms: u64) {
+    let resource = state
+        .overruns
+        .get(&instance.id)
+        .map(|overrun| &overrun.resource);
     let overrun = Overrun {
         instance: instance.id,
-        resource: known.unwrap_or(&instance.instance_type).clone(),
+        resource: resource.unwrap_or(&instance.instance_type).clone(),
         since: state.time,
-        until: TimestampMs(state.time.0.saturating_add(ms)),
+        until: TimestampMs(state.time.0.saturating_add(duration_ms)),
     };
     state.overruns.put(overrun);
 }
 
-/// Called before a change that makes the host shut the guest down.
+/// Starts an overrun before a change that makes the host shut the guest down.
 pub(crate) fn begin(state: &mut State, instance: &Instance, why: EndReason) {
     if !follows_reports(state, instance) {
         trust::end_run(state, instance, why);
@@ -73,7 +76,7 @@ fn end_reason(instance: &Instance) -> EndReason {
     }
 }
 
-/// Called for each report, also of an earlier disk on this host, once the instance's state has
+/// Handles each report, also of an earlier disk on this host, once the instance's state has
 /// followed it.
 pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     use {InstanceStage as Stage, InstanceState as Is};
@@ -83,7 +86,7 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     if !follows_reports(state, instance) {
         return;
     }
-    let ms = match (observed.state, observed.stage) {
+    let duration_ms = match (observed.state, observed.stage) {
         (Is::Starting, Stage::Continued) => RESUME_MS,
         (Is::Running | Is::Stopping, Stage::Running | Stage::Continued) => STOP_GRACE_MS,
         (Is::Stopping, Stage::Paused) => return see_no_guest(state, instance, observed),
@@ -95,10 +98,10 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
         if observed.state == Is::Starting {
             take_type(state, instance);
         }
-        extend(state, instance, ms);
+        extend(state, instance, duration_ms);
     }
     let overrun = state.overruns.get(&instance.id);
-    if let Some(overrun) = overrun.filter(|it| state.time < it.until)
+    if let Some(overrun) = overrun.filter(|overrun| state.time < overrun.until)
         && budget::in_force(state, instance.project) != Some(Action::Stop)
     {
         let resource = overrun.resource.clone();
@@ -106,14 +109,14 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     }
 }
 
-/// The next guest has the instance's type.
+/// Bills the instance's current type from now on, because the next guest has that type.
 fn take_type(state: &mut State, instance: &Instance) {
     let overrun = state.overruns.get(&instance.id);
-    if overrun.is_some_and(|it| it.resource != instance.instance_type) {
+    if overrun.is_some_and(|overrun| overrun.resource != instance.instance_type) {
         let resource = &instance.instance_type;
-        state
-            .overruns
-            .update(&instance.id, |it| it.resource.clone_from(resource));
+        state.overruns.update(&instance.id, |overrun| {
+            overrun.resource.clone_from(resource)
+        });
     }
 }
 
@@ -139,12 +142,11 @@ fn end_unproven(state: &mut State, instance: &Instance) {
 
 /// Ends the overruns that `is_over` selects, and their runs.
 fn end_all(state: &mut State, is_lost: bool, is_over: impl Fn(&Overrun, &Instance) -> bool) {
-    let all = state.overruns.iter();
-    let over = all.filter_map(|it| {
+    let over = state.overruns.iter().filter_map(|overrun| {
         state
             .instances
-            .get(&it.instance)
-            .filter(|of| is_over(it, of))
+            .get(&overrun.instance)
+            .filter(|instance| is_over(overrun, instance))
     });
     for instance in over.cloned().collect::<Vec<_>>() {
         if is_lost {
@@ -166,15 +168,15 @@ fn end_all(state: &mut State, is_lost: bool, is_over: impl Fn(&Overrun, &Instanc
 
 pub(crate) fn expire(state: &mut State) {
     let now = state.time;
-    end_all(state, false, |it, _| it.until <= now);
+    end_all(state, false, |overrun, _| overrun.until <= now);
 }
 
-/// Called when a host becomes unreachable or is removed.
+/// Ends the overruns on a host that becomes unreachable or is removed.
 pub(crate) fn lose_host(state: &mut State, node: NodeId) {
     end_all(state, true, |_, instance| instance.node == node);
 }
 
-/// Nothing is billed after a hard limit.
+/// Ends the project's overruns, because nothing is billed after a hard limit.
 pub(crate) fn cut(state: &mut State, project: ProjectId) {
     end_all(state, false, |_, instance| instance.project == project);
 }

@@ -21,17 +21,17 @@ pub const RECOVERY_CODES: u8 = 10;
 pub struct Person {
     #[n(0)]
     pub id: PrincipalId,
-    /// Empty if a provider gives none.
+    /// The address is empty if a provider gives none.
     #[n(1)]
     pub email: String,
-    /// The hash, sealed. `None` for a person of a provider.
+    /// The password's sealed hash, or `None` for a person of a provider.
     #[n(2)]
     pub password_sealed: Option<ByteVec>,
     #[n(3)]
     pub totp: Option<Totp>,
     #[n(4)]
     pub identity: Option<Identity>,
-    /// Oldest first.
+    /// The logins, oldest first.
     #[n(5)]
     pub logins: Vec<Login>,
     #[n(6)]
@@ -39,7 +39,7 @@ pub struct Person {
     /// The default project, while the person has a role in it.
     #[n(7)]
     pub home: Option<ProjectId>,
-    /// Log index of the last change to the password or the codes, or of a confirmation after a restore.
+    /// Log index of the last change of password or codes, or of a confirmation after a restore.
     #[n(8)]
     pub revision: u64,
 }
@@ -74,14 +74,14 @@ pub struct Identity {
     pub subject: String,
     #[n(2)]
     pub refresh_sealed: Option<ByteVec>,
-    /// `None` after the provider has refused the person.
+    /// The time is `None` after the provider has refused the person.
     #[n(3)]
     pub confirmed_at: Option<TimestampMs>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Login {
-    /// Random. The token is derived from it.
+    /// A random number, from which the token is derived.
     #[n(0)]
     pub id: u64,
     #[n(1)]
@@ -92,7 +92,7 @@ pub struct Login {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Reset {
-    /// Random. The link is derived from it.
+    /// A random number, from which the link is derived.
     #[n(0)]
     pub id: u64,
     #[n(1)]
@@ -131,32 +131,34 @@ impl Record for Approval {
 }
 
 impl Person {
-    /// Whether the password came with a backup. It may have been stolen and replaced since.
+    /// Returns whether the password came with a backup. It may have been stolen and replaced since.
     pub fn is_asleep(&self, state: &State) -> bool {
-        let restored_at = state.cluster.and_then(|it| it.restored_at);
+        let restored_at = state.cluster.and_then(|cluster| cluster.restored_at);
         self.identity.is_none() && restored_at.is_some_and(|index| self.revision <= index)
     }
 
-    /// Whether the person's logins and access keys wait for the provider's word.
+    /// Returns whether the person's logins and access keys wait for the provider's confirmation.
     pub fn is_unconfirmed(&self, state: &State) -> bool {
-        self.identity.as_ref().is_some_and(|it| {
+        self.identity.as_ref().is_some_and(|identity| {
             site::of(state)
                 .provider
                 .as_ref()
-                .is_none_or(|now| now.issuer != it.issuer)
-                || it
+                .is_none_or(|provider| provider.issuer != identity.issuer)
+                || identity
                     .confirmed_at
                     .is_none_or(|at| state.time.since_ms(at) >= CONFIRMATION_MS)
         })
     }
 
+    /// Returns the login if it gives access now.
     pub fn login(&self, state: &State, id: u64) -> Option<&Login> {
-        let found = self.logins.iter().find(|it| it.id == id);
-        found.filter(|it| state.time < it.expires_at && !self.is_unconfirmed(state))
+        let login = self.logins.iter().find(|login| login.id == id);
+        login.filter(|login| state.time < login.expires_at && !self.is_unconfirmed(state))
     }
 
+    /// Returns the password reset if its link has not expired.
     pub fn open_reset(&self, state: &State) -> Option<Reset> {
-        self.reset.filter(|it| state.time < it.expires_at)
+        self.reset.filter(|reset| state.time < reset.expires_at)
     }
 
     /// Accepts what the proposer has verified at this revision, and uses the code up.
@@ -167,10 +169,10 @@ impl Person {
             }
             (None, _) => {}
             (Some(totp), Some(Code::Step(step))) if step > totp.step => totp.step = step,
-            (Some(totp), Some(Code::Recovery(n)))
-                if n < RECOVERY_CODES && totp.spent & 1 << n == 0 =>
+            (Some(totp), Some(Code::Recovery(number)))
+                if number < RECOVERY_CODES && totp.spent & 1 << number == 0 =>
             {
-                totp.spent |= 1 << n
+                totp.spent |= 1 << number
             }
             (Some(_), _) => {
                 return Err(Refusal::invalid(
@@ -183,17 +185,20 @@ impl Person {
     }
 }
 
-/// False for a principal that is no person.
+/// Returns [`Person::is_unconfirmed`], or false for a principal that is no person.
 pub fn is_unconfirmed(state: &State, id: PrincipalId) -> bool {
     state
         .people
         .get(&id)
-        .is_some_and(|it| it.is_unconfirmed(state))
+        .is_some_and(|person| person.is_unconfirmed(state))
 }
 
 pub fn is_removed_by_provider(state: &State, id: PrincipalId) -> bool {
-    let identity = state.people.get(&id).and_then(|it| it.identity.as_ref());
-    identity.is_some_and(|it| it.confirmed_at.is_none())
+    let identity = state
+        .people
+        .get(&id)
+        .and_then(|person| person.identity.as_ref());
+    identity.is_some_and(|identity| identity.confirmed_at.is_none())
 }
 
 fn find(state: &State, id: PrincipalId) -> Result<Person, Refusal> {
@@ -208,6 +213,6 @@ fn refused(why: &str) -> Refusal {
     Refusal::LoginRefused(why.to_owned())
 }
 
-fn after(state: &State, ms: u64) -> TimestampMs {
-    TimestampMs(state.time.0.saturating_add(ms))
+fn after(state: &State, duration_ms: u64) -> TimestampMs {
+    TimestampMs(state.time.0.saturating_add(duration_ms))
 }

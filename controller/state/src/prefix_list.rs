@@ -60,19 +60,19 @@ pub enum Change {
     Delete,
 }
 
-/// In id order.
+/// Returns the project's prefix lists in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &PrefixList> {
-    let all = (project, PrefixListId(0))..=(project, PrefixListId(u64::MAX));
+    let keys = (project, PrefixListId(0))..=(project, PrefixListId(u64::MAX));
     state
         .derived
         .network
         .prefix_lists
-        .range(all)
-        .filter_map(|it| state.prefix_lists.get(&it.1))
+        .range(keys)
+        .filter_map(|(_, id)| state.prefix_lists.get(id))
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a PrefixList> {
-    of_project(state, project).find(|it| it.name.as_str() == name)
+    of_project(state, project).find(|list| list.name.as_str() == name)
 }
 
 pub(crate) fn change(
@@ -81,7 +81,7 @@ pub(crate) fn change(
     id: PrefixListId,
     change: Change,
 ) -> Result<Outcome, Refusal> {
-    let known = resource::owned::<PrefixList>(state, project, &id);
+    let existing = resource::owned::<PrefixList>(state, project, &id);
     let list = match change {
         Change::Create {
             name,
@@ -111,10 +111,13 @@ pub(crate) fn change(
             remove,
             if_version,
         } => {
-            let known = known?;
-            let mut list = known.clone();
+            let existing = existing?;
+            let mut list = existing.clone();
             resource::check_revision(Kind::PrefixList, list.version, if_version)?;
-            if let Some(range) = remove.iter().find(|it| !list.entries.contains_key(it)) {
+            if let Some(range) = remove
+                .iter()
+                .find(|range| !list.entries.contains_key(range))
+            {
                 return Err(Refusal::invalid(
                     "remove",
                     format!("{range} is no entry of `{}`", list.name),
@@ -122,13 +125,13 @@ pub(crate) fn change(
             }
             list.entries.retain(|range, _| !remove.contains(range));
             list.entries.extend(add);
-            list.version += u64::from(list != *known);
+            list.version += u64::from(list != *existing);
             list
         }
         Change::Delete => {
             reference::check_unused(
                 state,
-                Deleted::new(Kind::PrefixList, id.0, project, &known?.name),
+                Deleted::new(Kind::PrefixList, id.0, project, &existing?.name),
             )?;
             state.derived.network.prefix_lists.remove(&(project, id));
             state.prefix_lists.remove(&id);
@@ -140,11 +143,12 @@ pub(crate) fn change(
 }
 
 fn store(state: &mut State, mut list: PrefixList) -> Result<Outcome, Refusal> {
-    let (project, id) = (list.project, list.id);
+    let project = list.project;
+    let id = list.id;
     if let Some(range) = list
         .entries
         .keys()
-        .find(|it| it.address().is_ipv6() != list.is_ipv6)
+        .find(|range| range.address().is_ipv6() != list.is_ipv6)
     {
         let rule = format!(
             "{range} is of another family than the list; use one list for IPv4 and one for IPv6"
@@ -160,7 +164,7 @@ fn store(state: &mut State, mut list: PrefixList) -> Result<Outcome, Refusal> {
     state.derived.network.prefix_lists.insert((project, id));
     state.prefix_lists.put(list);
     for group in security_group::of_project(state, project) {
-        if group.rules.iter().any(|it| it.peer == Peer::List(id)) {
+        if group.rules.iter().any(|rule| rule.peer == Peer::List(id)) {
             security_group::check_size(state, &group)?;
             network::touch_group(state, group.id);
         }
@@ -181,7 +185,7 @@ pub(crate) fn note(state: &State, project: ProjectId, id: PrefixListId, change: 
     };
     let parts = add
         .keys()
-        .map(|it| format!("added {it}"))
-        .chain(remove.iter().map(|it| format!("removed {it}")));
+        .map(|range| format!("added {range}"))
+        .chain(remove.iter().map(|range| format!("removed {range}")));
     note.of(project).detail(Vec::from_iter(parts).join(", "))
 }

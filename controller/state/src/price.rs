@@ -29,10 +29,10 @@ impl Record for PriceVersion {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ApplyPrices {
-    /// `None` keeps it.
+    /// `None` keeps the currency.
     #[n(0)]
     pub currency: Option<String>,
-    /// `None` for the next whole second.
+    /// `None` stands for the next whole second.
     #[n(1)]
     pub effective_from: Option<TimestampMs>,
     #[n(2)]
@@ -43,28 +43,36 @@ pub struct ApplyPrices {
     pub rules: Option<Rules>,
 }
 
-/// Everything that can be metered.
+/// Returns the names of everything that can be metered.
 pub fn billable(state: &State) -> impl Iterator<Item = &str> {
     let types = state.instance_types.iter().map(|size| size.name.as_str());
     // Exposed ports get their price with the first port range.
-    types.chain(RESOURCES.into_iter().filter(|it| *it != EXPOSED_PORT))
+    types.chain(
+        RESOURCES
+            .into_iter()
+            .filter(|resource| *resource != EXPOSED_PORT),
+    )
 }
 
-/// The version in force, followed by the scheduled ones.
+/// Returns the version in force, followed by the scheduled ones.
 pub fn current_and_scheduled(state: &State) -> &[PriceVersion] {
     &state.prices.versions[started(state).saturating_sub(1)..]
 }
 
-/// The number of versions that have started.
+/// Returns the number of versions that have started.
 fn started(state: &State) -> usize {
     let versions = &state.prices.versions;
     versions.partition_point(|version| version.effective_from <= state.time)
 }
 
-/// The book after the command.
+/// Returns the book as it would be after the command.
 pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusal> {
     let mut book = PriceBook::clone(&state.prices);
-    if let Some(currency) = command.currency.as_ref().filter(|it| **it != book.currency) {
+    if let Some(currency) = command
+        .currency
+        .as_ref()
+        .filter(|currency| **currency != book.currency)
+    {
         check_currency(state, currency)?;
         book.currency.clone_from(currency);
     }
@@ -73,15 +81,16 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
         let awake = name
             .strip_prefix(RESOURCE_PREFIX)
             .filter(|_| crate::version::of(state) >= crate::version::SLEEP);
-        billable(state).any(|it| it == name)
-            || awake.is_some_and(|it| state.instance_types.get(&it.to_owned()).is_some())
+        billable(state).any(|resource| resource == name)
+            || awake
+                .is_some_and(|type_name| state.instance_types.get(&type_name.to_owned()).is_some())
             || name == EXPOSED_PORT && crate::version::of(state) >= crate::version::UPLINK
     };
     if let Some(name) = command.entries.keys().find(|name| !is_known(name)) {
         let others = Vec::from_iter(
             RESOURCES
                 .into_iter()
-                .filter(|it| is_known(&(*it).to_owned())),
+                .filter(|resource| is_known(&(*resource).to_owned())),
         )
         .join(", ");
         let rule = format!(
@@ -130,10 +139,14 @@ fn check_currency(state: &State, currency: &str) -> Result<(), Refusal> {
         account.budget.is_some() || account.credit != nube_billing::invoice::Credit::default()
     };
     let is_used = !state.derived.billed.is_empty()
-        || state.archives.iter().any(|it| it.first_event.is_none())
+        || state
+            .archives
+            .iter()
+            .any(|archive| archive.first_event.is_none())
         || state.accounts.iter().any(has_money);
     let shown: String = currency.chars().take(20).collect();
-    let (shown, own) = (shown.escape_debug(), &state.prices.currency);
+    let shown = shown.escape_debug();
+    let own = &state.prices.currency;
     let rule = if !code::is_currency(currency) {
         format!("`{shown}` is not an ISO 4217 code such as EUR, USD or PLN")
     } else if is_used {
@@ -194,7 +207,7 @@ fn store(state: &mut State, book: PriceBook) {
     state.placement_revision = state.index;
 }
 
-/// The part of the book that is stored as a singleton.
+/// Returns the part of the book that is stored as a singleton.
 pub(crate) fn singleton(state: &State) -> PriceBook {
     PriceBook {
         currency: state.prices.currency.clone(),
@@ -209,7 +222,11 @@ pub(crate) fn load(state: &mut State) {
 }
 
 pub(crate) fn note_apply(state: &State, _: &ApplyPrices) -> Note {
-    let newest = state.prices.versions.last().map_or(0, |it| it.version);
+    let newest = state
+        .prices
+        .versions
+        .last()
+        .map_or(0, |newest| newest.version);
     Note::new("price.apply", Kind::Price, format!("v{newest}"), "")
 }
 

@@ -112,7 +112,7 @@ impl crate::Resource for Principal {
 impl Principal {
     /// The role bound to exactly this scope.
     pub fn role_at(&self, project: Option<ProjectId>) -> Option<AccessRole> {
-        let bound = self.roles.iter().find(|b| b.project == project);
+        let bound = self.roles.iter().find(|binding| binding.project == project);
         bound.map(|binding| binding.role)
     }
 
@@ -126,7 +126,10 @@ impl Principal {
 }
 
 pub fn by_name<'a>(state: &'a State, name: &str) -> Option<&'a Principal> {
-    state.principals.iter().find(|p| p.name.as_str() == name)
+    state
+        .principals
+        .iter()
+        .find(|principal| principal.name.as_str() == name)
 }
 
 pub(crate) fn create(state: &mut State, command: &CreatePrincipal) -> Result<Outcome, Refusal> {
@@ -156,7 +159,7 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
     if state
         .people
         .get(&command.principal)
-        .is_some_and(|it| it.identity.is_some())
+        .is_some_and(|person| person.identity.is_some())
     {
         let why = "gets its roles from the identity provider; change its groups there";
         return Err(Refusal::blocked(Kind::Principal, command.principal, why));
@@ -196,7 +199,9 @@ pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refu
         project::find(state, id)?;
     }
     check_legal(command.role, command.project)?;
-    principal.roles.retain(|b| b.project != command.project);
+    principal
+        .roles
+        .retain(|binding| binding.project != command.project);
     if let Some(role) = command.role {
         resource::check_room(
             "roles per principal",
@@ -223,17 +228,19 @@ pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refu
 
 /// Removes the role bindings of a deleted project.
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
-    let bound = |p: &&Principal| p.role_at(Some(project)).is_some();
+    let bound = |principal: &&Principal| principal.role_at(Some(project)).is_some();
     let ids: Vec<PrincipalId> = state
         .principals
         .iter()
         .filter(bound)
-        .map(|p| p.id)
+        .map(|principal| principal.id)
         .collect();
     let index = state.index;
     for id in ids {
         state.principals.update(&id, |principal| {
-            principal.roles.retain(|b| b.project != Some(project));
+            principal
+                .roles
+                .retain(|binding| binding.project != Some(project));
             principal.revision = index;
         });
     }
@@ -263,14 +270,19 @@ pub struct SetRole {
     pub role: Option<AccessRole>,
 }
 
-pub(crate) fn note_create(_: &State, c: &CreatePrincipal) -> Note {
-    Note::new("principal.create", Kind::Principal, c.id, &c.name)
+pub(crate) fn note_create(_: &State, command: &CreatePrincipal) -> Note {
+    Note::new(
+        "principal.create",
+        Kind::Principal,
+        command.id,
+        &command.name,
+    )
 }
 
-pub(crate) fn note_role(state: &State, c: &SetRole) -> Note {
-    Note::about::<Principal>("principal.role", state, &c.principal)
-        .of(c.project)
-        .detail(c.role.map_or("role taken", |role| role.word()))
+pub(crate) fn note_role(state: &State, command: &SetRole) -> Note {
+    Note::about::<Principal>("principal.role", state, &command.principal)
+        .of(command.project)
+        .detail(command.role.map_or("role taken", |role| role.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: PrincipalId) -> Note {

@@ -227,11 +227,11 @@ pub fn quota_rows(
         .get(&project)
         .map_or(Quota::UNLIMITED, |project| project.quota);
     let used = state.project_use(project);
-    let row = |resource, limit, used, each: u64| QuotaRow {
+    let row = |resource, limit, used, per_instance: u64| QuotaRow {
         resource,
         limit,
         used,
-        asked: each.saturating_mul(count),
+        asked: per_instance.saturating_mul(count),
     };
     [
         row("instances", quota.instances, used.instances, 1),
@@ -374,7 +374,10 @@ pub(crate) fn set_isolation(
 
 pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusal> {
     let project = find(state, id)?.clone();
-    if state.cluster.is_some_and(|c| c.default_project == id) {
+    if state
+        .cluster
+        .is_some_and(|cluster| cluster.default_project == id)
+    {
         return Err(Refusal::Invalid {
             field: "project".to_owned(),
             rule: "the default project stays".to_owned(),
@@ -382,14 +385,18 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     }
     // The images of deleted clones would expire by themselves.
     let spare: Vec<_> = image::of_project(state, id)
-        .filter(|it| version::of(state) >= version::CONTINUITY && image::is_spare(state, it))
-        .map(|it| it.id)
+        .filter(|image| version::of(state) >= version::CONTINUITY && image::is_spare(state, image))
+        .map(|image| image.id)
         .collect();
     let mut tables = state.tables();
-    let left = tables.find_map(|(what, table)| {
-        let spare = if what == "images" { spare.len() } else { 0 };
+    let left = tables.find_map(|(table_name, table)| {
+        let spare = if table_name == "images" {
+            spare.len()
+        } else {
+            0
+        };
         let count = table.taken(id).records.saturating_sub(spare as u64);
-        (count > 0).then(|| (what.replace('_', " "), count))
+        (count > 0).then(|| (table_name.replace('_', " "), count))
     });
     if let Some((what, count)) = left {
         return Err(Refusal::NotEmpty {
@@ -400,7 +407,9 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         });
     }
     drop(tables);
-    spare.into_iter().for_each(|it| image::forget(state, it));
+    spare
+        .into_iter()
+        .for_each(|image| image::forget(state, image));
     // The default group and network are deleted with the project.
     security_group::forget_default(state, id);
     if let Some(network) = network::default_of(state, id).map(|network| network.id) {

@@ -1,5 +1,5 @@
 //! References between resources. Each record declares its own in [`Record::references`], and its
-//! table indexes those that block a delete. One check applies them, and invariant C18 verifies them.
+//! table indexes those that block a delete. One check applies them, and invariant C18 checks them.
 //!
 //! [`Record::references`]: crate::table::Record::references
 
@@ -30,7 +30,7 @@ pub enum OnDelete {
 }
 
 impl OnDelete {
-    /// A reference to this resource.
+    /// Returns a reference to this resource.
     pub fn of(self, kind: Kind, digits: u64) -> Reference {
         Reference {
             target: (kind, digits),
@@ -77,18 +77,23 @@ impl<'a> Deleted<'a> {
 }
 
 impl<'a> From<&'a Instance> for Deleted<'a> {
-    fn from(it: &'a Instance) -> Self {
-        Self::new(Kind::Instance, it.id.0, it.project, &it.name)
+    fn from(instance: &'a Instance) -> Self {
+        Self::new(
+            Kind::Instance,
+            instance.id.0,
+            instance.project,
+            &instance.name,
+        )
     }
 }
 
 impl<'a> From<&'a Volume> for Deleted<'a> {
-    fn from(it: &'a Volume) -> Self {
-        Self::new(Kind::Volume, it.id.0, it.project, &it.name)
+    fn from(volume: &'a Volume) -> Self {
+        Self::new(Kind::Volume, volume.id.0, volume.project, &volume.name)
     }
 }
 
-/// Whether any record blocks or guards the target.
+/// Returns whether any record blocks or guards the target.
 pub(crate) fn is_used(state: &State, target: Target) -> bool {
     let mut tables = state.tables();
     tables.any(|(_, table)| table.users(target).next().is_some())
@@ -100,7 +105,8 @@ pub(crate) fn check_unused<'a>(
     deleted: impl Into<Deleted<'a>>,
 ) -> Result<(), Refusal> {
     let deleted = deleted.into();
-    let is_disk = matches!(deleted.target.0, Kind::Instance | Kind::Volume);
+    let (kind, _) = deleted.target;
+    let is_disk = matches!(kind, Kind::Instance | Kind::Volume);
     if is_disk && version::of(state) < version::CONTINUITY {
         return Ok(());
     }
@@ -110,11 +116,12 @@ pub(crate) fn check_unused<'a>(
     tables.sort_by_key(|(name, _)| {
         USERS_FIRST
             .iter()
-            .position(|it| it == name)
+            .position(|first| first == name)
             .unwrap_or(usize::MAX)
     });
     for (users, table) in tables {
-        let (mut own, mut foreign) = (Vec::new(), 0);
+        let mut own = Vec::new();
+        let mut foreign = 0;
         for (referrer, on_delete) in table.users(deleted.target) {
             match referrer.project == Some(deleted.project) {
                 true => own.push(referrer.name),
@@ -128,9 +135,11 @@ pub(crate) fn check_unused<'a>(
     Ok(())
 }
 
-/// The variants are those that releases returned, because clients match on their codes.
+/// Builds the refusal. Its variants are those of earlier releases, as clients match their codes.
 fn refusal(deleted: &Deleted<'_>, table: &str, own: Vec<String>, foreign: u64) -> Refusal {
-    let (kind, name, count) = (deleted.target.0, deleted.name.clone(), own.len() as u64);
+    let (kind, _) = deleted.target;
+    let name = deleted.name.clone();
+    let count = own.len() as u64;
     let why = match (kind, table, own.first()) {
         (_, "operations", Some(id)) => format!(
             "is being backed up; run `cloudctl operation wait {id}` or `cloudctl operation \
@@ -161,7 +170,7 @@ fn refusal(deleted: &Deleted<'_>, table: &str, own: Vec<String>, foreign: u64) -
     Refusal::Conflict { kind, name, why }
 }
 
-/// `users` is in the plural.
+/// Returns the refusal that names a resource's users. `users` is their kind in the plural.
 pub(crate) fn not_empty(kind: Kind, name: Name, users: &str, names: Vec<String>) -> Refusal {
     let count = names.len() as u64;
     let users = match users.strip_suffix('s') {
@@ -178,7 +187,7 @@ pub(crate) fn not_empty(kind: Kind, name: Name, users: &str, names: Vec<String>)
 
 fn listed(mut names: Vec<String>) -> String {
     names.sort();
-    let named = names.iter().take(NAMED_MAX).map(|it| format!("`{it}`"));
+    let named = names.iter().take(NAMED_MAX).map(|name| format!("`{name}`"));
     let named = named.collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
         0 => named,
@@ -196,7 +205,7 @@ fn exists(state: &State, project: Option<ProjectId>, (kind, digits): Target) -> 
 }
 
 /// C18: the target of every reference exists, unless the reference may outlive it.
-pub(crate) fn broken(state: &State, found: &mut Vec<String>) {
+pub(crate) fn broken(state: &State, violations: &mut Vec<String>) {
     for (name, table) in state.tables() {
         for (referrer, reference) in table.references() {
             let (kind, digits) = reference.target;
@@ -204,7 +213,7 @@ pub(crate) fn broken(state: &State, found: &mut Vec<String>) {
                 && !exists(state, referrer.project, reference.target)
             {
                 let user = referrer.name;
-                found.push(format!("C18: `{user}` of {name} lacks {kind} {digits:x}"));
+                violations.push(format!("C18: `{user}` of {name} lacks {kind} {digits:x}"));
             }
         }
     }

@@ -12,12 +12,14 @@ use crate::state::State;
 use crate::table::Record;
 use crate::{project, version};
 
+const MINUTE_MS: u64 = 60_000;
+/// The longest time for which a released file stays.
 const WAIT_MS: u64 = COLLECT_AGE_MS + COLLECT_EVERY_MS;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Files {
-    /// Also snapshots and the layers of clones.
+    /// Images, snapshots and the layers of clones.
     #[n(0)]
     Images,
     #[n(1)]
@@ -28,7 +30,7 @@ pub enum Files {
 pub struct Released {
     #[n(0)]
     pub project: ProjectId,
-    /// By the whole minute at which they are gone.
+    /// The sizes, by kind and by the whole minute at which the files are gone.
     #[n(1)]
     pub bytes: BTreeMap<(Files, TimestampMs), u64>,
 }
@@ -40,15 +42,19 @@ impl Record for Released {
     }
 }
 
+/// Records that a project has released files of this size.
 pub(crate) fn note(state: &mut State, project: ProjectId, files: Files, size_bytes: u64) {
     let exists = state.projects.get(&project).is_some();
     if size_bytes == 0 || !exists || version::of(state) < version::ACCOUNTING {
         return;
     }
-    let known = state.released.get(&project);
-    let mut bytes = known.map(|it| it.bytes.clone()).unwrap_or_default();
+    let released = state.released.get(&project);
+    let mut bytes = released
+        .map(|released| released.bytes.clone())
+        .unwrap_or_default();
     bytes.retain(|(_, until), _| state.time < *until);
-    let until = TimestampMs((state.time.0 / 60_000 * 60_000).saturating_add(WAIT_MS + 60_000));
+    let minute_start_ms = state.time.0 / MINUTE_MS * MINUTE_MS;
+    let until = TimestampMs(minute_start_ms.saturating_add(WAIT_MS + MINUTE_MS));
     let sum = bytes.entry((files, until)).or_default();
     *sum = sum.saturating_add(size_bytes);
     state.released.put(Released { project, bytes });
@@ -57,25 +63,28 @@ pub(crate) fn note(state: &mut State, project: ProjectId, files: Files, size_byt
 /// Refuses new files while more than twice the quota for them waits for collection.
 pub(crate) fn check(state: &State, project: ProjectId, files: Files) -> Result<(), Refusal> {
     let quota = project::find(state, project)?.quota;
-    let (what, quota) = match files {
+    let (description, quota) = match files {
         Files::Images => ("images and snapshots", quota.image_mib_max()),
         Files::Backups => ("backups", quota.disk_mib),
     };
-    let all = state
+    let entries = state
         .released
         .get(&project)
         .into_iter()
-        .flat_map(|it| &it.bytes);
-    let waiting = all.filter(|((kind, until), _)| *kind == files && state.time < *until);
+        .flat_map(|released| &released.bytes);
+    let waiting = entries.filter(|((kind, until), _)| *kind == files && state.time < *until);
     let bytes = waiting
         .map(|(_, bytes)| *bytes)
         .fold(0, u64::saturating_add);
-    let (limit, minutes) = (quota.saturating_mul(2), WAIT_MS / 60_000);
+    let limit = quota.saturating_mul(2);
+    let minutes = WAIT_MS / MINUTE_MS;
     if bytes.div_ceil(1 << 20) <= limit {
         return Ok(());
     }
     Err(Refusal::LimitReached {
-        what: format!("MiB of deleted {what} that await removal; try again in {minutes} minutes"),
+        what: format!(
+            "MiB of deleted {description} that await removal; try again in {minutes} minutes"
+        ),
         limit,
     })
 }

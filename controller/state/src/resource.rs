@@ -21,8 +21,8 @@ pub trait Resource: Record<Key: fmt::Display> {
     fn revision(&self) -> u64;
     /// The owner's undeleted resource with this name. The default implementation scans the table.
     fn by_name<'a>(state: &'a State, owner: Option<ProjectId>, name: &str) -> Option<&'a Self> {
-        let mut all = Self::table(state).iter();
-        all.find(|one| one.project() == owner && one.name() == name)
+        let mut records = Self::table(state).iter();
+        records.find(|record| record.project() == owner && record.name() == name)
     }
     /// An id also matches a recently deleted record, but a name matches only live ones.
     fn resolve<'a>(state: &'a State, owner: Option<ProjectId>, reference: &str) -> Option<&'a Self>
@@ -32,7 +32,7 @@ pub trait Resource: Record<Key: fmt::Display> {
         match reference.parse::<Self::Key>() {
             Ok(id) => Self::table(state)
                 .get(&id)
-                .filter(|it| it.project() == owner),
+                .filter(|record| record.project() == owner),
             Err(_) => Self::by_name(state, owner, reference),
         }
     }
@@ -53,17 +53,17 @@ macro_rules! owned_resource {
             type Key = $id;
             const LABELS: Option<$crate::label::Access> = Some($crate::label::Access {
                 resolve: |state, project, reference| {
-                    let found = <Self as $crate::Resource>::resolve(state, Some(project), reference);
-                    found.map(|it| it.id.0)
+                    let record = <Self as $crate::Resource>::resolve(state, Some(project), reference);
+                    record.map(|record| record.id.0)
                 },
                 find: |state, project, id| {
-                    let found = $crate::resource::owned::<Self>(state, project, &$id(id));
-                    found.map($crate::label::Target::of)
+                    let record = $crate::resource::owned::<Self>(state, project, &$id(id));
+                    record.map($crate::label::Target::of)
                 },
                 touch: |state, id| {
                     let index = state.index;
                     let table = <Self as $crate::table::Listed>::table_mut(state);
-                    table.update(&$id(id), |it| it.revision = index)
+                    table.update(&$id(id), |record| record.revision = index)
                 },
             });
             fn key(&self) -> $id {
@@ -118,7 +118,7 @@ pub(crate) fn absent<N: Resource>(id: &N::Key) -> Refusal {
     }
 }
 
-/// Empty if there is no such resource.
+/// Returns the resource's name, or an empty string if there is no such resource.
 pub(crate) fn name_of<'a, N: Resource + 'a>(state: &'a State, id: &N::Key) -> &'a str {
     N::table(state).get(id).map_or("", Resource::name)
 }
@@ -127,15 +127,15 @@ pub(crate) fn get<'a, N: Resource>(state: &'a State, id: &N::Key) -> Result<&'a 
     N::table(state).get(id).ok_or_else(|| absent::<N>(id))
 }
 
-/// Another project's resource is not found.
+/// Returns the project's resource. Another project's resource is not found.
 pub(crate) fn owned<'a, N: Resource>(
     state: &'a State,
     project: ProjectId,
     id: &N::Key,
 ) -> Result<&'a N, Refusal> {
-    let found = N::table(state).get(id);
-    found
-        .filter(|found| found.project() == Some(project))
+    let record = N::table(state).get(id);
+    record
+        .filter(|record| record.project() == Some(project))
         .ok_or_else(|| absent::<N>(id))
 }
 
@@ -145,8 +145,10 @@ pub(crate) fn check_name<'a, N: Resource + 'a>(
     name: &Name,
 ) -> Result<(), Refusal> {
     if others.any(|other| other.name() == name.as_str()) {
-        let (kind, name) = (N::KIND, name.clone());
-        return Err(Refusal::NameTaken { kind, name });
+        return Err(Refusal::NameTaken {
+            kind: N::KIND,
+            name: name.clone(),
+        });
     }
     Ok(())
 }

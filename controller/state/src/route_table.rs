@@ -21,12 +21,12 @@ use crate::{Kind, Network, Outcome, Refusal, State, gateway, label, network, res
 pub enum DefaultRoute {
     #[n(0)]
     None,
-    /// It has no effect while that gateway is not attached to the network.
+    /// The route has no effect while that gateway is not attached to the network.
     #[n(1)]
     Via(#[n(0)] GatewayId),
     #[n(2)]
     AnyGateway,
-    /// It may have been deleted.
+    /// The NAT gateway may have been deleted.
     #[n(3)]
     Nat(#[n(0)] NatGatewayId),
 }
@@ -81,8 +81,10 @@ impl Watchable for RouteTable {
     }
 
     fn stamp(&self) -> Stamp {
-        let (project, revision) = (Some(self.project), self.revision);
-        Stamp { project, revision }
+        Stamp {
+            project: Some(self.project),
+            revision: self.revision,
+        }
     }
 }
 
@@ -91,10 +93,10 @@ impl RouteTable {
         self.id.0 == self.network.0
     }
 
-    /// The default route's gateway, and whether it is attached to the network.
+    /// Returns the default route's gateway, and whether it is attached to the network.
     pub fn target(&self, state: &State) -> Option<(GatewayId, bool)> {
         let network = state.networks.get(&self.network)?;
-        let attached = gateway::of_network(state, network).map(|it| it.id);
+        let attached = gateway::of_network(state, network).map(|gateway| gateway.id);
         match self.route {
             DefaultRoute::None | DefaultRoute::Nat(_) => None,
             DefaultRoute::Via(id) => Some((id, attached == Some(id))),
@@ -102,7 +104,7 @@ impl RouteTable {
         }
     }
 
-    /// The NAT gateway through which its subnets reach the internet.
+    /// Returns the NAT gateway through which its subnets reach the internet.
     pub fn nat<'a>(&self, state: &'a State) -> Option<&'a NatGateway> {
         let DefaultRoute::Nat(id) = self.route else {
             return None;
@@ -110,22 +112,23 @@ impl RouteTable {
         state
             .nat_gateways
             .get(&id)
-            .filter(|it| it.network == self.network && it.has_internet(state))
+            .filter(|gateway| gateway.network == self.network && gateway.has_internet(state))
     }
 
-    /// In both directions.
+    /// Returns whether its subnets reach the internet, and can be reached from it.
     pub fn has_internet(&self, state: &State) -> bool {
         self.target(state).is_some_and(|(_, attached)| attached)
     }
 }
 
 fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = &RouteTable> {
-    let all = state.route_tables.range_from((project, RouteTableId(0)));
-    all.take_while(move |it| it.project == project)
+    let tables = state.route_tables.range_from((project, RouteTableId(0)));
+    tables.take_while(move |table| table.project == project)
 }
 
 fn main(state: &State, network: &Network) -> RouteTable {
-    let (project, id) = (network.project, RouteTableId(network.id.0));
+    let project = network.project;
+    let id = RouteTableId(network.id.0);
     let unchanged = || RouteTable {
         id,
         project,
@@ -137,39 +140,41 @@ fn main(state: &State, network: &Network) -> RouteTable {
         subnets: BTreeSet::new(),
         revision: 0,
     };
-    let found = state.route_tables.get(&(project, id));
-    found.cloned().unwrap_or_else(unchanged)
+    let table = state.route_tables.get(&(project, id));
+    table.cloned().unwrap_or_else(unchanged)
 }
 
-/// A network's tables other than the main one.
+/// Returns a network's tables other than the main one.
 pub(crate) fn further<'a>(
     state: &'a State,
     network: &'a Network,
 ) -> impl Iterator<Item = &'a RouteTable> {
-    recorded(state, network.project).filter(|it| it.network == network.id && !it.is_main())
+    recorded(state, network.project).filter(|table| table.network == network.id && !table.is_main())
 }
 
-/// In id order.
+/// Returns the project's tables in id order.
 pub fn of_project(state: &State, project: ProjectId) -> Vec<RouteTable> {
-    let mains = network::of_project(state, project).map(|it| main(state, it));
-    let others = recorded(state, project).filter(|it| !it.is_main()).cloned();
-    let mut all: Vec<_> = mains.chain(others).collect();
-    all.sort_by_key(|it| it.id);
-    all
+    let mains = network::of_project(state, project).map(|network| main(state, network));
+    let others = recorded(state, project)
+        .filter(|table| !table.is_main())
+        .cloned();
+    let mut tables: Vec<_> = mains.chain(others).collect();
+    tables.sort_by_key(|table| table.id);
+    tables
 }
 
-/// The table that applies to a subnet.
+/// Returns the table that applies to a subnet.
 pub fn of_subnet(state: &State, network: &Network, subnet: SubnetId) -> RouteTable {
-    let own = further(state, network).find(|it| it.subnets.contains(&subnet));
+    let own = further(state, network).find(|table| table.subnets.contains(&subnet));
     own.cloned().unwrap_or_else(|| main(state, network))
 }
 
 pub fn find(state: &State, project: ProjectId, id: RouteTableId) -> Result<RouteTable, Refusal> {
-    let found = match network::find(state, project, NetworkId(id.0)) {
+    let table = match network::find(state, project, NetworkId(id.0)) {
         Ok(network) => Some(main(state, network)),
         Err(_) => state.route_tables.get(&(project, id)).cloned(),
     };
-    found.ok_or_else(|| Refusal::not_found(Kind::RouteTable, id))
+    table.ok_or_else(|| Refusal::not_found(Kind::RouteTable, id))
 }
 
 pub(crate) fn store(state: &mut State, mut table: RouteTable) {
@@ -184,7 +189,7 @@ fn forget(state: &mut State, project: ProjectId, id: RouteTableId) {
 }
 
 pub(crate) fn forget_network(state: &mut State, network: &Network) {
-    let mut ids: Vec<_> = further(state, network).map(|it| it.id).collect();
+    let mut ids: Vec<_> = further(state, network).map(|table| table.id).collect();
     ids.push(RouteTableId(network.id.0));
     for id in ids {
         forget(state, network.project, id);
@@ -192,16 +197,16 @@ pub(crate) fn forget_network(state: &mut State, network: &Network) {
 }
 
 pub(crate) fn forget_subnet(state: &mut State, project: ProjectId, subnet: SubnetId) {
-    let found = recorded(state, project).find(|it| it.subnets.contains(&subnet));
-    if let Some(mut table) = found.cloned() {
+    let table = recorded(state, project).find(|table| table.subnets.contains(&subnet));
+    if let Some(mut table) = table.cloned() {
         table.subnets.remove(&subnet);
         store(state, table);
     }
 }
 
-/// Whether a table with a record has these digits. Its labels are stored by them.
+/// Returns whether a table with a record has these digits. Its labels are stored by them.
 pub(crate) fn has_digits(state: &State, digits: u64) -> bool {
-    state.route_tables.iter().any(|it| it.id.0 == digits)
+    state.route_tables.iter().any(|table| table.id.0 == digits)
 }
 
 pub(crate) fn create(
@@ -214,7 +219,9 @@ pub(crate) fn create(
     if !network::id_is_free(state, id.0) {
         return Err(Refusal::IdTaken(id.to_string()));
     }
-    let count = recorded(state, project).filter(|it| !it.is_main()).count();
+    let count = recorded(state, project)
+        .filter(|table| !table.is_main())
+        .count();
     resource::check_room("route tables", count, ROUTE_TABLES_PER_PROJECT_MAX)?;
     let table = RouteTable {
         id,
@@ -273,7 +280,7 @@ pub(crate) fn associate(
 ) -> Result<Outcome, Refusal> {
     let network = subnet::network_of(state, project, subnet)?.id;
     let table = id.map(|id| find(state, project, id)).transpose()?;
-    if let Some(table) = table.as_ref().filter(|it| it.network != network) {
+    if let Some(table) = table.as_ref().filter(|table| table.network != network) {
         let rule = format!("{} is in another network than {subnet}", table.id);
         return Err(Refusal::invalid("route_table", rule));
     }

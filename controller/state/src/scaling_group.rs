@@ -85,9 +85,11 @@ impl Extras {
     }
 
     fn place(&self, zone: &str) -> Option<&(Option<String>, Option<SubnetId>)> {
-        self.places
-            .iter()
-            .find(|it| it.0.as_ref().is_none_or(|own| own == zone))
+        self.places.iter().find(|(place_zone, _)| {
+            place_zone
+                .as_ref()
+                .is_none_or(|place_zone| place_zone == zone)
+        })
     }
 }
 
@@ -97,12 +99,12 @@ impl Template {
     }
 
     pub fn subnets(&self) -> impl Iterator<Item = SubnetId> {
-        let places = self.extras.iter().flat_map(|it| &it.places);
-        places.filter_map(|it| it.1).chain(self.subnet)
+        let places = self.extras.iter().flat_map(|extras| &extras.places);
+        places.filter_map(|(_, subnet)| *subnet).chain(self.subnet)
     }
 
-    /// Of the parts whose change replaces members. After a rollback, members that were not replaced
-    /// are current again.
+    /// Returns a digest of the parts whose change replaces members. After a rollback, members that
+    /// were not replaced are current again.
     pub fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.image.0.to_be_bytes());
@@ -124,7 +126,7 @@ pub struct Policy {
     /// Average use of the members' vCPUs; 0 if only the owner sets the size.
     #[n(2)]
     pub cpu_target_percent: u32,
-    /// Between a change of the size and the next automatic one.
+    /// The time between a change of the size and the next automatic one.
     #[n(3)]
     pub cooldown_s: u32,
     /// A new member counts once it has been healthy this long.
@@ -133,7 +135,7 @@ pub struct Policy {
     /// A new member that is not healthy this long after its launch has failed.
     #[n(5)]
     pub grace_s: u32,
-    /// For a leaving member's open connections.
+    /// The time that a leaving member gets for its open connections.
     #[n(6)]
     pub drain_s: u32,
 }
@@ -243,28 +245,30 @@ pub struct ScalingGroup {
 
 owned_resource!(ScalingGroup, ScalingGroupId, refers: references);
 
-fn references(it: &ScalingGroup) -> Vec<Reference> {
-    let template = &it.template;
-    let (subnet, groups) = (template.subnets(), template.security_groups.iter());
-    let mut all = vec![
+fn references(group: &ScalingGroup) -> Vec<Reference> {
+    let template = &group.template;
+    let subnets = template.subnets();
+    let groups = template.security_groups.iter();
+    let mut references = vec![
         // The owner of a shared image cannot see the group. A snapshot has its image's digits.
         OnDelete::Guards.of(Kind::Image, template.image.0),
         OnDelete::Guards.of(Kind::Snapshot, template.image.0),
         OnDelete::Blocks.of(Kind::Network, template.network.0),
     ];
-    all.extend(subnet.map(|id| OnDelete::Blocks.of(Kind::Subnet, id.0)));
-    all.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
-    all.extend(
-        it.load_balancer
+    references.extend(subnets.map(|id| OnDelete::Blocks.of(Kind::Subnet, id.0)));
+    references.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
+    references.extend(
+        group
+            .load_balancer
             .map(|id| OnDelete::Blocks.of(Kind::LoadBalancer, id.0)),
     );
     let keys = template.ssh_keys.iter();
-    all.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
-    all
+    references.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
+    references
 }
 
 impl ScalingGroup {
-    /// It has the desired number of members, all healthy and current.
+    /// Returns whether it has the desired number of members, all healthy and current.
     pub fn is_steady(&self) -> bool {
         let healthy = self.desired;
         self.counts
@@ -320,20 +324,21 @@ impl Record for GroupMember {
     }
 }
 
-/// A project's groups in id order.
+/// Returns a project's groups in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &ScalingGroup> {
-    let all = state.scaling_groups.iter();
-    all.filter(move |group| group.project == project)
+    let groups = state.scaling_groups.iter();
+    groups.filter(move |group| group.project == project)
 }
 
-/// A group's members in id order.
+/// Returns a group's members in id order.
 pub fn members(state: &State, group: ScalingGroupId) -> impl Iterator<Item = &GroupMember> {
-    let all = state.group_members.range_from((group, InstanceId(0)));
-    all.take_while(move |member| member.group == group)
+    let members = state.group_members.range_from((group, InstanceId(0)));
+    members.take_while(move |member| member.group == group)
 }
 
 pub fn count(state: &State, group: &ScalingGroup) -> Counts {
-    let (mut counts, current) = (Counts::default(), group.template.digest());
+    let mut counts = Counts::default();
+    let current = group.template.digest();
     for member in members(state, group.id) {
         counts.outdated += u32::from(member.template != current);
         *match member.phase {
@@ -347,12 +352,13 @@ pub fn count(state: &State, group: &ScalingGroup) -> Counts {
     counts
 }
 
-/// Also counts the members again.
+/// Counts the members again, and stores the group.
 fn store(state: &mut State, mut group: ScalingGroup) {
     group.counts = count(state, &group);
     if group.is_steady() {
         // The cause of earlier failures may have been an outage that is over.
-        (group.failures, group.obstacle) = (0, None);
+        group.failures = 0;
+        group.obstacle = None;
         group.last_failure.clear();
     }
     let before = state

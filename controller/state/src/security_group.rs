@@ -73,8 +73,8 @@ pub enum Only {
     /// IPv6 range. Otherwise the rule applies to IPv4 only.
     #[n(1)]
     IcmpType(#[n(0)] u8, #[n(1)] Option<u8>),
-    /// With [`Protocol::Icmp`] and IPv6 peers: IPv4's ICMP, with its type and code. It allows nothing,
-    /// but EC2 accepts it.
+    /// With [`Protocol::Icmp`] and IPv6 peers: IPv4's ICMP, with its type and code. It allows
+    /// nothing, but EC2 accepts it.
     #[n(2)]
     Icmpv4(#[n(0)] Option<u8>, #[n(1)] Option<u8>),
 }
@@ -104,22 +104,22 @@ pub struct SecurityRule {
 }
 
 impl SecurityRule {
-    /// Whether both allow the same traffic.
+    /// Returns whether both rules allow the same traffic.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
-        let traffic = |it: &Self| {
+        let traffic = |rule: &Self| {
             (
-                it.direction,
-                it.protocol,
-                it.port_min,
-                it.port_max,
-                it.peer,
-                it.only,
+                rule.direction,
+                rule.protocol,
+                rule.port_min,
+                rule.port_max,
+                rule.peer,
+                rule.only,
             )
         };
         traffic(self) == traffic(other)
     }
 
-    /// For example `tcp`, `50` or `icmp/3/4`.
+    /// Returns the protocol as text, such as `tcp`, `50` or `icmp/3/4`.
     pub fn protocol_text(&self) -> String {
         match (self.only, self.protocol) {
             (Some(Only::Number(number)), _) => number.to_string(),
@@ -160,14 +160,14 @@ pub struct SecurityGroup {
 
 owned_resource!(SecurityGroup, SecurityGroupId, takes: takes, refers: references);
 
-fn references(it: &SecurityGroup) -> Vec<Reference> {
-    let on_delete = match it.is_network_default() {
+fn references(group: &SecurityGroup) -> Vec<Reference> {
+    let on_delete = match group.is_network_default() {
         true => OnDelete::Ends,
         false => OnDelete::Blocks,
     };
-    let network = it.network.map(|id| on_delete.of(Kind::Network, id.0));
-    let peers = it.rules.iter().filter_map(|rule| match rule.peer {
-        Peer::Group(id) if id != it.id => Some(OnDelete::Blocks.of(Kind::SecurityGroup, id.0)),
+    let network = group.network.map(|id| on_delete.of(Kind::Network, id.0));
+    let peers = group.rules.iter().filter_map(|rule| match rule.peer {
+        Peer::Group(id) if id != group.id => Some(OnDelete::Blocks.of(Kind::SecurityGroup, id.0)),
         Peer::List(id) => Some(OnDelete::Blocks.of(Kind::PrefixList, id.0)),
         _ => None,
     });
@@ -175,29 +175,29 @@ fn references(it: &SecurityGroup) -> Vec<Reference> {
 }
 
 impl SecurityGroup {
-    /// The rules that hosts get: none refers to a list.
+    /// Returns the rules that hosts get, with each list replaced by its ranges.
     pub fn expanded(&self, state: &State) -> Vec<SecurityRule> {
-        let mut all = Vec::new();
+        let mut rules = Vec::new();
         for rule in self
             .rules
             .iter()
-            .filter(|it| !matches!(it.only, Some(Only::Icmpv4(..))))
+            .filter(|rule| !matches!(rule.only, Some(Only::Icmpv4(..))))
         {
             let Peer::List(id) = rule.peer else {
-                all.push(rule.clone());
+                rules.push(rule.clone());
                 continue;
             };
             let ranges = state
                 .prefix_lists
                 .get(&id)
                 .into_iter()
-                .flat_map(|it| it.entries.keys());
-            all.extend(ranges.map(|it| SecurityRule {
-                peer: Peer::Range(*it),
+                .flat_map(|list| list.entries.keys());
+            rules.extend(ranges.map(|range| SecurityRule {
+                peer: Peer::Range(*range),
                 ..rule.clone()
             }));
         }
-        all
+        rules
     }
 
     pub fn is_network_default(&self) -> bool {
@@ -226,7 +226,7 @@ fn any_range(text: &str) -> Peer {
     Peer::Range(text.parse().expect("a range of all addresses"))
 }
 
-/// Rules that allow all IPv4 and IPv6 egress.
+/// Returns rules that allow all IPv4 and IPv6 egress.
 fn all_out(ids: [SecurityRuleId; 2]) -> [SecurityRule; 2] {
     let out = |id, peer| SecurityRule {
         id,
@@ -242,7 +242,7 @@ fn all_out(ids: [SecurityRuleId; 2]) -> [SecurityRule; 2] {
     [out(v4, any_range("0.0.0.0/0")), out(v6, any_range("::/0"))]
 }
 
-/// An unchanged default group: it allows all egress, and ingress from its own members.
+/// Returns an unchanged default group, which allows all egress, and ingress from its own members.
 fn built_in(project: ProjectId, id: SecurityGroupId, created_at: TimestampMs) -> SecurityGroup {
     let rule = |number: u64| SecurityRuleId(id.0.wrapping_add(number));
     let mut rules = all_out([rule(1), rule(2)]).to_vec();
@@ -268,7 +268,7 @@ fn built_in(project: ProjectId, id: SecurityGroupId, created_at: TimestampMs) ->
     }
 }
 
-/// Another project's group is not found.
+/// Returns the group. Another project's group is not found.
 pub fn find(state: &State, project: ProjectId, id: SecurityGroupId) -> Option<SecurityGroup> {
     if let Some(group) = state.security_groups.get(&id) {
         return (group.project == project).then(|| group.clone());
@@ -277,11 +277,11 @@ pub fn find(state: &State, project: ProjectId, id: SecurityGroupId) -> Option<Se
     (id == default_id(project)).then(|| built_in(project, id, owner.created_at))
 }
 
-/// A project's groups: the default one, then the others in id order.
+/// Returns a project's groups: the default one, then the others in id order.
 pub fn of_project(state: &State, project: ProjectId) -> Vec<SecurityGroup> {
     let default = default_id(project);
-    let all = (project, SecurityGroupId(0))..=(project, SecurityGroupId(u64::MAX));
-    let ids = state.derived.network.groups.range(all);
+    let keys = (project, SecurityGroupId(0))..=(project, SecurityGroupId(u64::MAX));
+    let ids = state.derived.network.groups.range(keys);
     let others = ids.map(|(_, id)| *id).filter(|id| *id != default);
     let others = others.filter_map(|id| state.security_groups.get(&id).cloned());
     find(state, project, default)
@@ -290,32 +290,35 @@ pub fn of_project(state: &State, project: ProjectId) -> Vec<SecurityGroup> {
         .collect()
 }
 
-/// The project's group that has this rule.
+/// Returns the project's group that has this rule.
 pub(crate) fn with_rule(
     state: &State,
     project: ProjectId,
     id: SecurityRuleId,
 ) -> Result<SecurityGroup, Refusal> {
-    let has = |group: &SecurityGroup| group.rules.iter().any(|rule| rule.id == id);
-    let all = (project, SecurityGroupId(0))..=(project, SecurityGroupId(u64::MAX));
-    let ids = state.derived.network.groups.range(all);
+    let has_rule = |group: &SecurityGroup| group.rules.iter().any(|rule| rule.id == id);
+    let keys = (project, SecurityGroupId(0))..=(project, SecurityGroupId(u64::MAX));
+    let ids = state.derived.network.groups.range(keys);
     let mut recorded = ids.filter_map(|(_, id)| state.security_groups.get(id));
-    let default = || find(state, project, default_id(project)).filter(has);
-    let found = recorded.find(|it| has(it)).cloned().or_else(default);
-    found.ok_or_else(|| Refusal::not_found(Kind::SecurityRule, id))
+    let default = || find(state, project, default_id(project)).filter(has_rule);
+    let group = recorded
+        .find(|group| has_rule(group))
+        .cloned()
+        .or_else(default);
+    group.ok_or_else(|| Refusal::not_found(Kind::SecurityRule, id))
 }
 
-/// The groups of an instance's port.
+/// Returns the groups of an instance's port.
 pub fn of_instance(state: &State, instance: &Instance) -> Vec<SecurityGroup> {
     ids_of(instance)
         .filter_map(|id| find(state, instance.project, id))
         .collect()
 }
 
-/// The number of instance ports that have this group.
+/// Returns the number of instance ports that have this group.
 pub fn instance_count(state: &State, id: SecurityGroupId) -> u64 {
-    let all = (id, NetworkId(0))..=(id, NetworkId(u64::MAX));
-    let ports = state.derived.network.group_ports.range(all);
+    let keys = (id, NetworkId(0))..=(id, NetworkId(u64::MAX));
+    let ports = state.derived.network.group_ports.range(keys);
     ports.map(|(_, count)| u64::from(*count)).sum()
 }
 

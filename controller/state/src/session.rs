@@ -18,7 +18,7 @@ pub const ENDED_PER_KEY_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Session {
-    /// Random. It is not a credential.
+    /// A random number, which is not a credential.
     #[n(0)]
     pub id: u64,
     /// Log index at which it was issued. Unlike the time, it rises with every logout.
@@ -33,7 +33,7 @@ pub struct Session {
 pub struct EndedSessions {
     #[n(0)]
     pub key: AccessKeyId,
-    /// In order of issue, and never empty.
+    /// The sessions are in order of issue. The list is never empty.
     #[n(1)]
     pub sessions: Vec<Session>,
     /// The last session that the full list has dropped. All that were issued up to it have ended.
@@ -49,7 +49,7 @@ impl Record for EndedSessions {
 }
 
 impl Session {
-    /// A session of `key` that starts now.
+    /// Returns a session of `key` that starts now.
     pub fn new(state: &State, key: &AccessKey, id: u64) -> Self {
         let end = TimestampMs(state.time.0.saturating_add(TTL_MS));
         Self {
@@ -59,10 +59,13 @@ impl Session {
         }
     }
 
-    /// Whether it has neither expired nor been ended. The key itself is checked separately.
+    /// Returns whether it has neither expired nor been ended. The key is checked separately.
     pub fn is_open(&self, state: &State, key: AccessKeyId) -> bool {
         let covers = |ended: &EndedSessions| {
-            ended.sessions.contains(self) || ended.up_to.is_some_and(|it| self.issued <= it.issued)
+            ended.sessions.contains(self)
+                || ended
+                    .up_to
+                    .is_some_and(|dropped| self.issued <= dropped.issued)
         };
         state.time < self.expires_at && !state.ended_sessions.get(&key).is_some_and(covers)
     }
@@ -87,7 +90,7 @@ pub(crate) fn end(
             up_to: None,
         });
     ended.sessions.push(session);
-    ended.sessions.sort_by_key(|it| it.issued);
+    ended.sessions.sort_by_key(|session| session.issued);
     if ended.sessions.len() > ENDED_PER_KEY_MAX {
         ended.up_to = Some(ended.sessions.remove(0));
     }
@@ -99,7 +102,12 @@ pub(crate) fn end(
 /// none that is still valid once the list is empty.
 pub(crate) fn expire(state: &mut State) {
     let now = state.time;
-    let is_due = |ended: &&EndedSessions| ended.sessions.iter().any(|it| it.expires_at <= now);
+    let is_due = |ended: &&EndedSessions| {
+        ended
+            .sessions
+            .iter()
+            .any(|session| session.expires_at <= now)
+    };
     let due: Vec<_> = state
         .ended_sessions
         .iter()
@@ -107,7 +115,7 @@ pub(crate) fn expire(state: &mut State) {
         .cloned()
         .collect();
     for mut ended in due {
-        ended.sessions.retain(|it| now < it.expires_at);
+        ended.sessions.retain(|session| now < session.expires_at);
         if ended.sessions.is_empty() {
             state.ended_sessions.remove(&ended.key);
         } else {

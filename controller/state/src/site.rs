@@ -19,7 +19,7 @@ pub struct Site {
     pub name: String,
     #[n(1)]
     pub support: String,
-    /// `https://HOST[:PORT]`, or empty.
+    /// The URL has the form `https://HOST[:PORT]`, or is empty.
     #[n(2)]
     pub url: String,
     /// The ACME directory, or empty.
@@ -29,7 +29,7 @@ pub struct Site {
     pub mail: Option<MailServer>,
     #[n(5)]
     pub provider: Option<Provider>,
-    /// With the log index at which it was set.
+    /// The log index at which the logo was set, and the logo.
     #[n(6)]
     pub logo: Option<(u64, ByteVec)>,
     #[n(7)]
@@ -93,7 +93,7 @@ pub enum Setting {
     Provider(#[n(0)] Option<Provider>),
     #[n(6)]
     Logo(#[n(0)] ByteVec),
-    /// It follows the directory that it belongs to.
+    /// In a command, the binding follows the directory that it belongs to.
     #[n(7)]
     AcmeBinding(#[n(0)] AcmeBinding),
 }
@@ -130,7 +130,7 @@ pub enum OrderStep {
     Issued(#[n(0)] String, #[n(1)] ByteVec),
     #[n(3)]
     Failed(#[n(0)] String),
-    /// Failed, and the authority has asked to wait for this many seconds.
+    /// The order has failed, and the authority has asked to wait for this many seconds.
     #[n(4)]
     Postponed(#[n(0)] String, #[n(1)] u32),
 }
@@ -163,11 +163,12 @@ impl Record for Certificate {
 }
 
 impl Site {
-    /// The URL without its scheme and port. With ACME, it is not an IP address.
+    /// Returns the URL without its scheme and port. With ACME, it is not an IP address.
     fn domain(&self) -> Option<&str> {
         self.url.trim_start_matches("https://").split(':').next()
     }
 
+    /// Returns the name under which customers know the site.
     pub fn title(&self) -> &str {
         if self.name.is_empty() {
             "Nube"
@@ -177,6 +178,7 @@ impl Site {
     }
 }
 
+/// Returns the site's settings, or the defaults if none were stored.
 pub fn of(state: &State) -> &Site {
     static DEFAULTS: Site = Site {
         name: String::new(),
@@ -196,21 +198,24 @@ pub fn certificate(state: &State) -> Option<&Certificate> {
 }
 
 pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcome, Refusal> {
-    let (old, mut site) = (of(state), of(state).clone());
-    let retries_order = settings.iter().any(|it| matches!(it, Setting::Acme(_)));
+    let old = of(state);
+    let mut site = old.clone();
+    let retries_order = settings
+        .iter()
+        .any(|setting| matches!(setting, Setting::Acme(_)));
     for setting in settings {
         match setting {
-            Setting::Name(it) => site.name = it,
-            Setting::Support(it) => site.support = it,
-            Setting::Url(it) => site.url = it,
+            Setting::Name(name) => site.name = name,
+            Setting::Support(support) => site.support = support,
+            Setting::Url(url) => site.url = url,
             Setting::Acme(directory) => {
                 site.acme_binding.take_if(|_| directory != site.acme);
                 site.acme = directory;
             }
             Setting::AcmeBinding(binding) => site.acme_binding = Some(binding),
-            Setting::Mail(it) => site.mail = it,
-            Setting::Provider(it) => site.provider = it,
-            Setting::Logo(it) => site.logo = (!it.is_empty()).then_some((state.index, it)),
+            Setting::Mail(server) => site.mail = server,
+            Setting::Provider(provider) => site.provider = provider,
+            Setting::Logo(logo) => site.logo = (!logo.is_empty()).then_some((state.index, logo)),
         }
     }
     if site.url.is_empty() && (!site.acme.is_empty() || site.provider.is_some()) {
@@ -221,15 +226,17 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
     if site.acme.is_empty() || site.domain() != old.domain() {
         state.certificate.remove(&0);
     } else if site.acme != old.acme {
-        state.certificate.update(&0, |it| {
-            *it = Certificate {
-                issued: it.issued.take(),
+        state.certificate.update(&0, |certificate| {
+            *certificate = Certificate {
+                issued: certificate.issued.take(),
                 is_outdated: true,
                 ..Certificate::default()
             };
         });
     } else if retries_order || site.url != old.url {
-        state.certificate.update(&0, |it| it.retry_at = None);
+        state
+            .certificate
+            .update(&0, |certificate| certificate.retry_at = None);
     }
     if has_new_server {
         mail::retry_failed(state);
@@ -242,35 +249,39 @@ pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<O
     if (&command.url, &command.acme) != (&of(state).url, &of(state).acme) {
         return Err(Refusal::invalid("acme", "it was changed during the order"));
     }
-    let mut it = certificate(state).cloned().unwrap_or_default();
+    let mut record = certificate(state).cloned().unwrap_or_default();
     let note = |action| Note::new(action, Kind::Site, "", &command.url);
-    it.challenge = None;
+    record.challenge = None;
     match command.step.clone() {
-        OrderStep::Registered(account) => it.account_sealed = Some(account),
-        OrderStep::Challenged(digest) => it.challenge = Some(digest),
+        OrderStep::Registered(account) => record.account_sealed = Some(account),
+        OrderStep::Challenged(digest) => record.challenge = Some(digest),
         OrderStep::Issued(chain, key) => {
-            (it.issued, it.problem, it.failures) = (Some((chain, key)), String::new(), 0);
-            it.is_outdated = false;
-            it.retry_at = webhook::next_attempt(state.time, 0);
+            record.issued = Some((chain, key));
+            record.problem = String::new();
+            record.failures = 0;
+            record.is_outdated = false;
+            record.retry_at = webhook::next_attempt(state.time, 0);
             state.notes.push(note("site.certificate"));
         }
         OrderStep::Failed(problem) | OrderStep::Postponed(problem, _) => {
-            it.retry_at = webhook::next_attempt(state.time, it.failures.min(FAILURES_COUNTED_MAX));
+            record.retry_at =
+                webhook::next_attempt(state.time, record.failures.min(FAILURES_COUNTED_MAX));
             if let OrderStep::Postponed(_, seconds) = command.step {
-                let asked_for = state.time.0.saturating_add(u64::from(seconds) * 1000);
-                it.retry_at = it.retry_at.max(Some(TimestampMs(asked_for)));
+                let earliest_retry_ms = state.time.0.saturating_add(u64::from(seconds) * 1000);
+                record.retry_at = record.retry_at.max(Some(TimestampMs(earliest_retry_ms)));
             }
-            (it.problem, it.failures) = (bounded(&problem), it.failures.saturating_add(1));
+            record.problem = bounded(&problem);
+            record.failures = record.failures.saturating_add(1);
             state
                 .notes
                 .push(note("site.certificate_failed").detail(problem));
         }
     }
-    state.certificate.put(it);
+    state.certificate.put(record);
     Ok(Outcome::Done)
 }
 
-/// Only the event remains of it. The proposer limits their rate.
+/// Records a refused login as an event, and nothing else. The proposer limits their rate.
 pub(crate) fn refuse_login(state: &mut State, cause: String) -> Result<Outcome, Refusal> {
     state
         .notes
@@ -279,7 +290,7 @@ pub(crate) fn refuse_login(state: &mut State, cause: String) -> Result<Outcome, 
 }
 
 pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
-    let names = settings.iter().map(|it| match it {
+    let names = settings.iter().map(|setting| match setting {
         Setting::Name(_) => "name",
         Setting::Support(_) => "support",
         Setting::Url(_) => "url",

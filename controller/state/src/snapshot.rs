@@ -40,10 +40,10 @@ pub struct Snapshot {
 
 owned_resource!(Snapshot, SnapshotId, refers: references);
 
-fn references(it: &Snapshot) -> Vec<Reference> {
+fn references(snapshot: &Snapshot) -> Vec<Reference> {
     vec![
-        OnDelete::Blocks.of(Kind::Image, it.image().0),
-        OnDelete::Outlives.of(Kind::Instance, it.instance.0),
+        OnDelete::Blocks.of(Kind::Image, snapshot.image().0),
+        OnDelete::Outlives.of(Kind::Instance, snapshot.instance.0),
     ]
 }
 
@@ -68,8 +68,8 @@ pub struct CreateSnapshot {
 
 /// A project's snapshots in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Snapshot> {
-    let all = state.snapshots.iter();
-    all.filter(move |snapshot| snapshot.project == project)
+    let snapshots = state.snapshots.iter();
+    snapshots.filter(move |snapshot| snapshot.project == project)
 }
 
 /// The snapshot whose file an image holds.
@@ -86,7 +86,7 @@ pub(crate) fn create(state: &mut State, command: &CreateSnapshot) -> Result<Outc
         clones_of: Some(command.instance),
         ..command.image.clone()
     };
-    // The last check, and the first change.
+    // This is the last check that can fail, and the first change of the state.
     image::register(state, &image)?;
     let id = SnapshotId(image.id.0);
     let size = state.images.get(&image.id).map_or(Mib(0), Image::stored);
@@ -108,8 +108,8 @@ pub(crate) fn restore(
     id: SnapshotId,
 ) -> Result<Outcome, Refusal> {
     let snapshot = resource::owned::<Snapshot>(state, project, &id)?;
-    let (image, instance) = (snapshot.image(), snapshot.instance);
-    let instance = instance::living(state, project, instance)?.clone();
+    let image = snapshot.image();
+    let instance = instance::living(state, project, snapshot.instance)?.clone();
     let advice = "launch another one from the snapshot's image";
     instance::rebuild::replace_disk(state, instance, image, advice)
 }
@@ -137,15 +137,18 @@ pub(crate) fn delete(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note_create(state: &State, c: &CreateSnapshot) -> Note {
+pub(crate) fn note_create(state: &State, command: &CreateSnapshot) -> Note {
     Note::new(
         "snapshot.create",
         Kind::Snapshot,
-        SnapshotId(c.image.id.0),
-        &c.name,
+        SnapshotId(command.image.id.0),
+        &command.name,
     )
-    .of(c.image.project)
-    .detail(format!("of {}", name_of::<Instance>(state, &c.instance)))
+    .of(command.image.project)
+    .detail(format!(
+        "of {}",
+        name_of::<Instance>(state, &command.instance)
+    ))
 }
 
 pub(crate) fn note_restore(state: &State, project: ProjectId, id: SnapshotId) -> Option<Note> {

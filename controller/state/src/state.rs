@@ -101,22 +101,23 @@ impl Derived {
         state
             .volumes
             .iter()
-            .for_each(|it| self.index_volume(it, true));
+            .for_each(|volume| self.index_volume(volume, true));
         state
             .backups
             .iter()
-            .for_each(|it| self.index_backup(it, true));
+            .for_each(|backup| self.index_backup(backup, true));
         state
             .operations
             .iter()
-            .for_each(|it| self.index_operation(it, true));
+            .for_each(|operation| self.index_operation(operation, true));
         for remnant in state.remnants.iter() {
             self.count_disk(remnant.node, remnant.local_size, true);
         }
     }
 
     pub(crate) fn index_deadlines(&mut self, instance: &Instance, is_present: bool) {
-        let (id, since) = (instance.id, Some((instance.state_changed_at, instance.id)));
+        let id = instance.id;
+        let since = Some((instance.state_changed_at, id));
         let waits = since.filter(|_| instance.state.is_transitional());
         mark(&mut self.transitional, waits, is_present);
         let gone = since.filter(|_| !instance.holds_place());
@@ -125,9 +126,17 @@ impl Derived {
         mark(&mut self.expiring, expiry, is_present);
     }
 
-    /// Whether `note_instance` adds the same for both. Most changes are progress that it ignores.
+    /// Returns whether `note_instance` adds the same for both. It ignores mere progress.
     pub(crate) fn indexes_alike(a: &Instance, b: &Instance) -> bool {
-        let place = |it: &Instance| (it.node, it.network, it.address, it.image, it.pinned);
+        let place = |instance: &Instance| {
+            (
+                instance.node,
+                instance.network,
+                instance.address,
+                instance.image,
+                instance.pinned,
+            )
+        };
         ![a.state, b.state].contains(&InstanceState::Deleted)
             && a.media == b.media
             && a.public_ipv6 == b.public_ipv6
@@ -181,7 +190,7 @@ impl Derived {
         self.count(eviction.node, NodeUse::of_eviction(eviction), false);
     }
 
-    /// From the tables alone, as after a restart.
+    /// Builds the indexes from the tables alone, as after a restart.
     pub fn rebuild(state: &State) -> Self {
         let mut derived = Self {
             changes: ChangeLog::after(state.index),
@@ -209,7 +218,8 @@ impl Derived {
                 .insert(project.name.clone(), project.id);
         }
         for request in state.requests.iter() {
-            let (project, id) = (&request.request.project, request.request.id);
+            let project = &request.request.project;
+            let id = request.request.id;
             derived.request_rings.put(project, request.index, id, 1);
         }
         for event in state.events.iter() {
@@ -220,7 +230,9 @@ impl Derived {
         let traffic = traffic.map(|row| (row.project, Subject::from(row.instance)));
         derived.billed = usage.chain(traffic).collect();
         let invoices = state.invoices.iter();
-        derived.invoiced = invoices.map(|it| (it.document.project, it.key())).collect();
+        derived.invoiced = invoices
+            .map(|invoice| (invoice.document.project, invoice.key()))
+            .collect();
         derived.totals.rebuild(state);
         derived.files.rebuild(state);
         derived
@@ -236,13 +248,13 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// A project's quota usage.
+    /// Returns a project's quota usage.
     pub fn project_use(&self, project: ProjectId) -> ProjectUse {
         let taken = self.tables().map(|(_, table)| table.taken(project).used);
         taken.fold(ProjectUse::default(), ProjectUse::plus)
     }
 
-    /// Instances with reserved capacity on a node, in id order.
+    /// Returns the instances with reserved capacity on a node, in id order.
     pub fn instances_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.derived
             .placed
@@ -250,7 +262,7 @@ impl State {
             .filter_map(|(_, id)| self.instances.get(id))
     }
 
-    /// A node's pending evictions, in instance order.
+    /// Returns a node's pending evictions, in instance order.
     pub fn evictions_on(&self, node: NodeId) -> impl Iterator<Item = &Eviction> {
         self.derived
             .owed
@@ -258,12 +270,12 @@ impl State {
             .filter_map(move |(_, id)| self.evictions.get(&(*id, node)))
     }
 
-    /// Hosts that were not removed.
+    /// Returns the hosts that were not removed.
     pub fn hosts(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| !node.trust.gone)
     }
 
-    /// A project's instances in id order, starting after `after`.
+    /// Returns a project's instances in id order, starting after `after`.
     pub fn instances_of(
         &self,
         project: ProjectId,
@@ -272,8 +284,8 @@ impl State {
         // No id follows the highest one.
         let begin = after.map_or(Some(0), |after| after.0.checked_add(1));
         let ids = begin.map(|begin| {
-            let all = (project, InstanceId(begin))..=(project, InstanceId(u64::MAX));
-            self.derived.owned.range(all)
+            let keys = (project, InstanceId(begin))..=(project, InstanceId(u64::MAX));
+            self.derived.owned.range(keys)
         });
         ids.into_iter()
             .flatten()
@@ -301,7 +313,7 @@ impl State {
     }
 }
 
-/// The first entry: the default project with its network, types and prices.
+/// Applies the first entry, which creates the default project, its network, types and prices.
 pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, Refusal> {
     if state.cluster.is_some() {
         return Err(Refusal::Initialisation("initialised already".to_owned()));

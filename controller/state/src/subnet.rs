@@ -59,8 +59,8 @@ pub struct Subnet {
 
 owned_resource!(Subnet, SubnetId, takes: takes, refers: references);
 
-fn references(it: &Subnet) -> Vec<Reference> {
-    vec![OnDelete::Blocks.of(Kind::Network, it.network.0)]
+fn references(subnet: &Subnet) -> Vec<Reference> {
+    vec![OnDelete::Blocks.of(Kind::Network, subnet.network.0)]
 }
 
 /// A subnet uses no quota, and its network already prevents the project's deletion.
@@ -89,19 +89,19 @@ pub fn first_id(network: NetworkId) -> SubnetId {
     SubnetId(network.0)
 }
 
-/// A network's subnets in order of creation.
+/// Returns a network's subnets in order of creation.
 pub fn subnets(state: &State, network: NetworkId) -> Vec<SubnetView> {
     let Some(network) = state.networks.get(&network) else {
         return Vec::new();
     };
     let mut further: Vec<_> = further(state, network.id).cloned().collect();
     further.sort_by_key(|subnet| (subnet.created_at, subnet.id));
-    let all = first(network).into_iter().chain(further);
-    all.map(|subnet| subnet.view()).collect()
+    let subnets = first(network).into_iter().chain(further);
+    subnets.map(|subnet| subnet.view()).collect()
 }
 
-/// Unallocated addresses, including those in quarantine. It visits every allocated one, so it is
-/// not a part of [`SubnetView`], which each launch reads.
+/// Counts the unallocated addresses, including those in quarantine. It visits every allocated one,
+/// so it is not a part of [`SubnetView`], which each launch reads.
 pub fn count_free(state: &State, network: NetworkId, range: Ipv4Prefix) -> u32 {
     let sharing = external::siblings(state, network).chain([network]);
     let held = sharing.flat_map(|id| holders(state, id, range)).count();
@@ -124,12 +124,12 @@ impl Subnet {
     }
 }
 
-/// Every host responds on this address of a range.
+/// Returns the address of a range on which every host responds.
 pub fn gateway(range: Ipv4Prefix) -> Ipv4Addr {
     Ipv4Addr::from_bits(range.address().to_bits().saturating_add(1))
 }
 
-/// The first subnet, as if it had a record.
+/// Returns the first subnet, as if it had a record.
 fn first(network: &Network) -> Option<Subnet> {
     (!network.without_subnet).then(|| Subnet {
         id: first_id(network.id),
@@ -146,30 +146,34 @@ fn first(network: &Network) -> Option<Subnet> {
     })
 }
 
-/// The subnet that an address of a network lies in.
+/// Returns the subnet that an address of a network lies in.
 pub fn around(state: &State, network: &Network, address: u32) -> Option<Subnet> {
-    let has = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
-    let later = || further(state, network.id).find(|it| has(it)).cloned();
-    first(network).filter(has).or_else(later)
+    let has_address = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
+    let later = || {
+        further(state, network.id)
+            .find(|subnet| has_address(subnet))
+            .cloned()
+    };
+    first(network).filter(has_address).or_else(later)
 }
 
-/// Whether the subnet of this address has a route to the network's gateway.
+/// Returns whether the subnet of this address has a route to the network's gateway.
 pub fn has_internet(state: &State, network: NetworkId, address: u32) -> bool {
     state.networks.get(&network).is_some_and(|network| {
         let subnet = around(state, network, address);
-        subnet.is_some_and(|it| {
-            crate::route_table::of_subnet(state, network, it.id).has_internet(state)
+        subnet.is_some_and(|subnet| {
+            crate::route_table::of_subnet(state, network, subnet.id).has_internet(state)
         })
     })
 }
 
 pub(crate) fn may_give_public_addresses(state: &State, id: NetworkId) -> bool {
     let network = state.networks.get(&id);
-    network.is_some_and(|it| it.public_addresses)
-        || further(state, id).any(|it| it.public_addresses)
+    network.is_some_and(|network| network.public_addresses)
+        || further(state, id).any(|subnet| subnet.public_addresses)
 }
 
-/// Another project's subnet is not found.
+/// Returns the subnet's network. Another project's subnet is not found.
 pub(crate) fn network_of(
     state: &State,
     project: ProjectId,
@@ -190,10 +194,18 @@ pub(crate) fn set_public_addresses(
     id: SubnetId,
     on: bool,
 ) -> Result<Outcome, Refusal> {
-    let (network, index) = (network_of(state, project, id)?.id, state.index);
-    let change = |it: &mut Subnet| (it.public_addresses, it.revision) = (on, index);
+    let network = network_of(state, project, id)?.id;
+    let index = state.index;
+    let change = |subnet: &mut Subnet| {
+        subnet.public_addresses = on;
+        subnet.revision = index;
+    };
     if !state.subnets.update(&id, change) {
-        let change = |it: &mut Network| (it.public_addresses, it.revision) = (on, index);
+        // The first subnet is part of the network's record.
+        let change = |network: &mut Network| {
+            network.public_addresses = on;
+            network.revision = index;
+        };
         state.networks.update(&network, change);
     }
     Ok(Outcome::Subnet(id))
@@ -205,33 +217,39 @@ pub(crate) fn set_public_ipv6(
     id: SubnetId,
     on: bool,
 ) -> Result<Outcome, Refusal> {
-    let (network, index) = (network_of(state, project, id)?.id, state.index);
+    let network = network_of(state, project, id)?.id;
+    let index = state.index;
     if on && uplink::of(state).prefixes.is_empty() {
         let why =
             "gets no public IPv6 until the operator adds a prefix with `cloudctl uplink add-ipv6`";
         return Err(Refusal::blocked(Kind::Subnet, id, why));
     }
-    if !state
-        .subnets
-        .update(&id, |it| (it.public_ipv6, it.revision) = (on, index))
-    {
-        state
-            .networks
-            .update(&network, |it| (it.public_ipv6, it.revision) = (on, index));
+    let change = |subnet: &mut Subnet| {
+        subnet.public_ipv6 = on;
+        subnet.revision = index;
+    };
+    if !state.subnets.update(&id, change) {
+        // The first subnet is part of the network's record.
+        let change = |network: &mut Network| {
+            network.public_ipv6 = on;
+            network.revision = index;
+        };
+        state.networks.update(&network, change);
     }
     Ok(Outcome::Subnet(id))
 }
 
-/// A network's additional subnets in id order.
+/// Returns a network's additional subnets in id order.
 pub(crate) fn further(state: &State, network: NetworkId) -> impl Iterator<Item = &Subnet> {
-    let all = (network, SubnetId(0))..=(network, SubnetId(u64::MAX));
-    let ids = state.derived.network.subnets.range(all);
+    let keys = (network, SubnetId(0))..=(network, SubnetId(u64::MAX));
+    let ids = state.derived.network.subnets.range(keys);
     ids.filter_map(|(_, id)| state.subnets.get(id))
 }
 
-/// Who has the allocated addresses of a range.
+/// Returns the holders of the allocated addresses of a range.
 fn holders(state: &State, network: NetworkId, range: Ipv4Prefix) -> impl Iterator<Item = &Holder> {
-    let (first, last) = (range.address().to_bits(), range.last().to_bits());
+    let first = range.address().to_bits();
+    let last = range.last().to_bits();
     let held = state
         .derived
         .addresses
@@ -249,7 +267,8 @@ fn invalid(field: &str, rule: impl Into<String>) -> Refusal {
 /// Checks that a range is private, has an allowed length and has no host bits set. Decoding does
 /// not guarantee any of these.
 pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
-    let (min, max) = (SUBNET_PREFIX_LENGTH_MIN, SUBNET_PREFIX_LENGTH_MAX);
+    let min = SUBNET_PREFIX_LENGTH_MIN;
+    let max = SUBNET_PREFIX_LENGTH_MAX;
     if !(min..=max).contains(&range.length()) {
         let rule = format!(
             "/{} is not a length of a subnet: /{min} to /{max}",
@@ -280,7 +299,8 @@ pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcom
     external::refuse(state, network.id, "further subnets")?;
     check_range(command.range)?;
     if network.without_subnet && !network.range().contains(command.range) {
-        let (range, whole) = (command.range, network.range());
+        let range = command.range;
+        let whole = network.range();
         return Err(invalid(
             "cidr",
             format!("{range} is not in the network's range {whole}"),
@@ -292,8 +312,12 @@ pub(crate) fn create(state: &mut State, command: &CreateSubnet) -> Result<Outcom
         let kind = Kind::Subnet;
         return Err(Refusal::NameTaken { kind, name });
     }
-    if let Some(other) = existing.iter().find(|s| s.range.overlaps(command.range)) {
-        let (range, other_range) = (command.range, other.range);
+    if let Some(other) = existing
+        .iter()
+        .find(|subnet| subnet.range.overlaps(command.range))
+    {
+        let range = command.range;
+        let other_range = other.range;
         let rule = format!("{range} overlaps subnet `{}` ({other_range})", other.name);
         return Err(invalid("cidr", rule));
     }
@@ -384,11 +408,11 @@ pub struct CreateSubnet {
     pub public_addresses: bool,
 }
 
-pub(crate) fn note_create(state: &State, c: &CreateSubnet) -> Note {
-    let network = name_of::<Network>(state, &c.network);
-    Note::new("subnet.create", Kind::Subnet, c.id, &c.name)
-        .of(c.project)
-        .detail(format!("{} in {network}", c.range))
+pub(crate) fn note_create(state: &State, command: &CreateSubnet) -> Note {
+    let network = name_of::<Network>(state, &command.network);
+    Note::new("subnet.create", Kind::Subnet, command.id, &command.name)
+        .of(command.project)
+        .detail(format!("{} in {network}", command.range))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SubnetId) -> Note {

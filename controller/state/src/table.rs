@@ -1,8 +1,8 @@
 //! An ordered table of records that is cheap to clone and hashed incrementally.
 //!
 //! Each write updates the record, the table's digest, the project's usage, the index of references
-//! and the list of changes for the store, so that they cannot drift apart. The digest is a sum of record hashes, so equal
-//! contents give equal digests regardless of their history.
+//! and the list of changes for the store, so that they cannot drift apart. The digest is a sum of
+//! record hashes, so equal contents give equal digests regardless of their history.
 
 mod records;
 
@@ -104,7 +104,8 @@ impl<R: Record> Table<R> {
         let key = record.key();
         let store_key = store_key::<R>(&key);
         let bytes = encode(&record);
-        let (owner, takes) = (record.owner(), record.takes());
+        let owner = record.owner();
+        let takes = record.takes();
         let blocked = blocked_by(&record);
         let old = self.records.insert(record);
         let was_blocked = old.as_deref().map(blocked_by).unwrap_or_default();
@@ -209,20 +210,21 @@ impl<R: Record> Table<R> {
         keys.filter_map(move |key| {
             let record = self.records.get(key)?;
             let mut references = record.references().into_iter();
-            let found = references.find(|it| it.target == target && it.may_block())?;
-            Some((record.referrer(), found.on_delete))
+            let blocking =
+                references.find(|reference| reference.target == target && reference.may_block())?;
+            Some((record.referrer(), blocking.on_delete))
         })
     }
 
     fn index_users(&mut self, key: &PlainKey<R>, before: &[Target], after: &[Target]) {
-        for target in before.iter().filter(|it| !after.contains(it)) {
+        for target in before.iter().filter(|target| !after.contains(target)) {
             let users = self.users.entry(*target).or_default();
             users.remove(key);
             if users.is_empty() {
                 self.users.remove(target);
             }
         }
-        for target in after.iter().filter(|it| !before.contains(it)) {
+        for target in after.iter().filter(|target| !before.contains(target)) {
             self.users.entry(*target).or_default().insert(key.clone());
         }
     }
@@ -278,7 +280,7 @@ pub(crate) fn tally<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K, is_adde
 
 fn blocked_by(record: &impl Record) -> Vec<Target> {
     let references = record.references().into_iter().filter(Reference::may_block);
-    references.map(|it| it.target).collect()
+    references.map(|reference| reference.target).collect()
 }
 
 fn encode<R: Record>(record: &R) -> Vec<u8> {

@@ -24,10 +24,10 @@ pub struct Ceiling {
     /// Cores for guests.
     #[n(0)]
     pub vcpus: Option<u32>,
-    /// For guests.
+    /// The memory for guests.
     #[n(1)]
     pub memory: Option<Mib>,
-    /// For guests.
+    /// The disk space for guests.
     #[n(2)]
     pub disk: Option<Mib>,
     #[n(3)]
@@ -52,10 +52,10 @@ impl Ceiling {
     }
 
     fn over(&self, mut facts: NodeFacts) -> NodeFacts {
-        fn least<T: Ord>(said: T, most: Option<T>) -> T {
+        fn least<T: Ord>(reported: T, most: Option<T>) -> T {
             match most {
-                Some(most) => said.min(most),
-                None => said,
+                Some(most) => reported.min(most),
+                None => reported,
             }
         }
         facts.vcpus = least(facts.vcpus, self.vcpus);
@@ -128,7 +128,7 @@ pub fn believed(state: &State, node: Option<&Node>, facts: NodeFacts) -> NodeFac
     }
 }
 
-/// Called for each accepted handshake.
+/// Fills the ceiling's unset bounds from an accepted handshake.
 pub(crate) fn learn(node: &mut Node, facts: &NodeFacts) {
     if let Some(ceiling) = &mut node.trust.ceiling {
         ceiling.learn(facts);
@@ -166,8 +166,8 @@ pub(crate) fn admit(
     installation: u64,
     ceiling: &Ceiling,
 ) {
-    let known = state.nodes.get(&id).cloned();
-    let mut node = known.unwrap_or_else(|| unseen(id, name.clone(), state.time));
+    let existing = state.nodes.get(&id).cloned();
+    let mut node = existing.unwrap_or_else(|| unseen(id, name.clone(), state.time));
     if node.trust.installation != installation {
         // Revoke the previous installation's overlay keys.
         dismiss_keys(state, &mut node);
@@ -228,7 +228,8 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     node.trust.gone = true;
     node.drained = true;
     node.revision = state.index;
-    let (name, last_seen) = (node.facts.name.to_string(), node.last_seen);
+    let name = node.facts.name.to_string();
+    let last_seen = node.last_seen;
     state.nodes.put(node);
     state.placement_revision = state.index;
     crate::operation::moves::forget_node(state, id);
@@ -296,7 +297,7 @@ pub(crate) fn end_run(state: &mut State, instance: &Instance, why: EndReason) {
     // It may have fallen asleep since its host last answered.
     let may_sleep = instance
         .sleep_policy()
-        .is_some_and(|it| it.after_seconds.is_some());
+        .is_some_and(|policy| policy.after_seconds.is_some());
     let (at, why) = match is_stranded(state, instance) || may_sleep {
         true => {
             let proven = instance::observe::last_proof(state, instance);
@@ -365,6 +366,10 @@ impl Allowance {
     }
 }
 
-pub(crate) fn note_remove(state: &State, c: &RemoveNode) -> Note {
-    Note::about::<Node>("node.remove", state, &c.node).detail(if c.force { "forced" } else { "" })
+pub(crate) fn note_remove(state: &State, command: &RemoveNode) -> Note {
+    Note::about::<Node>("node.remove", state, &command.node).detail(if command.force {
+        "forced"
+    } else {
+        ""
+    })
 }

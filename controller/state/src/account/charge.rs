@@ -1,5 +1,5 @@
-//! One-off charges, which the operator adds to a month's invoice. They use up prepaid credit, and do
-//! not count towards a budget.
+//! One-off charges, which the operator adds to a month's invoice. They use up prepaid credit, and
+//! do not count towards a budget.
 
 use nube_billing::statement::{Charge, Item};
 use nube_billing::{UtcMonth, party};
@@ -9,12 +9,13 @@ use nube_types::{Nanos, ProjectId};
 use crate::event::Note;
 use crate::{Outcome, Refusal, State, budget, project, resource};
 
+/// Returns the project's one-off charges in a month.
 pub fn of(state: &State, project: ProjectId, month: UtcMonth) -> &[Item] {
     let month = state
         .accounts
         .get(&project)
-        .and_then(|it| it.months.get(&month));
-    month.map_or(&[], |it| &it.charges)
+        .and_then(|account| account.months.get(&month));
+    month.map_or(&[], |record| &record.charges)
 }
 
 /// Replaces the current month's charge with this description. An amount of zero removes it.
@@ -32,11 +33,12 @@ pub(crate) fn set(
             "required: it is printed on the invoice",
         ));
     }
-    let (month, charge) = (UtcMonth::of(state.time), Charge::OneOff(description));
-    let mut all = of(state, project, month).to_vec();
-    let is_known = all.extract_if(.., |it| it.charge == charge).count() > 0;
+    let month = UtcMonth::of(state.time);
+    let charge = Charge::OneOff(description);
+    let mut charges = of(state, project, month).to_vec();
+    let was_present = charges.extract_if(.., |item| item.charge == charge).count() > 0;
     match exact.0 {
-        0 if is_known => {}
+        0 if was_present => {}
         0 => {
             return Err(Refusal::invalid(
                 "description",
@@ -47,10 +49,10 @@ pub(crate) fn set(
             super::check_amount(state, exact)?;
             resource::check_room(
                 "one-off charges in a month",
-                all.len(),
+                charges.len(),
                 CHARGES_PER_MONTH_MAX,
             )?;
-            all.push(Item { charge, exact });
+            charges.push(Item { charge, exact });
         }
         _ => {
             let rule = format!(
@@ -60,8 +62,8 @@ pub(crate) fn set(
             return Err(Refusal::invalid("amount_nanos", rule));
         }
     }
-    budget::change(state, project, |it| {
-        it.months.entry(month).or_default().charges = all
+    budget::change(state, project, |account| {
+        account.months.entry(month).or_default().charges = charges
     });
     Ok(Outcome::Done)
 }

@@ -8,6 +8,7 @@ use crate::outcome::Refusal;
 use crate::state::State;
 use crate::{budget, launch_template, nat_gateway, prefix_list};
 
+/// Refuses a command that a suspended project may not send.
 pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(), Refusal> {
     let account = state.accounts.get(&project);
     let is_suspended = account.is_some_and(|account| account.suspension.is_some());
@@ -17,7 +18,7 @@ pub fn check(state: &State, project: ProjectId, command: &Command) -> Result<(),
     }
 }
 
-/// Deleting, revoking and leaving, the changes that must precede them, and the billing details.
+/// Allows deleting, revoking and leaving, the changes that must precede them, and billing details.
 /// The commands that could start or grow something check the project's limits themselves.
 fn is_allowed(state: &State, command: &Command) -> bool {
     use Command::*;

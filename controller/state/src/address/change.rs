@@ -33,7 +33,10 @@ fn target_text(state: &State, target: AddressTarget) -> String {
 fn store(state: &mut State, mut address: Address) {
     address.revision = state.index;
     let before = state.addresses.get(&address.id).cloned();
-    let targets = [before.as_ref().and_then(|b| b.target), address.target];
+    let targets = [
+        before.as_ref().and_then(|before| before.target),
+        address.target,
+    ];
     if let Some(before) = &before {
         state.derived.network.forget_address(before);
     }
@@ -91,7 +94,7 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
 pub(crate) fn allocate_at_launch(
     state: &mut State,
     id: InstanceId,
-    is_asked: bool,
+    is_requested: bool,
 ) -> Result<(), Refusal> {
     let instance: &Instance = resource::get(state, &id)?;
     let subnet = subnet::around(
@@ -99,7 +102,7 @@ pub(crate) fn allocate_at_launch(
         resource::get(state, &instance.network)?,
         instance.address,
     );
-    if !is_asked && !subnet.is_some_and(|it| it.public_addresses) {
+    if !is_requested && !subnet.is_some_and(|subnet| subnet.public_addresses) {
         return Ok(());
     }
     external::refuse(state, instance.network, "elastic addresses")?;
@@ -120,9 +123,12 @@ pub(crate) fn allocate_at_launch(
 
 fn check_no_gateway(state: &State, address: &Address) -> Result<(), Refusal> {
     match crate::nat_gateway::of(state, (crate::Kind::Address, address.id.0)).next() {
-        Some(it) => Err(in_use(
+        Some(gateway) => Err(in_use(
             address,
-            format!("belongs to NAT gateway `{}`; delete that first", it.name),
+            format!(
+                "belongs to NAT gateway `{}`; delete that first",
+                gateway.name
+            ),
         )),
         None => Ok(()),
     }

@@ -17,6 +17,8 @@ use crate::{Instance, Volume, backup, operation};
 
 /// The pause after the first failure. It doubles, up to the schedule's interval.
 const RETRY_MS: u64 = 60_000;
+/// The limit keeps the shift from overflowing. The pause exceeds every interval by then.
+const RETRY_DOUBLINGS_MAX: u32 = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct BackupSchedule {
@@ -30,7 +32,7 @@ pub struct BackupSchedule {
     pub keep: u32,
     #[n(4)]
     pub next_at: TimestampMs,
-    /// Failures in a row, and the cause of the last.
+    /// The number of failures in a row. `problem` is the cause of the last one.
     #[n(5)]
     pub failures: u32,
     #[n(6)]
@@ -62,13 +64,14 @@ pub struct SetBackupSchedule {
 }
 
 pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outcome, Refusal> {
-    let (project, origin) = (command.project, command.origin);
-    let known = state
+    let project = command.project;
+    let origin = command.origin;
+    let existing = state
         .backup_schedules
         .get(&origin)
-        .filter(|it| it.project == project);
+        .filter(|schedule| schedule.project == project);
     let Some((every_s, keep)) = command.plan else {
-        if known.is_some() {
+        if existing.is_some() {
             forget(state, origin);
         }
         return Ok(Outcome::Done);
@@ -90,29 +93,36 @@ pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outc
         project,
         every_s,
         keep,
-        next_at: known.map_or(state.time, |it| it.next_at.min(latest)),
-        failures: known.map_or(0, |it| it.failures),
-        problem: known.map(|it| it.problem.clone()).unwrap_or_default(),
+        next_at: existing.map_or(state.time, |schedule| schedule.next_at.min(latest)),
+        failures: existing.map_or(0, |schedule| schedule.failures),
+        problem: existing
+            .map(|schedule| schedule.problem.clone())
+            .unwrap_or_default(),
         all_disks: command.all_disks,
     };
     state.backup_schedules.put(schedule);
     Ok(Outcome::Done)
 }
 
-/// Called when the disk is deleted or lost.
+/// Removes the schedule of a disk that is deleted or lost.
 pub(crate) fn forget(state: &mut State, origin: Origin) {
     state.backup_schedules.remove(&origin);
 }
 
-/// The schedules whose backup should start. A project's run one after the other.
+/// Returns the schedules whose backup should start. A project's backups run one at a time.
 pub fn due(state: &State) -> impl Iterator<Item = &BackupSchedule> {
-    state.backup_schedules.iter().filter(|it| is_due(state, it))
+    state
+        .backup_schedules
+        .iter()
+        .filter(|schedule| is_due(state, schedule))
 }
 
 fn is_due(state: &State, schedule: &BackupSchedule) -> bool {
     let mut running = operation::running(state);
     schedule.next_at <= state.time
-        && !running.any(|it| it.project == schedule.project && it.as_backup().is_some())
+        && !running.any(|operation| {
+            operation.project == schedule.project && operation.as_backup().is_some()
+        })
 }
 
 /// Starts a backup that is due. If it is refused, the schedule records why.
@@ -123,7 +133,7 @@ pub(crate) fn run(
     operation: OperationId,
 ) -> Result<Outcome, Refusal> {
     let schedule = state.backup_schedules.get(&origin);
-    let Some(mut schedule) = schedule.filter(|it| is_due(state, it)).cloned() else {
+    let Some(mut schedule) = schedule.filter(|schedule| is_due(state, schedule)).cloned() else {
         return Ok(Outcome::Done);
     };
     let command = StartBackup {
@@ -144,20 +154,23 @@ pub(crate) fn run(
     Ok(Outcome::Done)
 }
 
+/// Records a failure, and schedules a retry.
 pub(super) fn failed(state: &mut State, origin: Origin, problem: &str) {
-    // Its retries would each send a mail.
+    // Only the first failure is reported, or else each retry would send a mail.
     if state
         .backup_schedules
         .get(&origin)
-        .is_some_and(|it| it.failures == 0)
+        .is_some_and(|schedule| schedule.failures == 0)
     {
         report(state, origin, problem);
     }
     let now = state.time;
-    state.backup_schedules.update(&origin, |it| {
-        let retry_at = now.0.saturating_add(RETRY_MS << it.failures.min(20));
-        it.next_at = it.next_at.min(TimestampMs(retry_at));
-        (it.failures, it.problem) = (it.failures.saturating_add(1), bounded(problem));
+    state.backup_schedules.update(&origin, |schedule| {
+        let pause_ms = RETRY_MS << schedule.failures.min(RETRY_DOUBLINGS_MAX);
+        let retry_at = now.0.saturating_add(pause_ms);
+        schedule.next_at = schedule.next_at.min(TimestampMs(retry_at));
+        schedule.failures = schedule.failures.saturating_add(1);
+        schedule.problem = bounded(problem);
     });
 }
 
@@ -166,12 +179,12 @@ pub(super) fn succeeded(state: &mut State, origin: Origin) -> Vec<Origin> {
     let Some(mut schedule) = state.backup_schedules.get(&origin).cloned() else {
         return Vec::new();
     };
-    let all = backup::of_origin(state, schedule.project, origin).into_iter();
-    let scheduled = all
+    let backups = backup::of_origin(state, schedule.project, origin).into_iter();
+    let scheduled = backups
         .rev()
-        .filter(|it| it.is_scheduled && it.part_of.is_none());
+        .filter(|backup| backup.is_scheduled && backup.part_of.is_none());
     let old = scheduled.skip(schedule.keep as usize).flat_map(|root| {
-        let parts = root.setup.iter().flat_map(|it| it.parts());
+        let parts = root.setup.iter().flat_map(|setup| setup.parts());
         let parts = parts.filter_map(|id| state.backups.get(&id));
         std::iter::once(root).chain(parts)
     });
@@ -179,21 +192,22 @@ pub(super) fn succeeded(state: &mut State, origin: Origin) -> Vec<Origin> {
     for backup in &old {
         backup::remove(state, backup);
     }
-    (schedule.failures, schedule.problem) = (0, String::new());
+    schedule.failures = 0;
+    schedule.problem = String::new();
     state.backup_schedules.put(schedule);
-    old.iter().map(|it| it.origin).collect()
+    old.iter().map(|backup| backup.origin).collect()
 }
 
-pub(crate) fn note_set(state: &State, c: &SetBackupSchedule) -> Note {
-    let detail = match c.plan {
+pub(crate) fn note_set(state: &State, command: &SetBackupSchedule) -> Note {
+    let detail = match command.plan {
         Some((every_s, keep)) => format!("every {every_s} s, keep {keep}"),
         None => "removed".to_owned(),
     };
-    let note = match c.origin {
+    let note = match command.origin {
         Origin::Instance(id) => Note::about::<Instance>("backup.schedule", state, &id),
         Origin::Volume(id) => Note::about::<Volume>("backup.schedule", state, &id),
     };
-    note.of(c.project).detail(detail)
+    note.of(command.project).detail(detail)
 }
 
 /// Mails the disk's project that its backup has failed.
@@ -202,9 +216,12 @@ pub(super) fn report(state: &mut State, origin: Origin, problem: &str) {
         Origin::Instance(id) => state
             .instances
             .get(&id)
-            .filter(|it| it.desired != crate::DesiredState::Deleted)
-            .map(|it| (it.project, &it.name)),
-        Origin::Volume(id) => state.volumes.get(&id).map(|it| (it.project, &it.name)),
+            .filter(|instance| instance.desired != crate::DesiredState::Deleted)
+            .map(|instance| (instance.project, &instance.name)),
+        Origin::Volume(id) => state
+            .volumes
+            .get(&id)
+            .map(|volume| (volume.project, &volume.name)),
     };
     if let Some((project, name)) = disk {
         mail::notify(

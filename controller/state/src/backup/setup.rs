@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::volume::{self, Backend, Phase, Volume};
 use crate::{subnet, version};
 
-/// It keeps nothing from being deleted: a launch can replace each part.
+/// An instance's settings. They block no deletion, because a launch can replace each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Setup {
     #[n(0)]
@@ -40,12 +40,12 @@ pub struct Part {
     pub path: String,
 }
 
-/// The instance that boots from this disk.
+/// Returns the instance that boots from this disk.
 pub(super) fn instance_of(state: &State, origin: Origin) -> Option<&Instance> {
     let id = match origin {
         Origin::Instance(id) => id,
         Origin::Volume(id) => {
-            let volume = state.volumes.get(&id).filter(|it| it.is_root())?;
+            let volume = state.volumes.get(&id).filter(|volume| volume.is_root())?;
             volume.user(state)?.instance
         }
     };
@@ -53,17 +53,18 @@ pub(super) fn instance_of(state: &State, origin: Origin) -> Option<&Instance> {
     instance.filter(|_| version::of(state) >= version::CONTINUITY)
 }
 
+/// Returns the volumes other than the root disk that stay attached, in the order of their slots.
 pub(super) fn data_volumes<'a>(state: &'a State, instance: &Instance) -> Vec<&'a Volume> {
-    let all = volume::of_instance(state, instance.id);
-    let data = all.filter(|it| !it.is_root() && it.phase() != Some(Phase::Detaching));
-    let mut data = Vec::from_iter(data);
-    data.sort_by_key(|it| it.attachment.as_ref().map(|it| it.slot));
-    data
+    let mut volumes: Vec<_> = volume::of_instance(state, instance.id)
+        .filter(|volume| !volume.is_root() && volume.phase() != Some(Phase::Detaching))
+        .collect();
+    volumes.sort_by_key(|volume| volume.attachment.as_ref().map(|attachment| attachment.slot));
+    volumes
 }
 
 impl Setup {
-    /// The backups of `volumes` take the ids after `root`.
-    pub(super) fn of(
+    /// Records the instance's settings. The backups of `volumes` take the ids after `root`.
+    pub(super) fn from_instance(
         state: &State,
         instance: &Instance,
         root: OperationId,
@@ -72,19 +73,21 @@ impl Setup {
         let disks = std::iter::once(volume::root_of(state, instance.id));
         let disks = disks.chain(volumes.iter().copied().map(Some));
         let disks = disks.zip(0..).map(|(volume, number)| {
-            let attachment = volume.and_then(|it| it.attachment.as_ref());
+            let attachment = volume.and_then(|volume| volume.attachment.as_ref());
             Part {
                 backup: BackupId(root.0.wrapping_add(number)),
-                backend: volume.map_or(Backend::Local, |it| it.backend),
-                path: attachment.map(|it| it.path.clone()).unwrap_or_default(),
+                backend: volume.map_or(Backend::Local, |volume| volume.backend),
+                path: attachment
+                    .map(|attachment| attachment.path.clone())
+                    .unwrap_or_default(),
             }
         });
         let network = state.networks.get(&instance.network);
-        let around = network.and_then(|it| subnet::around(state, it, instance.address));
+        let subnet = network.and_then(|network| subnet::around(state, network, instance.address));
         Self {
             instance_type: instance.instance_type.clone(),
             network: instance.network,
-            subnet: around.map_or(subnet::first_id(instance.network), |it| it.id),
+            subnet: subnet.map_or(subnet::first_id(instance.network), |subnet| subnet.id),
             security_groups: instance.security_groups.clone(),
             disks: disks.collect(),
             behavior: instance.behavior,
@@ -92,8 +95,8 @@ impl Setup {
         }
     }
 
-    /// The backups of the volumes.
+    /// Returns the backups of the volumes, without that of the root disk.
     pub fn parts(&self) -> impl Iterator<Item = BackupId> {
-        self.disks.iter().skip(1).map(|it| it.backup)
+        self.disks.iter().skip(1).map(|part| part.backup)
     }
 }

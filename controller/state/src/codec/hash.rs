@@ -14,8 +14,8 @@ const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 /// Hash of the state's content, equal on every replica at a given index.
 ///
 /// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
-/// version, what a restore sets, members and join tokens, so that a restored cluster has the hash of its
-/// backup.
+/// version, what a restore sets, members and join tokens, so that a restored cluster has the hash
+/// of its backup.
 pub fn state_hash(state: &State) -> [u8; 32] {
     let mut meta = Meta::of(state);
     meta.index = 0;
@@ -54,7 +54,10 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     if let Some(version) = state.cluster.and_then(|cluster| cluster.version) {
         hasher.update(&version.to_be_bytes());
     }
-    if state.cluster.is_some_and(|it| it.awaits_invoice_number) {
+    if state
+        .cluster
+        .is_some_and(|cluster| cluster.awaits_invoice_number)
+    {
         hasher.update(&[1]);
     }
     for lanes in [state.members.digest(), state.join_tokens.digest()] {

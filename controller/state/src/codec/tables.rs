@@ -47,12 +47,12 @@ impl<R: Record> StoredTable for Table<R> {
     }
 
     fn references(&self) -> Vec<(Referrer, Reference)> {
-        let mut all = Vec::new();
+        let mut pairs = Vec::new();
         for record in self.iter() {
             let references = record.references().into_iter();
-            all.extend(references.map(|it| (record.referrer(), it)));
+            pairs.extend(references.map(|reference| (record.referrer(), reference)));
         }
-        all
+        pairs
     }
 
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + '_> {

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use nube_types::TimestampMs;
 
-/// `None` is the default in a record, and no change in a command.
+/// A field that is `None` means the default in a record, and no change in a command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Behavior {
     #[n(0)]
@@ -15,47 +15,48 @@ pub struct Behavior {
 }
 
 impl Behavior {
-    /// `None` if only defaults result, which is how earlier releases store them.
+    /// Applies these changes to `old`. Returns `None` if only defaults result, which is how earlier
+    /// releases store them.
     pub fn over(self, old: Option<Self>) -> Option<Self> {
         let old = old.unwrap_or_default();
         let new = Self {
             metadata_without_token: self
                 .metadata_without_token
                 .or(old.metadata_without_token)
-                .filter(|it| *it),
+                .filter(|is_allowed| *is_allowed),
             metadata_hop_limit: self
                 .metadata_hop_limit
                 .or(old.metadata_hop_limit)
-                .filter(|it| *it > 1),
+                .filter(|hops| *hops > 1),
             delete_on_shutdown: self
                 .delete_on_shutdown
                 .or(old.delete_on_shutdown)
-                .filter(|it| *it),
+                .filter(|deletes| *deletes),
         };
         (new != Self::default()).then_some(new)
     }
 
-    /// For the audit log.
+    /// Describes each change for the audit log.
     pub(super) fn changes(self) -> impl Iterator<Item = String> {
-        let all = [
+        let changes = [
             self.metadata_without_token
-                .map(|it| format!("metadata_without_token={it}")),
+                .map(|is_allowed| format!("metadata_without_token={is_allowed}")),
             self.metadata_hop_limit
-                .map(|it| format!("metadata_hop_limit={it}")),
+                .map(|hops| format!("metadata_hop_limit={hops}")),
             self.delete_on_shutdown
-                .map(|it| format!("delete_on_shutdown={it}")),
+                .map(|deletes| format!("delete_on_shutdown={deletes}")),
         ];
-        all.into_iter().flatten()
+        changes.into_iter().flatten()
     }
 }
 
 impl super::Instance {
-    /// Its owner has a further use for it, before the deletion that its power-off has scheduled.
+    /// Cancels the deletion that a power-off has scheduled, as the owner uses the instance again.
     pub(super) fn keep_after_shutdown(&mut self, now: TimestampMs) {
-        let is_wanted = self
+        let deletes_on_shutdown = self
             .behavior
-            .is_some_and(|it| it.delete_on_shutdown == Some(true));
-        if is_wanted && self.reason == nube_types::text::POWERED_OFF {
+            .is_some_and(|behavior| behavior.delete_on_shutdown == Some(true));
+        if deletes_on_shutdown && self.reason == nube_types::text::POWERED_OFF {
             self.expires_at.take_if(|at| *at <= now);
         }
     }

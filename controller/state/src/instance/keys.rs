@@ -28,7 +28,7 @@ pub struct KeyChanges {
     /// The placement and version that the host has last reported on.
     #[n(2)]
     pub reported: Option<(PlacementEpoch, u64)>,
-    /// From that report; empty if the guest was updated.
+    /// The problem from that report, or empty if the guest was updated.
     #[n(3)]
     pub problem: String,
     /// One of its keys was revoked, and the host has not reported on that yet.
@@ -64,10 +64,10 @@ pub struct RevokeSshKey {
     /// The id that the key has or had, for the audit log.
     #[n(1)]
     pub id: SshKeyId,
-    /// In OpenSSH form.
+    /// The key in OpenSSH form.
     #[n(2)]
     pub public_key: String,
-    /// For the audit log.
+    /// The fingerprint is for the audit log.
     #[n(3)]
     pub fingerprint: String,
 }
@@ -88,7 +88,7 @@ pub struct KeyResult {
     pub epoch: PlacementEpoch,
     #[n(2)]
     pub version: u64,
-    /// Empty if the guest was updated.
+    /// The problem is empty if the guest was updated.
     #[n(3)]
     pub problem: String,
 }
@@ -102,7 +102,7 @@ pub enum KeyState<'a> {
     Failed(&'a str),
 }
 
-/// `None` for an instance without a login.
+/// Returns whether the guest has its keys, or `None` for an instance without a login.
 pub fn state_of<'a>(state: &State, instance: &'a Instance) -> Option<KeyState<'a>> {
     if !has_login(state, instance) {
         return None;
@@ -112,8 +112,8 @@ pub fn state_of<'a>(state: &State, instance: &'a Instance) -> Option<KeyState<'a
     };
     let is_reported = changes.reported == Some((instance.epoch, changes.version));
     let node = state.nodes.get(&instance.node);
-    let is_reachable = node.is_some_and(|it| it.reachable);
-    let is_too_old = node.is_some_and(|it| it.facts.agent_version.starts_with("0.1."));
+    let is_reachable = node.is_some_and(|node| node.reachable);
+    let is_too_old = node.is_some_and(|node| node.facts.agent_version.starts_with("0.1."));
     Some(match instance.state {
         _ if is_reported && changes.problem.is_empty() => KeyState::Current,
         InstanceState::Stopped => KeyState::AtNextStart,
@@ -165,15 +165,15 @@ fn push_newest<T>(list: &mut Vec<T>, newest: T) {
 /// Returns whether the instance had the key.
 fn remove(state: &State, instance: &mut Instance, key: &str) -> bool {
     let mut lines = instance.authorized_keys.iter();
-    let Some(at) = lines.position(|line| marker(line) == key) else {
+    let Some(position) = lines.position(|line| marker(line) == key) else {
         return false;
     };
-    instance.authorized_keys.remove(at);
-    instance.ssh_keys.remove(at);
+    instance.authorized_keys.remove(position);
+    instance.ssh_keys.remove(position);
     // One key may be registered under several names.
     remove(state, instance, key);
     let changes = next_version(state, instance);
-    changes.removed.retain(|(known, _)| known != key);
+    changes.removed.retain(|(removed, _)| removed != key);
     push_newest(&mut changes.removed, (key.to_owned(), changes.version));
     true
 }
@@ -192,16 +192,16 @@ pub(crate) fn change(
     }
     let had_keys = !instance.ssh_keys.is_empty();
     for id in &command.remove_keys {
-        if let Some(at) = instance.ssh_keys.iter().position(|own| own == id) {
-            let key = marker(&instance.authorized_keys[at]).to_owned();
+        if let Some(position) = instance.ssh_keys.iter().position(|own| own == id) {
+            let key = marker(&instance.authorized_keys[position]).to_owned();
             remove(state, instance, &key);
         }
     }
     for id in &command.add_keys {
         let line = &resource::owned::<SshKey>(state, command.project, id)?.public_key;
         let mut own = instance.authorized_keys.iter();
-        if let Some(at) = own.position(|own| marker(own) == marker(line)) {
-            instance.ssh_keys[at] = *id;
+        if let Some(position) = own.position(|own| marker(own) == marker(line)) {
+            instance.ssh_keys[position] = *id;
             continue;
         }
         let count = instance.ssh_keys.len();
@@ -216,52 +216,59 @@ pub(crate) fn change(
     Ok(())
 }
 
-/// Every instance is updated, because its owner may have added the key by hand.
+/// Revokes a key. Every instance is updated, because its owner may have added the key by hand.
 pub(crate) fn revoke(state: &mut State, command: &RevokeSshKey) -> Result<Outcome, Refusal> {
-    let (project, key) = (command.project, marker(&command.public_key));
+    let project = command.project;
+    let key = marker(&command.public_key);
     project::find(state, project)?;
-    let registered = ssh_key::of_project(state, project).filter(|it| marker(&it.public_key) == key);
-    for id in registered.map(|it| it.id).collect::<Vec<_>>() {
+    let registered = ssh_key::of_project(state, project)
+        .filter(|registered| marker(&registered.public_key) == key);
+    for id in registered
+        .map(|registered| registered.id)
+        .collect::<Vec<_>>()
+    {
         ssh_key::delete(state, project, id)?;
     }
     let mut markers = revoked(state, project).to_vec();
-    markers.retain(|known| known != key);
+    markers.retain(|listed| listed != key);
     push_newest(&mut markers, key.to_owned());
     state.revoked_keys.put(RevokedKeys { project, markers });
-    let all = state
+    let instances = state
         .instances_of(project, None)
-        .filter(|it| has_login(state, it));
-    for mut instance in all.cloned().collect::<Vec<_>>() {
-        let had_it = remove(state, &mut instance, key);
+        .filter(|instance| has_login(state, instance));
+    for mut instance in instances.cloned().collect::<Vec<_>>() {
+        let had_key = remove(state, &mut instance, key);
         let changes = next_version(state, &mut instance);
         // A session may have outlived an earlier removal of the key.
-        changes.is_revoking |= had_it || changes.removed.iter().any(|(known, _)| known == key);
+        changes.is_revoking |= had_key || changes.removed.iter().any(|(removed, _)| removed == key);
         instance::store(state, instance);
     }
     Ok(Outcome::Done)
 }
 
+/// Returns the markers of the keys that the project has revoked.
 pub fn revoked(state: &State, project: ProjectId) -> &[String] {
     state
         .revoked_keys
         .get(&project)
-        .map_or(&[], |it| &it.markers)
+        .map_or(&[], |record| &record.markers)
 }
 
 /// Importing a revoked key allows it again.
 pub(crate) fn reinstate(state: &mut State, project: ProjectId, public_key: &str) {
     let key = marker(public_key);
-    if revoked(state, project).iter().any(|known| known == key) {
-        let forget = |revoked: &mut RevokedKeys| revoked.markers.retain(|known| known != key);
+    if revoked(state, project).iter().any(|listed| listed == key) {
+        let forget = |revoked: &mut RevokedKeys| revoked.markers.retain(|listed| listed != key);
         state.revoked_keys.update(&project, forget);
     }
 }
 
-/// Whether the result is about the current keys of an instance on this node, and is not known yet.
+/// Returns whether the result is new, and about the current keys of an instance on this node.
 pub fn is_news(state: &State, node: NodeId, result: &KeyResult) -> bool {
     let instance = state.instances.get(&result.instance);
-    let instance = instance.filter(|it| (it.node, it.epoch) == (node, result.epoch));
-    let changes = instance.and_then(|it| it.key_changes.as_ref());
+    let instance =
+        instance.filter(|instance| (instance.node, instance.epoch) == (node, result.epoch));
+    let changes = instance.and_then(|instance| instance.key_changes.as_ref());
     changes.is_some_and(|changes| {
         let is_known = changes.reported == Some((result.epoch, result.version))
             && changes.problem == bounded(&result.problem);
@@ -290,9 +297,9 @@ pub(crate) fn report(state: &mut State, command: &ReportKeys) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-pub(crate) fn note_revoke(state: &State, c: &RevokeSshKey) -> Note {
-    let name = resource::name_of::<SshKey>(state, &c.id);
-    Note::new("ssh_key.revoke", Kind::SshKey, c.id, name)
-        .of(c.project)
-        .detail(&c.fingerprint)
+pub(crate) fn note_revoke(state: &State, command: &RevokeSshKey) -> Note {
+    let name = resource::name_of::<SshKey>(state, &command.id);
+    Note::new("ssh_key.revoke", Kind::SshKey, command.id, name)
+        .of(command.project)
+        .detail(&command.fingerprint)
 }

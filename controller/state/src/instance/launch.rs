@@ -32,10 +32,10 @@ pub(crate) fn launch_into(
     group: Option<ScalingGroupId>,
     has_root_volume: bool,
 ) -> Result<Outcome, Refusal> {
-    let asked = command.options.and_then(|options| options.public_address);
+    let requested = command.options.and_then(|options| options.public_address);
     let network = find_network(state, command).ok();
     let by_subnet = || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
-    let is_public = asked.unwrap_or_else(by_subnet);
+    let is_public = requested.unwrap_or_else(by_subnet);
     if !is_public && command.expose.is_none() && command.new_volumes.is_none() {
         return create(state, command, group, has_root_volume);
     }
@@ -43,7 +43,7 @@ pub(crate) fn launch_into(
         let outcome = create(state, command, group, has_root_volume)?;
         for new in &command.instances {
             if is_public {
-                address::allocate_at_launch(state, new.id, asked.is_some())?;
+                address::allocate_at_launch(state, new.id, requested.is_some())?;
             }
             let services = command.expose.as_deref().unwrap_or_default();
             exposed_port::at_launch(state, command.project, new.id, services)?;
@@ -76,14 +76,15 @@ fn create(
     hardware::check_image(&image, devices)?;
     check_places(state, command, &size, isolation, devices)?;
     let network = find_network(state, command);
-    let (project, within) = (command.project, network.as_ref().ok().copied());
+    let project = command.project;
+    let within = network.as_ref().ok().copied();
     let groups = security_group::chosen(state, project, within, &command.security_groups)?;
     let network = network?;
     let mut hosts = command
         .instances
         .iter()
-        .filter_map(|it| state.nodes.get(&it.node));
-    if let Some(why) = hosts.find_map(|it| uplink::lack(state, it, network, &size.name)) {
+        .filter_map(|new| state.nodes.get(&new.node));
+    if let Some(why) = hosts.find_map(|host| uplink::lack(state, host, network, &size.name)) {
         let why = format!("cannot use the chosen host: {why}; ask the operator");
         return Err(Refusal::conflict(
             Kind::Instance,
@@ -91,14 +92,14 @@ fn create(
             why,
         ));
     }
-    let ask = network::Ask {
+    let request = network::Ask {
         network,
         subnet: command.subnet,
         address: command.address,
         count: command.instances.len(),
     };
     // The last check and the first change: nothing below may refuse.
-    let addresses = network::allocate(state, &ask)?;
+    let addresses = network::allocate(state, &request)?;
     for (new, address) in command.instances.iter().zip(addresses) {
         let mut instance = record(state, command, new, &image, &size);
         instance.scaling_group = group;
@@ -187,10 +188,12 @@ pub(crate) fn check_image_and_type(
 ) -> Result<(Image, InstanceType), Refusal> {
     let absent = |kind, reference: String| Refusal::NotFound { kind, reference };
     if let Some(named) = &command.image_named {
-        let now = image::find(state, command.project, named);
-        if now.is_none_or(|now| now.id != command.image) {
-            let (kind, reference) = (Kind::Image, named.clone());
-            return Err(Refusal::StaleName { kind, reference });
+        let current = image::find(state, command.project, named);
+        if current.is_none_or(|current| current.id != command.image) {
+            return Err(Refusal::StaleName {
+                kind: Kind::Image,
+                reference: named.clone(),
+            });
         }
     }
     let image = state
@@ -203,9 +206,9 @@ pub(crate) fn check_image_and_type(
         .get(&command.instance_type)
         .ok_or_else(|| absent(Kind::InstanceType, command.instance_type.clone()))?;
     instance_type::check(state, size, image)?;
-    let asked = command.options.and_then(|options| options.disk);
+    let requested_disk = command.options.and_then(|options| options.disk);
     let size = InstanceType {
-        disk: resize::disk_of(size, image).max(asked.unwrap_or_default()),
+        disk: resize::disk_of(size, image).max(requested_disk.unwrap_or_default()),
         ..size.clone()
     };
     Ok((image.clone(), size))
@@ -242,11 +245,11 @@ fn check_names(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
             });
         }
         // The ledger outlives the record, and its runs must not be overwritten.
-        let known = state.instances.get(&new.id).is_some()
+        let is_used = state.instances.get(&new.id).is_some()
             || state.usage.get(&(new.id.into(), 1)).is_some()
             || traffic::is_known(state, new.id)
             || eviction::is_owed(state, new.id);
-        if known || !fresh_ids.insert(new.id) {
+        if is_used || !fresh_ids.insert(new.id) {
             return Err(Refusal::IdTaken(new.id.to_string()));
         }
     }
@@ -280,7 +283,8 @@ fn check_places(
             return Err(stale(why.to_owned()));
         }
         let used = used.entry(new.node).or_insert_with(|| {
-            let (mut used, size) = (state.node_use(new.node), pinned::size(state, command.image));
+            let mut used = state.node_use(new.node);
+            let size = pinned::size(state, command.image);
             let image = pinned::missing(state, new.node, command.image, size);
             used.disk.0 = used.disk.0.saturating_add(image.0);
             used

@@ -14,7 +14,7 @@ use crate::state::State;
 /// Bounds the work of one tick; the next tick does the rest.
 const AT_ONCE: usize = 1_000;
 
-/// The deadline of a transitional state, in ms of replicated time.
+/// Returns the deadline of a transitional state, in ms of replicated time.
 pub fn deadline_ms(state: InstanceState) -> Option<u64> {
     match state {
         InstanceState::Pending | InstanceState::Starting => Some(STARTING_DEADLINE_MS),
@@ -73,7 +73,7 @@ fn delete_expired(state: &mut State) {
         .iter()
         .take_while(|(at, _)| *at <= state.time);
     let due = due.filter_map(|(_, id)| state.instances.get(id));
-    let due = due.filter(|it| reference::check_unused(state, *it).is_ok());
+    let due = due.filter(|instance| reference::check_unused(state, *instance).is_ok());
     for instance in due.take(AT_ONCE).cloned().collect::<Vec<_>>() {
         let note = Note::of_instance("instance.expire", state, instance.project, instance.id);
         state.notes.push(note);
@@ -81,18 +81,18 @@ fn delete_expired(state: &mut State) {
     }
 }
 
-/// The instances that have been in an index for `ms` and pass a check. The lowest ids come first.
+/// Returns the instances that have been in an index for `age_ms` and pass a check, by id.
 fn due(
     state: &State,
     index: &OrdSet<(TimestampMs, InstanceId)>,
-    ms: u64,
+    age_ms: u64,
     check: impl Fn(&Instance) -> bool,
 ) -> Vec<InstanceId> {
     let old = index
         .iter()
-        .take_while(|it| state.time.since_ms(it.0) >= ms);
+        .take_while(|(since, _)| state.time.since_ms(*since) >= age_ms);
     let passes = |id: &InstanceId| state.instances.get(id).is_some_and(&check);
-    let mut ids: Vec<_> = old.map(|it| it.1).collect();
+    let mut ids: Vec<_> = old.map(|(_, id)| *id).collect();
     ids.sort_unstable();
     ids.into_iter().filter(passes).take(AT_ONCE).collect()
 }
@@ -100,7 +100,9 @@ fn due(
 fn enforce_deadlines(state: &mut State) {
     let shortest_ms = STARTING_DEADLINE_MS.min(STOPPING_DEADLINE_MS);
     let index = &state.derived.transitional;
-    for id in due(state, index, shortest_ms, |it| is_overdue(state, it)) {
+    for id in due(state, index, shortest_ms, |instance| {
+        is_overdue(state, instance)
+    }) {
         let Some(mut instance) = state.instances.get(&id).cloned() else {
             continue;
         };
@@ -111,8 +113,12 @@ fn enforce_deadlines(state: &mut State) {
                 DesiredState::Stopped => "stop --force",
                 DesiredState::Running | DesiredState::Deleted => "start",
             };
-            let (state, retry) = (instance.state.word(), &format!("{verb} {}", instance.name));
-            instance.reason = Reason::TimedOut { state, retry }.to_string();
+            let retry = format!("{verb} {}", instance.name);
+            instance.reason = Reason::TimedOut {
+                state: instance.state.word(),
+                retry: &retry,
+            }
+            .to_string();
             instance.state = InstanceState::Failed;
         }
         instance::store(state, instance);
@@ -136,7 +142,7 @@ fn is_overdue(state: &State, instance: &Instance) -> bool {
     node.is_some_and(|node| late(instance.state_changed_at.max(node.reachable_since)))
         && (instance.state == InstanceState::Stopping
             || crate::volume::of_instance(state, instance.id)
-                .all(|it| it.ready_since().is_some_and(late)))
+                .all(|volume| volume.ready_since().is_some_and(late)))
 }
 
 fn purge_deleted(state: &mut State) {

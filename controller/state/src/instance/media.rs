@@ -30,7 +30,7 @@ pub struct Media {
 pub struct Medium {
     #[n(0)]
     pub image: ImageId,
-    /// See [`Instance::pinned`].
+    /// What the image reserves on the host, as in [`Instance::pinned`].
     #[n(1)]
     pub pinned: Option<Mib>,
 }
@@ -44,7 +44,7 @@ pub struct ChangeMedia {
     pub instance: InstanceId,
     #[n(2)]
     pub change: Change,
-    /// A reboot cuts the power.
+    /// If set, a reboot cuts the power.
     #[n(3)]
     pub force: bool,
 }
@@ -65,26 +65,30 @@ pub enum Change {
 }
 
 impl Instance {
-    /// Its own image and its media, with what each reserves on its host.
+    /// Returns its own image and its media, with what each reserves on its host.
     pub fn images(&self) -> impl Iterator<Item = (ImageId, Option<Mib>)> {
         let media = self
             .media
             .iter()
-            .flat_map(|it| it.discs.iter().chain([&it.rescue]));
-        let media = media.flatten().map(|it| (it.image, it.pinned));
+            .flat_map(|media| media.discs.iter().chain([&media.rescue]));
+        let media = media.flatten().map(|medium| (medium.image, medium.pinned));
         [(self.image, self.pinned)].into_iter().chain(media)
     }
 
     pub fn discs(&self) -> [Option<ImageId>; CD_DRIVES] {
-        let discs = self.media.as_ref().map(|it| it.discs).unwrap_or_default();
-        discs.map(|disc| disc.map(|it| it.image))
+        let discs = self
+            .media
+            .as_ref()
+            .map(|media| media.discs)
+            .unwrap_or_default();
+        discs.map(|disc| disc.map(|medium| medium.image))
     }
 
     pub fn rescue(&self) -> Option<ImageId> {
         Some(self.media.as_ref()?.rescue?.image)
     }
 
-    /// The index of the drive from which the boot that is under way starts.
+    /// Returns the index of the drive from which the boot that is under way starts.
     pub fn boot_drive(&self) -> Option<u8> {
         let (generation, drive) = self.media.as_ref()?.boot?;
         (generation == self.generation && self.applied_generation < generation).then_some(drive)
@@ -143,11 +147,11 @@ fn changed(
     let discs = instance.discs();
     match change {
         Change::Insert(drive, image) => {
-            let all = drives(instance, drive)?;
-            let with = |disc| all.clone().find(|it| discs[*it] == disc);
-            let index = with(Some(image))
-                .or(with(None))
-                .or((drive > 0).then_some(all.start));
+            let candidates = drives(instance, drive)?;
+            let drive_with = |disc| candidates.clone().find(|index| discs[*index] == disc);
+            let index = drive_with(Some(image))
+                .or(drive_with(None))
+                .or((drive > 0).then_some(candidates.start));
             let full = || {
                 conflict(
                     instance,
@@ -165,7 +169,7 @@ fn changed(
             ));
         }
         Change::Boot(drive) => {
-            let index = drives(instance, drive)?.find(|it| discs[*it].is_some());
+            let index = drives(instance, drive)?.find(|index| discs[*index].is_some());
             let empty = || {
                 conflict(
                     instance,
@@ -198,7 +202,8 @@ fn changed(
     Ok(media)
 }
 
-/// A boot that is under way may already have been prepared with the earlier media.
+/// Returns the action that boots the instance. It refuses while a boot is under way, because that
+/// boot may already have been prepared with the earlier media.
 fn boot_action(instance: &Instance) -> Result<PowerAction, Refusal> {
     let is_settled = instance.applied_generation >= instance.generation;
     let state = match (instance.state, instance.desired) {
@@ -220,7 +225,7 @@ fn conflict(instance: &Instance, why: &str) -> Refusal {
     Refusal::conflict(Kind::Instance, &instance.name, why.to_owned())
 }
 
-/// The indexes that a drive's number stands for.
+/// Returns the indexes that a drive's number stands for.
 fn drives(instance: &Instance, number: u32) -> Result<std::ops::Range<usize>, Refusal> {
     if instance.hardware().version < VERSION_DEVICES {
         let why = "has no CD drive; stop it, and run `cloudctl update --hardware-version latest`";
@@ -265,13 +270,13 @@ fn medium(
     image: ImageId,
     check: fn(&Image, &Instance) -> Result<(), String>,
 ) -> Result<Medium, Refusal> {
-    let found = state
+    let record = state
         .images
         .get(&image)
-        .filter(|it| it.is_for(instance.project));
-    let found = found.ok_or_else(|| resource::absent::<Image>(&image))?;
-    check(found, instance)
-        .map_err(|rule| Refusal::invalid("image", format!("`{}` {rule}", found.name())))?;
+        .filter(|image| image.is_for(instance.project));
+    let record = record.ok_or_else(|| resource::absent::<Image>(&image))?;
+    check(record, instance)
+        .map_err(|rule| Refusal::invalid("image", format!("`{}` {rule}", record.name())))?;
     kept::admit(state, instance.project, Some(image))?;
     let pinned = pinned::size(state, image);
     let missing = pinned::missing(state, instance.node, image, pinned);
@@ -284,14 +289,15 @@ fn medium(
     }
 }
 
-pub(crate) fn note(state: &State, c: &ChangeMedia) -> Note {
-    let (action, image) = match c.change {
+pub(crate) fn note(state: &State, command: &ChangeMedia) -> Note {
+    let (action, image) = match command.change {
         Change::Insert(_, image) => ("instance.insert_cd", Some(image)),
         Change::Eject(_) => ("instance.eject_cd", None),
         Change::Boot(_) => ("instance.boot_cd", None),
         Change::Rescue(image) => ("instance.rescue", Some(image)),
         Change::Unrescue => ("instance.unrescue", None),
     };
-    let image = image.map(|it| resource::name_of::<Image>(state, &it));
-    Note::of_instance(action, state, c.project, c.instance).detail(image.unwrap_or_default())
+    let image = image.map(|id| resource::name_of::<Image>(state, &id));
+    Note::of_instance(action, state, command.project, command.instance)
+        .detail(image.unwrap_or_default())
 }

@@ -58,7 +58,7 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             .cloned()
             .map(|instance| caught_up(state, instance, observed))
             .filter(|instance| instance.node == command.node && instance.holds_place());
-        if let Some(mut instance) = placed.filter(|it| observed.epoch <= it.epoch) {
+        if let Some(mut instance) = placed.filter(|instance| observed.epoch <= instance.epoch) {
             if observed.epoch == instance.epoch {
                 observe(state, &mut instance, observed);
             }
@@ -69,7 +69,8 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
     if command.full {
         lose_the_unlisted(state, command, &listed);
     }
-    let (index, time) = (state.index, state.time);
+    let index = state.index;
+    let time = state.time;
     state.nodes.update(&command.node, |node| {
         node.last_sequence = command.sequence;
         let unknown = bounded_unknown(&command.unknown);
@@ -84,10 +85,12 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
     Ok(Outcome::Done)
 }
 
-/// A host may have a placement that was made after the backup from which the state was restored. It
-/// has no earlier disk, and obeys no earlier placement.
+/// Raises the instance's epoch to the reported one after a restore. A host may have a placement
+/// that was made after the backup. It has no earlier disk, and accepts no earlier placement.
 fn caught_up(state: &State, mut instance: Instance, observed: &Observed) -> Instance {
-    let is_restored = state.cluster.is_some_and(|it| it.restored_at.is_some());
+    let is_restored = state
+        .cluster
+        .is_some_and(|cluster| cluster.restored_at.is_some());
     if is_restored && version::of(state) >= version::CONTINUITY {
         instance.epoch = instance.epoch.max(observed.epoch);
     }
@@ -116,7 +119,7 @@ fn see_deleting(instance: &mut Instance, observed: &Observed) {
     }
 }
 
-/// `owed`: the host had not applied the stop before this report.
+/// Applies a report after a stop. `owed` means that the host had not applied the stop before.
 fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
     match observed.state {
         // A lost disk (see `lose_the_unlisted`) stays `failed` with its reason.
@@ -209,12 +212,12 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
     }
 }
 
-/// An expiry, because that waits for a running backup.
+/// Schedules the deletion after a power-off as an expiry, which waits for a running backup.
 fn expire_on_shutdown(state: &State, instance: &mut Instance, observed: &Observed) {
-    let is_wanted = instance
+    let deletes_on_shutdown = instance
         .behavior
-        .is_some_and(|it| it.delete_on_shutdown == Some(true));
-    if is_wanted
+        .is_some_and(|behavior| behavior.delete_on_shutdown == Some(true));
+    if deletes_on_shutdown
         && observed.reason == nube_types::text::POWERED_OFF
         && !instance.protected
         && instance.rescue().is_none()
@@ -267,15 +270,15 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
         // The extra disk space is lost too, and no longer billed.
         let disk = Subject::Disk(instance.id);
         usage::close(state, disk, proven, EndReason::HostLost);
-        if let (Some(own), Some(image)) = (
+        if let (Some(size), Some(image)) = (
             state.instance_types.get(&instance.instance_type),
             state.images.get(&instance.image),
         ) {
-            let is_kept = instance.disk < own.disk;
+            let is_kept = instance.disk < size.disk;
             instance.disk = if is_kept {
                 instance.disk
             } else {
-                resize::disk_of(own, image)
+                resize::disk_of(size, image)
             };
         }
         let name = instance.name.as_str();

@@ -8,7 +8,7 @@ use crate::state::{Derived, State};
 use crate::table::tally;
 use crate::version;
 
-/// The value of [`Instance::pinned`] for a new disk of this image.
+/// Returns the value of [`Instance::pinned`] for a new disk of this image.
 pub fn size(state: &State, image: ImageId) -> Option<Mib> {
     let image = state.images.get(&image);
     let image = image.filter(|_| version::of(state) >= version::ACCOUNTING)?;
@@ -16,20 +16,20 @@ pub fn size(state: &State, image: ImageId) -> Option<Mib> {
     let unpacked = image
         .is_for_containers()
         .then_some(image.spec.virtual_size_bytes);
-    let sizes = image.blobs().map(|it| it.size_bytes).chain(unpacked);
+    let sizes = image.blobs().map(|file| file.size_bytes).chain(unpacked);
     Some(Mib(sizes.fold(0, u64::saturating_add).div_ceil(1 << 20)))
 }
 
-/// What the node must reserve for one more instance of the image.
+/// Returns what the node must reserve for one more instance of the image.
 pub(crate) fn missing(state: &State, node: NodeId, image: ImageId, size: Option<Mib>) -> Mib {
     let is_missing = |size: &Mib| !state.derived.pinned.contains_key(&(node, image, *size));
     size.filter(is_missing).unwrap_or_default()
 }
 
-/// What all images of an instance reserve on a host that has none of them.
+/// Returns what all images of an instance reserve on a host that has none of them.
 pub fn total(instance: &Instance) -> Mib {
     let sizes = instance.images().filter_map(|(_, size)| size);
-    Mib(sizes.map(|it| it.0).fold(0, u64::saturating_add))
+    Mib(sizes.map(|size| size.0).fold(0, u64::saturating_add))
 }
 
 impl Derived {

@@ -49,7 +49,7 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
                 || instance
                     .sleep
                     .as_ref()
-                    .is_some_and(|it| it.request != Request::Wake)
+                    .is_some_and(|sleep| sleep.request != Request::Wake)
             {
                 return sleep::request(state, instance.project, instance.id, Request::Wake);
             }
@@ -181,7 +181,7 @@ pub(crate) fn delete(state: &mut State, mut instance: Instance) {
         let nothing_left = trust::is_stranded(state, &instance);
         instance::lifecycle::conclude_delete(&mut instance, nothing_left);
     }
-    // First, because it aborts a move.
+    // The instance is stored first, because that aborts a move.
     instance::store(state, instance.clone());
     volume::attach::forget_instance(state, &instance);
     schedule::forget(state, Origin::Instance(instance.id));

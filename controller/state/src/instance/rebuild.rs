@@ -43,16 +43,18 @@ fn kind(image: &Image) -> &'static str {
 pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, command.project, command.instance)?.clone();
     instance.keep_after_shutdown(state.time);
-    let own = resource::get::<Image>(state, &instance.image)?;
+    let current_image = resource::get::<Image>(state, &instance.image)?;
     let image = state.images.get(&command.image);
-    let image = image.filter(|image| image.id == own.id || image.is_for(command.project));
+    let image = image.filter(|image| image.id == current_image.id || image.is_for(command.project));
     let image = image.ok_or_else(|| resource::absent::<Image>(&command.image))?;
-    let (name, needed) = (image.name(), image.spec.memory_min);
+    let name = image.name();
+    let needed = image.spec.memory_min;
     let next_type = instance.next_type.as_ref();
-    let memory = next_type.map_or(instance.memory, |it| it.memory);
-    if kind(image) != kind(own) {
-        let (is, wanted) = (kind(image), kind(own));
-        let rule = format!("`{name}` is for {is}s; choose an image for {wanted}s");
+    let memory = next_type.map_or(instance.memory, |size| size.memory);
+    if kind(image) != kind(current_image) {
+        let new_kind = kind(image);
+        let current_kind = kind(current_image);
+        let rule = format!("`{name}` is for {new_kind}s; choose an image for {current_kind}s");
         return Err(Refusal::invalid("image", rule));
     }
     if memory < needed {
@@ -68,7 +70,7 @@ pub(crate) fn rebuild(state: &mut State, command: &RebuildInstance) -> Result<Ou
     replace_disk(state, instance, command.image, "launch another one")
 }
 
-/// `advice` is for an instance that cannot get a new disk.
+/// Gives the instance a new disk. `advice` ends the refusal if it cannot get one.
 pub(crate) fn replace_disk(
     state: &mut State,
     mut instance: Instance,
@@ -108,7 +110,8 @@ pub(crate) fn replace_disk(
     resize::check_room(state, &before, &instance)?;
     ledger::check_room(state, instance.project)?;
     kept::admit(state, instance.project, Some(image))?;
-    (instance.image, instance.pinned) = (image, pinned::size(state, image));
+    instance.image = image;
+    instance.pinned = pinned::size(state, image);
     check_image_fits(state, &before, &instance)?;
     match version::of(state) >= version::ACCOUNTING {
         true => overrun::begin(state, &before, EndReason::Stopped),
@@ -154,8 +157,8 @@ fn check_image_fits(state: &State, before: &Instance, after: &Instance) -> Resul
     }
 }
 
-pub(crate) fn note(state: &State, c: &RebuildInstance) -> Note {
-    let image = resource::name_of::<Image>(state, &c.image);
-    Note::of_instance("instance.rebuild", state, c.project, c.instance)
+pub(crate) fn note(state: &State, command: &RebuildInstance) -> Note {
+    let image = resource::name_of::<Image>(state, &command.image);
+    Note::of_instance("instance.rebuild", state, command.project, command.instance)
         .detail(format!("from {image}"))
 }

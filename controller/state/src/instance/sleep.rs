@@ -15,8 +15,9 @@ use crate::node::bounded;
 use crate::operation::moves;
 use crate::{Kind, Outcome, Refusal, State, hardware, instance, ledger, usage};
 
-/// The state of a VM's devices, such as its video memory.
+/// The most that the state of a VM's devices, such as its video memory, adds to its saved memory.
 const DEVICES_MIB_MAX: u64 = 64;
+/// A journal entry that is older than this when it is applied counts as late.
 const LATE_MS: u64 = 5_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -40,7 +41,7 @@ pub struct Sleep {
     /// The request's number, while the host has not dealt with it.
     #[n(2)]
     pub pending: Option<u64>,
-    /// Its time is the cluster's, and that of the last sleep or wake.
+    /// The last applied entry. Its time is that of the last sleep or wake, by the cluster's clock.
     #[n(3)]
     pub last: Entry,
     /// The host's and the cluster's time of the last report, whose entries are applied one by one.
@@ -59,10 +60,23 @@ impl Sleep {
         })
     }
 
-    /// Numbered by time, so that a restored cluster's requests are new to the host.
+    /// Records a request. Its number is a time, so a restored cluster's requests are new to hosts.
     pub(super) fn ask(&mut self, request: Request, now: TimestampMs) {
         let last = self.pending.unwrap_or(self.last.request);
-        (self.request, self.pending) = (request, Some(now.0.max(last.saturating_add(1))));
+        self.request = request;
+        self.pending = Some(now.0.max(last.saturating_add(1)));
+    }
+
+    /// Converts a time of the host's journal to the cluster's clock. All entries of one report are
+    /// converted with the same pair of clock readings.
+    fn cluster_time_ms(&mut self, entry_at_ms: u64, sent_at_ms: u64, now: TimestampMs) -> u64 {
+        let (last_sent_at_ms, _) = self.clocks;
+        if last_sent_at_ms != sent_at_ms {
+            self.clocks = (sent_at_ms, now.0);
+        }
+        let (host_ms, cluster_ms) = self.clocks;
+        let age_ms = host_ms.saturating_sub(entry_at_ms);
+        cluster_ms.saturating_sub(age_ms)
     }
 }
 
@@ -70,32 +84,35 @@ impl Sleep {
 pub struct ReportSleep {
     #[n(0)]
     pub node: NodeId,
-    /// By the host's clock.
+    /// The time is by the host's clock.
     #[n(1)]
     pub sent_at_ms: u64,
-    /// One each, because a log entry has at most one transition per subject.
+    /// Each instance has one entry, because a log entry has at most one transition per subject.
     #[n(2)]
     pub entries: BTreeMap<InstanceId, (PlacementEpoch, Entry)>,
 }
 
 impl Instance {
-    /// As far as its host has reported.
+    /// Returns whether the instance sleeps, as far as its host has reported.
     pub fn is_asleep(&self) -> bool {
-        self.sleep.as_ref().is_some_and(|it| it.last.is_asleep)
+        self.sleep
+            .as_ref()
+            .is_some_and(|sleep| sleep.last.is_asleep)
     }
 
-    /// No traffic wakes it. This holds from the request on, and through brief wakes.
+    /// Returns whether no traffic wakes it. This holds from the request on, through brief wakes.
     pub(crate) fn is_hibernated(&self) -> bool {
         self.sleep
             .as_ref()
-            .is_some_and(|it| it.request == Request::SleepUntilWoken)
+            .is_some_and(|sleep| sleep.request == Request::SleepUntilWoken)
     }
 
     pub fn is_billed_asleep(&self) -> bool {
         self.is_asleep() && self.is_up()
     }
 
-    /// Also after a stop, because its journal may still report a wake from before that.
+    /// Returns whether the runs of its sleep stay open. They do so after a stop too, because its
+    /// journal may still report a wake from before the stop.
     pub(crate) fn has_sleep_runs(&self) -> bool {
         self.is_asleep()
             && matches!(
@@ -104,11 +121,11 @@ impl Instance {
             )
     }
 
-    /// Its journal from an outage is being applied, so its charges are not known yet.
+    /// Returns whether its journal from an outage is being applied, so its charges are not known.
     pub(crate) fn is_catching_up(&self, now: TimestampMs) -> bool {
         self.sleep
             .as_ref()
-            .and_then(|it| it.late_at)
+            .and_then(|sleep| sleep.late_at)
             .is_some_and(|at| now.since_ms(at) < LATE_MS)
     }
 
@@ -120,15 +137,18 @@ impl Instance {
         self.sleep.as_ref()?.policy.clone().unless_default()
     }
 
-    /// What a sleeping VM does not use of its reservation.
+    /// Returns the memory that a sleeping VM does not use of its reservation.
     pub(crate) fn freed_memory(&self) -> Mib {
-        let is_saved =
-            self.is_billed_asleep() && self.sleep.as_ref().is_some_and(|it| it.last.saved_mib > 0);
+        let is_saved = self.is_billed_asleep()
+            && self
+                .sleep
+                .as_ref()
+                .is_some_and(|sleep| sleep.last.saved_mib > 0);
         if is_saved { self.memory } else { Mib(0) }
     }
 }
 
-/// Why an instance does not go to sleep.
+/// Refuses if the instance cannot go to sleep.
 pub fn check_able(state: &State, instance: &Instance) -> Result<(), Refusal> {
     let refuse = |why| Err(Refusal::conflict(Kind::Instance, &instance.name, why));
     if instance.rescue().is_some() {
@@ -145,13 +165,13 @@ pub fn check_able(state: &State, instance: &Instance) -> Result<(), Refusal> {
     ledger::check_share(state, instance.project, 2)
 }
 
-/// Called when the ledger has room again, so that hosts get the policies that were withheld.
+/// Sends hosts the policies that were withheld while the ledger had no room.
 pub(crate) fn resend_policies(state: &mut State) {
-    let all = state
+    let sleepers = state
         .instances
         .iter()
-        .filter(|it| it.sleep.is_some() && it.is_up());
-    for (node, id) in Vec::from_iter(all.map(|it| (it.node, it.id))) {
+        .filter(|instance| instance.sleep.is_some() && instance.is_up());
+    for (node, id) in Vec::from_iter(sleepers.map(|instance| (instance.node, instance.id))) {
         crate::change_log::notify_node(state, node, Some(id));
     }
 }
@@ -189,7 +209,7 @@ pub(crate) fn request(
     Ok(Outcome::Instances(vec![id]))
 }
 
-/// Called after a cold move has started the instance again.
+/// Asks an instance to sleep until woken, after a cold move has started it again.
 pub(crate) fn hibernate_again(state: &mut State, id: InstanceId) {
     let started = state
         .instances
@@ -213,40 +233,40 @@ pub(crate) fn note(state: &State, project: ProjectId, id: InstanceId, request: R
     Note::of_instance(action, state, project, id)
 }
 
-/// The last entry that is applied. `None` unless this host's journal counts.
+/// Returns the sequence number of the last applied entry, or `None` if the journal of this host
+/// and epoch does not count.
 pub fn acknowledged(state: &State, id: InstanceId, place: (NodeId, PlacementEpoch)) -> Option<u64> {
-    state.nodes.get(&place.0).filter(|it| {
-        !it.fenced && !it.trust.gone && crate::version::of(state) >= crate::version::SLEEP
+    let (node_id, _) = place;
+    state.nodes.get(&node_id).filter(|node| {
+        !node.fenced && !node.trust.gone && crate::version::of(state) >= crate::version::SLEEP
     })?;
-    let instance = state
-        .instances
-        .get(&id)
-        .filter(|it| (it.node, it.epoch) == place && it.state != InstanceState::Deleted)?;
+    let instance = state.instances.get(&id).filter(|instance| {
+        (instance.node, instance.epoch) == place && instance.state != InstanceState::Deleted
+    })?;
     // A restored state may be older than the instance's first sleep.
-    Some(instance.sleep.as_ref().map_or(0, |it| it.last.sequence))
+    Some(
+        instance
+            .sleep
+            .as_ref()
+            .map_or(0, |sleep| sleep.last.sequence),
+    )
 }
 
 pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome, Refusal> {
     for (id, (epoch, entry)) in &command.entries {
-        let is_new =
-            acknowledged(state, *id, (command.node, *epoch)).is_some_and(|it| it < entry.sequence);
+        let is_new = acknowledged(state, *id, (command.node, *epoch))
+            .is_some_and(|applied| applied < entry.sequence);
         let Some(mut instance) = state.instances.get(id).filter(|_| is_new).cloned() else {
             continue;
         };
         let saved_max = instance.memory.0 + instance.memory.0 / 64 + DEVICES_MIB_MAX;
         let sleep = instance.sleep.get_or_insert_default();
-        if sleep.clocks.0 != command.sent_at_ms {
-            sleep.clocks = (command.sent_at_ms, state.time.0);
-        }
-        let at_ms = sleep
-            .clocks
-            .1
-            .saturating_sub(sleep.clocks.0.saturating_sub(entry.at_ms));
+        let at_ms = sleep.cluster_time_ms(entry.at_ms, command.sent_at_ms, state.time);
         sleep.late_at = (state.time.since_ms(TimestampMs(at_ms)) > LATE_MS).then_some(state.time);
         let is_change = sleep.last.is_asleep != entry.is_asleep;
         let is_new_problem =
             !entry.problem.is_empty() && (is_change || entry.problem != sleep.last.problem);
-        sleep.pending.take_if(|it| *it <= entry.request);
+        sleep.pending.take_if(|pending| *pending <= entry.request);
         if sleep.pending.is_none() && !entry.is_asleep && !entry.is_brief {
             sleep.request = Request::Wake;
         }
@@ -278,11 +298,14 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
     Ok(Outcome::Done)
 }
 
-/// A guest that wakes to shut down is billed as any other that does.
+/// Opens the run that follows a sleep. A guest that wakes to shut down is billed as any other.
 fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
-    let overrun = state.overruns.get(&instance.id).filter(|it| at < it.until);
+    let overrun = state
+        .overruns
+        .get(&instance.id)
+        .filter(|overrun| at < overrun.until);
     let is_billed = instance.is_up() && !instance.is_paused() || overrun.is_some();
-    let resource = overrun.map_or(&instance.instance_type, |it| &it.resource);
+    let resource = overrun.map_or(&instance.instance_type, |overrun| &overrun.resource);
     let run = usage::next_at(state, instance, (instance.id.into(), resource), at);
     if let Some(run) = run.filter(|_| is_billed && !is_limited(state, instance)) {
         instance.runs = run.run;
@@ -292,13 +315,19 @@ fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
 
 /// Opens or closes the runs of the time asleep and of the saved memory.
 fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason) {
-    let saved_mib = instance.sleep.as_ref().map_or(0, |it| it.last.saved_mib);
-    let asleep = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
-    // After a stop, only the journal opens runs, and only within the overrun, which will end them.
-    let overrun = state.overruns.get(&instance.id).filter(|it| at < it.until);
+    let saved_mib = instance
+        .sleep
+        .as_ref()
+        .map_or(0, |sleep| sleep.last.saved_mib);
+    let asleep_resource = format!("{RESOURCE_PREFIX}{}", instance.instance_type);
+    // After a stop, only the journal opens runs, and only within the overrun, which ends them.
+    let overrun = state
+        .overruns
+        .get(&instance.id)
+        .filter(|overrun| at < overrun.until);
     let may_open = instance.is_up() || why == EndReason::Woke && overrun.is_some();
     for (subject, resource, size) in [
-        (Subject::Asleep(instance.id), asleep.as_str(), 1),
+        (Subject::Asleep(instance.id), asleep_resource.as_str(), 1),
         (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
     ] {
         if !instance.has_sleep_runs() || why == EndReason::HostLost || size == 0 {
@@ -311,25 +340,26 @@ fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason
     }
 }
 
-/// Charges what a start that has ended in its sleep lacks of the minimum time.
+/// Charges the rest of the minimum time to an instance whose start has ended during a sleep.
 fn settle_minimum(state: &mut State, instance: &mut Instance) {
     let last = usage::newest(state, instance.id.into());
-    let run =
-        last.and_then(|it| usage::next_at(state, instance, (it.subject, &it.resource), state.time));
+    let run = last
+        .and_then(|run| usage::next_at(state, instance, (run.subject, &run.resource), state.time));
     let minimum = state
         .prices
         .version_at(state.time)
-        .map_or(0, |it| it.minimum_seconds);
-    let is_owed =
-        |it: &UsageInterval| it.earlier_seconds.is_some() && it.short_of(minimum, state.time) > 0;
-    if let Some(mut run) = run.filter(|it| is_owed(it) && !is_limited(state, instance)) {
+        .map_or(0, |prices| prices.minimum_seconds);
+    let is_owed = |run: &UsageInterval| {
+        run.earlier_seconds.is_some() && run.short_of(minimum, state.time) > 0
+    };
+    if let Some(mut run) = run.filter(|run| is_owed(run) && !is_limited(state, instance)) {
         run.close(state.time, state.index, EndReason::Stopped);
         instance.runs = run.run;
         usage::add(state, run);
     }
 }
 
-/// Called before each change of an instance is stored.
+/// Updates the sleep and its runs before each change of an instance is stored.
 pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance) {
     let is_up = after.is_up();
     let Some(sleep) = &mut after.sleep else {
@@ -349,7 +379,8 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
         sleep.ask(again, state.time);
     } else if !has_moved_live && (!is_up && !keeps_request || before.generation != after.generation)
     {
-        (sleep.request, sleep.pending) = (Request::Wake, None);
+        sleep.request = Request::Wake;
+        sleep.pending = None;
     }
     // No journal will report the end of this sleep.
     if before.epoch != after.epoch || after.state == InstanceState::Deleted {
@@ -362,8 +393,8 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
         settle_minimum(state, after);
     }
     let (at, why) = match state.nodes.get(&before.node) {
-        Some(it) if (!it.reachable || it.trust.gone) && !after.is_billed_asleep() => {
-            (it.last_seen, EndReason::HostLost)
+        Some(node) if (!node.reachable || node.trust.gone) && !after.is_billed_asleep() => {
+            (node.last_seen, EndReason::HostLost)
         }
         _ if after.desired == DesiredState::Deleted => (state.time, EndReason::DeleteRequested),
         _ => (state.time, EndReason::Stopped),

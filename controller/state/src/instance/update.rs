@@ -35,7 +35,7 @@ pub struct UpdateInstance {
     /// Refuse if the instance has changed since.
     #[n(8)]
     pub if_revision: Option<u64>,
-    /// Encrypted by the proposer. Only for a stopped instance.
+    /// The proposer has encrypted it. Only a stopped instance accepts it.
     #[cbor(n(9), with = "minicbor::bytes")]
     pub user_data_sealed: Option<Vec<u8>>,
     #[n(10)]
@@ -51,14 +51,17 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
     resource::check_revision(Kind::Instance, instance.revision, command.if_revision)?;
     if let Some(name) = &command.name {
         let holder = instance::by_name(state, command.project, name.as_str());
-        resource::check_name(holder.into_iter().filter(|it| it.id != instance.id), name)?;
+        resource::check_name(
+            holder.into_iter().filter(|holder| holder.id != instance.id),
+            name,
+        )?;
         instance.name = name.clone();
     }
     instance.protected = command.protected.unwrap_or(instance.protected);
     if instance.protected
         || command
             .behavior
-            .is_some_and(|it| it.delete_on_shutdown == Some(false))
+            .is_some_and(|behavior| behavior.delete_on_shutdown == Some(false))
     {
         instance.keep_after_shutdown(state.time);
     }
@@ -94,8 +97,8 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
     Ok(Outcome::Instances(vec![command.instance]))
 }
 
-/// After a restore. An owner may have extended an expiry since the backup, and gets a day to do so
-/// again.
+/// Postpones near expiries after a restore. An owner may have extended an expiry since the backup,
+/// and gets a day to do so again.
 pub(crate) fn postpone_expiries(state: &mut State) {
     let earliest = TimestampMs(state.time.0.saturating_add(24 * 3600 * 1000));
     let due = state.derived.expiring.iter();
@@ -122,36 +125,55 @@ pub(crate) fn check_unprotected(instance: &Instance) -> Result<(), Refusal> {
     }
 }
 
-pub(crate) fn note(state: &State, c: &UpdateInstance) -> Note {
-    let mut parts = Vec::from_iter(c.name.as_ref().map(|name| format!("renamed to {name}")));
+pub(crate) fn note(state: &State, command: &UpdateInstance) -> Note {
+    let mut parts = Vec::from_iter(
+        command
+            .name
+            .as_ref()
+            .map(|name| format!("renamed to {name}")),
+    );
     let protection = |on| if on { "protected" } else { "unprotected" };
-    parts.extend(c.protected.map(|on| protection(on).to_owned()));
-    parts.extend(c.expires_at.map(|at| match at.0 {
+    parts.extend(command.protected.map(|on| protection(on).to_owned()));
+    parts.extend(command.expires_at.map(|at| match at.0 {
         0 => "no expiry".to_owned(),
         _ => format!("expires in {} s", at.since_ms(state.time) / 1000),
     }));
     parts.extend(
-        c.user_data_sealed
+        command
+            .user_data_sealed
             .as_ref()
             .map(|_| "new user-data".to_owned()),
     );
-    parts.extend(c.behavior.unwrap_or_default().changes());
-    parts.extend(c.sleep_policy.as_ref().map(|_| "sleep policy".to_owned()));
-    let changed = c.hardware.and(state.instances.get(&c.instance));
+    parts.extend(command.behavior.unwrap_or_default().changes());
     parts.extend(
-        changed
-            .map(Instance::hardware)
-            .map(|it| format!("hardware version {} with {}", it.version, it.devices)),
+        command
+            .sleep_policy
+            .as_ref()
+            .map(|_| "sleep policy".to_owned()),
     );
+    let changed = command.hardware.and(state.instances.get(&command.instance));
+    parts.extend(changed.map(Instance::hardware).map(|hardware| {
+        format!(
+            "hardware version {} with {}",
+            hardware.version, hardware.devices
+        )
+    }));
     let key = |id| match state.ssh_keys.get(id) {
         Some(SshKey { name, .. }) => name.to_string(),
         None => id.to_string(),
     };
-    parts.extend(c.add_keys.iter().map(|id| format!("added key {}", key(id))));
     parts.extend(
-        c.remove_keys
+        command
+            .add_keys
+            .iter()
+            .map(|id| format!("added key {}", key(id))),
+    );
+    parts.extend(
+        command
+            .remove_keys
             .iter()
             .map(|id| format!("removed key {}", key(id))),
     );
-    Note::of_instance("instance.update", state, c.project, c.instance).detail(parts.join(", "))
+    Note::of_instance("instance.update", state, command.project, command.instance)
+        .detail(parts.join(", "))
 }

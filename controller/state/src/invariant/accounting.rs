@@ -10,51 +10,59 @@ use crate::ledger::{self, Ledger};
 use crate::state::State;
 use crate::{Backup, Image, books, image, kept, snapshot, upload, version};
 
-pub(super) fn broken(state: &State, found: &mut Vec<String>) {
+pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     for overrun in state.overruns.iter() {
         let instance = state.instances.get(&overrun.instance);
-        let node = instance.and_then(|it| state.nodes.get(&it.node));
-        let is_running = instance.is_some_and(|it| it.state == InstanceState::Running);
-        if is_running || !node.is_some_and(|it| it.reachable) {
-            found.push(format!("D2: the overrun of {} is left", overrun.instance));
+        let node = instance.and_then(|instance| state.nodes.get(&instance.node));
+        let is_running = instance.is_some_and(|instance| instance.state == InstanceState::Running);
+        if is_running || !node.is_some_and(|node| node.reachable) {
+            violations.push(format!("D2: the overrun of {} is left", overrun.instance));
         }
     }
-    let now = UtcMonth::of(state.time);
+    let current_month = UtcMonth::of(state.time);
     for project in ledger::projects(state, ProjectId(0)) {
         let ledger = Ledger::live(state, project);
         // Each month in between was checked while it was the current one.
-        let months = [books::first_uninvoiced(state, project).min(now), now];
+        let months = [
+            books::first_uninvoiced(state, project).min(current_month),
+            current_month,
+        ];
         if months
             .iter()
-            .any(|it| ledger.items(*it) != ledger.recount(*it))
+            .any(|month| ledger.items(*month) != ledger.recount(*month))
         {
-            found.push(format!("D10: the totals of {project} differ from its rows"));
+            violations.push(format!("D10: the totals of {project} differ from its rows"));
         }
     }
     if version::of(state) >= version::ACCOUNTING {
-        files(state, found);
+        files(state, violations);
     }
 }
 
 /// D11: each stored file is billed, or is one of those that have a limit and a deadline instead.
-fn files(state: &State, found: &mut Vec<String>) {
-    let is_billed = |it: &&Image| it.is_billed() || snapshot::of_image(state, it.id).is_some();
-    let billed = state
+fn files(state: &State, violations: &mut Vec<String>) {
+    let is_billed =
+        |image: &&Image| image.is_billed() || snapshot::of_image(state, image.id).is_some();
+    let billed_images = state.images.iter().filter(is_billed);
+    let billed_files = billed_images
+        .flat_map(Image::own_blobs)
+        .chain(state.backups.iter().flat_map(Backup::blobs));
+    let spare_images = state
         .images
         .iter()
-        .filter(is_billed)
-        .flat_map(Image::own_blobs);
-    let billed = billed.chain(state.backups.iter().flat_map(Backup::blobs));
-    let spare = state.images.iter().filter(|it| image::is_spare(state, it));
-    let uploads = state.projects.iter().flat_map(|it| &it.uploads);
-    let others = spare
+        .filter(|image| image::is_spare(state, image));
+    let uploads = state.projects.iter().flat_map(|project| &project.uploads);
+    let limited_files = spare_images
         .flat_map(Image::blobs)
-        .chain(uploads.map(|it| &it.file));
-    let others = others.chain(state.archives.iter().map(|it| &it.file));
-    let mut counted: BTreeSet<_> = billed.chain(others).map(|it| it.sha256).collect();
-    for project in state.projects.iter().map(|it| it.id) {
+        .chain(uploads.map(|upload| &upload.file))
+        .chain(state.archives.iter().map(|archive| &archive.file));
+    let mut counted: BTreeSet<_> = billed_files
+        .chain(limited_files)
+        .map(|file| file.sha256)
+        .collect();
+    for project in state.projects.iter().map(|project| project.id) {
         if kept::mib(state, project) != kept::metered_mib(state, project) {
-            found.push(format!(
+            violations.push(format!(
                 "D11: the kept files of {project} are metered wrongly"
             ));
         }
@@ -62,7 +70,7 @@ fn files(state: &State, found: &mut Vec<String>) {
     }
     for file in upload::stored(state) {
         if !counted.contains(&file.sha256) {
-            found.push(format!(
+            violations.push(format!(
                 "D11: nobody pays for a file of {} bytes",
                 file.size_bytes
             ));

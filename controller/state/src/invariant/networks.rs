@@ -11,30 +11,35 @@ use crate::network::{self, PUBLIC};
 use crate::state::State;
 use crate::uplink;
 
-pub(super) fn broken(state: &State, found: &mut Vec<String>) {
-    holders(state, found);
-    subnets(state, found);
-    routes(state, found);
-    groups(state, found);
-    elastic(state, found);
-    outside(state, found);
-    balancers(state, found);
-    traffic(state, found);
+pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
+    holders(state, violations);
+    subnets(state, violations);
+    routes(state, violations);
+    groups(state, violations);
+    elastic(state, violations);
+    outside(state, violations);
+    balancers(state, violations);
+    traffic(state, violations);
 }
 
 /// C3: each address of a network has one holder, lies in a subnet and is not reserved.
-fn holders(state: &State, found: &mut Vec<String>) {
-    let instances = state.instances.iter().filter(|i| i.holds_place());
-    let instances = instances.map(|i| (i.network, i.address, i.id.to_string()));
+fn holders(state: &State, violations: &mut Vec<String>) {
+    let instances = state
+        .instances
+        .iter()
+        .filter(|instance| instance.holds_place());
+    let instances =
+        instances.map(|instance| (instance.network, instance.address, instance.id.to_string()));
     let balancers = state.load_balancers.iter();
-    let balancers = balancers.map(|lb| (lb.network, lb.address, lb.id.to_string()));
+    let balancers =
+        balancers.map(|balancer| (balancer.network, balancer.address, balancer.id.to_string()));
     let mut held = BTreeSet::new();
-    for (network, address, who) in instances.chain(balancers) {
+    for (network, address, holder) in instances.chain(balancers) {
         if !held.insert((network, address)) {
-            found.push(format!("C3: the address of {who} is held twice"));
+            violations.push(format!("C3: the address of {holder} is held twice"));
         }
         if state.released_addresses.get(&(network, address)).is_some() {
-            found.push(format!("C3: the address of {who} is held and waits"));
+            violations.push(format!("C3: the address of {holder} is held and waits"));
         }
         let may_be_given = network::subnets(state, network).iter().any(|subnet| {
             let offset = address.wrapping_sub(subnet.range.address().to_bits());
@@ -43,23 +48,23 @@ fn holders(state: &State, found: &mut Vec<String>) {
                 && subnet.range.last() != Ipv4Addr::from(address)
         });
         if !may_be_given {
-            found.push(format!("C3: the address of {who} is in no subnet"));
+            violations.push(format!("C3: the address of {holder} is in no subnet"));
         }
     }
 }
 
 /// C3: a network's subnets do not overlap, network numbers are unique in the cluster, and every
 /// project has one default network.
-fn subnets(state: &State, found: &mut Vec<String>) {
+fn subnets(state: &State, violations: &mut Vec<String>) {
     let mut numbers = BTreeSet::new();
     let mut defaults = BTreeMap::new();
     for network in state.networks.iter() {
         let id = network.id;
         if id == PUBLIC || !numbers.insert(network.number) {
-            found.push(format!("C3: the number of {id} is used twice"));
+            violations.push(format!("C3: the number of {id} is used twice"));
         }
         if network.is_default() && defaults.insert(network.project, id).is_some() {
-            found.push(format!("C3: {} has two default networks", network.project));
+            violations.push(format!("C3: {} has two default networks", network.project));
         }
         let subnets = network::subnets(state, id);
         for (position, subnet) in subnets.iter().enumerate() {
@@ -68,54 +73,59 @@ fn subnets(state: &State, found: &mut Vec<String>) {
                 .iter()
                 .any(|other| other.range.overlaps(subnet.range))
             {
-                found.push(format!("C3: subnet {} of {id} overlaps", subnet.id));
+                violations.push(format!("C3: subnet {} of {id} overlaps", subnet.id));
             }
         }
     }
     for project in state.projects.iter() {
         if !defaults.contains_key(&project.id) {
-            found.push(format!("C3: {} has no default network", project.id));
+            violations.push(format!("C3: {} has no default network", project.id));
         }
     }
 }
 
-/// C20: a network has one gateway unless it is isolated, and a subnet is in at most one route table,
-/// which is of its network.
-fn routes(state: &State, found: &mut Vec<String>) {
-    let (mut networks, mut subnets) = (BTreeSet::new(), BTreeSet::new());
+/// C20: a network has one gateway unless it is isolated, and a subnet is in at most one route
+/// table, which is of its network.
+fn routes(state: &State, violations: &mut Vec<String>) {
+    let mut networks = BTreeSet::new();
+    let mut subnets = BTreeSet::new();
     for gateway in state.gateways.iter() {
         let is_right = |id| {
             let network = network::find(state, gateway.project, id);
-            network.is_ok_and(|it| !it.isolated) && networks.insert(id)
+            network.is_ok_and(|network| !network.isolated) && networks.insert(id)
         };
         if state.projects.get(&gateway.project).is_none() || !gateway.network.is_none_or(is_right) {
-            found.push(format!("C20: {} has a wrong network", gateway.id));
+            violations.push(format!("C20: {} has a wrong network", gateway.id));
         }
     }
     for table in state.route_tables.iter() {
         let is_right = |id: &_| {
             let network = crate::subnet::network_of(state, table.project, *id);
-            network.is_ok_and(|it| it.id == table.network) && subnets.insert(*id)
+            network.is_ok_and(|network| network.id == table.network) && subnets.insert(*id)
         };
         let network = network::find(state, table.project, table.network);
         if network.is_err() || !table.subnets.iter().all(is_right) {
-            found.push(format!("C20: {} has a wrong network or subnet", table.id));
+            violations.push(format!("C20: {} has a wrong network or subnet", table.id));
         }
     }
 }
 
 /// C9: a port's groups are sorted, and a group's rules are distinct and valid.
-fn groups(state: &State, found: &mut Vec<String>) {
-    for instance in state.instances.iter().filter(|i| i.holds_place()) {
+fn groups(state: &State, violations: &mut Vec<String>) {
+    for instance in state
+        .instances
+        .iter()
+        .filter(|instance| instance.holds_place())
+    {
         if !instance.security_groups.is_sorted_by(|a, b| a < b) {
-            found.push(format!("C9: {} has unsorted groups", instance.id));
+            violations.push(format!("C9: {} has unsorted groups", instance.id));
         }
     }
     for group in state.security_groups.iter() {
         let mut ids = BTreeSet::new();
         for rule in &group.rules {
             if !ids.insert(rule.id) || rule.port_min > rule.port_max {
-                found.push(format!("C9: rule {} of {} is invalid", rule.id, group.id));
+                violations.push(format!("C9: rule {} of {} is invalid", rule.id, group.id));
             }
         }
     }
@@ -123,9 +133,10 @@ fn groups(state: &State, found: &mut Vec<String>) {
 
 /// C3, D2: an elastic address is allocated once, from a pool, has at most one target, and
 /// is metered while it is allocated.
-fn elastic(state: &State, found: &mut Vec<String>) {
-    let (mut numbers, mut instances, mut balancers) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+fn elastic(state: &State, violations: &mut Vec<String>) {
+    let mut numbers = BTreeSet::new();
+    let mut instances = BTreeSet::new();
+    let mut balancers = BTreeSet::new();
     for address in state.addresses.iter() {
         let id = address.id;
         let waits = state
@@ -133,105 +144,115 @@ fn elastic(state: &State, found: &mut Vec<String>) {
             .get(&(PUBLIC, address.address))
             .is_some();
         if !numbers.insert(address.address) || waits {
-            found.push(format!("C3: elastic address {id} is held twice"));
+            violations.push(format!("C3: elastic address {id} is held twice"));
         }
-        let shown = Ipv4Addr::from(address.address);
-        if crate::address::pool_of(state, shown).is_none() {
-            found.push(format!("C3: elastic address {id} is of no pool"));
+        let ipv4 = Ipv4Addr::from(address.address);
+        if crate::address::pool_of(state, ipv4).is_none() {
+            violations.push(format!("C3: elastic address {id} is of no pool"));
         }
-        let right = match address.target {
+        let is_right = match address.target {
             None => !address.ephemeral,
             Some(AddressTarget::Instance(instance)) => instances.insert(instance),
             Some(AddressTarget::LoadBalancer(balancer)) => balancers.insert(balancer),
         };
-        if !right {
-            found.push(format!("C3: {id} points at {:?}", address.target));
+        if !is_right {
+            violations.push(format!("C3: {id} points at {:?}", address.target));
         }
         let run = state.usage.get(&(id.into(), 1));
         if !run.is_some_and(nube_billing::UsageInterval::is_open) {
-            found.push(format!("D2: elastic address {id} is held and not metered"));
+            violations.push(format!("D2: elastic address {id} is held and not metered"));
         }
     }
     let mut pools: Vec<_> = state.address_pools.iter().map(|pool| pool.range).collect();
-    pools.dedup_by(|next, one| next.overlaps(*one));
+    pools.dedup_by(|next, kept| next.overlaps(*kept));
     if pools.len() != state.address_pools.len() {
-        found.push("C3: pools overlap".to_owned());
+        violations.push("C3: pools overlap".to_owned());
     }
 }
 
 /// C3, D2: a public port or LAN address has one holder, and comes from what the operator offers. An
 /// exposed port is metered.
-fn outside(state: &State, found: &mut Vec<String>) {
-    let (offered, mut ports) = (uplink::of(state), BTreeSet::new());
-    for it in state.exposed_ports.iter() {
+fn outside(state: &State, violations: &mut Vec<String>) {
+    let offered = uplink::of(state);
+    let mut ports = BTreeSet::new();
+    for exposed in state.exposed_ports.iter() {
         let mut ranges = offered.port_ranges.iter().map(|range| range.ports);
-        if !ranges.any(|range| range.address == it.address && range.has(it.public_port))
-            || !ports.insert((it.public(), it.service.is_udp))
-            || crate::address::by_number(state, it.address).is_some()
+        if !ranges.any(|range| range.address == exposed.address && range.has(exposed.public_port))
+            || !ports.insert((exposed.public(), exposed.service.is_udp))
+            || crate::address::by_number(state, exposed.address).is_some()
         {
-            found.push(format!("C3: {} is not offered, or held twice", it.public()));
+            violations.push(format!(
+                "C3: {} is not offered, or held twice",
+                exposed.public()
+            ));
         }
         let run = state
             .usage
-            .get(&(nube_billing::Subject::ExposedPort(it.id), 1));
+            .get(&(nube_billing::Subject::ExposedPort(exposed.id), 1));
         if !run.is_some_and(nube_billing::UsageInterval::is_open) {
-            found.push(format!("D2: {} is held and not metered", it.id));
+            violations.push(format!("D2: {} is held and not metered", exposed.id));
         }
     }
     for (entry, network) in state.derived.network.entries.keys() {
-        if matches!(entry, uplink::Entry::Prefix(it) if !offered.prefixes.contains_key(it)) {
-            found.push(format!("C3: {network} uses a prefix that is not offered"));
+        if matches!(entry, uplink::Entry::Prefix(prefix) if !offered.prefixes.contains_key(prefix))
+        {
+            violations.push(format!("C3: {network} uses a prefix that is not offered"));
         }
     }
     let mut addresses = BTreeSet::new();
-    for id in offered.external.values().flat_map(|it| it.networks.keys()) {
+    for id in offered
+        .external
+        .values()
+        .flat_map(|lan| lan.networks.keys())
+    {
         if state.networks.get(id).is_none()
-            || !network::holders(state, *id).all(|it| addresses.insert(it.0))
+            || !network::holders(state, *id).all(|(address, _)| addresses.insert(address))
         {
-            found.push(format!("C3: {id} is gone, or shares a LAN address"));
+            violations.push(format!("C3: {id} is gone, or shares a LAN address"));
         }
     }
 }
 
 /// Health records and draining lists refer to existing targets.
-fn balancers(state: &State, found: &mut Vec<String>) {
+fn balancers(state: &State, violations: &mut Vec<String>) {
     let is_target = |balancer: &crate::LoadBalancer, id: &InstanceId| {
         let instance = state.instances.get(id);
         instance.is_some_and(|instance| load_balancer::is_target(balancer, instance))
     };
     for balancer in state.load_balancers.iter() {
         if !balancer.draining.iter().all(|id| is_target(balancer, id)) {
-            found.push(format!("H: {} drains what is no target", balancer.id));
+            violations.push(format!("H: {} drains what is no target", balancer.id));
         }
     }
     for health in state.target_health.iter() {
         let balancer = state.load_balancers.get(&health.load_balancer);
         if !balancer.is_some_and(|balancer| is_target(balancer, &health.instance)) {
-            found.push(format!("H: a verdict about {} is left", health.instance));
+            violations.push(format!("H: a verdict about {} is left", health.instance));
         }
     }
 }
 
 /// D2: the ledger's rows add up to the counter.
-fn traffic(state: &State, found: &mut Vec<String>) {
+fn traffic(state: &State, violations: &mut Vec<String>) {
     let mut sums: BTreeMap<InstanceId, (u64, u64)> = BTreeMap::new();
     for row in state.traffic_usage.iter() {
-        let sum = sums.entry(row.instance).or_default();
-        sum.0 = sum.0.saturating_add(row.bytes_out);
-        sum.1 = sum.1.saturating_add(row.bytes_in);
+        let (sent, received) = sums.entry(row.instance).or_default();
+        *sent = sent.saturating_add(row.bytes_out);
+        *received = received.saturating_add(row.bytes_in);
     }
     for counter in state.traffic_counters.iter() {
-        let sum = sums.get(&counter.instance).copied().unwrap_or_default();
-        let (sent, received) = counter.archived.unwrap_or_default();
-        let sum = (sum.0.saturating_add(sent), sum.1.saturating_add(received));
-        if sum != (counter.bytes_out, counter.bytes_in) {
-            found.push(format!(
+        let (sent, received) = sums.get(&counter.instance).copied().unwrap_or_default();
+        let (archived_sent, archived_received) = counter.archived.unwrap_or_default();
+        let total_sent = sent.saturating_add(archived_sent);
+        let total_received = received.saturating_add(archived_received);
+        if total_sent != counter.bytes_out || total_received != counter.bytes_in {
+            violations.push(format!(
                 "D2: traffic of {} does not add up",
                 counter.instance
             ));
         }
         if state.instances.get(&counter.instance).is_none() {
-            found.push(format!("D2: a counter of {} is left", counter.instance));
+            violations.push(format!("D2: a counter of {} is left", counter.instance));
         }
     }
 }

@@ -8,19 +8,23 @@ use crate::state::State;
 use crate::volume::{Backend, Phase, Volume};
 use crate::{backup, hardware, operation};
 
-pub(super) fn broken(state: &State, found: &mut Vec<String>) {
+pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     let mut slots = BTreeSet::new();
     for volume in state.volumes.iter() {
         let is_unique = volume
             .attachment
             .as_ref()
-            .is_none_or(|it| slots.insert((it.instance, it.slot)));
+            .is_none_or(|attachment| slots.insert((attachment.instance, attachment.slot)));
         if !is_unique || !is_placed(state, volume) {
-            found.push(format!("C15: {} is attached or placed wrongly", volume.id));
+            violations.push(format!("C15: {} is attached or placed wrongly", volume.id));
         }
     }
-    for volume in state.volumes.iter().filter(|it| !has_port(state, it)) {
-        found.push(format!(
+    for volume in state
+        .volumes
+        .iter()
+        .filter(|volume| !has_port(state, volume))
+    {
+        violations.push(format!(
             "C15: {} is on a port that its bus lacks",
             volume.id
         ));
@@ -30,17 +34,17 @@ pub(super) fn broken(state: &State, found: &mut Vec<String>) {
             backup::Origin::Instance(id) => state
                 .instances
                 .get(&id)
-                .is_some_and(|it| it.desired != DesiredState::Deleted),
+                .is_some_and(|instance| instance.desired != DesiredState::Deleted),
             backup::Origin::Volume(id) => state.volumes.get(&id).is_some(),
         };
         if !exists {
-            found.push(format!(
+            violations.push(format!(
                 "C15: the backup schedule of {} is left",
                 schedule.origin
             ));
         }
     }
-    operations(state, found);
+    operations(state, violations);
 }
 
 fn has_port(state: &State, volume: &Volume) -> bool {
@@ -68,7 +72,7 @@ fn is_placed(state: &State, volume: &Volume) -> bool {
     let Some(attachment) = volume
         .attachment
         .as_ref()
-        .filter(|it| it.phase != Phase::Detaching)
+        .filter(|attachment| attachment.phase != Phase::Detaching)
     else {
         return true;
     };
@@ -89,25 +93,25 @@ fn is_placed(state: &State, volume: &Volume) -> bool {
 
 /// C16: an instance or volume has at most one running move, and belongs to its source until the
 /// move is decided.
-fn operations(state: &State, found: &mut Vec<String>) {
+fn operations(state: &State, violations: &mut Vec<String>) {
     let mut moving = BTreeSet::new();
     for operation in operation::running(state) {
-        let Some(it) = operation.as_move() else {
+        let Some(work) = operation.as_move() else {
             continue;
         };
-        let instance = operation
+        let instance_node = operation
             .instance()
-            .map(|id| state.instances.get(&id).map(|it| it.node));
-        let volumes = it
+            .map(|id| state.instances.get(&id).map(|instance| instance.node));
+        let volume_nodes = work
             .volumes
             .iter()
-            .map(|id| state.volumes.get(id).and_then(|it| it.node));
-        let is_at_source = instance
+            .map(|id| state.volumes.get(id).and_then(|volume| volume.node));
+        let is_at_source = instance_node
             .into_iter()
-            .chain(volumes)
-            .all(|node| node == Some(it.from));
-        if !moving.insert(operation.subject) || it.step != Step::Switched && !is_at_source {
-            found.push(format!(
+            .chain(volume_nodes)
+            .all(|node| node == Some(work.from));
+        if !moving.insert(operation.subject) || work.step != Step::Switched && !is_at_source {
+            violations.push(format!(
                 "C16: {} moves what is not at its source",
                 operation.id
             ));

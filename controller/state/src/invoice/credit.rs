@@ -17,31 +17,34 @@ use crate::{account, budget, version};
 pub struct CreditInvoice {
     #[n(0)]
     pub number: InvoiceNumber,
-    /// Net; `None` for all that is left.
+    /// The net amount, or `None` for all that is left.
     #[n(1)]
     pub amount: Option<Nanos>,
     #[n(2)]
     pub reason: String,
-    /// Also issue the invoice again, with today's details.
+    /// If set, the invoice is also issued again, with today's details.
     #[n(3)]
     pub reissue: bool,
 }
 
-/// The credit notes of an invoice in memory, or else its replacements.
+/// Returns the credit notes of an invoice in memory, or else its replacements.
 fn corrections<'a>(
     state: &'a State,
     invoice: &Document,
     is_credit_note: bool,
 ) -> impl Iterator<Item = &'a Document> + use<'a> {
-    let (project, of) = (invoice.project, invoice.number);
+    let project = invoice.project;
+    let corrected = invoice.number;
     let later = state
         .derived
         .invoiced
-        .range((project, of.0)..=(project, u64::MAX));
+        .range((project, corrected.0)..=(project, u64::MAX));
     let later = later.filter_map(|(_, number)| Some(&state.invoices.get(number)?.document));
-    later.filter(move |it| {
-        let corrects = it.corrects.as_ref();
-        corrects.is_some_and(|it| (it.of, it.is_credit_note) == (of, is_credit_note))
+    later.filter(move |document| {
+        let corrects = document.corrects.as_ref();
+        corrects.is_some_and(|correction| {
+            (correction.of, correction.is_credit_note) == (corrected, is_credit_note)
+        })
     })
 }
 
@@ -49,7 +52,7 @@ fn credited(state: &State, invoice: &Document) -> Credited {
     corrections(state, invoice, true).fold(Credited::default(), Credited::with)
 }
 
-/// What its credit notes take off an invoice's amount due.
+/// Returns what its credit notes take off an invoice's amount due.
 pub fn credited_due(state: &State, invoice: &Invoice) -> Nanos {
     match invoice.archived_credit {
         Some(amount) => amount,
@@ -61,7 +64,7 @@ pub fn credited_due(state: &State, invoice: &Invoice) -> Nanos {
 enum Plan {
     Whole,
     Part(Nanos),
-    /// It is credited in full already.
+    /// The invoice is credited in full already.
     ReissueOnly,
 }
 
@@ -77,7 +80,8 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
         let why = format!("cannot be credited yet: {}", numbering::AWAITED);
         return Err(Refusal::blocked(Kind::Invoice, command.number, why));
     }
-    let (number, left) = (command.number, document.net().saturating_sub(*credited));
+    let number = command.number;
+    let left = document.net().saturating_sub(*credited);
     let amount = command.amount.unwrap_or(left);
     let is_whole = credited.0 == 0 && amount == left;
     // An invoice that granted credit has paid can be credited once, although its total is zero.
@@ -92,12 +96,16 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     } else if is_settled && may_reissue && command.amount.is_none() {
         match corrections(state, document, false).next() {
             None => return Ok(Plan::ReissueOnly),
-            Some(it) => ("number", format!("{} replaces {number} already", it.number)),
+            Some(replacement) => (
+                "number",
+                format!("{} replaces {number} already", replacement.number),
+            ),
         }
     } else if is_settled {
         ("number", format!("{number} is already credited in full"))
     } else if !(0..=left.0).contains(&amount.0) {
-        let (amount, left) = (amount.text(2), left.text(2));
+        let amount = amount.text(2);
+        let left = left.text(2);
         let rule = format!("{amount} is not within the net amount left of {number}, {left}");
         ("amount_nanos", rule)
     } else if is_whole {
@@ -114,8 +122,10 @@ fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
     if version::of(state) >= version::ACCOUNTING {
         return invoice.part(credited(state, invoice), amount);
     }
-    let (charge, exact) = (Charge::Correction, amount);
-    let item = Item { charge, exact };
+    let item = Item {
+        charge: Charge::Correction,
+        exact: amount,
+    };
     Document {
         lines: vec![Line { item, amount }],
         prepaid: Nanos(0),
@@ -127,7 +137,8 @@ fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
 pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outcome, Refusal> {
     let plan = check(state, command)?;
     let invoice = find(state, command.number)?.clone();
-    let (original, first) = (&invoice.document, numbering::next(state));
+    let original = &invoice.document;
+    let first = numbering::next(state);
     budget::act_and_waive(state, original.project);
     let correction = |is_credit_note| Correction {
         of: command.number,
@@ -142,7 +153,8 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
     // A payment may have been refunded since an earlier credit note.
     let paid_at = invoice.paid_at.filter(|_| note.is_some());
     if let Some(mut note) = note {
-        (note.issued, note.corrects) = (state.time.into(), Some(correction(true)));
+        note.issued = state.time.into();
+        note.corrects = Some(correction(true));
         let mut account = account::of(state, original.project);
         let Credit { paid, granted } = note.credit_used();
         account.credit.paid = account.credit.paid.saturating_add(paid);
@@ -159,11 +171,15 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
             Some(_) => original.credit_used(),
             None => account::of(state, original.project).credit,
         };
-        let (period, items) = ((original.project, original.month), original.items());
+        let period = (original.project, original.month);
+        let items = original.items();
         issue(state, period, &items, credit, Some(correction(false)));
-        state.invoices.update(&numbering::last(state), |again| {
-            again.paid_at = paid_at.filter(|_| again.document.due() == original.due());
-        });
+        state
+            .invoices
+            .update(&numbering::last(state), |replacement| {
+                replacement.paid_at =
+                    paid_at.filter(|_| replacement.document.due() == original.due());
+            });
     }
     budget::review(state, original.project);
     Ok(Outcome::Made(first.0))

@@ -18,17 +18,20 @@ pub const AWAITED: &str = "the cluster was restored, and invoices may have been 
 /// A larger gap is a typing error, which could not be undone.
 const GAP_MAX: u64 = 1_000_000;
 
+/// Returns whether a restored cluster waits for the operator to give the next number.
 pub fn is_awaited(state: &State) -> bool {
-    state.cluster.is_some_and(|it| it.awaits_invoice_number)
+    state
+        .cluster
+        .is_some_and(|cluster| cluster.awaits_invoice_number)
 }
 
-/// Zero if there is none.
+/// Returns the highest number in the state, or zero if there is none.
 pub(crate) fn last(state: &State) -> u64 {
     state.invoices.iter().next_back().map_or(0, Invoice::key)
 }
 
 pub fn next(state: &State) -> InvoiceNumber {
-    let floor = books::of(state).next_invoice.map_or(0, |it| it.0);
+    let floor = books::of(state).next_invoice.map_or(0, |number| number.0);
     InvoiceNumber(floor.max(last(state) + 1))
 }
 
@@ -38,8 +41,8 @@ fn release(state: &mut State) {
     }
 }
 
-/// Called at the first entry after a restore. Without an invoice to credit or a month to close, no
-/// number can have been issued.
+/// Ends the wait at the first entry after a restore if no number can have been issued: there is no
+/// invoice to credit and no month to close. With a mail server, the wait stays.
 pub(crate) fn review_restore(state: &mut State) {
     if mail::is_on(state) {
         return;
@@ -51,7 +54,8 @@ pub(crate) fn review_restore(state: &mut State) {
 }
 
 pub(crate) fn set_next(state: &mut State, number: InvoiceNumber) -> Result<Outcome, Refusal> {
-    let (first, last) = (last(state) + 1, last(state) + GAP_MAX);
+    let first = last(state) + 1;
+    let last = last(state) + GAP_MAX;
     if !(first..=last).contains(&number.0) {
         let [first, last] = [first, last].map(InvoiceNumber);
         let rule = format!("{number} is not an unused number from {first} to {last}");

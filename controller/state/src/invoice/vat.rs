@@ -16,7 +16,7 @@ use crate::{books, budget, ledger, version};
 const ADDRESS_WAIT_MS: u64 = 72 * 3_600_000;
 const RATE_MAX: Nanos = Nanos(1_000_000 * Nanos::PER_UNIT);
 
-/// The currency for which each month needs an exchange rate.
+/// Returns the currency for which each month needs an exchange rate.
 pub fn tax_currency(state: &State) -> Option<&'static str> {
     let seller = books::of(state).seller.as_ref();
     let seller = seller.filter(|_| version::of(state) >= version::ACCOUNTING)?;
@@ -28,7 +28,7 @@ pub fn exchange_rate(state: &State, month: UtcMonth) -> Option<&ExchangeRate> {
     (Some(rate.currency.as_str()) == tax_currency(state)).then_some(rate)
 }
 
-/// Why no invoice of this seller would be right.
+/// Returns why no invoice of this seller would be right.
 pub fn seller_problem(seller: &Seller) -> Option<&'static str> {
     if seller.party.vat_id.is_empty() {
         None
@@ -41,15 +41,15 @@ pub fn seller_problem(seller: &Seller) -> Option<&'static str> {
     }
 }
 
-/// Whether the project has given details without the address that its invoice must show.
+/// Returns whether the project has given details without the address that its invoice must show.
 pub fn lacks_address(state: &State, project: ProjectId) -> bool {
     state.accounts.get(&project).is_some_and(|account| {
-        let is_incomplete = |it: &Party| !it.has_address();
+        let is_incomplete = |buyer: &Party| !buyer.has_address();
         account.buyer.as_deref().is_some_and(is_incomplete) && account.vat(state) != Vat::NotSubject
     })
 }
 
-/// Why the month's invoices would be incomplete.
+/// Returns why the month's invoices would be incomplete.
 pub(crate) fn obstacle(state: &State, month: UtcMonth) -> Option<String> {
     let seller = books::of(state).seller.as_ref();
     let seller = seller.filter(|_| version::of(state) >= version::ACCOUNTING)?;
@@ -68,10 +68,10 @@ pub(crate) fn obstacle(state: &State, month: UtcMonth) -> Option<String> {
         return None;
     }
     let mut billed = ledger::projects(state, ProjectId(0));
-    let can_answer = |it: ProjectId| state.projects.get(&it).is_some();
-    let is_owing = |it| budget::spent(state, it, month).0 > 0;
+    let can_answer = |project: ProjectId| state.projects.get(&project).is_some();
+    let is_owing = |project| budget::spent(state, project, month).0 > 0;
     billed
-        .any(|it| lacks_address(state, it) && can_answer(it) && is_owing(it))
+        .any(|project| lacks_address(state, project) && can_answer(project) && is_owing(project))
         .then(|| {
             "a buyer has no street or city; it waits up to 72 hours for `cloudctl invoice buyer`"
                 .to_owned()
@@ -89,14 +89,16 @@ pub(crate) fn set_exchange_rate(
         return Err(Refusal::invalid("rate_nanos", rule));
     };
     if !(Nanos(1)..=RATE_MAX).contains(&rate) {
-        let (rate, max) = (rate.text(2), RATE_MAX.text(0));
+        let rate = rate.text(2);
+        let max = RATE_MAX.text(0);
         let rule = format!("{rate} is not above 0 and at most {max}");
         return Err(Refusal::invalid("rate_nanos", rule));
     }
-    let now = UtcMonth::of(state.time);
-    let first = UtcMonth(now.0.saturating_sub(INVOICE_OPEN_MONTHS)).min(books::first_open(state));
-    if !(first..=now).contains(&month) {
-        let rule = format!("{month} is not a month from {first} to {now}");
+    let current_month = UtcMonth::of(state.time);
+    let first =
+        UtcMonth(current_month.0.saturating_sub(INVOICE_OPEN_MONTHS)).min(books::first_open(state));
+    if !(first..=current_month).contains(&month) {
+        let rule = format!("{month} is not a month from {first} to {current_month}");
         return Err(Refusal::invalid("month", rule));
     }
     books::update(state, |books| {
@@ -109,10 +111,8 @@ pub(crate) fn set_exchange_rate(
 }
 
 pub(crate) fn note_exchange_rate(state: &State, month: UtcMonth, rate: Nanos) -> Note {
-    let (own, other) = (
-        &state.prices.currency,
-        tax_currency(state).unwrap_or_default(),
-    );
+    let own = &state.prices.currency;
+    let other = tax_currency(state).unwrap_or_default();
     let detail = format!("1 {own} = {} {other}", rate.text(2));
     Note::new("invoice.exchange_rate", Kind::Invoice, month, month).detail(detail)
 }

@@ -50,7 +50,9 @@ pub(crate) fn run(state: &mut State, labeled: &Labeled) -> Result<Outcome, Refus
         let outcome = labeled.command.run(state)?;
         let (project, ids) = match &labeled.command {
             Command::CreateProject(new) => (new.id, vec![new.id.0]),
-            Command::OnboardProject(it) => (it.project.id, vec![it.project.id.0]),
+            Command::OnboardProject(onboarding) => {
+                (onboarding.project.id, vec![onboarding.project.id.0])
+            }
             _ => (labeled.project, digits(&outcome)),
         };
         for id in ids {

@@ -12,9 +12,9 @@ use crate::state::State;
 use crate::traffic::TrafficUsage;
 use crate::usage;
 
-/// Memory of a run with its transitions and index entries.
+/// The memory of a run with its transitions and index entries.
 const RUN_BYTES: u64 = 1_024;
-/// Memory of a description and of a deleted instance, besides the text of their labels.
+/// The memory of a description and of a deleted instance, besides the text of their labels.
 const DESCRIPTION_BYTES: u64 = 256;
 const INSTANCE_BYTES: u64 = 4_096;
 
@@ -24,28 +24,29 @@ const MONTHS_MAX: usize = 1_200;
 /// A month, a resource and a price version.
 type Part = (UtcMonth, String, u32);
 
-/// Sums are wide enough never to saturate, so their order does not matter. Zeros have no entry.
+/// The sums are wide enough never to saturate, so their order is irrelevant. Zeros have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     open: OrdSet<(ProjectId, Subject)>,
-    /// Of closed runs and traffic.
+    /// The quantities of closed runs and of traffic.
     quantities: OrdMap<(ProjectId, Part), i128>,
-    /// The nano-units that monthly caps take off those.
+    /// The nano-units that monthly caps take off those quantities.
     excess: OrdMap<(ProjectId, Part), i128>,
-    /// Of the closed runs of each subject that can have a cap.
+    /// The seconds in the closed runs of each subject that can have a cap.
     seconds: OrdMap<((ProjectId, Subject), Part), i128>,
-    /// Memory that only the past needs.
+    /// The memory that only a project's past needs.
     bytes: OrdMap<ProjectId, i128>,
 }
 
 fn add<K: Ord + Clone>(sums: &mut OrdMap<K, i128>, key: K, amount: i128, is_added: bool) {
     if amount != 0 {
         let before = sums.get(&key).copied().unwrap_or_default();
-        match if is_added {
+        let after = if is_added {
             before + amount
         } else {
             before - amount
-        } {
+        };
+        match after {
             0 => sums.remove(&key),
             sum => sums.insert(key, sum),
         };
@@ -53,7 +54,7 @@ fn add<K: Ord + Clone>(sums: &mut OrdMap<K, i128>, key: K, amount: i128, is_adde
 }
 
 fn get<K: Ord + Clone>(sums: &OrdMap<K, i128>, key: &K) -> u64 {
-    sums.get(key).map_or(0, |it| narrow(*it))
+    sums.get(key).map_or(0, |sum| narrow(*sum))
 }
 
 fn narrow(sum: i128) -> u64 {
@@ -88,7 +89,8 @@ impl Totals {
             let part = |version| (month, run.resource.clone(), version);
             self.count_excess(&windows, run, month, false);
             for (version, quantity) in windows.versions().zip(windows.quantities(run, end)) {
-                let (key, quantity) = ((run.project, part(version)), quantity.into());
+                let key = (run.project, part(version));
+                let quantity = quantity.into();
                 add(&mut self.quantities, key, quantity, is_added);
                 if run.subject.unit() == Unit::Second {
                     add(
@@ -111,7 +113,9 @@ impl Totals {
         month: UtcMonth,
         is_added: bool,
     ) {
-        let seconds = windows.versions().map(|it| self.seconds(run, month, it));
+        let seconds = windows
+            .versions()
+            .map(|version| self.seconds(run, month, version));
         let excess: Vec<_> = windows.excess(&run.resource, seconds).collect();
         for (version, excess) in windows.versions().zip(excess) {
             let key = (run.project, (month, run.resource.clone(), version));
@@ -142,7 +146,7 @@ impl Totals {
         add(&mut self.bytes, instance.project, bytes.into(), is_added);
     }
 
-    /// The memory that a project's past takes.
+    /// Returns the memory that a project's past takes.
     pub fn bytes(&self, project: ProjectId) -> u64 {
         get(&self.bytes, &project)
     }
@@ -156,22 +160,22 @@ impl Totals {
         self.quantities.range(first(month)..first(month.next()))
     }
 
-    /// The bytes that a project has sent in a month.
+    /// Returns the bytes that a project has sent in a month.
     pub(crate) fn traffic(&self, project: ProjectId, month: UtcMonth) -> u64 {
-        let all = self.of_month(project, month);
-        let traffic = all.filter(|((_, (_, resource, _)), _)| resource == INTERNET_OUT);
+        let quantities = self.of_month(project, month);
+        let traffic = quantities.filter(|((_, (_, resource, _)), _)| resource == INTERNET_OUT);
         narrow(traffic.map(|(_, bytes)| bytes).sum())
     }
 }
 
-/// A project's open runs, ordered by subject.
+/// Returns a project's open runs, ordered by subject.
 pub fn open_runs(state: &State, project: ProjectId) -> impl Iterator<Item = &UsageInterval> {
-    let all = state.derived.totals.open.range((project, Subject::FIRST)..);
-    let own = all.take_while(move |(owner, _)| *owner == project);
+    let from_project_on = state.derived.totals.open.range((project, Subject::FIRST)..);
+    let own = from_project_on.take_while(move |(owner, _)| *owner == project);
     own.filter_map(|(_, subject)| usage::newest(state, *subject))
 }
 
-/// A meter with the rows in memory. Open runs count up to `as_of`, which is not in the past.
+/// Returns a meter of the rows in memory. Open runs count up to `as_of`, which is not in the past.
 pub(super) fn meter(
     state: &State,
     project: ProjectId,

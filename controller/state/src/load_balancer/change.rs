@@ -43,7 +43,7 @@ fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
     if !(1..=max).contains(&command.listeners.len()) {
         return Err(invalid("listeners", format!("1 to {max}")));
     }
-    let mut known = BTreeSet::new();
+    let mut seen_ports = BTreeSet::new();
     for listener in &command.listeners {
         if !matches!(listener.protocol, Protocol::Tcp | Protocol::Udp) {
             return Err(invalid("listeners.protocol", "tcp or udp"));
@@ -51,7 +51,7 @@ fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
         if listener.port == 0 || listener.target_port == 0 {
             return Err(invalid("listeners.port", "1 to 65535"));
         }
-        if !known.insert((listener.protocol, listener.port)) {
+        if !seen_ports.insert((listener.protocol, listener.port)) {
             let rule = format!("port {} is given twice", listener.port);
             return Err(invalid("listeners.port", rule));
         }
@@ -73,7 +73,7 @@ fn check_values(command: &CreateLoadBalancer) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The elastic address that the load balancer will listen on. It must not be in use.
+/// Returns the elastic address that the load balancer will listen on. It must not be in use.
 fn check_elastic(state: &State, command: &CreateLoadBalancer) -> Result<Option<Address>, Refusal> {
     let Some(id) = command.elastic_address else {
         return Ok(None);
@@ -100,20 +100,23 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
         LOAD_BALANCERS_PER_PROJECT_MAX,
     )?;
     let elastic = check_elastic(state, command)?;
-    let ask = network::Ask {
+    let request = network::Ask {
         network: command.network,
         subnet: None,
         address: None,
         count: 1,
     };
     // This is the last check that can fail, and the first change of the state.
-    let given = network::allocate(state, &ask)?;
+    let addresses = network::allocate(state, &request)?;
     let balancer = LoadBalancer {
         id: command.id,
         project: command.project,
         name: command.name.clone(),
         network: command.network,
-        address: given.first().copied().expect("as many as were asked for"),
+        address: addresses
+            .first()
+            .copied()
+            .expect("as many as were asked for"),
         listeners: command.listeners.clone(),
         target_labels: command.target_labels.clone(),
         health_check: command.health_check,
@@ -122,8 +125,10 @@ pub(crate) fn create(state: &mut State, command: &CreateLoadBalancer) -> Result<
         revision: state.index,
     };
     let targets = network::instances(state, command.network);
-    let targets = targets.filter(|it| super::is_target(&balancer, it));
-    let targets: Vec<_> = targets.map(|it| (command.id, it.address, it.id)).collect();
+    let targets = targets.filter(|instance| super::is_target(&balancer, instance));
+    let targets: Vec<_> = targets
+        .map(|instance| (command.id, instance.address, instance.id))
+        .collect();
     state.derived.network.targets.extend(targets);
     store(state, balancer);
     if let Some(elastic) = elastic {
@@ -137,7 +142,8 @@ pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Ou
         resource::owned::<LoadBalancer>(state, command.project, &command.load_balancer)?.clone();
     let instance = resource::owned::<Instance>(state, command.project, &command.instance)?;
     if !is_target(&balancer, instance) {
-        let (instance, balancer) = (&instance.name, &balancer.name);
+        let instance = &instance.name;
+        let balancer = &balancer.name;
         let rule = format!("`{instance}` is no target of `{balancer}`");
         return Err(invalid("instance", rule));
     }
@@ -160,8 +166,8 @@ pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Ou
 /// Takes an instance that is about to be deleted out of service. The lists stay bounded, because
 /// its deletion removes it again.
 pub(crate) fn drain_everywhere(state: &mut State, instance: &Instance) {
-    let serving =
-        super::of_target(state, instance).filter(|it| !it.draining.contains(&instance.id));
+    let serving = super::of_target(state, instance)
+        .filter(|balancer| !balancer.draining.contains(&instance.id));
     for mut balancer in serving.cloned().collect::<Vec<_>>() {
         balancer.draining.push(instance.id);
         store(state, balancer);
@@ -194,16 +200,19 @@ pub(crate) fn delete(
 
 /// Updates the index of targets for a changed instance, and notifies hosts if they must know.
 pub(crate) fn follow_instance(state: &mut State, before: Option<&Instance>, after: &Instance) {
-    let entries = |it: &Instance| -> Vec<_> {
-        let selecting = super::of_target(state, it);
-        selecting.map(|of| (of.id, it.address, it.id)).collect()
+    let entries = |instance: &Instance| -> Vec<_> {
+        let selecting = super::of_target(state, instance);
+        selecting
+            .map(|balancer| (balancer.id, instance.address, instance.id))
+            .collect()
     };
-    let (old, new) = (before.map(entries).unwrap_or_default(), entries(after));
-    let service = |it: &Instance| {
+    let old = before.map(entries).unwrap_or_default();
+    let new = entries(after);
+    let service = |instance: &Instance| {
         (
-            it.state == InstanceState::Running,
-            it.is_hibernated(),
-            it.node,
+            instance.state == InstanceState::Running,
+            instance.is_hibernated(),
+            instance.node,
         )
     };
     if old != new {
@@ -232,7 +241,8 @@ pub(crate) fn forget_target(state: &mut State, network: NetworkId, instance: Ins
 
 /// Drops a relabeled instance from the load balancers that no longer select it.
 pub(crate) fn forget_former_target(state: &mut State, instance: &Instance) {
-    let former = of_network(state, instance.network).filter(|it| !super::is_target(it, instance));
+    let former = of_network(state, instance.network)
+        .filter(|balancer| !super::is_target(balancer, instance));
     for mut balancer in former.cloned().collect::<Vec<_>>() {
         let key = (balancer.id, instance.id);
         if state.target_health.get(&key).is_some() {

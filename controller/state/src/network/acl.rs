@@ -1,5 +1,5 @@
-//! A network's ACL. Each entry allows everything of its family, so only a missing one has an effect:
-//! it closes the subnets' borders in its direction.
+//! A network's ACL. Each entry allows everything of its family, so only a missing entry has an
+//! effect: it closes the subnets' borders in its direction.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,14 @@ use crate::event::Note;
 use crate::security_group::Direction;
 use crate::{Kind, Network, Outcome, Refusal, State, network, resource};
 
-/// By direction and number, whether the entry is for IPv6.
+/// Maps the direction and number of each entry to whether the entry is for IPv6.
 pub type Acl = BTreeMap<(Direction, u32), bool>;
 
-const WAYS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
-/// EC2 has its final denial after this.
+const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
+/// The highest number of an entry. EC2 has its final denial at the next number.
 const NUMBER_MAX: u32 = 32_766;
+const DEFAULT_IPV4_NUMBER: u32 = 100;
+const DEFAULT_IPV6_NUMBER: u32 = 101;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SetAclEntry {
@@ -34,63 +36,74 @@ pub struct SetAclEntry {
 }
 
 impl Network {
+    /// Returns the network's ACL. One that was never changed allows everything.
     pub fn acl(&self) -> Acl {
-        let open = WAYS
-            .into_iter()
-            .flat_map(|it| [((it, 100), false), ((it, 101), true)]);
-        self.acl.clone().unwrap_or_else(|| open.collect())
+        let allow_all = DIRECTIONS.into_iter().flat_map(|direction| {
+            [
+                ((direction, DEFAULT_IPV4_NUMBER), false),
+                ((direction, DEFAULT_IPV6_NUMBER), true),
+            ]
+        });
+        self.acl.clone().unwrap_or_else(|| allow_all.collect())
     }
 
-    /// Each direction and family (true for IPv6) that has no entry.
+    /// Returns each direction and family (true for IPv6) that has no entry.
     pub fn closed(&self) -> impl Iterator<Item = (Direction, bool)> {
-        let all = WAYS.into_iter().flat_map(|it| [(it, false), (it, true)]);
-        all.filter(|way| {
-            self.acl
-                .as_ref()
-                .is_some_and(|acl| acl.iter().all(|(key, v6)| (key.0, *v6) != *way))
+        let traffic_kinds = DIRECTIONS
+            .into_iter()
+            .flat_map(|direction| [(direction, false), (direction, true)]);
+        traffic_kinds.filter(|traffic| {
+            self.acl.as_ref().is_some_and(|acl| {
+                acl.iter()
+                    .all(|((direction, _), is_ipv6)| (*direction, *is_ipv6) != *traffic)
+            })
         })
     }
 }
 
-pub(crate) fn set(state: &mut State, it: &SetAclEntry) -> Result<Outcome, Refusal> {
-    let mut network = network::find(state, it.project, it.network)?.clone();
-    let (mut acl, number) = (network.acl(), it.number);
+pub(crate) fn set(state: &mut State, command: &SetAclEntry) -> Result<Outcome, Refusal> {
+    let mut network = network::find(state, command.project, command.network)?.clone();
+    let mut acl = network.acl();
+    let number = command.number;
     if !(1..=NUMBER_MAX).contains(&number) {
         return Err(Refusal::invalid(
             "entry.number",
             format!("{number} is not 1 to {NUMBER_MAX}"),
         ));
     }
-    acl.remove(&(it.direction, number));
-    if let Some(is_ipv6) = it.is_ipv6 {
+    acl.remove(&(command.direction, number));
+    if let Some(is_ipv6) = command.is_ipv6 {
         resource::check_room("entries of an ACL", acl.len(), ACL_ENTRIES_MAX)?;
-        acl.insert((it.direction, number), is_ipv6);
+        acl.insert((command.direction, number), is_ipv6);
     }
-    let before = Vec::from_iter(network.closed());
-    (network.acl, network.revision) = (Some(acl), state.index);
-    if network.closed().any(|it| !before.contains(&it))
-        && !network::has_current_agents(state, it.network)
+    let closed_before = Vec::from_iter(network.closed());
+    network.acl = Some(acl);
+    network.revision = state.index;
+    if network
+        .closed()
+        .any(|traffic| !closed_before.contains(&traffic))
+        && !network::has_current_agents(state, command.network)
     {
         let why = "has a host that is too old to enforce an ACL; ask the operator";
-        return Err(Refusal::blocked(Kind::Network, it.network, why));
+        return Err(Refusal::blocked(Kind::Network, command.network, why));
     }
-    network::touch(state, it.network);
+    network::touch(state, command.network);
     state.networks.put(network);
-    Ok(Outcome::Network(it.network))
+    Ok(Outcome::Network(command.network))
 }
 
-pub(crate) fn note(state: &State, it: &SetAclEntry) -> Note {
-    let way = if it.direction == Direction::Egress {
+pub(crate) fn note(state: &State, command: &SetAclEntry) -> Note {
+    let direction = if command.direction == Direction::Egress {
         "egress"
     } else {
         "ingress"
     };
-    let effect = match it.is_ipv6 {
+    let effect = match command.is_ipv6 {
         Some(true) => "allows IPv6",
         Some(false) => "allows IPv4",
         None => "removed",
     };
-    Note::about::<Network>("network.acl", state, &it.network)
-        .of(it.project)
-        .detail(format!("{way} {} {effect}", it.number))
+    Note::about::<Network>("network.acl", state, &command.network)
+        .of(command.project)
+        .detail(format!("{direction} {} {effect}", command.number))
 }

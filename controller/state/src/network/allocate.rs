@@ -22,14 +22,14 @@ pub(crate) const FIRST: u32 = 4;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ask {
     pub network: NetworkId,
-    /// `None`: any.
+    /// `None` stands for any subnet.
     pub subnet: Option<SubnetId>,
-    /// `None`: the next free ones.
+    /// `None` stands for the next free addresses.
     pub address: Option<u32>,
     pub count: usize,
 }
 
-/// The number of allocatable addresses in a range.
+/// Returns the number of allocatable addresses in a range.
 pub(crate) fn usable(range: Ipv4Prefix) -> u32 {
     let size = u32::try_from(range.size()).unwrap_or(u32::MAX);
     size.saturating_sub(FIRST + 1)
@@ -44,31 +44,31 @@ struct Pool {
 }
 
 /// Allocates all requested addresses, or none. The caller must not refuse after this succeeds.
-pub(crate) fn allocate(state: &mut State, ask: &Ask) -> Result<Vec<u32>, Refusal> {
-    let network = state.networks.get(&ask.network);
+pub(crate) fn allocate(state: &mut State, request: &Ask) -> Result<Vec<u32>, Refusal> {
+    let network = state.networks.get(&request.network);
     let network = network.ok_or(Refusal::NoAddress)?.clone();
-    check_ports(state, &network, ask.count)?;
+    check_ports(state, &network, request.count)?;
     if external::is_revoked(state, network.id) {
         let why = "was revoked by the operator; choose another network";
         return Err(Refusal::blocked(crate::Kind::Network, network.name(), why));
     }
-    let pools = pools(state, &network, ask.subnet)?;
-    if let Some(address) = ask.address {
-        check_static(state, &network, &pools, ask, address)?;
+    let pools = pools(state, &network, request.subnet)?;
+    if let Some(address) = request.address {
+        check_static(state, &network, &pools, request, address)?;
         state.released_addresses.remove(&(network.id, address));
         return Ok(vec![address]);
     }
-    let mut given = Vec::new();
+    let mut addresses = Vec::new();
     let mut moved = Vec::new();
     for pool in pools {
-        let found = search(state, network.id, &pool, ask.count - given.len());
-        if let Some(last) = found.last() {
+        let offsets = search(state, network.id, &pool, request.count - addresses.len());
+        if let Some(last) = offsets.last() {
             moved.push((pool.subnet, last + 1));
         }
         let base = pool.range.address().to_bits();
-        given.extend(found.into_iter().map(|offset| base + offset));
+        addresses.extend(offsets.into_iter().map(|offset| base + offset));
     }
-    if given.len() < ask.count {
+    if addresses.len() < request.count {
         return Err(Refusal::NoAddress);
     }
     for (subnet, next_offset) in moved {
@@ -81,17 +81,18 @@ pub(crate) fn allocate(state: &mut State, ask: &Ask) -> Result<Vec<u32>, Refusal
                 .update(&id, |subnet| subnet.next_offset = next_offset),
         };
     }
-    for address in &given {
+    for address in &addresses {
         state.released_addresses.remove(&(network.id, *address));
     }
-    Ok(given)
+    Ok(addresses)
 }
 
 /// Clusters of the first version have no port limit on default networks, and their logs must still
 /// replay to the same states. They are recognised by a first price version without addresses.
 fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Refusal> {
     let first = state.prices.versions.first();
-    let rents_networks = first.is_some_and(|v| v.entries.contains_key(crate::address::RESOURCE));
+    let rents_networks =
+        first.is_some_and(|version| version.entries.contains_key(crate::address::RESOURCE));
     if network.is_default() && !rents_networks {
         return Ok(());
     }
@@ -105,7 +106,11 @@ fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Ref
     Ok(())
 }
 
-fn pools(state: &State, network: &Network, asked: Option<SubnetId>) -> Result<Vec<Pool>, Refusal> {
+fn pools(
+    state: &State,
+    network: &Network,
+    requested: Option<SubnetId>,
+) -> Result<Vec<Pool>, Refusal> {
     let first = (!network.without_subnet).then(|| Pool {
         subnet: None,
         range: network.range(),
@@ -116,21 +121,24 @@ fn pools(state: &State, network: &Network, asked: Option<SubnetId>) -> Result<Ve
         range: subnet.range,
         next_offset: subnet.next_offset,
     });
-    let Some(asked) = asked else {
+    let Some(requested) = requested else {
         return Ok(first.into_iter().chain(further).collect());
     };
-    if let Some(first) = first.filter(|_| asked == subnet::first_id(network.id)) {
+    if let Some(first) = first.filter(|_| requested == subnet::first_id(network.id)) {
         return Ok(vec![first]);
     }
-    let found = further.into_iter().find(|pool| pool.subnet == Some(asked));
+    let pool = further
+        .into_iter()
+        .find(|pool| pool.subnet == Some(requested));
     Ok(vec![
-        found.ok_or_else(|| resource::absent::<Subnet>(&asked))?,
+        pool.ok_or_else(|| resource::absent::<Subnet>(&requested))?,
     ])
 }
 
-/// Offsets of free addresses. Skips at most one step per unavailable address.
+/// Returns the offsets of free addresses. It skips at most one step per unavailable address.
 fn search(state: &State, network: NetworkId, pool: &Pool, count: usize) -> Vec<u32> {
-    let (usable, base) = (usable(pool.range), pool.range.address().to_bits());
+    let usable = usable(pool.range);
+    let base = pool.range.address().to_bits();
     let begin = pool.next_offset.saturating_sub(FIRST);
     let offset = |step| FIRST + (begin + step) % usable;
     (0..usable)
@@ -150,20 +158,25 @@ fn is_free(state: &State, id: NetworkId, address: u32) -> bool {
         })
 }
 
-/// The free addresses that a launch in a network's first subnet would get.
-pub fn upcoming(state: &State, network: &Network, asked: Option<u32>, count: usize) -> Vec<u32> {
+/// Returns the free addresses that a launch in a network's first subnet would get.
+pub fn upcoming(
+    state: &State,
+    network: &Network,
+    requested: Option<u32>,
+    count: usize,
+) -> Vec<u32> {
     let pool = Pool {
         subnet: None,
         range: network.range(),
         next_offset: network.next_offset,
     };
-    match asked {
-        Some(_) => Vec::from_iter(
-            asked.filter(|it| pool.range.has((*it).into()) && is_free(state, network.id, *it)),
-        ),
+    match requested {
+        Some(_) => Vec::from_iter(requested.filter(|address| {
+            pool.range.has((*address).into()) && is_free(state, network.id, *address)
+        })),
         None => search(state, network.id, &pool, count)
             .iter()
-            .map(|it| network.base + it)
+            .map(|offset| network.base + offset)
             .collect(),
     }
 }
@@ -173,7 +186,7 @@ fn check_static(
     state: &State,
     network: &Network,
     pools: &[Pool],
-    ask: &Ask,
+    request: &Ask,
     address: u32,
 ) -> Result<(), Refusal> {
     let shown = Ipv4Addr::from(address);
@@ -181,7 +194,7 @@ fn check_static(
         field: "address".to_owned(),
         rule,
     };
-    if ask.count != 1 {
+    if request.count != 1 {
         return Err(invalid("only for one instance at a time".to_owned()));
     }
     let Some(pool) = pools.iter().find(|pool| pool.range.has(shown)) else {
@@ -220,7 +233,7 @@ fn check_static(
     Ok(())
 }
 
-/// When the quarantine of an address ends, if it is under one.
+/// Returns when the quarantine of an address ends, if it is under one.
 pub(crate) fn waits_until(state: &State, id: NetworkId, address: u32) -> Option<TimestampMs> {
     let released = state.released_addresses.get(&(id, address))?;
     let until = released.released_at.0.saturating_add(ADDRESS_QUARANTINE_MS);

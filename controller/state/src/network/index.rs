@@ -63,7 +63,7 @@ pub struct NetworkIndex {
     pub public_ports: OrdMap<(u32, u16, Protocol), ExposedPortId>,
     /// The number of exposed ports or instances with which a network uses an entry.
     pub entries: OrdMap<(Entry, NetworkId), u32>,
-    /// By project, network, address and edge.
+    /// NAT gateways by project, network, address and edge.
     pub nat_gateways: OrdSet<((Kind, u64), NatGatewayId)>,
     pub prefix_lists: OrdSet<(ProjectId, PrefixListId)>,
 }
@@ -94,7 +94,8 @@ impl NetworkIndex {
     }
 
     pub(crate) fn note_port(&mut self, instance: &Instance) {
-        let (network, node) = (instance.network, instance.node);
+        let network = instance.network;
+        let node = instance.node;
         add(&mut self.ports, network);
         if let Some(entry) = instance.entry() {
             add(&mut self.entries, (entry, network));
@@ -110,7 +111,8 @@ impl NetworkIndex {
     }
 
     pub(crate) fn forget_port(&mut self, instance: &Instance) {
-        let (network, node) = (instance.network, instance.node);
+        let network = instance.network;
+        let node = instance.node;
         subtract(&mut self.ports, &network);
         if let Some(entry) = instance.entry() {
             subtract(&mut self.entries, &(entry, network));
@@ -125,33 +127,41 @@ impl NetworkIndex {
         }
     }
 
-    pub(crate) fn index_exposed(&mut self, it: &ExposedPort, is_present: bool) {
+    pub(crate) fn index_exposed(&mut self, exposed: &ExposedPort, is_present: bool) {
         for owner in [
-            (Kind::Project, it.project.0),
-            (Kind::Network, it.network.0),
-            it.target.key(),
+            (Kind::Project, exposed.project.0),
+            (Kind::Network, exposed.network.0),
+            exposed.target.key(),
         ] {
-            crate::volume::mark(&mut self.exposed, Some((owner, it.id)), is_present);
+            crate::volume::mark(&mut self.exposed, Some((owner, exposed.id)), is_present);
         }
-        let entry = (Entry::Address(it.address), it.network);
-        let public = (it.address, it.public_port, it.service.protocol());
+        let entry = (Entry::Address(exposed.address), exposed.network);
+        let public = (
+            exposed.address,
+            exposed.public_port,
+            exposed.service.protocol(),
+        );
         if is_present {
             add(&mut self.entries, entry);
-            self.public_ports.insert(public, it.id);
+            self.public_ports.insert(public, exposed.id);
         } else {
             subtract(&mut self.entries, &entry);
             self.public_ports.remove(&public);
         }
     }
 
-    pub(crate) fn index_nat(&mut self, it: &NatGateway, is_present: bool) {
+    pub(crate) fn index_nat(&mut self, gateway: &NatGateway, is_present: bool) {
         for owner in [
-            (Kind::Project, it.project.0),
-            (Kind::Network, it.network.0),
-            (Kind::Address, it.address.0),
-            (Kind::Node, it.edge.0),
+            (Kind::Project, gateway.project.0),
+            (Kind::Network, gateway.network.0),
+            (Kind::Address, gateway.address.0),
+            (Kind::Node, gateway.edge.0),
         ] {
-            crate::volume::mark(&mut self.nat_gateways, Some((owner, it.id)), is_present);
+            crate::volume::mark(
+                &mut self.nat_gateways,
+                Some((owner, gateway.id)),
+                is_present,
+            );
         }
     }
 
@@ -220,8 +230,12 @@ impl NetworkIndex {
         for gateway in state.nat_gateways.iter() {
             self.index_nat(gateway, true);
         }
-        self.prefix_lists
-            .extend(state.prefix_lists.iter().map(|it| (it.project, it.id)));
+        self.prefix_lists.extend(
+            state
+                .prefix_lists
+                .iter()
+                .map(|list| (list.project, list.id)),
+        );
         for port in state.exposed_ports.iter() {
             self.index_exposed(port, true);
         }
@@ -230,12 +244,13 @@ impl NetworkIndex {
         }
         for instance in state.instances.iter() {
             let network = instance.network;
-            let all = (network, LoadBalancerId(0))..=(network, LoadBalancerId(u64::MAX));
-            let balancers = self.network_balancers.range(all);
+            let keys = (network, LoadBalancerId(0))..=(network, LoadBalancerId(u64::MAX));
+            let balancers = self.network_balancers.range(keys);
             let balancers = balancers.filter_map(|(_, id)| state.load_balancers.get(id));
-            let selecting = balancers.filter(|it| load_balancer::is_target(it, instance));
+            let selecting =
+                balancers.filter(|balancer| load_balancer::is_target(balancer, instance));
             self.targets
-                .extend(selecting.map(|it| (it.id, instance.address, instance.id)));
+                .extend(selecting.map(|balancer| (balancer.id, instance.address, instance.id)));
         }
     }
 }
@@ -251,19 +266,22 @@ pub(crate) fn touch_port(state: &mut State, network: NetworkId, instance: Instan
 }
 
 fn note(state: &mut State, network: NetworkId, item: Item) {
-    let (index, scope) = (state.index, Scope::Network(network));
+    let index = state.index;
+    let scope = Scope::Network(network);
     state.derived.changes.note(index, scope, item);
 }
 
 /// Notes that a host has another overlay address or key.
 pub(crate) fn touch_host(state: &mut State, node: NodeId) {
-    let ports = state.instances_on(node).map(|it| (it.network, Some(it.id)));
+    let ports = state
+        .instances_on(node)
+        .map(|instance| (instance.network, Some(instance.id)));
     let incoming = super::incoming(state).filter(|(_, to)| *to == node);
     let settings = incoming
-        .map(|it| it.0)
+        .map(|(network, _)| network)
         .chain(uplink::entering_at(state, node));
-    let all: Vec<_> = ports.chain(settings.map(|id| (id, None))).collect();
-    for (network, item) in all {
+    let changes: Vec<_> = ports.chain(settings.map(|id| (id, None))).collect();
+    for (network, item) in changes {
         note(state, network, item);
     }
 }
@@ -279,8 +297,8 @@ pub(crate) fn touch_targets(state: &mut State, node: NodeId) {
 
 /// Notes a change to every network in which the group is used.
 pub(crate) fn touch_group(state: &mut State, group: SecurityGroupId) {
-    let all = (group, NetworkId(0))..=(group, NetworkId(u64::MAX));
-    let networks = state.derived.network.group_ports.range(all);
+    let keys = (group, NetworkId(0))..=(group, NetworkId(u64::MAX));
+    let networks = state.derived.network.group_ports.range(keys);
     let networks: Vec<NetworkId> = networks.map(|((_, network), _)| *network).collect();
     networks.into_iter().for_each(|id| touch(state, id));
 }

@@ -11,6 +11,10 @@ use crate::outcome::{Outcome, Refusal};
 use crate::resource;
 use crate::state::State;
 
+/// The setting at which a host promises exactly what it has.
+const NO_OVERCOMMIT_PERCENT: u32 = 100;
+const OVERCOMMIT_PERCENT_MAX: u32 = 10_000;
+
 /// An operator's settings in percent. In a command, `None` keeps the current value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Overcommit {
@@ -25,34 +29,39 @@ pub struct Overcommit {
 
 impl Node {
     pub fn vcpu_overcommit_percent(&self) -> u32 {
-        let set = self.overcommit.and_then(|it| it.vcpus);
-        set.unwrap_or(self.facts.vcpu_overcommit_percent)
+        let operator_setting = self.overcommit.and_then(|overcommit| overcommit.vcpus);
+        operator_setting.unwrap_or(self.facts.vcpu_overcommit_percent)
     }
 
     pub fn disk_overcommit_percent(&self) -> u32 {
-        self.overcommit.and_then(|it| it.disk).unwrap_or(100)
+        self.overcommit
+            .and_then(|overcommit| overcommit.disk)
+            .unwrap_or(NO_OVERCOMMIT_PERCENT)
     }
 
     pub fn sleeping_overcommit_percent(&self) -> u32 {
-        self.overcommit.and_then(|it| it.sleeping).unwrap_or(100)
+        self.overcommit
+            .and_then(|overcommit| overcommit.sleeping)
+            .unwrap_or(NO_OVERCOMMIT_PERCENT)
     }
 
+    /// Returns the memory that may be reserved. It exceeds the host's only by what sleepers freed.
     pub fn memory_promised_max(&self) -> Mib {
         let Mib(real) = self.facts.memory;
-        let excess = real.saturating_mul(
-            self.sleeping_overcommit_percent()
-                .saturating_sub(100)
-                .into(),
-        ) / 100;
-        Mib(real.saturating_add(excess.min(self.freed_memory.map_or(0, |it| it.0))))
+        let excess_percent = self
+            .sleeping_overcommit_percent()
+            .saturating_sub(NO_OVERCOMMIT_PERCENT);
+        let excess_max = real.saturating_mul(excess_percent.into()) / 100;
+        let Mib(freed) = self.freed_memory.unwrap_or_default();
+        Mib(real.saturating_add(excess_max.min(freed)))
     }
 
-    /// Virtual CPUs that may be reserved.
+    /// Returns the number of virtual CPUs that may be reserved.
     pub fn vcpus_promised_max(&self) -> u64 {
         u64::from(self.facts.vcpus) * u64::from(self.vcpu_overcommit_percent()) / 100
     }
 
-    /// Disk space that may be reserved.
+    /// Returns the disk space that may be reserved.
     pub fn disk_promised_max(&self) -> Mib {
         let percent = u128::from(self.disk_overcommit_percent());
         let mib = u128::from(self.facts.disk.0) * percent / 100;
@@ -63,29 +72,31 @@ impl Node {
 /// Keeps [`Node::freed_memory`] current.
 pub(crate) fn count_sleeper(state: &mut State, before: &Instance, after: &Instance) {
     // An instance that sleeps does not change its host.
-    let (id, Mib(old), Mib(new)) = (before.node, before.freed_memory(), after.freed_memory());
+    let id = before.node;
+    let Mib(old) = before.freed_memory();
+    let Mib(new) = after.freed_memory();
     if old == new {
         return;
     }
-    state.nodes.update(&id, |it| {
-        let sum = it
+    state.nodes.update(&id, |node| {
+        let sum = node
             .freed_memory
-            .map_or(0, |it| it.0)
+            .map_or(0, |freed| freed.0)
             .saturating_add(new)
             .saturating_sub(old);
-        it.freed_memory = (sum > 0).then_some(Mib(sum));
+        node.freed_memory = (sum > 0).then_some(Mib(sum));
     });
     if state
         .nodes
         .get(&id)
-        .is_some_and(|it| it.sleeping_overcommit_percent() > 100)
+        .is_some_and(|node| node.sleeping_overcommit_percent() > NO_OVERCOMMIT_PERCENT)
     {
         super::review(state, id);
         state.placement_revision = state.index;
     }
 }
 
-/// Existing instances stay, even if they no longer fit.
+/// Changes a host's settings. Existing instances stay, even if they no longer fit.
 pub(crate) fn set(state: &mut State, id: NodeId, new: Overcommit) -> Result<Outcome, Refusal> {
     let mut node = resource::get::<Node>(state, &id)?.clone();
     for (field, percent) in [
@@ -93,7 +104,9 @@ pub(crate) fn set(state: &mut State, id: NodeId, new: Overcommit) -> Result<Outc
         ("disk_percent", new.disk),
         ("sleeping_percent", new.sleeping),
     ] {
-        if let Some(percent) = percent.filter(|it| !(100..=10_000).contains(it)) {
+        if let Some(percent) = percent
+            .filter(|percent| !(NO_OVERCOMMIT_PERCENT..=OVERCOMMIT_PERCENT_MAX).contains(percent))
+        {
             let rule = format!("{percent} is not 100 to 10000; 100 means no overcommit");
             return Err(Refusal::invalid(field, rule));
         }
@@ -113,15 +126,13 @@ pub(crate) fn set(state: &mut State, id: NodeId, new: Overcommit) -> Result<Outc
 
 pub(crate) fn note(state: &State, id: NodeId, _: Overcommit) -> Option<Note> {
     let node = state.nodes.get(&id)?;
-    let (vcpus, disk) = (
-        node.vcpu_overcommit_percent(),
-        node.disk_overcommit_percent(),
-    );
+    let vcpus = node.vcpu_overcommit_percent();
+    let disk = node.disk_overcommit_percent();
     let mut detail = format!("CPU {vcpus}%, disk {disk}%");
     detail.extend(
         node.overcommit?
             .sleeping
-            .map(|it| format!(", memory with sleeping VMs {it}%")),
+            .map(|percent| format!(", memory with sleeping VMs {percent}%")),
     );
     Some(Note::about::<Node>("node.overcommit", state, &id).detail(detail))
 }

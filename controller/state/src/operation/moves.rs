@@ -47,10 +47,10 @@ pub struct Move {
     pub step: Step,
     #[n(1)]
     pub from: NodeId,
-    /// `None` until the leader has chosen, unless the caller did.
+    /// The target is `None` until the leader has chosen it, unless the caller did.
     #[n(2)]
     pub to: Option<NodeId>,
-    /// While it is queued: a running VM may move live.
+    /// While the move is queued, this only means that a running VM may move live.
     #[n(3)]
     pub is_live: bool,
     /// An instance's volumes are listed when the move begins.
@@ -59,14 +59,14 @@ pub struct Move {
     /// The move has stopped the instance, and starts it at the end.
     #[n(5)]
     pub restart: bool,
-    /// What is reserved on the target.
+    /// This and the next two fields are what is reserved on the target.
     #[n(6)]
     pub vcpus: u32,
     #[n(7)]
     pub memory: Mib,
     #[n(8)]
     pub disk: Mib,
-    /// The host has not confirmed its last step.
+    /// The source has not confirmed its last step. `target_owes` says the same of the target.
     #[n(9)]
     pub source_owes: bool,
     #[n(10)]
@@ -93,7 +93,8 @@ pub enum Task {
 }
 
 impl Move {
-    /// A target that must discard a copy accepts nothing else, as with an eviction.
+    /// Returns what the move reserves on its target. A target that must discard a copy accepts
+    /// nothing else, as with an eviction.
     pub(crate) fn reservation(&self) -> Option<(NodeId, NodeUse)> {
         let must_discard = self.step == Step::Aborted && self.target_owes;
         let reserved = NodeUse {
@@ -103,13 +104,14 @@ impl Move {
             disk: self.disk,
             evictions: must_discard.into(),
         };
-        let holds = must_discard || matches!(self.step, Step::Stopping | Step::Copying);
-        self.to.filter(|_| holds).zip(Some(reserved))
+        let is_reserved = must_discard || matches!(self.step, Step::Stopping | Step::Copying);
+        self.to.filter(|_| is_reserved).zip(Some(reserved))
     }
 
-    /// What this host has to do now.
+    /// Returns what this host has to do now.
     pub fn task(&self, node: NodeId) -> Option<Task> {
-        let (is_source, is_target) = (self.from == node, self.to == Some(node));
+        let is_source = self.from == node;
+        let is_target = self.to == Some(node);
         match self.step {
             Step::Copying if is_source => Some(Task::Send),
             Step::Copying if is_target => Some(Task::Receive),
@@ -121,51 +123,60 @@ impl Move {
     }
 }
 
-/// The moves in which a host has a task.
+/// Returns the moves in which a host has a task.
 pub fn on_node(state: &State, node: NodeId) -> impl Iterator<Item = (&Operation, &Move, Task)> {
     operation::open(state).filter_map(move |operation| {
-        let it = operation.as_move()?;
-        Some((operation, it, it.task(node)?))
+        let work = operation.as_move()?;
+        Some((operation, work, work.task(node)?))
     })
 }
 
-/// The running move of an instance.
+/// Returns the running move of an instance.
 pub fn of_instance(state: &State, id: InstanceId) -> Option<&Operation> {
-    operation::running(state).find(|it| it.instance() == Some(id) && it.as_move().is_some())
+    operation::running(state)
+        .find(|operation| operation.instance() == Some(id) && operation.as_move().is_some())
 }
 
-/// The instances whose moves have begun, with their targets.
+/// Returns the instances whose moves have begun, with their targets.
 pub fn under_way(state: &State) -> impl Iterator<Item = (InstanceId, NodeId)> {
-    operation::running(state).filter_map(|it| it.instance().zip(target(it)))
+    operation::running(state).filter_map(|operation| operation.instance().zip(target(operation)))
 }
 
-/// The target of a move that has begun and not ended.
+/// Returns the target of a move that has begun and not ended.
 pub(crate) fn target(operation: &Operation) -> Option<NodeId> {
     let running = operation.as_move().filter(|_| operation.is_running());
-    running.filter(|it| it.step != Step::Queued)?.to
+    running.filter(|work| work.step != Step::Queued)?.to
 }
 
-/// The running move that includes a volume.
+/// Returns the running move that includes a volume.
 pub fn of_volume(state: &State, id: VolumeId) -> Option<&Operation> {
-    operation::running(state).find(|it| it.as_move().is_some_and(|it| it.volumes.contains(&id)))
+    operation::running(state).find(|operation| {
+        operation
+            .as_move()
+            .is_some_and(|work| work.volumes.contains(&id))
+    })
 }
 
 /// Refuses a change of the disks or the size of an instance whose move has begun.
 pub(crate) fn check_still(state: &State, instance: &Instance) -> Result<(), Refusal> {
-    let has_begun = |it: &&Operation| it.as_move().is_some_and(|it| it.step != Step::Queued);
+    let has_begun = |operation: &&Operation| {
+        operation
+            .as_move()
+            .is_some_and(|work| work.step != Step::Queued)
+    };
     match of_instance(state, instance.id).filter(has_begun) {
-        Some(it) => Err(Refusal::conflict(
+        Some(operation) => Err(Refusal::conflict(
             Kind::Instance,
             &instance.name,
-            it.advice(),
+            operation.advice(),
         )),
         None => Ok(()),
     }
 }
 
 fn edit(state: &mut State, mut operation: Operation, change: impl FnOnce(&mut Move)) {
-    if let Work::Move(it) = &mut operation.work {
-        change(it);
+    if let Work::Move(work) = &mut operation.work {
+        change(work);
     }
     operation::store(state, operation);
 }
@@ -173,27 +184,27 @@ fn edit(state: &mut State, mut operation: Operation, change: impl FnOnce(&mut Mo
 /// The owner wants the instance off, so a cold move must not start it again.
 pub(crate) fn keep_stopped(state: &mut State, id: InstanceId) {
     if let Some(operation) = of_instance(state, id).cloned() {
-        edit(state, operation, |it| it.restart = false);
+        edit(state, operation, |work| work.restart = false);
     }
 }
 
-/// Called after each change of an instance. Any change that the move has not made aborts it.
+/// Reacts to each change of an instance. Any change that the move has not made aborts the move.
 pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
     let Some(mut operation) = of_instance(state, after.id).cloned() else {
         return;
     };
-    let Work::Move(it) = &mut operation.work else {
+    let Work::Move(work) = &mut operation.work else {
         return;
     };
     let is_same = (before.generation, before.state) == (after.generation, after.state);
     let is_stopping =
         after.desired == DesiredState::Stopped && after.state != InstanceState::Failed;
-    let problem = match it.step {
+    let problem = match work.step {
         Step::Switched | Step::Aborted => return,
         _ if after.desired == DesiredState::Deleted => "the instance was deleted",
-        _ if after.node != it.from => "the instance was replaced on another host",
+        _ if after.node != work.from => "the instance was replaced on another host",
         Step::Stopping if is_stopping && after.state == InstanceState::Stopped => {
-            it.step = Step::Copying;
+            work.step = Step::Copying;
             return operation::store(state, operation);
         }
         Step::Queued => return,
@@ -201,32 +212,35 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
         Step::Copying if is_same => return,
         Step::Stopping | Step::Copying => "the instance was started, stopped or lost meanwhile",
     };
-    it.restart = false;
+    work.restart = false;
     abort(state, operation, Status::Failed, problem);
 }
 
-/// Why a move cannot go on.
-pub(super) fn obstacle(state: &State, it: &Move) -> Option<&'static str> {
+/// Returns why a move cannot go on, if it cannot.
+pub(super) fn obstacle(state: &State, work: &Move) -> Option<&'static str> {
     let answers = |id: NodeId| {
         state
             .nodes
             .get(&id)
-            .is_some_and(|it| it.reachable && !it.trust.gone)
+            .is_some_and(|node| node.reachable && !node.trust.gone)
     };
-    if it.step != Step::Switched && !answers(it.from) {
+    if work.step != Step::Switched && !answers(work.from) {
         return Some("its host does not answer");
     }
-    let is_lost = it.to.is_some_and(|to| !answers(to));
+    let is_lost = work.to.is_some_and(|to| !answers(to));
     is_lost.then_some("the new host does not answer")
 }
 
+/// Renews the instance's grace period, and starts the instance if the move has stopped it.
 fn restart(state: &mut State, operation: &Operation) {
-    let wanted = operation.as_move().is_some_and(|it| it.restart);
+    let must_restart = operation.as_move().is_some_and(|work| work.restart);
     if let Some(id) = operation.instance() {
         state.renew_grace(id);
     }
     let instance = operation.instance().and_then(|id| state.instances.get(&id));
-    if let Some(instance) = instance.filter(|it| wanted && it.desired == DesiredState::Stopped) {
+    if let Some(instance) =
+        instance.filter(|instance| must_restart && instance.desired == DesiredState::Stopped)
+    {
         let id = instance.id;
         // The only refusal is a spending limit, which would have stopped it too.
         drop(instance::power::start(state, instance.clone()));
@@ -237,21 +251,22 @@ fn restart(state: &mut State, operation: &Operation) {
 }
 
 pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status, problem: &str) {
-    let Work::Move(it) = &mut operation.work else {
+    let Work::Move(work) = &mut operation.work else {
         return;
     };
-    if it.step == Step::Switched {
+    if work.step == Step::Switched {
         // Nothing can be undone. The new host still owes its confirmation.
         return operation::end(state, operation, status, problem);
     }
-    let has_copied = it.step == Step::Copying;
-    (it.source_owes, it.target_owes) = (has_copied && it.is_live, has_copied);
-    it.step = Step::Aborted;
-    let alone = it.volumes.first().copied();
-    let alone = alone.filter(|_| operation.instance().is_none());
+    let has_copied = work.step == Step::Copying;
+    work.source_owes = has_copied && work.is_live;
+    work.target_owes = has_copied;
+    work.step = Step::Aborted;
+    let first_volume = work.volumes.first().copied();
+    let lone_volume = first_volume.filter(|_| operation.instance().is_none());
     operation::end(state, operation.clone(), status, problem);
     restart(state, &operation);
-    if let Some(mut volume) = alone.and_then(|id| state.volumes.get(&id)).cloned()
+    if let Some(mut volume) = lone_volume.and_then(|id| state.volumes.get(&id)).cloned()
         && volume.attachment.take().is_some()
     {
         volume.abandoned = crate::node::bounded(problem);
@@ -261,11 +276,13 @@ pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status,
 
 /// Changes the ownership. The instance's run stays open, so the bill has no gap and no overlap.
 fn switch(state: &mut State, mut operation: Operation, to: NodeId) {
-    let Work::Move(it) = &mut operation.work else {
+    let Work::Move(work) = &mut operation.work else {
         return;
     };
-    (it.step, it.target_owes) = (Step::Switched, true);
-    let (from, volumes) = (it.from, it.volumes.clone());
+    work.step = Step::Switched;
+    work.target_owes = true;
+    let from = work.from;
+    let volumes = work.volumes.clone();
     operation.deadline = TimestampMs(state.time.0.saturating_add(RESUME_MS));
     operation::store(state, operation.clone());
     for id in volumes {
@@ -278,9 +295,11 @@ fn switch(state: &mut State, mut operation: Operation, to: NodeId) {
     if let Some(mut instance) = instance.cloned() {
         instance.generation += 1;
         eviction::owe(state, &instance);
-        (instance.node, instance.epoch) = (to, PlacementEpoch(instance.epoch.0 + 1));
+        instance.node = to;
+        instance.epoch = PlacementEpoch(instance.epoch.0 + 1);
         // The new host has applied nothing yet.
-        (instance.applied_generation, instance.force) = (0, false);
+        instance.applied_generation = 0;
+        instance.force = false;
         event::note_moved(state, &instance, from);
         state.placements.remove(&instance.id);
         instance::store(state, instance);
@@ -298,7 +317,7 @@ pub struct MoveResult {
     pub task: Task,
     #[n(2)]
     pub is_done: bool,
-    /// Set if the task has failed.
+    /// The problem is empty unless the task has failed.
     #[n(3)]
     pub problem: String,
     #[n(4)]
@@ -308,17 +327,19 @@ pub struct MoveResult {
 }
 
 impl MoveResult {
-    /// Whether it would change the state. A host retries the tasks that follow the decision.
+    /// Returns whether the result changes the state. A host retries the tasks after the decision.
     pub fn is_news(&self, state: &State, node: NodeId) -> bool {
         let operation = state.operations.get(&self.operation);
-        let is_asked =
-            |it: &&Operation| it.as_move().and_then(|it| it.task(node)) == Some(self.task);
+        let is_current_task = |operation: &&Operation| {
+            operation.as_move().and_then(|work| work.task(node)) == Some(self.task)
+        };
         operation
-            .filter(is_asked)
-            .is_some_and(|it| match self.task {
+            .filter(is_current_task)
+            .is_some_and(|operation| match self.task {
                 Task::Send | Task::Receive if !self.problem.is_empty() => true,
                 Task::Send => {
-                    (it.done_bytes, it.total_bytes) != (self.done_bytes, self.total_bytes)
+                    (operation.done_bytes, operation.total_bytes)
+                        != (self.done_bytes, self.total_bytes)
                 }
                 Task::Receive | Task::Finish | Task::Resume | Task::Discard => self.is_done,
             })
@@ -335,7 +356,8 @@ pub(crate) fn observe(state: &mut State, node: NodeId, result: &MoveResult) {
             abort(state, operation, Status::Failed, &result.problem);
         }
         Task::Send => {
-            (operation.done_bytes, operation.total_bytes) = (result.done_bytes, result.total_bytes);
+            operation.done_bytes = result.done_bytes;
+            operation.total_bytes = result.total_bytes;
             operation::store(state, operation);
         }
         Task::Receive => switch(state, operation, node),
@@ -343,11 +365,11 @@ pub(crate) fn observe(state: &mut State, node: NodeId, result: &MoveResult) {
     }
 }
 
-/// The host owes nothing more. `problem` is the result if the move is still running.
+/// Records that the host owes nothing more. A running move ends, and fails with a `problem`.
 fn settle(state: &mut State, mut operation: Operation, node: NodeId, problem: &str) {
-    if let Work::Move(it) = &mut operation.work {
-        it.source_owes &= it.from != node;
-        it.target_owes &= it.to != Some(node);
+    if let Work::Move(work) = &mut operation.work {
+        work.source_owes &= work.from != node;
+        work.target_owes &= work.to != Some(node);
     }
     match (operation.is_running(), problem) {
         (false, _) => operation::store(state, operation),
@@ -356,31 +378,36 @@ fn settle(state: &mut State, mut operation: Operation, node: NodeId, problem: &s
     }
 }
 
-/// Called when an instance is replaced. The lost host must delete it instead of resuming it.
+/// Ends the arrival of a replaced instance. The lost host must delete it, and not resume it.
 pub(crate) fn forget_arrival(state: &mut State, instance: InstanceId, node: NodeId) {
-    let mut tasks = on_node(state, node);
-    let found =
-        tasks.find(|(it, _, task)| *task == Task::Finish && it.instance() == Some(instance));
-    let found = found.map(|(operation, ..)| operation.clone());
-    drop(tasks);
-    if let Some(operation) = found {
+    let arrival = on_node(state, node)
+        .find(|(operation, _, task)| {
+            *task == Task::Finish && operation.instance() == Some(instance)
+        })
+        .map(|(operation, ..)| operation.clone());
+    if let Some(operation) = arrival {
         settle(state, operation, node, "the new host was lost");
     }
 }
 
-/// Called when a host is removed.
+/// Aborts and settles the moves that involve a removed host.
 pub(crate) fn forget_node(state: &mut State, node: NodeId) {
     let problem = "a host was removed";
-    let involves = |it: &&Operation| {
-        it.as_move()
-            .is_some_and(|it| it.to == Some(node) || it.from == node && it.step != Step::Switched)
+    let involves = |operation: &&Operation| {
+        operation.as_move().is_some_and(|work| {
+            work.to == Some(node) || work.from == node && work.step != Step::Switched
+        })
     };
     let ids: Vec<_> = operation::open(state)
         .filter(involves)
-        .map(|it| it.id)
+        .map(|operation| operation.id)
         .collect();
     for id in ids {
-        if let Some(operation) = state.operations.get(&id).filter(|it| it.is_running()) {
+        if let Some(operation) = state
+            .operations
+            .get(&id)
+            .filter(|operation| operation.is_running())
+        {
             abort(state, operation.clone(), Status::Failed, problem);
         }
         if let Some(operation) = state.operations.get(&id) {

@@ -55,17 +55,17 @@ pub struct StartTask {
     pub project: ProjectId,
     #[n(2)]
     pub kind: TaskKind,
-    /// `None` for an import.
+    /// The instance is `None` for an import.
     #[n(3)]
     pub instance: Option<InstanceId>,
-    /// Of the instance or the image.
+    /// The name of the instance or the image.
     #[n(4)]
     pub name: Name,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Report {
-    /// With the bytes that are done, and their total.
+    /// The step, the bytes that are done, and their total.
     #[n(0)]
     Progress(#[n(0)] TaskStep, #[n(1)] u64, #[n(2)] u64),
     #[n(1)]
@@ -90,8 +90,8 @@ pub(crate) fn start(state: &mut State, command: &StartTask) -> Result<Outcome, R
         }
         None => {
             budget::admit(state, project)?;
-            let imports =
-                super::running(state).filter(|it| it.project == project && it.is_import());
+            let imports = super::running(state)
+                .filter(|operation| operation.project == project && operation.is_import());
             resource::check_room(
                 "running imports in a project",
                 imports.count(),
@@ -124,8 +124,10 @@ pub(crate) fn report(
     };
     match (report, status) {
         (Report::Progress(step, done, total), Status::Running) => {
-            (task.step, task.reported_at) = (step, state.time);
-            (operation.done_bytes, operation.total_bytes) = (done, total);
+            task.step = step;
+            task.reported_at = state.time;
+            operation.done_bytes = done;
+            operation.total_bytes = total;
             super::store(state, operation);
         }
         (Report::Failed(problem), Status::Running) => {

@@ -23,13 +23,14 @@ pub enum ChangePerson {
     LogOut(#[n(0)] u64),
     #[n(1)]
     Credentials(#[n(0)] NewCredentials),
-    /// With the number of a new link. An open link is mailed again instead, so that nobody can end it.
+    /// Mails a reset link with this number. An open link is mailed again instead, so that nobody
+    /// can end it.
     #[n(2)]
     MailReset(#[n(0)] u64),
-    /// By a cluster admin, which also confirms the person.
+    /// A cluster admin makes a reset link with this number, which also confirms the person.
     #[n(3)]
     PrintReset(#[n(0)] u64),
-    /// After a restore.
+    /// Confirms the person after a restore.
     #[n(4)]
     Confirm,
     #[n(5)]
@@ -39,8 +40,8 @@ pub enum ChangePerson {
         #[n(1)]
         code: u64,
     },
-    /// The provider's answer, or why it refuses the person. It is ignored unless `since` is still the
-    /// last confirmation.
+    /// The provider's answer, or why it refuses the person. It is ignored unless `since` is still
+    /// the last confirmation.
     #[n(6)]
     Checked {
         #[n(0)]
@@ -63,7 +64,7 @@ pub enum ChangePerson {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewCredentials {
-    /// The only one that stays.
+    /// The login that makes the change. All others end.
     #[n(0)]
     pub login: u64,
     #[n(1)]
@@ -84,7 +85,7 @@ pub(crate) fn change(
 ) -> Result<Outcome, Refusal> {
     let mut person = find(state, id)?;
     match change {
-        ChangePerson::LogOut(login) => person.logins.retain(|it| it.id != login),
+        ChangePerson::LogOut(login) => person.logins.retain(|session| session.id != login),
         ChangePerson::Credentials(new) => replace_credentials(state, &mut person, new)?,
         ChangePerson::MailReset(_) | ChangePerson::PrintReset(_) | ChangePerson::ResetCodes
             if person.identity.is_some() =>
@@ -95,7 +96,8 @@ pub(crate) fn change(
         ChangePerson::MailReset(link) => mail_reset(state, &mut person, link),
         ChangePerson::PrintReset(link) => {
             if person.is_asleep(state) {
-                (person.password_sealed, person.revision) = (None, state.index);
+                person.password_sealed = None;
+                person.revision = state.index;
             }
             person.reset = Some(Reset {
                 id: link,
@@ -111,22 +113,24 @@ pub(crate) fn change(
             since,
             refresh_sealed,
         } => {
-            if let Some(it) = person
+            if let Some(identity) = person
                 .identity
                 .as_mut()
-                .filter(|it| it.confirmed_at == Some(since))
+                .filter(|identity| identity.confirmed_at == Some(since))
             {
-                it.refresh_sealed = refresh_sealed;
+                identity.refresh_sealed = refresh_sealed;
             }
         }
         ChangePerson::Checked { since, answer } => match (&mut person.identity, answer) {
-            (Some(it), Ok(claims)) if it.confirmed_at == Some(since) => {
+            (Some(identity), Ok(claims)) if identity.confirmed_at == Some(since) => {
                 state.atomically(|state| {
                     confirm(state, &mut person, claims).map(|()| Outcome::Done)
                 })?;
             }
-            (Some(it), Err(why)) if it.confirmed_at == Some(since) => {
-                (it.confirmed_at, it.refresh_sealed, person.logins) = (None, None, Vec::new());
+            (Some(identity), Err(why)) if identity.confirmed_at == Some(since) => {
+                identity.confirmed_at = None;
+                identity.refresh_sealed = None;
+                person.logins = Vec::new();
                 state
                     .notes
                     .push(Note::about::<Principal>("principal.locked_out", state, &id).detail(why));
@@ -154,11 +158,13 @@ fn replace_credentials(
     person.verify(new.revision, new.code)?;
     person.totp = person.totp.filter(|_| new.seed.is_some());
     person.password_sealed = new.password_sealed.or(person.password_sealed.take());
-    (person.logins, person.reset, person.revision) = (vec![login], None, state.index);
+    person.logins = vec![login];
+    person.reset = None;
+    person.revision = state.index;
     Ok(())
 }
 
-/// The logins end too, because one of them may be on the lost device.
+/// Turns the one-time codes off. The logins end too, because one may be on the lost device.
 fn reset_codes(state: &mut State, person: &mut Person) {
     if person.totp.take().is_some() {
         person.logins.clear();
@@ -167,9 +173,9 @@ fn reset_codes(state: &mut State, person: &mut Person) {
 }
 
 fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
-    let open = person.open_reset(state);
+    let open_reset = person.open_reset(state);
     if person.is_asleep(state)
-        || open.is_some_and(|it| state.time.since_ms(it.sent_at) < RESET_PAUSE_MS)
+        || open_reset.is_some_and(|reset| state.time.since_ms(reset.sent_at) < RESET_PAUSE_MS)
     {
         return;
     }
@@ -178,8 +184,8 @@ fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
         expires_at: after(state, MAILED_RESET_MS),
         sent_at: state.time,
     };
-    // One that is about to expire is of no use in a new mail.
-    let kept = open.filter(|it| it.expires_at > after(state, RESET_PAUSE_MS));
+    // A link that is about to expire is of no use in a new mail.
+    let kept = open_reset.filter(|reset| reset.expires_at > after(state, RESET_PAUSE_MS));
     person.reset = Some(Reset {
         sent_at: state.time,
         ..kept.unwrap_or(new)
@@ -189,7 +195,10 @@ fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
 
 fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<(), Refusal> {
     // Otherwise a stolen terminal login could renew itself forever.
-    if person.login(state, login).is_none_or(|it| it.is_terminal) {
+    if person
+        .login(state, login)
+        .is_none_or(|session| session.is_terminal)
+    {
         return Err(Refusal::blocked(
             Kind::Principal,
             person.id,
@@ -199,7 +208,7 @@ fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<
     if state
         .approvals
         .get(&code)
-        .is_some_and(|it| it.person != person.id)
+        .is_some_and(|approval| approval.person != person.id)
     {
         return Err(Refusal::invalid(
             "code",
@@ -209,8 +218,8 @@ fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<
     let old = state
         .approvals
         .iter()
-        .filter(|it| it.person == person.id || it.expires_at <= state.time);
-    for code in Vec::from_iter(old.map(|it| it.code)) {
+        .filter(|approval| approval.person == person.id || approval.expires_at <= state.time);
+    for code in Vec::from_iter(old.map(|approval| approval.code)) {
         state.approvals.remove(&code);
     }
     state.approvals.put(Approval {

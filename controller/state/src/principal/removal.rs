@@ -21,7 +21,7 @@ pub struct Removal {
 }
 
 impl Removal {
-    /// What ends if the principal loses its role in the project.
+    /// Returns what ends if the principal loses its role in the project.
     pub fn plan(state: &State, principal: PrincipalId, project: ProjectId) -> Self {
         if version::of(state) < version::V3 {
             return Self::default();
@@ -77,7 +77,7 @@ fn is_billing_address(state: &State, project: ProjectId, email: &str) -> bool {
     buyers.any(|buyer| has_address(buyer, email))
 }
 
-/// One address can have several accounts.
+/// Returns whether another member has the address. One address can have several accounts.
 fn has_other_member(state: &State, project: ProjectId, leaving: PrincipalId, email: &str) -> bool {
     let namesakes = state
         .people

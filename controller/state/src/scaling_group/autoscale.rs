@@ -1,5 +1,5 @@
-//! Sizes a group for its CPU target. Measurements stay outside the log: the leader proposes only the
-//! resulting size.
+//! Sizes a group for its CPU target. Measurements stay outside the log: the leader proposes only
+//! the resulting size.
 
 use std::collections::VecDeque;
 
@@ -21,12 +21,12 @@ const TOLERATED_MAX: u64 = 95;
 pub struct AutoscaleGroup {
     #[n(0)]
     pub id: ScalingGroupId,
-    /// Ignored unless the group's `scaled_at` is still this, so that an owner's change wins.
+    /// The command is ignored if the group's `scaled_at` differs, so that an owner's change wins.
     #[n(1)]
     pub scaled_at: TimestampMs,
     #[n(2)]
     pub desired: u32,
-    /// For the event.
+    /// The measured load, which the event shows.
     #[n(3)]
     pub cpu_percent: u32,
 }
@@ -40,18 +40,25 @@ pub struct Load {
 
 /// A group's recent measurements, in the leader's memory.
 #[derive(Debug, Default)]
-pub struct Window(VecDeque<Sample>);
+pub struct Window {
+    samples: VecDeque<Sample>,
+}
 
-/// With its time, and whether new members took load that was not measured.
-type Sample = (TimestampMs, Load, bool);
+#[derive(Debug)]
+struct Sample {
+    at: TimestampMs,
+    load: Load,
+    /// New members took load that was not measured.
+    is_partial: bool,
+}
 
 fn is_cooling(group: &ScalingGroup, since: TimestampMs, now: TimestampMs) -> bool {
     now.since_ms(since) < u64::from(group.policy.cooldown_s) * 1000
 }
 
 impl Window {
-    /// Adds a measurement; `None` if there is none. The group grows after two high ones in a row,
-    /// and shrinks only after a whole cooldown of low ones.
+    /// Adds a measurement, or starts over if `load` is `None`. The group grows after two high
+    /// measurements in a row, and shrinks only after a whole cooldown of low ones.
     pub fn observe(
         &mut self,
         group: &ScalingGroup,
@@ -60,15 +67,20 @@ impl Window {
     ) -> Option<AutoscaleGroup> {
         let target = u64::from(group.policy.cpu_target_percent);
         let Some(load) = load.filter(|_| target > 0) else {
-            self.0.clear();
+            self.samples.clear();
             return None;
         };
-        self.0.push_back((now, load, group.counts.starting > 0));
-        while self.0.len() > 2 && !is_cooling(group, self.0[1].0, now) {
-            self.0.pop_front();
+        self.samples.push_back(Sample {
+            at: now,
+            load,
+            is_partial: group.counts.starting > 0,
+        });
+        while self.samples.len() > 2 && !is_cooling(group, self.samples[1].at, now) {
+            self.samples.pop_front();
         }
-        let needed = |(_, load, _): &Sample, is_tolerant: bool| {
-            let (members, percent) = (u64::from(load.members), u64::from(load.cpu_percent));
+        let needed = |sample: &Sample, is_tolerant: bool| {
+            let members = u64::from(sample.load.members);
+            let percent = u64::from(sample.load.cpu_percent);
             let mut needed = (members * percent).div_ceil(target);
             if is_tolerant && percent <= TOLERATED_MAX.min(target + target / TOLERANCE_PART) {
                 needed = needed.min(members);
@@ -77,17 +89,17 @@ impl Window {
             let needed = u32::try_from(needed).unwrap_or(u32::MAX).max(1);
             needed.max(group.policy.min).min(group.policy.max)
         };
-        let low = self
-            .0
+        let last_two = self.samples.iter().rev().take(2);
+        let low = last_two.map(|sample| needed(sample, true)).min()?;
+        let high = self
+            .samples
             .iter()
-            .rev()
-            .take(2)
-            .map(|it| needed(it, true))
-            .min()?;
-        let high = self.0.iter().map(|it| needed(it, false)).max()?;
-        let is_complete = !is_cooling(group, self.0[0].0, now) && self.0.iter().all(|it| !it.2);
+            .map(|sample| needed(sample, false))
+            .max()?;
+        let spans_cooldown = !is_cooling(group, self.samples[0].at, now);
+        let is_complete = spans_cooldown && self.samples.iter().all(|sample| !sample.is_partial);
         let desired = match group.desired {
-            _ if self.0.len() < 2 || is_cooling(group, group.scaled_at, now) => return None,
+            _ if self.samples.len() < 2 || is_cooling(group, group.scaled_at, now) => return None,
             desired if low > desired => low,
             desired if high < desired && is_complete => high,
             _ => return None,
@@ -103,14 +115,17 @@ impl Window {
 
 pub(crate) fn apply(state: &mut State, command: &AutoscaleGroup) -> Result<Outcome, Refusal> {
     let mut group = resource::get::<ScalingGroup>(state, &command.id)?.clone();
-    let (policy, from) = (group.policy, group.desired);
+    let policy = group.policy;
+    let from = group.desired;
     let to = command.desired.max(policy.min).min(policy.max);
-    let (used, target) = (command.cpu_percent, policy.cpu_target_percent);
+    let used = command.cpu_percent;
+    let target = policy.cpu_target_percent;
     if target > 0 && group.scaled_at == command.scaled_at && to != from {
         let note = Note::about::<ScalingGroup>("scaling_group.scale", state, &group.id);
         let detail = format!("{from} to {to}: CPU at {used}%, target {target}%");
         state.notes.push(note.of(group.project).detail(detail));
-        (group.desired, group.scaled_at) = (to, state.time);
+        group.desired = to;
+        group.scaled_at = state.time;
         store(state, group);
     }
     Ok(Outcome::Done)

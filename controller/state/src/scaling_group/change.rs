@@ -103,7 +103,8 @@ pub struct UpdateScalingGroup {
 }
 
 fn within(field: &str, value: u32, range: RangeInclusive<u32>, note: &str) -> Result<(), Refusal> {
-    let (min, max) = (range.start(), range.end());
+    let min = range.start();
+    let max = range.end();
     match range.contains(&value) {
         true => Ok(()),
         false => Err(Refusal::invalid(
@@ -123,7 +124,8 @@ fn size_max(load_balancer: Option<LoadBalancerId>) -> (u32, &'static str) {
 }
 
 fn check_policy(group: &ScalingGroup) -> Result<(), Refusal> {
-    let (policy, (limit, note)) = (group.policy, size_max(group.load_balancer));
+    let policy = group.policy;
+    let (limit, note) = size_max(group.load_balancer);
     // In this order, because the defaults of the later ones follow from the earlier ones.
     for (field, size) in [
         ("min", policy.min),
@@ -150,7 +152,8 @@ fn check_keys(state: &State, project: ProjectId, keys: &[SshKeyId]) -> Result<()
 /// Adds the labels that make members the load balancer's targets.
 fn join(state: &State, group: &mut ScalingGroup, id: LoadBalancerId) -> Result<(), Refusal> {
     let balancer = resource::owned::<LoadBalancer>(state, group.project, &id)?;
-    let (name, template) = (&balancer.name, &mut group.template);
+    let name = &balancer.name;
+    let template = &mut group.template;
     if balancer.network != template.network {
         let rule = format!("`{name}` is in another network than the members");
         return Err(Refusal::invalid("load_balancer", rule));
@@ -166,7 +169,8 @@ fn join(state: &State, group: &mut ScalingGroup, id: LoadBalancerId) -> Result<(
 }
 
 pub(crate) fn create(state: &mut State, command: &CreateScalingGroup) -> Result<Outcome, Refusal> {
-    let (project, change) = (command.project, command.policy);
+    let project = command.project;
+    let change = command.policy;
     project::find(state, project)?;
     if command.name.as_str().len() > NAME_BYTES_MAX {
         let rule = format!("at most {NAME_BYTES_MAX} characters, because members' names add 9");
@@ -216,7 +220,7 @@ fn adopt_template(state: &State, group: &mut ScalingGroup) -> Result<(), Refusal
     let subnets = subnet::subnets(state, template.network);
     if let Some(id) = template
         .subnets()
-        .find(|id| subnets.iter().all(|it| it.id != *id))
+        .find(|id| subnets.iter().all(|subnet| subnet.id != *id))
     {
         return Err(resource::absent::<crate::Subnet>(&id));
     }
@@ -242,7 +246,8 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
         group.template = template.clone();
         adopt_template(state, &mut group)?;
     }
-    let (old, new) = (before.template.digest(), group.template.digest());
+    let old = before.template.digest();
+    let new = group.template.digest();
     let template = &mut group.template;
     template.image = command.image.unwrap_or(template.image);
     if let Some(name) = &command.instance_type {
@@ -262,12 +267,14 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
     if group.desired != before.desired {
         group.scaled_at = state.time;
     }
-    (group.obstacle, group.failures, group.retry_at) = (None, 0, TimestampMs(0));
+    group.obstacle = None;
+    group.failures = 0;
+    group.retry_at = TimestampMs(0);
     group.crashes = 0;
     if old != new {
         for member in Vec::from_iter(
             members(state, group.id)
-                .filter(|it| it.template == old)
+                .filter(|member| member.template == old)
                 .copied(),
         ) {
             state.group_members.put(super::GroupMember {
@@ -287,12 +294,12 @@ pub(crate) fn delete(
     id: ScalingGroupId,
 ) -> Result<Outcome, Refusal> {
     resource::owned::<ScalingGroup>(state, project, &id)?;
-    let all = members(state, id).filter_map(|member| state.instances.get(&member.instance));
-    let all: Vec<_> = all.cloned().collect();
-    for instance in &all {
+    let instances = members(state, id).filter_map(|member| state.instances.get(&member.instance));
+    let instances: Vec<_> = instances.cloned().collect();
+    for instance in &instances {
         crate::reference::check_unused(state, instance)?;
     }
-    for instance in all {
+    for instance in instances {
         instance::power::delete(state, instance);
     }
     state.scaling_groups.remove(&id);
@@ -302,18 +309,20 @@ pub(crate) fn delete(
 
 fn note(action: &'static str, state: &State, id: ScalingGroupId) -> Option<Note> {
     let group = state.scaling_groups.get(&id)?;
-    let (Policy { min, max, .. }, desired) = (group.policy, group.desired);
-    let (image, size) = (group.template.image, &group.template.instance_type);
+    let Policy { min, max, .. } = group.policy;
+    let desired = group.desired;
+    let image = group.template.image;
+    let size = &group.template.instance_type;
     let note = Note::about::<ScalingGroup>(action, state, &id).of(group.project);
     Some(note.detail(format!("size {desired} of {min} to {max}, {size}, {image}")))
 }
 
-pub(crate) fn note_create(state: &State, c: &CreateScalingGroup) -> Option<Note> {
-    note("scaling_group.create", state, c.id)
+pub(crate) fn note_create(state: &State, command: &CreateScalingGroup) -> Option<Note> {
+    note("scaling_group.create", state, command.id)
 }
 
-pub(crate) fn note_update(state: &State, c: &UpdateScalingGroup) -> Option<Note> {
-    note("scaling_group.update", state, c.id)
+pub(crate) fn note_update(state: &State, command: &UpdateScalingGroup) -> Option<Note> {
+    note("scaling_group.update", state, command.id)
 }
 
 pub(crate) fn note_delete(state: &State, _: ProjectId, id: ScalingGroupId) -> Option<Note> {

@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::version;
 
 impl Instance {
-    /// Whether a group may delete and replace it at any time.
+    /// Returns whether a group may delete and replace it at any time.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.scaling_group.is_some()
     }
@@ -24,16 +24,19 @@ impl Instance {
 }
 
 impl State {
-    /// Called when the instance's deletion is requested.
+    /// Takes the instance out of its group when its deletion is requested.
     pub(crate) fn end_membership(&mut self, instance: &Instance) {
         if let Some(group) = instance.scaling_group {
             self.group_members.remove(&(group, instance.id));
         }
     }
 
-    /// Called when a move has decided on which host the instance goes on.
+    /// Restarts a member's grace period once a move has decided on which host it goes on.
     pub(crate) fn renew_grace(&mut self, id: InstanceId) {
-        let group = self.instances.get(&id).and_then(|it| it.scaling_group);
+        let group = self
+            .instances
+            .get(&id)
+            .and_then(|instance| instance.scaling_group);
         if let Some(group) = group.filter(|_| version::of(self) >= version::CONTINUITY) {
             let now = Some(self.time);
             self.group_members

@@ -17,7 +17,7 @@ use crate::{Reason, load_balancer, reference, version};
 
 /// A member that is unhealthy for less time, as during a reboot, is not replaced.
 pub const UNHEALTHY_MS: u64 = 30_000;
-/// Bounds the size of a log entry.
+/// The limit bounds the size of a log entry.
 pub const LAUNCHES_MAX: u32 = 500;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub struct Plan {
     pub changed: Vec<GroupMember>,
     /// Members to delete now.
     pub delete: Vec<InstanceId>,
-    /// Those of them that were unhealthy after they had served.
+    /// The deleted members that were unhealthy after they had served.
     pub replaced: Vec<InstanceId>,
-    /// The newest of those that have never served.
+    /// The newest deleted member that has never served.
     pub failed: Option<InstanceId>,
     /// A member from the current template has finished its warm-up.
     pub has_succeeded: bool,
@@ -44,7 +44,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether a step would change anything.
+    /// Returns whether a step would change anything.
     pub fn is_due(&self, state: &State, group: &ScalingGroup) -> bool {
         self.launch > 0
             || !self.changed.is_empty()
@@ -56,24 +56,34 @@ impl Plan {
     }
 }
 
-/// Why the instance cannot serve, or `None` if it can. The text is stored with a failure.
-pub fn defect<'a>(state: &'a State, group: &ScalingGroup, of: &'a Instance) -> Option<&'a str> {
-    let is_reachable = state.nodes.get(&of.node).is_some_and(|it| it.reachable);
-    match of.state {
+/// Returns why the instance cannot serve, or `None` if it can. A failure stores the text.
+pub fn defect<'a>(
+    state: &'a State,
+    group: &ScalingGroup,
+    instance: &'a Instance,
+) -> Option<&'a str> {
+    let is_reachable = state
+        .nodes
+        .get(&instance.node)
+        .is_some_and(|node| node.reachable);
+    match instance.state {
         _ if !is_reachable => Some("its host is unreachable"),
-        InstanceState::Running if of.is_paused() => Some("paused"),
+        InstanceState::Running if instance.is_paused() => Some("paused"),
         // It is out of service, so an agent that restarts reports it as unhealthy at first.
-        InstanceState::Running if of.is_hibernated() => None,
-        InstanceState::Running => match state.target_health.get(&(group.load_balancer?, of.id)) {
+        InstanceState::Running if instance.is_hibernated() => None,
+        InstanceState::Running => match state
+            .target_health
+            .get(&(group.load_balancer?, instance.id))
+        {
             None => Some("no health check result"),
             Some(health) => (!health.healthy).then_some(health.reason.as_str()),
         },
-        _ if !of.reason.is_empty() => Some(&of.reason),
+        _ if !instance.reason.is_empty() => Some(&instance.reason),
         other => Some(other.word()),
     }
 }
 
-/// It does not recover by itself.
+/// Returns whether the instance is off, and so does not recover by itself.
 fn is_down(instance: &Instance) -> bool {
     instance.desired == DesiredState::Stopped
         || matches!(
@@ -82,14 +92,17 @@ fn is_down(instance: &Instance) -> bool {
         )
 }
 
-/// A suspension or a spending limit has stopped it, which says nothing about the template.
+/// Returns whether a suspension or a spending limit has stopped it. The template is not to blame.
 pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
-    let reason = state.instances.get(&id).map(|it| Reason::parse(&it.reason));
+    let reason = state
+        .instances
+        .get(&id)
+        .map(|instance| Reason::parse(&instance.reason));
     version::of(state) >= version::ACCOUNTING
         && matches!(reason, Some(Reason::SpendingLimit | Reason::Suspended))
 }
 
-/// A limit deletes nothing: a member that it has stopped waits for the limit's end.
+/// Returns whether the member waits for the end of a limit that has stopped it.
 pub(super) fn is_held(state: &State, id: InstanceId) -> bool {
     version::of(state) >= version::V3 && is_excused(state, id)
 }
@@ -122,42 +135,45 @@ struct Seen<'a> {
     is_changed: bool,
 }
 
-fn size(all: &[Seen<'_>], wanted: impl Fn(Phase) -> bool) -> u32 {
-    let count = all.iter().filter(|it| wanted(it.member.phase)).count();
+fn size(members: &[Seen<'_>], wanted: impl Fn(Phase) -> bool) -> u32 {
+    let count = members
+        .iter()
+        .filter(|seen| wanted(seen.member.phase))
+        .count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Removes and returns all but `keep`. Those that stay are the healthiest, then the best spread
 /// over zones and hosts, then the oldest.
-fn excess<'a>(state: &State, all: &mut Vec<Seen<'a>>, keep: u32) -> Vec<Seen<'a>> {
-    if all.len() <= keep as usize {
+fn excess<'a>(state: &State, members: &mut Vec<Seen<'a>>, keep: u32) -> Vec<Seen<'a>> {
+    if members.len() <= keep as usize {
         return Vec::new();
     }
-    let health = |it: &Seen<'_>| match it.member.phase {
+    let health = |seen: &Seen<'_>| match seen.member.phase {
         Phase::Healthy => 0,
         Phase::Warming => 1,
         _ => 2,
     };
     let mut interleave = |place: &dyn Fn(&Instance) -> String| {
         let mut taken = BTreeMap::<String, u32>::new();
-        let rank = |it: Seen<'a>| {
-            let taken = taken.entry(place(it.instance)).or_default();
+        let rank = |seen: Seen<'a>| {
+            let taken = taken.entry(place(seen.instance)).or_default();
             *taken += 1;
-            ((health(&it), *taken), it)
+            ((health(&seen), *taken), seen)
         };
-        let mut ranked: Vec<_> = all.drain(..).map(rank).collect();
+        let mut ranked: Vec<_> = members.drain(..).map(rank).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
-        all.extend(ranked.into_iter().map(|(_, it)| it));
+        members.extend(ranked.into_iter().map(|(_, seen)| seen));
     };
-    let zone = |it: &Instance| {
+    let zone = |instance: &Instance| {
         state
             .nodes
-            .get(&it.node)
+            .get(&instance.node)
             .map(|node| node.facts.zone.clone())
     };
-    interleave(&|it| it.node.to_string());
-    interleave(&|it| zone(it).unwrap_or_default());
-    all.split_off(keep as usize)
+    interleave(&|instance| instance.node.to_string());
+    interleave(&|instance| zone(instance).unwrap_or_default());
+    members.split_off(keep as usize)
 }
 
 /// The members that may stay, by their use to the group.
@@ -168,8 +184,29 @@ struct Sorted<'a> {
     broken: Vec<Seen<'a>>,
 }
 
+fn next_phase(
+    state: &State,
+    group: &ScalingGroup,
+    member: &GroupMember,
+    instance: &Instance,
+) -> Phase {
+    let warmup_ms = u64::from(group.policy.warmup_s) * 1000;
+    let can_serve = defect(state, group, instance).is_none();
+    match (member.phase, can_serve) {
+        (Phase::Leaving, _) => Phase::Leaving,
+        (Phase::Starting, true) if warmup_ms > 0 => Phase::Warming,
+        (Phase::Warming, true) if state.time.since_ms(member.since) < warmup_ms => Phase::Warming,
+        (_, true) => Phase::Healthy,
+        (Phase::Starting | Phase::Warming, false) => Phase::Starting,
+        (_, false) => Phase::Unhealthy,
+    }
+}
+
+/// Moves each member to its next phase, and sorts out those that the plan deletes at once.
 fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'a> {
-    let (mut sorted, digest, policy) = (Sorted::default(), group.template.digest(), group.policy);
+    let mut sorted = Sorted::default();
+    let digest = group.template.digest();
+    let policy = group.policy;
     let is_over = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
     let mut failed = None;
     let moving: BTreeSet<InstanceId> = match version::of(state) >= version::CONTINUITY {
@@ -179,15 +216,9 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
     let with_instance =
         |member: &GroupMember| Some((*member, state.instances.get(&member.instance)?));
     for (mut member, instance) in members(state, group.id).filter_map(with_instance) {
-        let (before, is_current) = (member.phase, member.template == digest);
-        member.phase = match (before, defect(state, group, instance).is_none()) {
-            (Phase::Leaving, _) => Phase::Leaving,
-            (Phase::Starting, true) if policy.warmup_s > 0 => Phase::Warming,
-            (Phase::Warming, true) if !is_over(member.since, policy.warmup_s) => Phase::Warming,
-            (_, true) => Phase::Healthy,
-            (Phase::Starting | Phase::Warming, false) => Phase::Starting,
-            (_, false) => Phase::Unhealthy,
-        };
+        let before = member.phase;
+        let is_current = member.template == digest;
+        member.phase = next_phase(state, group, &member, instance);
         let is_changed = member.phase != before;
         if is_changed {
             member.since = state.time;
@@ -231,7 +262,7 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
         &mut sorted.outdated,
         &mut sorted.broken,
     ] {
-        list.sort_by_key(|it| it.instance.created_at);
+        list.sort_by_key(|seen| seen.instance.created_at);
     }
     plan.failed = failed.map(|(_, id)| id);
     sorted
@@ -244,13 +275,15 @@ fn retire(state: &State, plan: &mut Plan, seen: Seen<'_>) {
         .next()
         .is_some();
     let may_have_clients = member.phase != Phase::Starting && is_target;
-    (member.phase, member.since) = (Phase::Leaving, state.time);
+    member.phase = Phase::Leaving;
+    member.since = state.time;
     match may_have_clients {
         true => plan.changed.push(member),
         false => plan.delete.push(member.instance),
     }
 }
 
+/// Returns what the group's next step would do.
 pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let mut plan = Plan::default();
     let Sorted {
@@ -258,7 +291,8 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
         mut outdated,
         mut broken,
     } = sort(state, group, &mut plan);
-    let (desired, is_healthy) = (group.desired, |phase| phase == Phase::Healthy);
+    let desired = group.desired;
+    let is_healthy = |phase| phase == Phase::Healthy;
     let mut retired = excess(state, &mut current, desired);
     let unserved = desired.saturating_sub(size(&current, is_healthy));
     retired.extend(excess(state, &mut outdated, unserved));
@@ -269,8 +303,8 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let batch = (desired / 4).max(1);
     plan.missing = desired.saturating_sub(size(&current, |_| true));
     let room = (plan.missing + batch).saturating_sub(size(&outdated, |_| true));
-    let on_trial = size(&current, |it| {
-        matches!(it, Phase::Starting | Phase::Warming)
+    let on_trial = size(&current, |phase| {
+        matches!(phase, Phase::Starting | Phase::Warming)
     });
     plan.launch = plan.missing.min(room).min(match group.failures {
         _ if plan.failed.is_some() || state.time < group.retry_at => 0,
@@ -282,8 +316,8 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let is_short = matches!(group.obstacle, Some(Obstacle::NoHost | Obstacle::Quota));
     let is_whole = current.len() + outdated.len() + broken.len() >= desired as usize;
     if plan.launch > 0 && is_short && is_whole && on_trial == 0 && group.failures == 0 {
-        let frees_room = |it: &mut Seen<'_>| {
-            let node = state.nodes.get(&it.instance.node);
+        let frees_room = |seen: &mut Seen<'_>| {
+            let node = state.nodes.get(&seen.instance.node);
             let is_open = node.is_some_and(|node| node.reachable && !node.drained);
             is_open || group.obstacle == Some(Obstacle::Quota)
         };
@@ -292,12 +326,13 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
             .take(batch as usize)
             .collect();
         if !freed.is_empty() {
-            (plan.makes_room, plan.launch) = (true, 0);
+            plan.makes_room = true;
+            plan.launch = 0;
         }
         replaced.extend(freed);
     }
 
-    plan.replaced = replaced.iter().map(|it| it.instance.id).collect();
+    plan.replaced = replaced.iter().map(|seen| seen.instance.id).collect();
     plan.delete.extend(&plan.replaced);
     for seen in retired {
         retire(state, &mut plan, seen);
@@ -305,14 +340,17 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     // A later step deletes those that are being backed up.
     let is_free = |id: &InstanceId| {
         let instance = state.instances.get(id);
-        instance.is_some_and(|it| reference::check_unused(state, it).is_ok())
+        instance.is_some_and(|instance| reference::check_unused(state, instance).is_ok())
     };
     plan.delete.retain(is_free);
     plan.replaced.retain(is_free);
     let staying = current.iter().chain(&outdated).chain(&broken);
     let instances = staying.clone().map(|seen| seen.instance);
     plan_restarts(state, group, instances, &mut plan);
-    plan.changed
-        .extend(staying.filter(|it| it.is_changed).map(|it| it.member));
+    plan.changed.extend(
+        staying
+            .filter(|seen| seen.is_changed)
+            .map(|seen| seen.member),
+    );
     plan
 }

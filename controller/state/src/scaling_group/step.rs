@@ -14,7 +14,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::{InstanceType, Kind, budget, label, load_balancer, project, resource, volume};
 
-/// After a launch that fell short. After a failed member it doubles with each failure.
+/// The pause after a launch that fell short. After a failed member it doubles with each failure.
 pub const RETRY_MS: u64 = 10_000;
 /// Replacing members that are younger than this also causes pauses, from the second time on.
 const YOUNG_MS: u64 = 15 * 60_000;
@@ -23,7 +23,7 @@ const YOUNG_MS: u64 = 15 * 60_000;
 pub struct StepScalingGroup {
     #[n(0)]
     pub id: ScalingGroupId,
-    /// Used in order, as far as the plan needs them.
+    /// The candidates are used in order, as far as the plan needs them.
     #[n(1)]
     pub candidates: Vec<NewInstance>,
     /// The [`super::Template::digest`] that their hosts were chosen for.
@@ -34,7 +34,7 @@ pub struct StepScalingGroup {
     pub is_full: bool,
 }
 
-/// `None` for a group whose name is no host name, which the API refuses.
+/// Returns a member's name, or `None` if the group's name is no host name, which the API refuses.
 pub fn member_name(group: &ScalingGroup, id: InstanceId) -> Option<Name> {
     Name::new(&format!("{}-{:08x}", group.name, id.0 >> 32)).ok()
 }
@@ -44,9 +44,12 @@ pub(super) fn launch_of(
     group: &ScalingGroup,
     instances: Vec<NewInstance>,
 ) -> LaunchInstances {
-    let (mut template, extras) = (group.template.clone(), group.template.extras());
-    let host = instances.first().and_then(|it| state.nodes.get(&it.node));
-    if let Some(place) = host.and_then(|it| extras.place(&it.facts.zone)) {
+    let mut template = group.template.clone();
+    let extras = group.template.extras();
+    let host = instances
+        .first()
+        .and_then(|first| state.nodes.get(&first.node));
+    if let Some(place) = host.and_then(|node| extras.place(&node.facts.zone)) {
         (template.needs.zone, template.subnet) = place.clone();
     }
     template
@@ -77,11 +80,11 @@ pub(super) fn launch_of(
         }),
         expose: None,
         sleep_policy: extras.sleep_policy,
-        new_volumes: Some(extras.new_volumes).filter(|it| !it.is_empty()),
+        new_volumes: Some(extras.new_volumes).filter(|volumes| !volumes.is_empty()),
     }
 }
 
-/// The size of a new member, and how many of `wanted` the project may have: at least one.
+/// Returns the size of a new member, and how many of `wanted` the project may have: at least one.
 pub fn admit(
     state: &State,
     group: &ScalingGroup,
@@ -101,7 +104,7 @@ pub fn admit(
     let rooms = rooms
         .into_iter()
         .flatten()
-        .filter_map(|it| u32::try_from(it).ok());
+        .filter_map(|room| u32::try_from(room).ok());
     Ok((size, rooms.fold(wanted, u32::min)))
 }
 
@@ -114,11 +117,11 @@ fn launch_members(
     let (_, admitted) = admit(state, group, wanted)?;
     let mut rest = &command.candidates[..command.candidates.len().min(admitted as usize)];
     let extras = group.template.extras();
-    let is_misplaced = |it: &NewInstance| {
+    let is_misplaced = |candidate: &NewInstance| {
         state
             .nodes
-            .get(&it.node)
-            .is_some_and(|it| !extras.allows(&it.facts.zone))
+            .get(&candidate.node)
+            .is_some_and(|node| !extras.allows(&node.facts.zone))
     };
     if rest.iter().any(is_misplaced) {
         // The places have changed since the hosts were chosen.
@@ -131,8 +134,8 @@ fn launch_members(
     };
     while !rest.is_empty() {
         let (new, later) = rest.split_at(at_once.min(rest.len()));
-        let each = launch_of(state, group, new.to_vec());
-        match launch::launch_into(state, &each, Some(group.id), false) {
+        let batch = launch_of(state, group, new.to_vec());
+        match launch::launch_into(state, &batch, Some(group.id), false) {
             Ok(_) => rest = later,
             // A launch is all or nothing, and there may be addresses for some.
             Err(Refusal::NoAddress | Refusal::NoElasticAddress | Refusal::QuotaExceeded { .. })
@@ -202,7 +205,7 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
             .map(|why| note("scaling_group.failure", state, why)),
     );
     state.notes.extend(notes);
-    let created = |id| state.instances.get(id).map(|it| it.created_at);
+    let created = |id| state.instances.get(id).map(|instance| instance.created_at);
     let is_recent = |at: TimestampMs| state.time.since_ms(at) < YOUNG_MS;
     let crashed = plan
         .replaced
@@ -211,7 +214,8 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     if crashed.filter_map(created).any(is_recent) && !plan.makes_room {
         let is_streak = is_recent(group.retry_at.max(group.failed_at));
         let earlier = if is_streak { group.crashes } else { 0 };
-        (group.crashes, group.failed_at) = (earlier.saturating_add(1), state.time);
+        group.crashes = earlier.saturating_add(1);
+        group.failed_at = state.time;
         if let Some(doublings) = earlier.checked_sub(1) {
             pause(state, group, doublings);
         }
@@ -224,7 +228,8 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
         // Members that were launched together count once.
         if group.failures == 0 || plan.failed.as_ref().and_then(created) >= Some(group.failed_at) {
             pause(state, group, group.failures);
-            (group.failures, group.failed_at) = (group.failures + 1, state.time);
+            group.failures += 1;
+            group.failed_at = state.time;
         }
         group.last_failure = why;
     }

@@ -39,28 +39,31 @@ pub(super) fn find_or_refuse(
 }
 
 /// Normalises a list of groups for the instance record: sorted, without duplicates, and empty if it
-/// is only the project's default group. No group stands for the network's default one, if it has one.
+/// is only the project's default group. An empty request gets the network's default group, if any.
 pub(crate) fn chosen(
     state: &State,
     project: ProjectId,
     network: Option<NetworkId>,
-    asked: &[SecurityGroupId],
+    requested: &[SecurityGroupId],
 ) -> Result<Vec<SecurityGroupId>, Refusal> {
-    if asked.len() > SECURITY_GROUPS_PER_INSTANCE_MAX {
+    if requested.len() > SECURITY_GROUPS_PER_INSTANCE_MAX {
         let rule = format!("at most {SECURITY_GROUPS_PER_INSTANCE_MAX}");
         return Err(invalid("security_groups", rule));
     }
-    for id in asked {
+    for id in requested {
         let group = find_or_refuse(state, project, *id)?;
         if group.network.is_some() && group.network != network {
             let rule = format!("`{}` belongs to another network", group.name);
             return Err(invalid("security_groups", rule));
         }
     }
-    let mut groups: BTreeSet<_> = asked.iter().copied().collect();
+    let mut groups: BTreeSet<_> = requested.iter().copied().collect();
     if groups.is_empty() {
         let own = network.and_then(|id| state.security_groups.get(&SecurityGroupId(id.0)));
-        groups.extend(own.filter(|it| it.is_network_default()).map(|it| it.id));
+        groups.extend(
+            own.filter(|group| group.is_network_default())
+                .map(|group| group.id),
+        );
     }
     if groups.iter().eq([&default_id(project)]) {
         return Ok(Vec::new());
@@ -88,7 +91,7 @@ fn forget(state: &mut State, group: &SecurityGroup) {
     }
 }
 
-/// A project's id shares its digits with its default group.
+/// Returns whether a group has these digits. A project shares its digits with its default group.
 pub(crate) fn has_digits(state: &State, digits: u64) -> bool {
     state
         .security_groups
@@ -109,7 +112,7 @@ pub(crate) fn create_for_network(state: &mut State, network: &Network) {
 
 fn of_network(state: &State, network: &Network) -> Vec<SecurityGroup> {
     let mut groups = super::of_project(state, network.project);
-    groups.retain(|it| it.network == Some(network.id));
+    groups.retain(|group| group.network == Some(network.id));
     groups
 }
 
@@ -136,21 +139,22 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
     network.transpose()?;
     let is_network = command.network.is_some_and(|id| id.0 == command.id.0);
     let taken = has_digits(state, command.id.0) || is_network;
-    if taken || command.rules.0 == command.rules.1 {
+    let (ipv4_rule, ipv6_rule) = command.rules;
+    if taken || ipv4_rule == ipv6_rule {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
     // Default groups do not count.
-    let own = groups
+    let count = groups
         .iter()
-        .filter(|it| !it.is_network_default())
+        .filter(|group| !group.is_network_default())
         .count()
         .saturating_sub(1);
-    resource::check_room("security groups", own, SECURITY_GROUPS_PER_PROJECT_MAX)?;
+    resource::check_room("security groups", count, SECURITY_GROUPS_PER_PROJECT_MAX)?;
     let group = SecurityGroup {
         id: command.id,
         project: command.project,
         name: command.name.clone(),
-        rules: all_out([command.rules.0, command.rules.1]).to_vec(),
+        rules: all_out([ipv4_rule, ipv6_rule]).to_vec(),
         created_at: state.time,
         revision: state.index,
         network: command.network,
@@ -164,10 +168,10 @@ pub(crate) fn set_of_instance(
     state: &mut State,
     project: ProjectId,
     id: InstanceId,
-    asked: Vec<SecurityGroupId>,
+    requested: Vec<SecurityGroupId>,
 ) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, project, id)?.clone();
-    instance.security_groups = chosen(state, project, Some(instance.network), &asked)?;
+    instance.security_groups = chosen(state, project, Some(instance.network), &requested)?;
     instance::store(state, instance);
     Ok(Outcome::Instances(vec![id]))
 }

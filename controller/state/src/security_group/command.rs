@@ -59,26 +59,33 @@ impl ChangeSecurityRules {
     }
 }
 
-pub(crate) fn note_change_rules(state: &State, c: &ChangeSecurityRules) -> Note {
-    let removed = c.remove.iter().map(|id| format!("removed {id}"));
-    let replaced = c
+pub(crate) fn note_change_rules(state: &State, command: &ChangeSecurityRules) -> Note {
+    let removed = command.remove.iter().map(|id| format!("removed {id}"));
+    let replaced = command
         .replace
         .iter()
-        .map(|it| format!("{} is {}", it.id, rule_text(it)));
-    let added = c
+        .map(|rule| format!("{} is {}", rule.id, rule_text(rule)));
+    let added = command
         .add
         .iter()
-        .map(|(it, _)| format!("added {}", rule_text(it)));
+        .map(|(rule, _)| format!("added {}", rule_text(rule)));
     let parts: Vec<_> = removed.chain(replaced).chain(added).collect();
-    note_rule(state, c.project, c.group).detail(parts.join(", "))
+    note_rule(state, command.project, command.group).detail(parts.join(", "))
 }
 
-pub(crate) fn note_create(_: &State, c: &CreateSecurityGroup) -> Note {
-    Note::new("security_group.create", Kind::SecurityGroup, c.id, &c.name).of(c.project)
+pub(crate) fn note_create(_: &State, command: &CreateSecurityGroup) -> Note {
+    Note::new(
+        "security_group.create",
+        Kind::SecurityGroup,
+        command.id,
+        &command.name,
+    )
+    .of(command.project)
 }
 
-pub(crate) fn note_add_rule(state: &State, c: &AddSecurityRule) -> Note {
-    note_rule(state, c.project, c.group).detail(format!("added {}", rule_text(&c.rule)))
+pub(crate) fn note_add_rule(state: &State, command: &AddSecurityRule) -> Note {
+    note_rule(state, command.project, command.group)
+        .detail(format!("added {}", rule_text(&command.rule)))
 }
 
 pub(crate) fn note_remove_rule(
@@ -101,9 +108,9 @@ fn note_rule(state: &State, project: ProjectId, id: SecurityGroupId) -> Note {
     .of(project)
 }
 
-/// For example `ingress tcp 22 from 0.0.0.0/0`.
+/// Returns a rule as text, such as `ingress tcp 22 from 0.0.0.0/0`.
 pub(super) fn rule_text(rule: &SecurityRule) -> String {
-    let (way, side) = match rule.direction {
+    let (direction, preposition) = match rule.direction {
         Direction::Ingress => ("ingress", "from"),
         Direction::Egress => ("egress", "to"),
     };
@@ -118,7 +125,7 @@ pub(super) fn rule_text(rule: &SecurityRule) -> String {
         Peer::Group(group) => group.to_string(),
         Peer::List(list) => list.to_string(),
     };
-    format!("{way} {protocol}{ports} {side} {peer}")
+    format!("{direction} {protocol}{ports} {preposition} {peer}")
 }
 
 pub(crate) fn note_of_instance(

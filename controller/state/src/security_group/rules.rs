@@ -1,4 +1,4 @@
-//! Changes to rules. They are validated again here, whatever their source, because hosts rely on it.
+//! Changes to rules. They are validated again here, whatever their source, as hosts rely on it.
 
 use nube_types::limits::RULES_PER_SECURITY_GROUP_MAX;
 use nube_types::{ProjectId, SecurityGroupId, SecurityRuleId};
@@ -10,14 +10,15 @@ use crate::command::{AddSecurityRule, ChangeSecurityRules, SetLabels};
 use crate::{Kind, Outcome, Refusal, State, label, resource};
 
 fn check_ports(rule: &SecurityRule) -> Result<(), Refusal> {
-    let (min, max) = (rule.port_min, rule.port_max);
-    let all = (min, max) == (0, 0);
+    let min = rule.port_min;
+    let max = rule.port_max;
+    let is_all_ports = (min, max) == (0, 0);
     match rule.protocol {
-        Protocol::Any | Protocol::Icmp if all => Ok(()),
+        Protocol::Any | Protocol::Icmp if is_all_ports => Ok(()),
         Protocol::Any | Protocol::Icmp => {
             Err(Refusal::invalid("port_min", "only tcp and udp have ports"))
         }
-        Protocol::Tcp | Protocol::Udp if all => Ok(()),
+        Protocol::Tcp | Protocol::Udp if is_all_ports => Ok(()),
         Protocol::Tcp | Protocol::Udp if min == 0 => Err(Refusal::invalid(
             "port_min",
             "1 to 65535, or 0 together with port_max for all ports",
@@ -53,7 +54,7 @@ fn check(state: &State, group: &SecurityGroup, rule: &SecurityRule) -> Result<()
 }
 
 fn push(group: &mut SecurityGroup, rule: &SecurityRule) -> Result<(), Refusal> {
-    if group.rules.iter().any(|known| known.id == rule.id) {
+    if group.rules.iter().any(|existing| existing.id == rule.id) {
         return Err(Refusal::IdTaken(rule.id.to_string()));
     }
     resource::check_room(
@@ -66,23 +67,27 @@ fn push(group: &mut SecurityGroup, rule: &SecurityRule) -> Result<(), Refusal> {
 }
 
 pub(crate) fn check_size(state: &State, group: &SecurityGroup) -> Result<(), Refusal> {
-    let what = "rules of a security group, with the entries of its prefix lists";
+    let limit_name = "rules of a security group, with the entries of its prefix lists";
     resource::check_room(
-        what,
+        limit_name,
         group.expanded(state).len().saturating_sub(1),
         RULES_PER_SECURITY_GROUP_MAX,
     )
 }
 
 fn position(group: &SecurityGroup, id: SecurityRuleId) -> Result<usize, Refusal> {
-    let found = group.rules.iter().position(|known| known.id == id);
-    found.ok_or_else(|| Refusal::not_found(Kind::SecurityRule, id))
+    let index = group.rules.iter().position(|rule| rule.id == id);
+    index.ok_or_else(|| Refusal::not_found(Kind::SecurityRule, id))
 }
 
 pub(crate) fn add_rule(state: &mut State, command: &AddSecurityRule) -> Result<Outcome, Refusal> {
     let mut group = find_or_refuse(state, command.project, command.group)?;
     check(state, &group, &command.rule)?;
-    if !group.rules.iter().any(|it| it.is_like(&command.rule)) {
+    if !group
+        .rules
+        .iter()
+        .any(|existing| existing.is_like(&command.rule))
+    {
         push(&mut group, &command.rule)?;
         check_size(state, &group)?;
         store(state, group);
@@ -112,8 +117,8 @@ pub(crate) fn change_rules(
         group.rules.remove(position(&group, *id)?);
     }
     for rule in &command.replace {
-        let at = position(&group, rule.id)?;
-        group.rules[at] = rule.clone();
+        let index = position(&group, rule.id)?;
+        group.rules[index] = rule.clone();
     }
     for (rule, _) in &command.add {
         push(&mut group, rule)?;
@@ -123,7 +128,7 @@ pub(crate) fn change_rules(
         if group
             .rules
             .iter()
-            .any(|it| it.id != rule.id && it.is_like(rule))
+            .any(|other| other.id != rule.id && other.is_like(rule))
         {
             return Err(Refusal::DuplicateRule(rule_text(rule)));
         }
@@ -134,7 +139,7 @@ pub(crate) fn change_rules(
             label::forget(state, Kind::SecurityRule, id.0);
         }
         store(state, group);
-        for (rule, labels) in command.add.iter().filter(|(_, it)| !it.is_empty()) {
+        for (rule, labels) in command.add.iter().filter(|(_, labels)| !labels.is_empty()) {
             let set = SetLabels::adding(command.project, Kind::SecurityRule, rule.id.0, labels);
             label::set(state, &set)?;
         }

@@ -83,7 +83,7 @@ impl<R: Record> Records<R> {
         self.map.len()
     }
 
-    /// The keys that only one of the two has, or whose records are not equal.
+    /// Returns the keys that only one of the two has, or whose records are not equal.
     pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = R::Key>
     where
         R: Eq,
