@@ -88,8 +88,8 @@ impl AccessKey {
     }
 }
 
-/// Whether the key is suspended: it was restored from a backup and not confirmed since. It may have
-/// been stolen and deleted after the backup.
+/// Returns whether the key is suspended: it was restored from a backup and not confirmed since. It
+/// may have been stolen and deleted after the backup.
 pub fn is_asleep(state: &State, key: &AccessKey) -> bool {
     let restored_at = state.cluster.and_then(|cluster| cluster.restored_at);
     restored_at.is_some_and(|index| key.revision <= index)
@@ -113,8 +113,8 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     if let Some(id) = command.project {
         project::find(state, id)?;
     }
-    let has = principal.permissions_at(command.project);
-    if !command.role.is_legal(command.project) || has.is_none_or(|has| has < command.role) {
+    let held_role = principal.permissions_at(command.project);
+    if !command.role.is_legal(command.project) || held_role.is_none_or(|role| role < command.role) {
         return Err(Refusal::RoleMissing {
             name: principal.name.clone(),
             role: command.role.word().to_owned(),
@@ -122,8 +122,8 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     }
     let owned = |key: &&AccessKey| key.principal == command.principal;
     let count = state.access_keys.iter().filter(owned).count();
-    let what = "access keys per principal";
-    resource::check_room(what, count, ACCESS_KEYS_PER_PRINCIPAL_MAX)?;
+    let limit_name = "access keys per principal";
+    resource::check_room(limit_name, count, ACCESS_KEYS_PER_PRINCIPAL_MAX)?;
     resource::check_id::<AccessKey>(state, &command.id)?;
     let now = state.time;
     let end = command
@@ -206,11 +206,11 @@ pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refu
     Ok(Outcome::Done)
 }
 
-/// These keys and, transitively, all keys that were created with them.
+/// Returns these keys and, transitively, all keys that were created with them.
 pub fn with_dependents(state: &State, mut pending: Vec<AccessKeyId>) -> BTreeSet<AccessKeyId> {
-    let mut found = BTreeSet::new();
+    let mut keys = BTreeSet::new();
     while let Some(id) = pending.pop() {
-        if found.insert(id) {
+        if keys.insert(id) {
             let dependents = state
                 .access_keys
                 .iter()
@@ -218,7 +218,7 @@ pub fn with_dependents(state: &State, mut pending: Vec<AccessKeyId>) -> BTreeSet
             pending.extend(dependents.map(|key| key.id));
         }
     }
-    found
+    keys
 }
 
 fn end(state: &mut State, ending: Vec<AccessKeyId>) {
@@ -237,8 +237,8 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     forget(state, |key| key.project == Some(project));
 }
 
-pub(crate) fn forget(state: &mut State, of: impl Fn(&AccessKey) -> bool) {
-    let keys = state.access_keys.iter().filter(|key| of(key));
+pub(crate) fn forget(state: &mut State, must_end: impl Fn(&AccessKey) -> bool) {
+    let keys = state.access_keys.iter().filter(|key| must_end(key));
     let ids = keys.map(|key| key.id).collect();
     end(state, ids);
 }
@@ -267,11 +267,11 @@ pub struct CreateAccessKey {
     pub made_with: Option<AccessKeyId>,
 }
 
-pub(crate) fn note_create(state: &State, c: &CreateAccessKey) -> Note {
-    let principal = name_of::<Principal>(state, &c.principal);
-    Note::new("access_key.create", Kind::AccessKey, c.id, c.id)
-        .of(c.project)
-        .detail(format!("{} for {principal}", c.role.word()))
+pub(crate) fn note_create(state: &State, command: &CreateAccessKey) -> Note {
+    let principal = name_of::<Principal>(state, &command.principal);
+    Note::new("access_key.create", Kind::AccessKey, command.id, command.id)
+        .of(command.project)
+        .detail(format!("{} for {principal}", command.role.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: AccessKeyId) -> Note {
@@ -287,7 +287,7 @@ pub(crate) fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note
     Note::new(action, Kind::AccessKey, id, id).of(project)
 }
 
-/// Only the audit record remains of it.
+/// Checks that the key exists. The command leaves nothing but its audit record.
 pub(crate) fn reveal(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refusal> {
     crate::resource::get::<AccessKey>(state, &id).map(|_| Outcome::Done)
 }

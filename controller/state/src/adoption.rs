@@ -179,8 +179,11 @@ pub(crate) fn adopt_instance(
 
 fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result<(), Refusal> {
     let disk = Origin::Instance(command.id);
-    if !matches!(&new.launch.instances[..], [planned] if (planned.id, planned.node) == (command.id, command.node))
-    {
+    let is_only_adopted = match &new.launch.instances[..] {
+        [planned] => planned.id == command.id && planned.node == command.node,
+        _ => false,
+    };
+    if !is_only_adopted {
         return Err(Refusal::invalid("instances", "only the adopted one"));
     }
     // One entry cannot both start and change the disk's metering.

@@ -179,7 +179,7 @@ struct Meta {
 }
 
 impl Meta {
-    fn of(state: &State) -> Self {
+    fn from_state(state: &State) -> Self {
         Self {
             index: state.index,
             time: state.time,
@@ -211,7 +211,7 @@ impl Meta {
 /// Encodes the singletons. They are stored under [`META_KEY`], in the same batch as the
 /// changes that they belong to.
 pub fn encode_meta(state: &State) -> Vec<u8> {
-    versioned(&Meta::of(state))
+    versioned(&Meta::from_state(state))
 }
 
 /// Encodes the whole state: first the singletons, then each table that has records,
@@ -221,7 +221,7 @@ pub fn encode_snapshot(state: &State) -> Vec<u8> {
     const WHY: &str = "encoding into memory has no way to fail";
     let mut bytes = vec![FORMAT];
     let mut encoder = minicbor::Encoder::new(&mut bytes);
-    encoder.encode(Meta::of(state)).expect(WHY);
+    encoder.encode(Meta::from_state(state)).expect(WHY);
     let filled = || state.tables().filter(|(_, table)| table.count() > 0);
     encoder.map(filled().count() as u64).expect(WHY);
     for (_, table) in filled() {

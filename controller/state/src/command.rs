@@ -411,7 +411,7 @@ commands! {
     /// Replaces the bounds that are set in it.
     131 since 2 SetNodeCeiling { 0 id: NodeId, 1 ceiling: Ceiling }
         => trust::set_ceiling, After trust::note_ceiling;
-    /// Like `SetBuyer`, but details that lower VAT only wait for that. `None` drops those that wait.
+    /// Like `SetBuyer`, but details that lower VAT wait for one. `None` drops those that wait.
     132 since 2 RequestBuyer { 0 project: ProjectId, 1 buyer: Option<Box<Party>> }
         => account::request_buyer, After account::note_request;
     133 since 2 SetExchangeRate { 0 month: UtcMonth, 1 rate: Nanos }

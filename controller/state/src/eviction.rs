@@ -78,12 +78,12 @@ impl Record for Eviction {
     }
 }
 
-/// Whether any host has a pending eviction of this instance.
+/// Returns whether any host has a pending eviction of this instance.
 pub(crate) fn is_owed(state: &State, instance: InstanceId) -> bool {
-    of(state, instance).next().is_some()
+    of_instance(state, instance).next().is_some()
 }
 
-pub(crate) fn of(state: &State, instance: InstanceId) -> impl Iterator<Item = &Eviction> {
+pub(crate) fn of_instance(state: &State, instance: InstanceId) -> impl Iterator<Item = &Eviction> {
     state
         .evictions
         .range_from((instance, NodeId(0)))

@@ -57,7 +57,7 @@ pub struct Marks {
     pub diverged: Option<Divergence>,
 }
 
-/// Called before an entry is applied. If the entry is the first one after a mark, the
+/// Records a mark before an entry is applied. If the entry is the first one after a mark, the
 /// current state is the one that the mark is about.
 pub(crate) fn note(state: &mut State, index: u64) {
     let round = |index: u64| index / STATE_HASH_EVERY_ENTRIES;
@@ -92,8 +92,7 @@ pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Result<Outco
 /// The command that a leader proposes: its newest mark, once. The command's own entry
 /// causes no new mark until a thousand others have followed.
 pub fn due(state: &State) -> Option<Command> {
-    let (index, hash) = state.marks.hashes.get_max()?;
-    let (index, hash) = (*index, *hash);
+    let &(index, hash) = state.marks.hashes.get_max()?;
     let check = CheckStateHash { index, hash };
     (index > state.marks.checked).then_some(Command::CheckStateHash(check))
 }

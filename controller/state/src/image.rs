@@ -266,7 +266,7 @@ pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &Im
     ids.filter_map(|(_, id)| state.images.get(id))
 }
 
-/// All versions of a project's image.
+/// Returns all versions of a project's image.
 pub fn versions<'a>(
     state: &'a State,
     project: ProjectId,
@@ -333,7 +333,7 @@ pub(crate) fn register(state: &mut State, command: &RegisterImage) -> Result<Out
     Ok(Outcome::Image(command.id))
 }
 
-/// Dry run of uploading an image's files and registering it.
+/// Makes a dry run of uploading an image's files and registering it.
 pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
     let mut state = state.clone();
     let files = command.kernel.iter().chain(&command.initrd);
@@ -348,7 +348,7 @@ pub fn preview(state: &State, command: &RegisterImage) -> Result<(), Refusal> {
     register(&mut state, command).map(drop)
 }
 
-/// Whether it was made for clones or a snapshot, and nothing uses it.
+/// Returns whether it was made for clones or a snapshot, and nothing uses it.
 pub(crate) fn is_spare(state: &State, image: &Image) -> bool {
     image.spec.clones_of.is_some() && !reference::is_used(state, (Kind::Image, image.id.0))
 }

@@ -58,7 +58,7 @@ impl Record for InstanceType {
     }
 }
 
-/// What a new cluster offers.
+/// Returns what a new cluster offers.
 pub fn default_types() -> Vec<InstanceType> {
     let sizes = [
         ("micro", 1, 128, 1024),
@@ -157,7 +157,8 @@ fn asleep_resource(size: &InstanceType) -> String {
     format!("{}{}", nube_types::sleep::RESOURCE_PREFIX, size.name)
 }
 
-/// What a new container type costs while it sleeps: as much per MiB as the dearest existing one.
+/// Returns what a new container type costs while it sleeps: as much per MiB as the dearest existing
+/// one.
 fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
     if !new.for_containers || crate::version::of(state) < crate::version::V3 {
         return None;

@@ -218,16 +218,17 @@ fn join_agent(
     token: &JoinToken,
     command: &RedeemJoinToken,
 ) -> Result<Joined, Refusal> {
-    let (name, drawn) = (token.name.clone(), command.node);
+    let name = token.name.clone();
+    let new_id = command.node;
     let named = |node: &&crate::Node| node.facts.name == name;
     let (node, agent_epoch) = match state.hosts().find(named) {
         // The host reconnected after the token was created.
-        Some(known) if known.reachable => return Err(Refusal::TokenRefused),
-        Some(known) => (known.facts.id, known.facts.agent_epoch),
-        None if state.nodes.get(&drawn).is_some() => {
-            return Err(Refusal::IdTaken(drawn.to_string()));
+        Some(host) if host.reachable => return Err(Refusal::TokenRefused),
+        Some(host) => (host.facts.id, host.facts.agent_epoch),
+        None if state.nodes.get(&new_id).is_some() => {
+            return Err(Refusal::IdTaken(new_id.to_string()));
         }
-        None => (drawn, 0),
+        None => (new_id, 0),
     };
     let installation = trust::installation(&command.public_key_hash);
     trust::admit(state, node, &name, installation, &token.ceiling);
@@ -252,12 +253,12 @@ pub(crate) fn expire(state: &mut State) {
     }
 }
 
-pub(crate) fn note_create(_: &State, c: &CreateJoinToken) -> Note {
-    let kind = match c.role {
+pub(crate) fn note_create(_: &State, command: &CreateJoinToken) -> Note {
+    let kind = match command.role {
         JoinRole::Agent => Kind::Node,
         JoinRole::Controller => Kind::Member,
     };
-    Note::new("join_token.create", kind, &c.name, &c.name)
+    Note::new("join_token.create", kind, &command.name, &command.name)
 }
 
 /// A join has no request id: its public key makes it idempotent.

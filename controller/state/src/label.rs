@@ -100,7 +100,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub(crate) fn of(record: &impl Resource) -> Self {
+    pub(crate) fn from_record(record: &impl Resource) -> Self {
         Self {
             id: record.key().to_string(),
             name: record.name().to_owned(),
@@ -121,7 +121,7 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
     use resource::owned;
     Ok(match kind {
         Kind::Instance | Kind::RootDisk | Kind::Port => {
-            Target::of(instance::living(state, project, InstanceId(id))?)
+            Target::from_record(instance::living(state, project, InstanceId(id))?)
         }
         Kind::Gateway => {
             let gateway = gateway::find(state, project, GatewayId(id))?;
@@ -135,16 +135,16 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
             let group = security_group::with_rule(state, project, SecurityRuleId(id))?;
             Target::unnamed(SecurityRuleId(id), group.revision)
         }
-        Kind::Image => Target::of(owned::<Image>(state, project, &ImageId(id))?),
+        Kind::Image => Target::from_record(owned::<Image>(state, project, &ImageId(id))?),
         // A backup can have labels while its operation is running.
         Kind::Backup => match owned::<Operation>(state, project, &OperationId(id)) {
             Ok(operation) if operation.is_running() && operation.as_backup().is_some() => {
                 Target::unnamed(BackupId(id), operation.revision)
             }
-            _ => Target::of(owned::<Backup>(state, project, &BackupId(id))?),
+            _ => Target::from_record(owned::<Backup>(state, project, &BackupId(id))?),
         },
         Kind::Network | Kind::NetworkAcl => {
-            Target::of(network::find(state, project, NetworkId(id))?)
+            Target::from_record(network::find(state, project, NetworkId(id))?)
         }
         Kind::Subnet => match network::find(state, project, NetworkId(id)) {
             Ok(network) if !network.without_subnet => Target {
@@ -152,14 +152,16 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
                 name: network::DEFAULT.to_owned(),
                 revision: network.revision,
             },
-            _ => Target::of(owned::<Subnet>(state, project, &SubnetId(id))?),
+            _ => Target::from_record(owned::<Subnet>(state, project, &SubnetId(id))?),
         },
         Kind::SecurityGroup => {
             let id = SecurityGroupId(id);
             let group = security_group::find(state, project, id);
-            Target::of(&group.ok_or_else(|| resource::absent::<crate::SecurityGroup>(&id))?)
+            Target::from_record(
+                &group.ok_or_else(|| resource::absent::<crate::SecurityGroup>(&id))?,
+            )
         }
-        Kind::Project if id == project.0 => Target::of(project::find(state, project)?),
+        Kind::Project if id == project.0 => Target::from_record(project::find(state, project)?),
         Kind::Project => return Err(resource::absent::<crate::Project>(&ProjectId(id))),
         _ if let Some(access) = Access::of(kind) => (access.find)(state, project, id)?,
         _ => return Err(Refusal::invalid("kind", format!("a {kind} has no labels"))),

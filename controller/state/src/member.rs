@@ -83,11 +83,14 @@ pub struct RemoveMember {
 
 /// Members that are not removed, in id order.
 pub fn present(state: &State) -> impl Iterator<Item = &Member> {
-    state.members.iter().filter(|m| m.removed_at.is_none())
+    state
+        .members
+        .iter()
+        .filter(|member| member.removed_at.is_none())
 }
 
-/// Whether the member was removed. False for an id that this replica does not know yet, because it
-/// may be lagging.
+/// Returns whether the member was removed. False for an id that this replica does not know yet,
+/// because it may be lagging.
 pub fn is_removed(state: &State, id: u64) -> bool {
     match state.members.get(&id) {
         Some(member) => member.removed_at.is_some(),
@@ -98,16 +101,22 @@ pub fn is_removed(state: &State, id: u64) -> bool {
 
 /// The highest id ever assigned; zero before the initial members are registered.
 pub(crate) fn newest_id(state: &State) -> u64 {
-    state.members.iter().next_back().map_or(0, |m| m.id)
+    state
+        .members
+        .iter()
+        .next_back()
+        .map_or(0, |member| member.id)
 }
 
 /// Checks for a printable `host:port`. The address is only dialled and displayed.
 pub fn check_address(address: &str) -> Result<(), Refusal> {
-    let fine = address.rsplit_once(':').is_some_and(|(host, port)| {
+    let is_valid = address.rsplit_once(':').is_some_and(|(host, port)| {
         let legal = |c: char| c.is_ascii_alphanumeric() || ".-:[]".contains(c);
-        !host.is_empty() && host.chars().all(legal) && port.parse::<u16>().is_ok_and(|p| p > 0)
+        !host.is_empty()
+            && host.chars().all(legal)
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    if fine && address.len() <= ADDRESS_BYTES_MAX {
+    if is_valid && address.len() <= ADDRESS_BYTES_MAX {
         return Ok(());
     }
     Err(Refusal::Invalid {
@@ -142,7 +151,8 @@ pub(crate) fn register(state: &mut State, command: &RegisterMembers) -> Result<O
         check_address(&member.address)?;
         check_address(member.for_agents())?;
     }
-    let ids: std::collections::BTreeSet<u64> = command.members.iter().map(|m| m.id).collect();
+    let ids: std::collections::BTreeSet<u64> =
+        command.members.iter().map(|member| member.id).collect();
     if ids.contains(&0) || ids.len() != command.members.len() || ids.len() > MEMBERS_MAX {
         return Err(Refusal::Invalid {
             field: "members".to_owned(),
@@ -170,7 +180,10 @@ impl NewMember {
 
 pub(crate) fn remove(state: &mut State, command: &RemoveMember) -> Result<Outcome, Refusal> {
     let id = command.id;
-    let member = state.members.get(&id).filter(|m| m.removed_at.is_none());
+    let member = state
+        .members
+        .get(&id)
+        .filter(|member| member.removed_at.is_none());
     let Some(member) = member.cloned() else {
         return Err(Refusal::NotFound {
             kind: Kind::Member,
@@ -206,7 +219,8 @@ fn check_quorum(state: &State, command: &RemoveMember) -> Result<(), Refusal> {
         .map(u64::to_string)
         .collect();
     let count = rest.count();
-    let (answering, quorum) = (count - silent.len(), count / 2 + 1);
+    let answering = count - silent.len();
+    let quorum = count / 2 + 1;
     if answering >= quorum && count > 0 {
         return Ok(());
     }
@@ -234,8 +248,11 @@ fn forget_old(state: &mut State) {
     }
 }
 
-pub(crate) fn note_remove(state: &State, c: &RemoveMember) -> Note {
-    let name = state.members.get(&c.id).and_then(|m| m.name.as_ref());
+pub(crate) fn note_remove(state: &State, command: &RemoveMember) -> Note {
+    let name = state
+        .members
+        .get(&command.id)
+        .and_then(|member| member.name.as_ref());
     let name = name.map(ToString::to_string).unwrap_or_default();
-    Note::new("member.remove", Kind::Member, c.id, name)
+    Note::new("member.remove", Kind::Member, command.id, name)
 }

@@ -268,7 +268,7 @@ impl Node {
         self.reachable = reachable;
     }
 
-    /// Why these sizes do not fit on top of what is used; `None` when they do.
+    /// Returns why these sizes do not fit on top of what is used; `None` when they do.
     pub fn misfit(&self, used: &NodeUse, vcpus: u32, memory: Mib, disk: Mib) -> Option<String> {
         let lack = |what: &str, want: u64, used: u64, total: u64| {
             let free = total.saturating_sub(used);

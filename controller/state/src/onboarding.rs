@@ -27,7 +27,8 @@ pub struct OnboardProject {
 }
 
 pub(crate) fn onboard(state: &mut State, command: &OnboardProject) -> Result<Outcome, Refusal> {
-    let (principal, project) = (command.user.id, Some(command.project.id));
+    let principal = command.user.id;
+    let project = Some(command.project.id);
     let role = SetRole {
         principal,
         project,

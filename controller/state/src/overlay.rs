@@ -27,7 +27,7 @@ pub(crate) fn claims(facts: &NodeFacts) -> impl Iterator<Item = Claim> {
     address.into_iter().chain(keys.map(Claim::Key))
 }
 
-/// Another host that already has some of what this one claims.
+/// Returns another host that already has some of what this one claims.
 pub fn holder<'a>(state: &'a State, facts: &NodeFacts) -> Option<&'a Node> {
     let held = claims(facts).filter_map(|claim| state.derived.overlay.get(&claim));
     let mut others = held.filter(|holder| **holder != facts.id);
@@ -44,7 +44,7 @@ pub(crate) fn without(facts: NodeFacts) -> NodeFacts {
     }
 }
 
-/// Called before a host's facts change. Updates the claims and notifies other hosts.
+/// Updates the claims and notifies other hosts. Call it before a host's facts change.
 pub(crate) fn settle(state: &mut State, before: &NodeFacts, after: &NodeFacts) {
     let (old, new): (Vec<Claim>, Vec<Claim>) = (claims(before).collect(), claims(after).collect());
     if old == new {

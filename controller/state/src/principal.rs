@@ -50,7 +50,7 @@ impl AccessRole {
         }
     }
 
-    /// Whether the role exists in this scope (`None`: the cluster).
+    /// Returns whether the role exists in this scope (`None`: the cluster).
     pub fn is_legal(self, project: Option<ProjectId>) -> bool {
         match self {
             Self::Viewer | Self::Member => project.is_some(),

@@ -33,16 +33,17 @@ impl Record for RememberedRequest {
 
 /// The first outcome of a repeated request, or the refusal of a reused id.
 pub fn recall(state: &State, request: &Request) -> Option<Outcome> {
-    let known = state.requests.get(&(request.project, request.id))?;
-    Some(if known.request.parameters == request.parameters {
-        known.outcome.clone()
+    let remembered = state.requests.get(&(request.project, request.id))?;
+    Some(if remembered.request.parameters == request.parameters {
+        remembered.outcome.clone()
     } else {
         Refusal::RequestIdReused.into()
     })
 }
 
 pub(crate) fn remember(state: &mut State, request: Request, outcome: Outcome) {
-    let (at, index) = (state.time, state.index);
+    let at = state.time;
+    let index = state.index;
     let rings = &mut state.derived.request_rings;
     rings.put(&request.project, index, request.id, 1);
     state.requests.put(RememberedRequest {
@@ -65,10 +66,12 @@ pub(crate) fn remember(state: &mut State, request: Request, outcome: Outcome) {
 pub(crate) fn expire(state: &mut State) {
     const AT_ONCE: usize = 1_000;
     let is_old = |key: (ProjectId, RequestId)| {
-        let known = state.requests.get(&key);
-        known.is_none_or(|known| state.time.since_ms(known.at) >= REQUEST_REMEMBERED_MS)
+        let remembered = state.requests.get(&key);
+        remembered
+            .is_none_or(|remembered| state.time.since_ms(remembered.at) >= REQUEST_REMEMBERED_MS)
     };
-    let (is_old, rings) = (&is_old, &state.derived.request_rings);
+    let is_old = &is_old;
+    let rings = &state.derived.request_rings;
     let old = rings.oldest().flat_map(|(project, first, _)| {
         let requests = rings.from(project, *first);
         let requests = requests.map(move |(index, id)| (*project, *index, *id));

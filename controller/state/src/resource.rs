@@ -15,9 +15,9 @@ pub trait Resource: Record<Key: fmt::Display> {
     const KIND: Kind;
     /// The owner; `None` for the cluster.
     fn project(&self) -> Option<ProjectId>;
-    /// Unique among its kind and owner; empty where there are no names.
+    /// Returns the name, which is unique among its kind and owner, or empty if it has none.
     fn name(&self) -> &str;
-    /// Log index of the last change that is visible to users.
+    /// Returns the log index of the last change that is visible to users.
     fn revision(&self) -> u64;
     /// The owner's undeleted resource with this name. The default implementation scans the table.
     fn by_name<'a>(state: &'a State, owner: Option<ProjectId>, name: &str) -> Option<&'a Self> {
@@ -53,12 +53,12 @@ macro_rules! owned_resource {
             type Key = $id;
             const LABELS: Option<$crate::label::Access> = Some($crate::label::Access {
                 resolve: |state, project, reference| {
-                    let record = <Self as $crate::Resource>::resolve(state, Some(project), reference);
-                    record.map(|record| record.id.0)
+                    <Self as $crate::Resource>::resolve(state, Some(project), reference)
+                        .map(|record| record.id.0)
                 },
                 find: |state, project, id| {
                     let record = $crate::resource::owned::<Self>(state, project, &$id(id));
-                    record.map($crate::label::Target::of)
+                    record.map($crate::label::Target::from_record)
                 },
                 touch: |state, id| {
                     let index = state.index;

@@ -59,7 +59,7 @@ impl<O: Ord + Clone, K: Ord + Clone, V: Clone> Rings<O, K, V> {
         })
     }
 
-    /// One owner's entries from a key on, oldest first.
+    /// Returns one owner's entries from a key on, oldest first.
     pub fn from<'a>(
         &'a self,
         owner: &O,

@@ -114,10 +114,10 @@ pub struct ImportSshKey {
     pub allow_duplicate: bool,
 }
 
-pub(crate) fn note_import(_: &State, c: &ImportSshKey) -> Note {
-    Note::new("ssh_key.import", Kind::SshKey, c.id, &c.name)
-        .of(c.project)
-        .detail(&c.fingerprint)
+pub(crate) fn note_import(_: &State, command: &ImportSshKey) -> Note {
+    Note::new("ssh_key.import", Kind::SshKey, command.id, &command.name)
+        .of(command.project)
+        .detail(&command.fingerprint)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SshKeyId) -> Note {

@@ -127,7 +127,7 @@ impl Derived {
     }
 
     /// Returns whether `note_instance` adds the same for both. It ignores mere progress.
-    pub(crate) fn indexes_alike(a: &Instance, b: &Instance) -> bool {
+    pub(crate) fn indexes_alike(before: &Instance, after: &Instance) -> bool {
         let place = |instance: &Instance| {
             (
                 instance.node,
@@ -137,11 +137,13 @@ impl Derived {
                 instance.pinned,
             )
         };
-        ![a.state, b.state].contains(&InstanceState::Deleted)
-            && a.media == b.media
-            && a.public_ipv6 == b.public_ipv6
-            && (place(a), NodeUse::of_instance(a)) == (place(b), NodeUse::of_instance(b))
-            && (a.project, &a.name, &a.security_groups) == (b.project, &b.name, &b.security_groups)
+        ![before.state, after.state].contains(&InstanceState::Deleted)
+            && before.media == after.media
+            && before.public_ipv6 == after.public_ipv6
+            && (place(before), NodeUse::of_instance(before))
+                == (place(after), NodeUse::of_instance(after))
+            && (before.project, &before.name, &before.security_groups)
+                == (after.project, &after.name, &after.security_groups)
     }
 
     pub(crate) fn note_instance(&mut self, instance: &Instance) {

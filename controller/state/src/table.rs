@@ -37,7 +37,7 @@ pub trait Record:
 {
     type Key: Ord + Clone + KeyBytes;
     const LABELS: Option<crate::label::Access> = None;
-    /// Must not change while the record exists.
+    /// Returns the key, which must not change while the record exists.
     fn key(&self) -> Self::Key;
     /// The record's quota usage. Any `Some`, even an empty one, prevents the project's deletion.
     fn takes(&self) -> Option<ProjectUse> {
@@ -47,7 +47,7 @@ pub trait Record:
     fn references(&self) -> Vec<Reference> {
         Vec::new()
     }
-    /// Required with [`Self::references`].
+    /// Names the record in refusals. A record that has [`Self::references`] must implement it.
     fn referrer(&self) -> Referrer {
         Referrer::default()
     }
@@ -154,7 +154,7 @@ impl<R: Record> Table<R> {
         true
     }
 
-    /// All records in key order.
+    /// Returns all records in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &R> {
         self.records.iter()
     }
@@ -169,7 +169,7 @@ impl<R: Record> Table<R> {
         self.records.last_up_to(&key.plain())
     }
 
-    /// Every record as the store keeps it, in key order.
+    /// Returns every record as the store keeps it, in key order.
     pub fn rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         self.iter()
             .map(|record| (store_key::<R>(&record.key()), encode(record)))
@@ -287,7 +287,7 @@ fn encode<R: Record>(record: &R) -> Vec<u8> {
     minicbor::to_vec(record).expect("encoding into memory has no way to fail")
 }
 
-/// Where the store keeps a record.
+/// Returns where the store keeps a record.
 pub(crate) fn store_key<R: Record>(key: &R::Key) -> Vec<u8> {
     let mut bytes = vec![R::TABLE];
     key.append_to(&mut bytes);

@@ -90,7 +90,7 @@ macro_rules! tables {
         }
 
         impl State {
-            /// All tables by name, in the order of their numbers.
+            /// Returns all tables by name, in the order of their numbers.
             pub(crate) fn tables(&self) -> impl Iterator<Item = (&'static str, &dyn StoredTable)> {
                 [$((stringify!($field), &self.$field as &dyn StoredTable)),*].into_iter()
             }
@@ -99,7 +99,7 @@ macro_rules! tables {
                 [$(&mut self.$field as &mut dyn StoredTable),*].into_iter()
             }
 
-            /// `None` for a table of a newer version.
+            /// Returns the table with this number, or `None` for a table of a newer version.
             pub(crate) fn table_mut(&mut self, number: u8) -> Option<&mut dyn StoredTable> {
                 match number {
                     $($number => Some(&mut self.$field),)*
@@ -218,7 +218,7 @@ tables! {
 }
 
 impl State {
-    /// How many records there are of each kind.
+    /// Returns how many records there are of each kind.
     pub fn record_counts(&self) -> impl Iterator<Item = (&'static str, usize)> {
         self.tables().map(|(name, table)| (name, table.count()))
     }

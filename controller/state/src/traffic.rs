@@ -24,16 +24,16 @@ pub struct TrafficCounter {
     /// The placement that the totals below belong to.
     #[n(1)]
     pub epoch: PlacementEpoch,
-    /// As reported for that placement.
+    /// The outbound total, as reported for that placement.
     #[n(2)]
     pub reported_out: u64,
-    /// As reported for that placement.
+    /// The inbound total, as reported for that placement.
     #[n(3)]
     pub reported_in: u64,
-    /// Over all placements.
+    /// The outbound total over all placements.
     #[n(4)]
     pub bytes_out: u64,
-    /// Over all placements.
+    /// The inbound total over all placements.
     #[n(5)]
     pub bytes_in: u64,
     /// The part of both totals whose rows are archived.
@@ -52,7 +52,6 @@ impl Record for TrafficCounter {
 /// day under one price version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct TrafficUsage {
-    /// Whose.
     #[n(0)]
     pub instance: InstanceId,
     #[n(1)]
@@ -63,10 +62,10 @@ pub struct TrafficUsage {
     /// The price version in force; 0: none.
     #[n(3)]
     pub price_version: u32,
-    /// To the internet.
+    /// The bytes sent to the internet.
     #[n(4)]
     pub bytes_out: u64,
-    /// From the internet.
+    /// The bytes received from the internet.
     #[n(5)]
     pub bytes_in: u64,
     /// Log index of the first report in it.
@@ -106,10 +105,19 @@ impl TrafficUsage {
 
 const DAY_MS: u64 = 86_400_000;
 
+/// What is left of a host's allowance in each direction.
+struct Remaining {
+    bytes_out: u64,
+    bytes_in: u64,
+}
+
 pub(crate) fn report(state: &mut State, command: &ReportTraffic) -> Result<Outcome, Refusal> {
     let node = resource::get::<crate::Node>(state, &command.node)?;
-    let mut allowance = Allowance::of(state, node);
-    let mut left = (allowance.direction(), allowance.direction());
+    let mut allowance = Allowance::for_node(state, node);
+    let mut left = Remaining {
+        bytes_out: allowance.direction(),
+        bytes_in: allowance.direction(),
+    };
     let mut listed = BTreeSet::new();
     for totals in &command.instances {
         if had_placement(state, command.node, totals)
@@ -133,15 +141,15 @@ fn had_placement(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool 
         || left.is_some_and(|left| left.epoch == totals.epoch)
 }
 
-/// `left`: the remaining allowance in bytes, outbound and inbound.
+/// Counts the increase of an instance's totals, as far as the allowance lasts.
 fn note(
     state: &mut State,
     totals: &InstanceTraffic,
     allowance: &mut Allowance,
-    left: &mut (u64, u64),
+    left: &mut Remaining,
 ) {
-    let known = state.traffic_counters.get(&totals.instance).cloned();
-    let mut counter = known.unwrap_or(TrafficCounter {
+    let existing = state.traffic_counters.get(&totals.instance).cloned();
+    let mut counter = existing.unwrap_or(TrafficCounter {
         instance: totals.instance,
         epoch: totals.epoch,
         reported_out: 0,
@@ -156,21 +164,25 @@ fn note(
     }
     if totals.epoch > counter.epoch {
         counter.epoch = totals.epoch;
-        (counter.reported_out, counter.reported_in) = (0, 0);
+        counter.reported_out = 0;
+        counter.reported_in = 0;
     }
     let growth = totals.bytes_out.saturating_sub(counter.reported_out);
-    let out = allowance.grant(&mut left.0, growth.min(u64::MAX - counter.bytes_out));
-    counter.reported_out += out;
-    counter.bytes_out += out;
+    let sent = allowance.grant(
+        &mut left.bytes_out,
+        growth.min(u64::MAX - counter.bytes_out),
+    );
+    counter.reported_out += sent;
+    counter.bytes_out += sent;
     let growth = totals.bytes_in.saturating_sub(counter.reported_in);
-    let into = allowance.grant(&mut left.1, growth.min(u64::MAX - counter.bytes_in));
-    counter.reported_in += into;
-    counter.bytes_in += into;
-    if (out, into) == (0, 0) {
+    let received = allowance.grant(&mut left.bytes_in, growth.min(u64::MAX - counter.bytes_in));
+    counter.reported_in += received;
+    counter.bytes_in += received;
+    if (sent, received) == (0, 0) {
         return;
     }
     state.traffic_counters.put(counter);
-    enter(state, totals.instance, out, into);
+    enter(state, totals.instance, sent, received);
 }
 
 fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
@@ -212,7 +224,7 @@ pub fn put(state: &mut State, row: TrafficUsage) {
     state.traffic_usage.put(row);
 }
 
-/// Whether the ledger has rows for this instance id.
+/// Returns whether the ledger has rows for this instance id.
 pub(crate) fn is_known(state: &State, id: InstanceId) -> bool {
     let mut rows = state.traffic_usage.range_from((id, (0, 0)));
     rows.next().is_some_and(|row| row.instance == id)
@@ -234,10 +246,10 @@ pub struct InstanceTraffic {
     pub instance: InstanceId,
     #[n(1)]
     pub epoch: PlacementEpoch,
-    /// To the internet.
+    /// The bytes sent to the internet.
     #[n(2)]
     pub bytes_out: u64,
-    /// From the internet.
+    /// The bytes received from the internet.
     #[n(3)]
     pub bytes_in: u64,
 }

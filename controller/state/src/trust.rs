@@ -106,7 +106,7 @@ pub fn installation(public_key_hash: &[u8; 32]) -> u64 {
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Whether this installation currently represents the host.
+/// Returns whether this installation currently represents the host.
 pub fn is_current(state: &State, node: NodeId, installation: u64) -> bool {
     let Some(node) = state.nodes.get(&node) else {
         // The id belongs to one new host, which has not registered yet.
@@ -278,15 +278,15 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
     instance::store(state, instance);
 }
 
-/// Whether a stopped instance still waits for its host to confirm a new disk. Version 0 leaves that
-/// open for ever on a removed host.
+/// Returns whether a stopped instance still waits for its host to confirm a new disk. Version 0
+/// leaves that open for ever on a removed host.
 pub(crate) fn is_owed(state: &State, instance: &Instance) -> bool {
     instance.state == InstanceState::Stopped
         && instance.applied_generation < instance.generation
         && crate::version::of(state) >= 1
 }
 
-/// Whether the instance's host was removed.
+/// Returns whether the instance's host was removed.
 pub(crate) fn is_stranded(state: &State, instance: &Instance) -> bool {
     let host = state.nodes.get(&instance.node);
     host.is_some_and(|host| host.trust.gone)
@@ -322,7 +322,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    pub(crate) fn of(state: &State, node: &Node) -> Self {
+    pub(crate) fn for_node(state: &State, node: &Node) -> Self {
         let first = TimestampMs(node.reachable_since.0.saturating_sub(TRAFFIC_REPORT_MS));
         let used_until = node.trust.traffic_until.max(first);
         let passed_ms = state.time.since_ms(used_until);

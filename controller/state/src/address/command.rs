@@ -43,18 +43,21 @@ pub(crate) fn note_remove_pool(_: &State, range: Ipv4Prefix) -> Note {
     Note::new("address_pool.remove", Kind::AddressPool, range, range)
 }
 
-pub(crate) fn note_allocate(state: &State, c: &AllocateAddress) -> Note {
-    let given = state.addresses.get(&c.id);
+pub(crate) fn note_allocate(state: &State, command: &AllocateAddress) -> Note {
+    let given = state.addresses.get(&command.id);
     let given = given.map(|given| Ipv4Addr::from(given.address).to_string());
-    Note::new("address.allocate", Kind::Address, c.id, &c.name)
-        .of(c.project)
+    Note::new("address.allocate", Kind::Address, command.id, &command.name)
+        .of(command.project)
         .detail(given.unwrap_or_default())
 }
 
-pub(crate) fn note_associate(state: &State, c: &AssociateAddress) -> Note {
-    Note::about::<Address>("address.associate", state, &c.address)
-        .of(c.project)
-        .detail(format!("with {}", name_of::<Instance>(state, &c.instance)))
+pub(crate) fn note_associate(state: &State, command: &AssociateAddress) -> Note {
+    Note::about::<Address>("address.associate", state, &command.address)
+        .of(command.project)
+        .detail(format!(
+            "with {}",
+            name_of::<Instance>(state, &command.instance)
+        ))
 }
 
 pub(crate) fn note_disassociate(state: &State, project: ProjectId, id: AddressId) -> Note {

@@ -22,9 +22,10 @@ pub fn pool_of(state: &State, address: Ipv4Addr) -> Option<&AddressPool> {
         .find(|pool| pool.range.has(address))
 }
 
+/// Returns how many addresses of a range are allocated.
 pub fn held(state: &State, range: Ipv4Prefix) -> u32 {
-    let all = range.address().to_bits()..=range.last().to_bits();
-    let held = state.derived.network.numbers.range(all).count();
+    let numbers = range.address().to_bits()..=range.last().to_bits();
+    let held = state.derived.network.numbers.range(numbers).count();
     u32::try_from(held).unwrap_or(u32::MAX)
 }
 
@@ -43,7 +44,7 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
     if Ipv4Prefix::exact(range.address(), range.length()) != Some(range) {
         return Err(invalid(format!("{range} has host bits set")));
     }
-    let kept = [
+    let reserved_ranges = [
         (LINK_LOCAL, "link-local addresses"),
         (TRANSIT, "addresses between hosts"),
         (around(0, 8), "addresses of this network (RFC 1122)"),
@@ -51,9 +52,11 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
         (around(224, 4), "multicast addresses"),
         (around(240, 4), "reserved addresses"),
     ];
-    for (kept, what) in kept {
-        if kept.overlaps(range) {
-            return Err(invalid(format!("{range} has {what} in it ({kept})")));
+    for (reserved, description) in reserved_ranges {
+        if reserved.overlaps(range) {
+            return Err(invalid(format!(
+                "{range} has {description} in it ({reserved})"
+            )));
         }
     }
     Ok(())
@@ -65,7 +68,11 @@ fn around(first: u8, length: u8) -> Ipv4Prefix {
 
 pub(crate) fn add(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Refusal> {
     check_range(range)?;
-    if let Some(pool) = state.address_pools.iter().find(|p| p.range.overlaps(range)) {
+    if let Some(pool) = state
+        .address_pools
+        .iter()
+        .find(|pool| pool.range.overlaps(range))
+    {
         if pool.range == range {
             return Ok(Outcome::Done);
         }
@@ -120,12 +127,13 @@ pub(super) fn next_free(state: &State) -> Option<(u32, u32)> {
             && network::waits_until(state, network::PUBLIC, *number).is_none()
     };
     state.address_pools.iter().find_map(|pool| {
-        let (base, size) = (pool.range.address().to_bits(), pool.range.size());
+        let base = pool.range.address().to_bits();
+        let size = pool.range.size();
         let number = |step: u64| {
             let offset = (u64::from(pool.next_offset) + step) % size;
             base + u32::try_from(offset).unwrap_or(u32::MAX)
         };
-        let found = (0..size).map(number).find(is_free);
-        found.map(|number| (base, number))
+        let free_number = (0..size).map(number).find(is_free);
+        free_number.map(|number| (base, number))
     })
 }

@@ -44,7 +44,7 @@ impl Fields {
         Ok(Self(fields))
     }
 
-    fn of(bytes: &[u8]) -> Result<Self, CodecError> {
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         Self::read(&mut Decoder::new(bytes))
     }
 
@@ -107,7 +107,7 @@ fn put(state: &mut State, table: u8, mut record: Fields) -> Result<(), CodecErro
     const OLD_KIND_MEMBER: u8 = 20;
     match table {
         2 => {
-            let mut spec = Fields::of(record.raw(3))?;
+            let mut spec = Fields::decode(record.raw(3))?;
             spec.default_to(14, image::Datasource::default());
             record.set_raw(3, spec.bytes());
         }
@@ -221,9 +221,9 @@ pub fn decode_rows(rows: &[(Vec<u8>, Vec<u8>)], hash: &[u8]) -> Result<State, Co
     let mut tables = State::default();
     for (key, value) in records {
         let table = key.first().copied().unwrap_or_default();
-        put(&mut tables, table, Fields::of(value)?)?;
+        put(&mut tables, table, Fields::decode(value)?)?;
     }
-    complete(tables, Fields::of(body(meta)?)?)
+    complete(tables, Fields::decode(body(meta)?)?)
 }
 
 fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], CodecError> {
@@ -239,9 +239,9 @@ fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], C
         }
         sum.map(u64::to_be_bytes).concat()
     };
-    let mut fields = Fields::of(body(meta)?)?;
+    let mut fields = Fields::decode(body(meta)?)?;
     let time: u64 = fields.get(1)?;
-    let mut cluster = Fields::of(fields.raw(2))?;
+    let mut cluster = Fields::decode(fields.raw(2))?;
     let id = cluster.get::<&minicbor::bytes::ByteSlice>(0)?.to_vec();
     cluster.set(0, minicbor::bytes::ByteArray::from([0; 16]));
     fields.set(0, 0);
@@ -258,7 +258,8 @@ fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], C
         }
     }
     let hash = |parts: &[&[u8]]| *blake3::hash(&parts.concat()).as_bytes();
-    let (members, tokens) = (digest(MEMBERS), digest(JOIN_TOKENS));
+    let members = digest(MEMBERS);
+    let tokens = digest(JOIN_TOKENS);
     let replica = hash(&[
         &hash(&[&state]),
         &time.to_be_bytes(),

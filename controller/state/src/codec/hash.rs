@@ -11,13 +11,13 @@ use crate::table::Listed;
 /// Tables that belong to the cluster's identity. They differ in a restored cluster.
 const OF_ONE_CLUSTER: [u8; 2] = [JoinToken::TABLE, Member::TABLE];
 
-/// Hash of the state's content, equal on every replica at a given index.
+/// Returns the hash of the state's content, equal on every replica at a given index.
 ///
 /// It omits index and time, so that an idle state keeps its hash. It also omits the cluster's id,
 /// version, what a restore sets, members and join tokens, so that a restored cluster has the hash
 /// of its backup.
 pub fn state_hash(state: &State) -> [u8; 32] {
-    let mut meta = Meta::of(state);
+    let mut meta = Meta::from_state(state);
     meta.index = 0;
     meta.time = TimestampMs(0);
     if let Some(cluster) = &mut meta.cluster {
@@ -68,7 +68,7 @@ pub fn replica_hash(state: &State) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Hash of everything in the store, which detects an incomplete or damaged copy.
+/// Returns the hash of everything in the store, which detects an incomplete or damaged copy.
 pub fn copy_hash(state: &State) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&super::encode_meta(state));

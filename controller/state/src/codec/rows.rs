@@ -3,7 +3,7 @@
 use super::{CodecError, META_KEY, Meta, finish, newer, unversioned, whole};
 use crate::state::State;
 
-/// Every record as the store keeps it; the singletons come from
+/// Returns every record as the store keeps it; the singletons come from
 /// [`encode_meta`](super::encode_meta).
 pub fn rows(state: &State) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     state.tables().flat_map(|(_, table)| table.rows())
@@ -16,7 +16,8 @@ pub fn decode_rows<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     let mut tables = State::default();
     let mut meta = None;
     for (key, value) in rows {
-        let (key, value) = (key.as_ref(), value.as_ref());
+        let key = key.as_ref();
+        let value = value.as_ref();
         if key == META_KEY {
             meta = Some(whole::<Meta>(unversioned(value)?, "store singletons")?);
             continue;

@@ -17,7 +17,7 @@ pub(crate) trait StoredTable {
     fn taken(&self, project: ProjectId) -> Taken;
     fn users(&self, target: Target) -> Box<dyn Iterator<Item = (Referrer, OnDelete)> + '_>;
     fn references(&self) -> Vec<(Referrer, Reference)>;
-    /// Every record as the store keeps it, in key order.
+    /// Returns every record as the store keeps it, in key order.
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + '_>;
     fn put_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), CodecError>;
     fn encode(&self, encoder: &mut Encoder<&mut Vec<u8>>);

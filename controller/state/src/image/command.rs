@@ -71,10 +71,10 @@ pub struct RegisterImage {
     pub boot: Option<crate::hardware::Boot>,
 }
 
-pub(crate) fn note_register(_: &State, c: &RegisterImage) -> Note {
-    Note::new("image.register", Kind::Image, c.id, &c.name)
-        .of(c.project)
-        .detail(&c.version)
+pub(crate) fn note_register(_: &State, command: &RegisterImage) -> Note {
+    Note::new("image.register", Kind::Image, command.id, &command.name)
+        .of(command.project)
+        .detail(&command.version)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: ImageId) -> Note {

@@ -28,7 +28,7 @@ pub struct Share {
 }
 
 impl Image {
-    /// Whether the project may launch from it.
+    /// Returns whether the project may launch from it.
     pub fn is_for(&self, project: ProjectId) -> bool {
         let mut shares = self.shares.iter();
         self.spec.project == project && !self.deleted
@@ -48,8 +48,8 @@ pub fn find<'a>(state: &'a State, project: ProjectId, reference: &str) -> Option
         .max_by_key(|image| (image.spec.project == project, image.edition))
 }
 
-/// All images that a reference matches: the versions of the project's own image and of a public
-/// one.
+/// Returns all images that a reference matches: the versions of the project's own image and of a
+/// public one.
 pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> Vec<&'a Image> {
     if let Ok(id) = reference.parse::<ImageId>() {
         let named = state.images.get(&id).filter(|image| image.is_for(project));

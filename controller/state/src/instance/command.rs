@@ -189,21 +189,21 @@ pub struct Observed {
     pub failed_generation: Option<u64>,
 }
 
-pub(crate) fn note_launch(_: &State, c: &LaunchInstances) -> Option<Note> {
-    let first = c.instances.first()?;
-    let detail = format!("{} × {}", c.instances.len(), c.instance_type);
+pub(crate) fn note_launch(_: &State, command: &LaunchInstances) -> Option<Note> {
+    let first = command.instances.first()?;
+    let detail = format!("{} × {}", command.instances.len(), command.instance_type);
     let note = Note::new("instance.launch", Kind::Instance, first.id, &first.name);
-    Some(note.of(c.project).detail(detail))
+    Some(note.of(command.project).detail(detail))
 }
 
-pub(crate) fn note_change(state: &State, c: &ChangeInstance) -> Note {
-    let action = match c.action {
+pub(crate) fn note_change(state: &State, command: &ChangeInstance) -> Note {
+    let action = match command.action {
         PowerAction::Start => "instance.start",
         PowerAction::Stop => "instance.stop",
         PowerAction::Reboot => "instance.reboot",
         PowerAction::Delete => "instance.delete",
     };
-    Note::of_instance(action, state, c.project, c.instance).detail(if c.force {
+    Note::of_instance(action, state, command.project, command.instance).detail(if command.force {
         "forced"
     } else {
         ""

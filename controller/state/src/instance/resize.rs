@@ -62,7 +62,8 @@ impl Instance {
     pub fn take_next_type(&mut self) {
         if let Some(next) = self.next_type.take() {
             self.instance_type = next.name;
-            (self.vcpus, self.memory) = (next.vcpus, next.memory);
+            self.vcpus = next.vcpus;
+            self.memory = next.memory;
             // A disk never shrinks.
             self.disk = self.disk.max(next.disk);
         }
@@ -75,7 +76,7 @@ pub fn disk_of(size: &InstanceType, image: &Image) -> Mib {
     size.disk.max(image.disk_min())
 }
 
-/// How much larger a disk is than that of its type.
+/// Returns how much larger a disk is than that of its type.
 pub fn disk_beyond(state: &State, instance_type: &str, disk: Mib) -> Mib {
     let own = state.instance_types.get(&instance_type.to_owned());
     Mib(disk.0.saturating_sub(own.map_or(disk.0, |own| own.disk.0)))
@@ -165,7 +166,8 @@ pub(crate) fn check_room(
     before: &Instance,
     after: &Instance,
 ) -> Result<(), Refusal> {
-    let (old, new) = (before.reserved(), after.reserved());
+    let old = before.reserved();
+    let new = after.reserved();
     let more = InstanceType {
         vcpus: new.vcpus.saturating_sub(old.vcpus),
         memory: Mib(new.memory.0.saturating_sub(old.memory.0)),
@@ -179,8 +181,8 @@ pub(crate) fn check_room(
     // The instance count does not change, and a quota that was lowered below its usage blocks only
     // increases of that resource.
     let rows = project::quota_rows(state, after.project, &more, 1);
-    let asked = rows.into_iter().skip(1).filter(|row| row.asked > 0);
-    project::check(&asked.collect::<Vec<_>>())?;
+    let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
+    project::check(&increases.collect::<Vec<_>>())?;
     let used = state.node_use(after.node);
     let misfit = match state.nodes.get(&after.node) {
         Some(node) => node.misfit(&used, more.vcpus, more.memory, more.disk),

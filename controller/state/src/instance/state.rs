@@ -45,7 +45,7 @@ pub enum InstanceState {
 }
 
 impl InstanceState {
-    /// Whether the state waits for the agent, and so has a deadline.
+    /// Returns whether the state waits for the agent, and so has a deadline.
     pub fn is_transitional(self) -> bool {
         matches!(
             self,

@@ -52,8 +52,8 @@ impl PastLabels {
 
 /// A project's records in memory, oldest first.
 pub(crate) fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &PastLabels> {
-    let all = state.past_labels.range_from((project, 0));
-    all.take_while(move |past| past.project == project)
+    let records = state.past_labels.range_from((project, 0));
+    records.take_while(move |past| past.project == project)
 }
 
 /// Records the labels that a resource had until now, if it has any usage.
@@ -110,7 +110,9 @@ impl<'a> History<'a> {
         let changes = self.changes.get(&ledger::described_as(line.subject));
         let changes = changes.map_or(&[][..], Vec::as_slice);
         let first = changes.partition_point(|past| past.until < line.day.start());
-        let (mut shares, mut assigned, mut counted) = (Vec::new(), Nanos(0), 0);
+        let mut shares = Vec::new();
+        let mut assigned = Nanos(0);
+        let mut counted = 0;
         for past in &changes[first..] {
             let quantity = quantity_before(line, past.until);
             if quantity == line.quantity && (quantity > 0 || past.until >= line.day.end()) {
@@ -132,7 +134,8 @@ impl<'a> History<'a> {
     }
 }
 
-/// How much of the line was used before this time. A run owes its minimum charge from its start.
+/// Returns how much of the line was used before this time. A run owes its minimum charge from its
+/// start.
 fn quantity_before(line: &RatedLine, at: TimestampMs) -> u64 {
     if at >= line.day.end() {
         return line.quantity;

@@ -74,18 +74,31 @@ pub struct TargetVerdict {
     pub reason: String,
 }
 
-pub(crate) fn note_create(_: &State, c: &CreateLoadBalancer) -> Note {
-    let ports: Vec<_> = c.listeners.iter().map(|one| one.port.to_string()).collect();
-    Note::new("load_balancer.create", Kind::LoadBalancer, c.id, &c.name)
-        .of(c.project)
-        .detail(format!("listens on {}", ports.join(" ")))
+pub(crate) fn note_create(_: &State, command: &CreateLoadBalancer) -> Note {
+    let ports: Vec<_> = command
+        .listeners
+        .iter()
+        .map(|one| one.port.to_string())
+        .collect();
+    Note::new(
+        "load_balancer.create",
+        Kind::LoadBalancer,
+        command.id,
+        &command.name,
+    )
+    .of(command.project)
+    .detail(format!("listens on {}", ports.join(" ")))
 }
 
-pub(crate) fn note_drain(state: &State, c: &SetTargetDraining) -> Note {
-    let target = name_of::<Instance>(state, &c.instance);
-    let change = if c.draining { "drains" } else { "is back" };
-    Note::about::<LoadBalancer>("load_balancer.drain", state, &c.load_balancer)
-        .of(c.project)
+pub(crate) fn note_drain(state: &State, command: &SetTargetDraining) -> Note {
+    let target = name_of::<Instance>(state, &command.instance);
+    let change = if command.draining {
+        "drains"
+    } else {
+        "is back"
+    };
+    Note::about::<LoadBalancer>("load_balancer.drain", state, &command.load_balancer)
+        .of(command.project)
         .detail(format!("{target} {change}"))
 }
 

@@ -32,7 +32,8 @@ pub(crate) fn report(state: &mut State, command: &ReportTargetHealth) -> Result<
         .map(|(id, _)| id)
         .collect();
     for key in verdicts_on(state, command) {
-        if !listed.contains(&key) && !arriving.contains(&key.1) {
+        let (_, instance) = key;
+        if !listed.contains(&key) && !arriving.contains(&instance) {
             forget(state, key);
         }
     }
@@ -52,12 +53,14 @@ fn is_of_host(state: &State, command: &ReportTargetHealth, verdict: &TargetVerdi
 fn note(state: &mut State, verdict: &TargetVerdict) {
     let key = (verdict.load_balancer, verdict.instance);
     let reason = bounded(&verdict.reason);
-    let known = state.target_health.get(&key);
-    let turned = known.is_none_or(|known| known.healthy != verdict.healthy);
-    if !turned && known.is_some_and(|known| known.reason == reason) {
+    let previous = state.target_health.get(&key);
+    let has_changed = previous.is_none_or(|previous| previous.healthy != verdict.healthy);
+    if !has_changed && previous.is_some_and(|previous| previous.reason == reason) {
         return;
     }
-    let since = known.filter(|_| !turned).map_or(state.time, |k| k.since);
+    let since = previous
+        .filter(|_| !has_changed)
+        .map_or(state.time, |previous| previous.since);
     state.target_health.put(TargetHealth {
         load_balancer: verdict.load_balancer,
         instance: verdict.instance,
@@ -65,7 +68,7 @@ fn note(state: &mut State, verdict: &TargetVerdict) {
         reason,
         since,
     });
-    if turned {
+    if has_changed {
         notify_change(state, verdict.load_balancer);
     }
 }
@@ -80,7 +83,8 @@ fn notify_change(state: &mut State, balancer: LoadBalancerId) {
 pub(super) fn forget(state: &mut State, key: Key) {
     if state.target_health.get(&key).is_some() {
         state.target_health.remove(&key);
-        notify_change(state, key.0);
+        let (balancer, _) = key;
+        notify_change(state, balancer);
     }
 }
 

@@ -31,10 +31,10 @@ pub struct CreateNetwork {
     pub restrict_dns: bool,
 }
 
-pub(crate) fn note_create(_: &State, c: &CreateNetwork) -> Note {
-    Note::new("network.create", Kind::Network, c.id, &c.name)
-        .of(c.project)
-        .detail(c.range.to_string())
+pub(crate) fn note_create(_: &State, command: &CreateNetwork) -> Note {
+    Note::new("network.create", Kind::Network, command.id, &command.name)
+        .of(command.project)
+        .detail(command.range.to_string())
 }
 
 pub(crate) fn note_gateway(

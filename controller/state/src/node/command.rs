@@ -37,9 +37,12 @@ pub(crate) fn note_drained(state: &State, id: NodeId, drained: bool) -> Note {
     Note::about::<Node>(action, state, &id)
 }
 
-pub(crate) fn note_labels(state: &State, c: &SetNodeLabels) -> Note {
-    let set = c.set.iter().map(|(key, value)| format!("{key}={value}"));
-    let removed = c.remove.iter().map(|key| format!("{key}-"));
+pub(crate) fn note_labels(state: &State, command: &SetNodeLabels) -> Note {
+    let set = command
+        .set
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
+    let removed = command.remove.iter().map(|key| format!("{key}-"));
     let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
-    Note::about::<Node>("node.label", state, &c.node).detail(detail)
+    Note::about::<Node>("node.label", state, &command.node).detail(detail)
 }

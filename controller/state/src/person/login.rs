@@ -82,25 +82,31 @@ pub struct Claims {
 
 pub(crate) fn log_in(state: &mut State, command: &LogIn) -> Result<Outcome, Refusal> {
     state.atomically(|state| {
-let mut person = prove(state, command)?;
-if person.is_asleep(state) {
-let why = "the service was restored from a backup, and its operator has yet to confirm your account";
-return Err(refused(why));
-}
-if let Some(key) = command.accepts {
-accept(state, &mut person, key)?;
-}
-if resource::get::<Principal>(state, &person.id)?.roles.is_empty() {
-return Err(refused("you have no role in any project; ask one of its admins for access"));
-}
-add_login(state, &mut person, command);
-// The event is about the site, so that logins cannot displace those of roles and keys.
-let name = resource::name_of::<Principal>(state, &person.id);
-let note = Note::new("site.login", crate::Kind::Site, person.id, name);
-state.notes.push(note.detail(login_method(&command.proof)));
-state.people.put(person);
-Ok(Outcome::Done)
-})
+        let mut person = prove(state, command)?;
+        if person.is_asleep(state) {
+            let why = "the service was restored from a backup, and its operator has yet to \
+                confirm your account";
+            return Err(refused(why));
+        }
+        if let Some(key) = command.accepts {
+            accept(state, &mut person, key)?;
+        }
+        if resource::get::<Principal>(state, &person.id)?
+            .roles
+            .is_empty()
+        {
+            return Err(refused(
+                "you have no role in any project; ask one of its admins for access",
+            ));
+        }
+        add_login(state, &mut person, command);
+        // The event is about the site, so that logins cannot displace those of roles and keys.
+        let name = resource::name_of::<Principal>(state, &person.id);
+        let note = Note::new("site.login", crate::Kind::Site, person.id, name);
+        state.notes.push(note.detail(login_method(&command.proof)));
+        state.people.put(person);
+        Ok(Outcome::Done)
+    })
 }
 
 /// Adds the login. It drops the expired ones, and the oldest if the person has too many.

@@ -33,8 +33,8 @@ pub struct SetProjectIsolation {
     pub binding: bool,
 }
 
-pub(crate) fn note_create(_: &State, c: &CreateProject) -> Note {
-    Note::new("project.create", Kind::Project, c.id, &c.name).of(c.id)
+pub(crate) fn note_create(_: &State, command: &CreateProject) -> Note {
+    Note::new("project.create", Kind::Project, command.id, &command.name).of(command.id)
 }
 
 pub(crate) fn note_quota(state: &State, id: ProjectId, quota: Quota) -> Note {
@@ -61,11 +61,11 @@ fn quota_text(quota: &Quota) -> String {
     .join(", ")
 }
 
-pub(crate) fn note_isolation(state: &State, c: &SetProjectIsolation) -> Note {
-    let binding = if c.binding { ", binding" } else { "" };
-    Note::about::<Project>("project.isolation", state, &c.project)
-        .of(c.project)
-        .detail(format!("{} at least{binding}", c.min.word()))
+pub(crate) fn note_isolation(state: &State, command: &SetProjectIsolation) -> Note {
+    let binding = if command.binding { ", binding" } else { "" };
+    Note::about::<Project>("project.isolation", state, &command.project)
+        .of(command.project)
+        .detail(format!("{} at least{binding}", command.min.word()))
 }
 
 pub(crate) fn note_delete(state: &State, id: ProjectId) -> Note {
