@@ -27,7 +27,7 @@ use crate::{books, ledger, version};
 pub struct Account {
     #[n(0)]
     pub project: ProjectId,
-    /// Set once the project is deleted.
+    /// The name that the project had, once it is deleted.
     #[n(1)]
     pub last_name: Option<Name>,
     #[n(2)]

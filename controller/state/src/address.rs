@@ -27,7 +27,7 @@ pub use nube_billing::ADDRESS as RESOURCE;
 /// A range that an operator added to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AddressPool {
-    /// Overlaps no other pool.
+    /// The range overlaps no other pool.
     #[n(0)]
     pub range: Ipv4Prefix,
     /// Where the next search for a free address starts.
@@ -70,7 +70,7 @@ pub struct Address {
     pub id: AddressId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the project.
+    /// The name is unique in the project.
     #[n(2)]
     pub name: Name,
     /// IPv4.

@@ -25,9 +25,10 @@ const ROWS_PER_FILE: usize = 512;
 const LABEL_BYTES_PER_FILE: u64 = 256 * 1024;
 const EVENTS_PER_FILE: usize = 2_048;
 const INVOICES_PER_FILE: usize = 128;
-/// Bounds the search for one file's rows.
+/// The limit bounds the search for one file's rows.
 const SUBJECTS_PER_FILE: usize = 100_000;
-/// Bounds the disk space that a flood of events takes. The rest is dropped, as `event` describes.
+/// The limit bounds the disk space that a flood of events takes. The rest is dropped, as `event`
+/// describes.
 const EVENT_FILES_PER_DAY: usize = 128;
 
 /// The record of one file.

@@ -54,7 +54,7 @@ pub struct Budget {
     /// The monthly amount, after discounts and without VAT and credit.
     #[n(0)]
     pub monthly: Nanos,
-    /// Sorted by percent and then by action, without duplicates.
+    /// The thresholds are sorted by percent and then by action, without duplicates.
     #[n(1)]
     pub thresholds: Vec<Threshold>,
 }

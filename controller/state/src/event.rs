@@ -27,7 +27,7 @@ pub struct Event {
     /// Replicated time.
     #[n(2)]
     pub at: TimestampMs,
-    /// Copied from the envelope.
+    /// The actor is copied from the envelope.
     #[n(3)]
     pub actor: String,
     /// `None` for the control plane's own commands.

@@ -236,7 +236,7 @@ impl Image {
 /// Hints about guests from the image's source. They never cause a refusal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Hints {
-    /// For a launch without a type; 0 if unknown.
+    /// The memory for a launch without a type, or 0 if it is unknown.
     #[n(0)]
     pub memory: Mib,
     #[n(1)]

@@ -74,10 +74,11 @@ pub struct Instance {
     pub id: InstanceId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique among the project's undeleted instances. Also the guest's host name.
+    /// The name is unique among the project's undeleted instances. It is also the guest's host
+    /// name.
     #[n(2)]
     pub name: Name,
-    /// Also its resource name in the price book.
+    /// The type's name is also the resource name in the price book.
     #[n(3)]
     pub instance_type: String,
     #[n(4)]
@@ -95,12 +96,12 @@ pub struct Instance {
     pub vcpus: u32,
     #[n(10)]
     pub memory: Mib,
-    /// At least that of its type, unless a resize has kept it.
+    /// The disk is at least as large as that of its type, unless a resize has kept it.
     #[n(11)]
     pub disk: Mib,
     #[n(12)]
     pub node: NodeId,
-    /// Increases with each placement.
+    /// The epoch increases with each placement.
     #[n(13)]
     pub epoch: PlacementEpoch,
     #[n(14)]
@@ -120,7 +121,7 @@ pub struct Instance {
     /// The guest's SSH host key, known before it boots.
     #[n(19)]
     pub ssh_host_public_key: String,
-    /// Encrypted; decrypted only for its host.
+    /// The user-data is encrypted, and is decrypted only for its host.
     #[cbor(n(20), with = "minicbor::bytes")]
     pub user_data_sealed: Vec<u8>,
     #[n(21)]
@@ -130,7 +131,7 @@ pub struct Instance {
     /// When `state` last changed; deadlines count from here.
     #[n(23)]
     pub state_changed_at: TimestampMs,
-    /// Increases with each change of the desired state.
+    /// The generation increases with each change of the desired state.
     #[n(24)]
     pub generation: u64,
     /// The newest generation that the host has applied.
@@ -160,7 +161,7 @@ pub struct Instance {
     /// The owner's placement constraints, which apply again when it is replaced.
     #[n(33)]
     pub needs: HostNeeds,
-    /// In id order; empty for the project's default group.
+    /// The groups are in id order. An empty list stands for the project's default group.
     #[n(34)]
     pub security_groups: Vec<SecurityGroupId>,
     /// The type that takes effect at the next start or reboot.
@@ -190,7 +191,8 @@ pub struct Instance {
     /// How often a Windows VM has got a new disk. `None` for 0.
     #[n(43)]
     pub disk_generation: Option<u32>,
-    /// Fixed at the launch, because guests write it into their configuration. `None` for 1370.
+    /// The MTU is fixed at the launch, because guests write it into their configuration. `None`
+    /// stands for 1370.
     #[n(44)]
     pub mtu: Option<u32>,
     /// Takes the place of its unique local address. Fixed at the launch.

@@ -28,7 +28,7 @@ pub struct InstanceType {
     pub memory: Mib,
     #[n(3)]
     pub disk: Mib,
-    /// Otherwise it is for VMs.
+    /// A type that is not for containers is for VMs.
     #[cbor(n(4), skip_if = "std::ops::Not::not")]
     pub for_containers: bool,
     /// The limits of a VM's own disk.

@@ -34,7 +34,7 @@ pub struct Invoice {
     /// The net amount of its credit notes.
     #[n(3)]
     pub credited: Nanos,
-    /// Only in an archive file: see [`credit::credited_due`].
+    /// The value of [`credit::credited_due`]. It is set only in an archive file.
     #[n(4)]
     pub archived_credit: Option<Nanos>,
     /// How many reminders were sent, or `None` if the invoice itself was not mailed.

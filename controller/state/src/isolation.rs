@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-/// From the weakest to the strongest.
+/// The kinds of isolation, from the weakest to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Isolation {

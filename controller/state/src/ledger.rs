@@ -53,13 +53,13 @@ pub struct Rows {
     pub transitions: Vec<Transition>,
     #[n(2)]
     pub traffic: Vec<TrafficUsage>,
-    /// Ordered by subject.
+    /// The descriptions are ordered by subject.
     #[n(3)]
     pub descriptions: Vec<Description>,
-    /// Oldest first.
+    /// The oldest comes first.
     #[cbor(n(4), skip_if = "Vec::is_empty")]
     pub past_labels: Vec<PastLabels>,
-    /// In the order of their numbers.
+    /// The invoices are in the order of their numbers.
     #[cbor(n(5), skip_if = "Vec::is_empty")]
     pub invoices: Vec<Invoice>,
 }

@@ -30,7 +30,7 @@ pub struct Listener {
     /// TCP or UDP.
     #[n(0)]
     pub protocol: Protocol,
-    /// Unique together with the protocol.
+    /// The port is unique together with the protocol.
     #[n(1)]
     pub port: u16,
     /// Port of the targets.
@@ -57,7 +57,7 @@ pub struct LoadBalancer {
     pub id: LoadBalancerId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the project.
+    /// The name is unique in the project.
     #[n(2)]
     pub name: Name,
     #[n(3)]
@@ -65,7 +65,7 @@ pub struct LoadBalancer {
     /// IPv4 address in `network`, allocated and released like an instance's.
     #[n(4)]
     pub address: u32,
-    /// At least one.
+    /// There is at least one.
     #[n(5)]
     pub listeners: Vec<Listener>,
     /// Undeleted instances in the network with all of these labels are targets.

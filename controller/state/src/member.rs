@@ -25,7 +25,7 @@ pub struct Member {
     /// `host:port` where agents reach it; `None` if it equals `address`.
     #[n(2)]
     pub agent_address: Option<String>,
-    /// From its join token; the initial members have none.
+    /// The name from its join token. The initial members have none.
     #[n(3)]
     pub name: Option<Name>,
     /// Its id and certificate are revoked from this time on.

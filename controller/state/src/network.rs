@@ -50,7 +50,7 @@ pub struct Network {
     pub id: NetworkId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the cluster; names devices and namespaces on hosts.
+    /// The number is unique in the cluster, and names devices and namespaces on hosts.
     #[n(2)]
     pub number: u32,
     /// First address of the first subnet.
@@ -61,7 +61,7 @@ pub struct Network {
     /// Where the next search for a free address starts.
     #[n(5)]
     pub next_offset: u32,
-    /// Unique in the project; `None` for the default network.
+    /// The name is unique in the project. The default network has `None`.
     #[n(6)]
     pub name: Option<Name>,
     /// It has no internet gateway.

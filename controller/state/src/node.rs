@@ -28,16 +28,16 @@ const DRIVERS_MAX: usize = 16;
 /// What an agent reports about its host.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeFacts {
-    /// From the agent's certificate.
+    /// The id comes from the agent's certificate.
     #[n(0)]
     pub id: NodeId,
-    /// Unique in the cluster.
+    /// The name is unique in the cluster.
     #[n(1)]
     pub name: Name,
     /// Failure domain.
     #[n(2)]
     pub zone: String,
-    /// Increases with each start of the agent.
+    /// The epoch increases with each start of the agent.
     #[n(3)]
     pub agent_epoch: u64,
     /// Changes with each boot of the host.
@@ -92,7 +92,7 @@ pub struct NodeFacts {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Node {
-    /// As reported by the agent, limited by `trust`.
+    /// The facts as the agent has reported them, limited by `trust`.
     #[n(0)]
     pub facts: NodeFacts,
     /// The leader is in contact with its agent.
@@ -117,7 +117,7 @@ pub struct Node {
     /// True exactly while reservations exceed the capacity.
     #[n(7)]
     pub oversold: bool,
-    /// Set by operators; they override the agent's labels.
+    /// The labels that operators have set. They override the agent's.
     #[n(8)]
     pub operator_labels: Option<Labels>,
     /// How often it was fenced (see `eviction.rs`).

@@ -209,7 +209,7 @@ pub enum Refusal {
     #[n(23)]
     #[error("address {address} {why}")]
     AddressInUse {
-        /// Which, as `198.18.7.5`.
+        /// The address, such as `198.18.7.5`.
         #[n(0)]
         address: String,
         /// What uses it, and what to do.

@@ -13,7 +13,7 @@ use crate::table::Record;
 /// An owner's requirements for a host, other than capacity.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct HostNeeds {
-    /// Only hosts of this zone.
+    /// Only hosts of this zone qualify.
     #[n(0)]
     pub zone: Option<String>,
     /// The minimum accelerator.

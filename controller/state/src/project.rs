@@ -24,13 +24,13 @@ pub struct Quota {
     /// Instances that are not deleted, in any state.
     #[n(0)]
     pub instances: u64,
-    /// Sum over those instances.
+    /// The sum over those instances.
     #[n(1)]
     pub vcpus: u64,
-    /// Sum over those instances.
+    /// The sum over those instances.
     #[n(2)]
     pub memory_mib: u64,
-    /// Sum over those instances, volumes and the stored size of backups.
+    /// The sum over those instances, volumes and the stored size of backups.
     #[n(3)]
     pub disk_mib: u64,
     #[n(4)]
@@ -49,7 +49,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// For the default project, which belongs to the cluster's owner.
+    /// The quota of the default project, which belongs to the cluster's owner.
     pub const UNLIMITED: Self = Self {
         instances: u64::MAX,
         vcpus: u64::MAX,
@@ -61,7 +61,7 @@ impl Quota {
         image_mib: None,
         exposed_ports: None,
     };
-    /// For a project created without a quota; sized for a small team.
+    /// The quota of a project that is created without one. It suits a small team.
     pub const DEFAULT: Self = Self {
         instances: 50,
         vcpus: 100,
@@ -100,7 +100,7 @@ impl Quota {
 pub struct Project {
     #[n(0)]
     pub id: ProjectId,
-    /// Unique in the cluster.
+    /// The name is unique in the cluster.
     #[n(1)]
     pub name: Name,
     #[n(2)]

@@ -166,7 +166,7 @@ pub struct Counts {
     pub unhealthy: u32,
     #[n(3)]
     pub leaving: u32,
-    /// From an earlier template, in any phase.
+    /// The members from an earlier template, in any phase.
     #[n(4)]
     pub outdated: u32,
 }
@@ -181,7 +181,7 @@ pub enum Obstacle {
     NoAddress,
     #[n(2)]
     Quota,
-    /// Such as a budget or a retired type; [`step::admit`] has the details.
+    /// Another refusal, such as for a budget or a retired type. [`step::admit`] has the details.
     #[n(3)]
     Refused,
 }
@@ -202,7 +202,7 @@ pub struct ScalingGroup {
     pub id: ScalingGroupId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the project. Members' names start with it.
+    /// The name is unique in the project. Members' names start with it.
     #[n(2)]
     pub name: Name,
     #[n(3)]
@@ -217,7 +217,7 @@ pub struct ScalingGroup {
     /// When `desired` last changed.
     #[n(7)]
     pub scaled_at: TimestampMs,
-    /// As of the last step.
+    /// The counts as of the last step.
     #[n(8)]
     pub counts: Counts,
     #[n(9)]

@@ -25,7 +25,7 @@ pub struct Snapshot {
     pub id: SnapshotId,
     #[n(1)]
     pub project: ProjectId,
-    /// Unique in the project.
+    /// The name is unique in the project.
     #[n(2)]
     pub name: Name,
     /// The source instance, which may no longer exist.
@@ -56,7 +56,7 @@ impl Snapshot {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct CreateSnapshot {
-    /// Unique in the project.
+    /// The name is unique in the project.
     #[n(0)]
     pub name: Name,
     #[n(1)]

@@ -27,7 +27,7 @@ pub use crate::tables::State;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Cluster {
-    /// Generated at bootstrap.
+    /// The id is generated at bootstrap.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub id: [u8; 16],
     /// When its first entry was applied.
@@ -45,7 +45,7 @@ pub struct Cluster {
     pub version: Option<u32>,
     #[n(5)]
     pub revoked_operators: Option<crate::operator::Revoked>,
-    /// Set by a restore; see `invoice/numbering.rs`.
+    /// A restore sets this; see `invoice/numbering.rs`.
     #[cbor(n(6), skip_if = "std::ops::Not::not")]
     pub awaits_invoice_number: bool,
 }
@@ -362,7 +362,7 @@ pub(crate) fn init(state: &mut State, command: &InitCluster) -> Result<Outcome, 
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InitCluster {
-    /// Generated at bootstrap; included in every certificate and message.
+    /// The id is generated at bootstrap, and included in every certificate and message.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub cluster_id: [u8; 16],
     /// The project `default`.

@@ -147,9 +147,9 @@ tables! {
         pub prices: Arc<PriceBook>,
         /// Events of the current entry; empty between entries.
         pub(crate) notes: Vec<Note>,
-        /// Never stored, never hashed: rebuilt from the tables.
+        /// The indexes are neither stored nor hashed, but rebuilt from the tables.
         pub derived: Derived,
-        /// Never stored, never hashed: local to this replica. See `hash_check.rs`.
+        /// The marks are neither stored nor hashed: each replica has its own. See `hash_check.rs`.
         pub marks: Marks,
     }
     1: ssh_keys: SshKey, watched;

@@ -34,7 +34,7 @@ pub struct Ceiling {
     pub accelerator: Option<Accelerator>,
     #[n(4)]
     pub isolation: Option<Isolation>,
-    /// Never set by an operator.
+    /// No operator sets this bound.
     #[n(5)]
     pub vcpu_overcommit_percent: Option<u32>,
 }

@@ -18,7 +18,7 @@ use crate::{project, resource};
 /// A project that an image is shared with.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Share {
-    /// As the owner wrote it.
+    /// The name as the owner wrote it.
     #[n(0)]
     pub name: Name,
     /// The project that had this name at the time, or `None`. The owner is not told which, because

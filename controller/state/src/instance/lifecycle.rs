@@ -11,7 +11,7 @@ use crate::reason::Reason;
 use crate::reference;
 use crate::state::State;
 
-/// Bounds the work of one tick; the next tick does the rest.
+/// The limit bounds the work of one tick; the next tick does the rest.
 const AT_ONCE: usize = 1_000;
 
 /// Returns the deadline of a transitional state, in ms of replicated time.

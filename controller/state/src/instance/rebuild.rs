@@ -27,7 +27,7 @@ pub struct RebuildInstance {
     pub instance: InstanceId,
     #[n(2)]
     pub image: ImageId,
-    /// Encrypted. `None` keeps the instance's.
+    /// The encrypted user-data. `None` keeps the instance's.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub user_data_sealed: Option<Vec<u8>>,
 }

@@ -15,7 +15,7 @@ pub struct Labeled {
     pub project: ProjectId,
     #[cbor(n(1), decode_with = "unlabeled")]
     pub command: Command,
-    /// Set on the resource of each kind that has the digits of the outcome's ids.
+    /// The labels go to the resource of each kind that has the digits of the outcome's ids.
     #[n(2)]
     pub labels: Vec<(Kind, Labels)>,
 }

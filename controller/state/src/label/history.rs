@@ -90,7 +90,7 @@ pub(crate) fn keep(
 /// The labels of a ledger's subjects over time.
 pub struct History<'a> {
     ledger: Ledger<'a>,
-    /// Oldest first.
+    /// The oldest comes first.
     changes: BTreeMap<Subject, Vec<&'a PastLabels>>,
 }
 

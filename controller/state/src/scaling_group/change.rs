@@ -91,7 +91,7 @@ pub struct UpdateScalingGroup {
     pub instance_type: Option<String>,
     #[cbor(n(6), with = "minicbor::bytes")]
     pub user_data_sealed: Option<Vec<u8>>,
-    /// For members that are launched later.
+    /// The keys apply to members that are launched later.
     #[n(7)]
     pub ssh_keys: Option<Vec<SshKeyId>>,
     /// Refuse if the group has changed since.
