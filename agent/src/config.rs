@@ -178,7 +178,7 @@ impl Config {
             Name::general(&ceph.user).map_err(|e| format!("ceph.user: {e}"))?;
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-+,".contains(c);
-        let is_wrong = |it: &&String| it.is_empty() || !it.chars().all(is_plain);
+        let is_wrong = |model: &&String| model.is_empty() || !model.chars().all(is_plain);
         if let Some(text) = self.cpu_model.as_ref().filter(is_wrong) {
             return Err(format!(
                 "cpu_model: `{}` is not a model of `qemu-system-x86_64 -cpu help`, optionally with \

@@ -1,5 +1,5 @@
 //! Keeps the CD drives of running VMs up to date. Nothing is stored: a change is safe to repeat, so
-//! each run of a VM, and of the agent, gets one.
+//! it is repeated for each run of a VM and of the agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,11 @@ use crate::keys::{Changed, running};
 use crate::reconciler::report::View;
 use crate::volume::Sources;
 
-/// It doubles after each failure.
-const PAUSE: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+/// The pause after a failure. It doubles after each one, up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// Starts a task whenever a VM has a new run or other discs, and aborts its earlier task.
 pub async fn run<D: Driver>(
     driver: Arc<D>,
     sources: Arc<dyn Sources>,
@@ -24,23 +26,19 @@ pub async fn run<D: Driver>(
 ) {
     let mut tasks = BTreeMap::new();
     loop {
-        let (mut earlier, mut wanted) = (
-            std::mem::take(&mut tasks),
-            changed.borrow_and_update().clone(),
-        );
-        wanted.retain(|it| it.media.is_some());
+        let mut earlier = std::mem::take(&mut tasks);
+        let mut wanted = changed.borrow_and_update().clone();
+        wanted.retain(|spec| spec.media.is_some());
         for (spec, run_id) in running(&wanted, &view.borrow_and_update()) {
-            let (instance, goal) = (
-                spec.instance,
-                (run_id, spec.media.as_ref().map(|it| it.discs.clone())),
-            );
-            let known = earlier
+            let instance = spec.instance;
+            let goal = (run_id, spec.media.as_ref().map(|media| media.discs.clone()));
+            let unchanged = earlier
                 .remove(&instance)
-                .filter(|(known, _)| *known == goal);
+                .filter(|(earlier_goal, _)| *earlier_goal == goal);
             let begin = || tokio::spawn(change(Arc::clone(&driver), Arc::clone(&sources), spec));
             tasks.insert(
                 instance,
-                known.unwrap_or_else(|| (goal, AbortOnDropHandle::new(begin()))),
+                unchanged.unwrap_or_else(|| (goal, AbortOnDropHandle::new(begin()))),
             );
         }
         drop(earlier);
@@ -53,10 +51,10 @@ pub async fn run<D: Driver>(
 }
 
 async fn change<D: Driver>(driver: Arc<D>, sources: Arc<dyn Sources>, spec: Arc<GuestSpec>) {
-    let mut pause = PAUSE[0];
+    let mut pause = PAUSE_MIN;
     while let Err(error) = driver.change_discs(&spec, &*sources).await {
         tracing::warn!(instance = %spec.instance, %error, "cannot change a CD");
         tokio::time::sleep(pause).await;
-        pause = PAUSE[1].min(pause * 2);
+        pause = PAUSE_MAX.min(pause * 2);
     }
 }

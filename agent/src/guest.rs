@@ -132,7 +132,7 @@ impl GuestSpec {
     /// The images that a start needs besides its own.
     pub fn media_images(&self) -> impl Iterator<Item = &ImageSpec> {
         (0..CD_DRIVES)
-            .filter_map(|it| self.disc(it))
+            .filter_map(|drive| self.disc(drive))
             .chain(self.rescue())
     }
 

@@ -46,7 +46,7 @@ pub async fn halt(
     for guest in found {
         // A sleeping VM stays as it is.
         if let Recovered::Running(spec, _) = guest
-            && !driver.sleepers().is_away(spec.instance)
+            && !driver.sleepers().is_suspended(spec.instance)
         {
             running.insert(spec.instance);
             if let Err(error) = driver.power_button(spec.instance).await {

@@ -54,28 +54,29 @@ async fn run<D: Driver>(
     leader: mpsc::Sender<agent_message::Message>,
 ) {
     let mut updates: BTreeMap<InstanceId, Update> = BTreeMap::new();
-    let news = Arc::new(tokio::sync::Notify::new());
+    let result_changed = Arc::new(tokio::sync::Notify::new());
     let mut ticks = tokio::time::interval(REPORT_EVERY);
     loop {
         let has_work = !changed.borrow().is_empty();
         let is_due = tokio::select! {
             Ok(()) = changed.changed() => false,
             Ok(()) = view.changed(), if has_work => false,
-            () = news.notified() => true,
+            () = result_changed.notified() => true,
             _ = ticks.tick() => true,
         };
         let mut earlier = std::mem::take(&mut updates);
-        let all = running(&changed.borrow(), &view.borrow()).into_iter();
-        for (spec, run_id) in all.filter(|it| it.0.login.version > 0) {
+        let runs = running(&changed.borrow(), &view.borrow()).into_iter();
+        for (spec, run_id) in runs.filter(|(spec, _)| spec.login.version > 0) {
             let update = earlier.remove(&spec.instance);
-            let update = update.filter(|it| it.run_id == run_id && it.spec.login == spec.login);
+            let update =
+                update.filter(|update| update.run_id == run_id && update.spec.login == spec.login);
             let update = update.unwrap_or_else(|| {
                 let (sender, result) = watch::channel(None);
                 let task = install(
                     Arc::clone(&driver),
                     Arc::clone(&spec),
                     sender,
-                    Arc::clone(&news),
+                    Arc::clone(&result_changed),
                 );
                 let _task = AbortOnDropHandle::new(tokio::spawn(task));
                 Update {
@@ -98,6 +99,7 @@ async fn run<D: Driver>(
     }
 }
 
+/// Returns those of the instances that run, each with the ID of its run.
 pub(crate) fn running(changed: &Changed, view: &View) -> Vec<(Arc<GuestSpec>, String)> {
     let run = |spec: &Arc<GuestSpec>| {
         let seen = view.instances.get(&spec.instance)?;
@@ -121,9 +123,11 @@ async fn install<D: Driver>(
     driver: Arc<D>,
     spec: Arc<GuestSpec>,
     result: watch::Sender<Option<String>>,
-    news: Arc<tokio::sync::Notify>,
+    result_changed: Arc<tokio::sync::Notify>,
 ) {
-    let (begun, mut pause, mut deadline) = (Instant::now(), PAUSE[0], DEADLINE[0]);
+    let begun = Instant::now();
+    let mut pause = PAUSE[0];
+    let mut deadline = DEADLINE[0];
     // Each new text is a log entry, and a guest could vary its errors forever.
     let mut problems_left = 5_u32;
     loop {
@@ -134,7 +138,7 @@ async fn install<D: Driver>(
         });
         if installed
             .as_ref()
-            .is_err_and(|it| it == crate::sleep::KEYS_WAIT)
+            .is_err_and(|problem| problem == crate::sleep::KEYS_WAIT)
         {
             driver.sleepers().until_awake(spec.instance).await;
             continue;
@@ -143,12 +147,12 @@ async fn install<D: Driver>(
             installed
                 .as_ref()
                 .err()
-                .map_or_else(String::new, |it| shorten(it)),
+                .map_or_else(String::new, |problem| shorten(problem)),
         );
         if *result.borrow() != problem && (installed.is_ok() || problems_left > 0) {
             problems_left = problems_left.saturating_sub(installed.is_err().into());
             result.send_replace(problem);
-            news.notify_one();
+            result_changed.notify_one();
         }
         let is_booting = begun.elapsed() < BOOT_MAX;
         match installed {

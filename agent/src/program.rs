@@ -1,4 +1,4 @@
-//! Parses the arguments, enters the network namespace if one is given, and starts the async runtime.
+//! Parses the arguments, enters a network namespace if one is given, and starts the async runtime.
 //!
 //! A future is compiled in the crate that polls it. In `main.rs`, this code would compile the
 //! library's generic functions a second time.
@@ -24,7 +24,7 @@ use crate::{host, log, run};
 pub fn main() -> ExitCode {
     let args = Args::parse();
     if matches!(args.command, Command::KvmProbe) {
-        // Before anything else: this process may hang and be killed.
+        // This comes before anything else, because the process may hang and be killed.
         return host::accelerator::probe_child();
     }
     match args.command {
@@ -54,13 +54,13 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(command: Command, format: Format) -> anyhow::Result<()> {
-    let lines = || start(format, FILTER, None);
+    let start_logging = || start(format, FILTER, None);
     match command {
         Command::Run { config, netns } => {
             // Logging depends on the configuration; if that fails to load, use the defaults.
-            let config = Config::load(&config).inspect_err(|_| drop(lines()))?;
+            let config = Config::load(&config).inspect_err(|_| drop(start_logging()))?;
             if let Some(name) = &netns {
-                // Before the runtime starts its threads: they inherit it.
+                // This comes before the runtime starts its threads, which inherit the namespace.
                 host::namespace::enter(name)
                     .with_context(|| format!("cannot enter network namespace `{name}`"))?;
             }
@@ -80,7 +80,7 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
             grace,
         } => {
             let keep_disks = keep_disks.then_some(Duration::from_secs(grace.into()));
-            drop(lines());
+            drop(start_logging());
             let config = Config::load(&config)?;
             for line in block_on(run::clean(&config, netns, keep_disks))? {
                 println!("{line}");
@@ -88,16 +88,16 @@ fn execute(command: Command, format: Format) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Check { qemu } => {
-            drop(lines());
+            drop(start_logging());
             let problems = block_on(async { Ok(check::host(&qemu, false).await) })?;
             println!("{}", serde_json::to_string_pretty(&problems)?);
             Ok(())
         }
         Command::Testbed(command) => {
-            drop(lines());
+            drop(start_logging());
             testbed(command)
         }
-        // Handled in `main`.
+        // `main` handles these.
         Command::KvmProbe
         | Command::Fencer { .. }
         | Command::Containers

@@ -204,7 +204,9 @@ impl<D: Driver, I: Images> Reconciler<D, I> {
     }
 
     fn cancel_starts(&self, desired_list: &[DesiredInstance]) {
-        let is_off = |it: &&DesiredInstance| matches!(it.desire, Desire::Stopped | Desire::Deleted);
+        let is_off = |desired: &&DesiredInstance| {
+            matches!(desired.desire, Desire::Stopped | Desire::Deleted)
+        };
         for desired in desired_list.iter().filter(is_off) {
             if let Some((version, unwanted)) = self.starts.get(&desired.instance)
                 && *version < desired.version

@@ -404,7 +404,7 @@ async fn controller_addresses(config: &Config) -> anyhow::Result<Vec<IpPrefix>> 
     let remembered = Journal::open(&config.data_dir)?.controllers()?;
     for controller in config.controllers.iter().chain(&remembered) {
         match tokio::net::lookup_host(controller).await {
-            Ok(found) => closed.extend(found.map(|it| IpPrefix::from(it.ip()))),
+            Ok(addresses) => closed.extend(addresses.map(|address| IpPrefix::from(address.ip()))),
             Err(error) => tracing::warn!(controller, %error, "cannot resolve a controller"),
         }
     }
@@ -482,7 +482,7 @@ fn capabilities() -> Vec<String> {
     use nube_proto::host::{CAPABILITIES, CONVERTS, GROWS_MOUNTED};
     use rustix::thread::{CapabilitySet, capabilities};
     let may_grow =
-        capabilities(None).is_ok_and(|it| it.effective.contains(CapabilitySet::SYS_RESOURCE));
+        capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE));
     let all = CAPABILITIES
         .into_iter()
         .chain(may_grow.then_some(GROWS_MOUNTED))

@@ -164,17 +164,19 @@ impl HubTask {
                 unlisted,
                 fence_epoch,
             } => {
-                let changed = desired_list.iter().filter_map(|it| match &it.desire {
-                    Desire::Running(spec) if spec.login.version > 0 || spec.media.is_some() => {
-                        Some(Arc::clone(spec))
-                    }
-                    _ => None,
-                });
-                let named = desired_list.iter().map(|it| it.instance);
+                let changed = desired_list
+                    .iter()
+                    .filter_map(|desired| match &desired.desire {
+                        Desire::Running(spec) if spec.login.version > 0 || spec.media.is_some() => {
+                            Some(Arc::clone(spec))
+                        }
+                        _ => None,
+                    });
+                let named = desired_list.iter().map(|desired| desired.instance);
                 let named: BTreeSet<_> = named.chain(unlisted.iter().flatten().copied()).collect();
-                self.channels.keys.send_modify(|all| {
-                    all.retain(|it| unlisted.is_some() && !named.contains(&it.instance));
-                    all.extend(changed);
+                self.channels.keys.send_modify(|specs| {
+                    specs.retain(|spec| unlisted.is_some() && !named.contains(&spec.instance));
+                    specs.extend(changed);
                 });
                 let event = Event::Desired {
                     desired_list,
@@ -195,7 +197,7 @@ impl HubTask {
                 metrics::events().digest_mismatches.inc();
             }
             HubOutput::Storage(desired) => self.notify_reconciler(Event::Storage(desired)).await,
-            HubOutput::Sleep(orders) => self.channels.sleepers.obey(orders),
+            HubOutput::Sleep(orders) => self.channels.sleepers.apply_settings(orders),
             HubOutput::Warm(specs) => self.notify_reconciler(Event::Warm(specs)).await,
             HubOutput::Lease(held) => self.notify_reconciler(Event::Lease(held)).await,
             HubOutput::Told(ids) => self.notify_reconciler(Event::Told(ids)).await,

@@ -21,14 +21,16 @@ use crate::error::DriverError;
 use crate::host::lock;
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// For a large VM on a slow disk.
+/// The limit on a wake. It leaves time for a large VM on a slow disk.
 pub const WAKE_MAX: Duration = Duration::from_secs(600);
 
 /// The error of a key update that is recorded, and that the wake will finish.
 pub const KEYS_WAIT: &str = "it is asleep";
 
+/// The shared status of one instance. Its task and those who wait for its wake subscribe to it.
 pub type Sleeper = watch::Sender<Status>;
 
+/// Returns the milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -39,47 +41,56 @@ pub fn now_ms() -> u64 {
 /// The instances that can sleep, and those that are held awake.
 #[derive(Debug, Default)]
 pub struct Sleepers {
-    all: Mutex<BTreeMap<InstanceId, Sleeper>>,
-    /// [`Self::tended`] has changed.
+    by_instance: Mutex<BTreeMap<InstanceId, Sleeper>>,
+    /// Is notified when the result of [`Self::tracked`] has changed.
     pub changed: Notify,
-    /// A journal has a new entry.
-    pub news: Notify,
+    /// Is notified when a journal has a new entry.
+    pub journal_changed: Notify,
 }
 
 /// Keeps an instance awake until it is dropped.
-pub struct Hold(Arc<Sleepers>, InstanceId, Cause);
+pub struct KeepAwake {
+    sleepers: Arc<Sleepers>,
+    instance: InstanceId,
+    cause: Cause,
+}
 
-impl Drop for Hold {
+impl Drop for KeepAwake {
     fn drop(&mut self) {
-        let mut all = lock(&self.0.all);
-        let Some(it) = all.get(&self.1) else { return };
-        it.send_modify(|it| it.release(&self.2));
-        if it.borrow().is_vacant() {
-            all.remove(&self.1);
+        let mut sleepers = lock(&self.sleepers.by_instance);
+        let Some(sleeper) = sleepers.get(&self.instance) else {
+            return;
+        };
+        sleeper.send_modify(|status| status.release(&self.cause));
+        if sleeper.borrow().is_vacant() {
+            sleepers.remove(&self.instance);
         }
     }
 }
 
 impl Sleepers {
+    /// Returns the status of an instance that can sleep.
     pub fn get(&self, id: InstanceId) -> Option<Sleeper> {
-        lock(&self.all)
+        lock(&self.by_instance)
             .get(&id)
-            .filter(|it| it.borrow().is_tended)
+            .filter(|sleeper| sleeper.borrow().is_tracked)
             .cloned()
     }
 
-    pub fn tended(&self) -> BTreeMap<InstanceId, Sleeper> {
-        let mut all = lock(&self.all).clone();
-        all.retain(|_, it| it.borrow().is_tended);
-        all
+    /// Returns the instances that can sleep. Each of them gets a task.
+    pub fn tracked(&self) -> BTreeMap<InstanceId, Sleeper> {
+        let mut sleepers = lock(&self.by_instance).clone();
+        sleepers.retain(|_, sleeper| sleeper.borrow().is_tracked);
+        sleepers
     }
 
-    pub fn tend(&self, id: InstanceId, change: impl FnOnce(&mut Status)) -> Sleeper {
-        let mut all = lock(&self.all);
-        let sleeper = all.entry(id).or_default();
-        sleeper.send_modify(|it| {
-            change(it);
-            if !std::mem::replace(&mut it.is_tended, true) {
+    /// Changes an instance's status, and from then on counts it among those that can sleep.
+    pub fn track(&self, id: InstanceId, change: impl FnOnce(&mut Status)) -> Sleeper {
+        let mut sleepers = lock(&self.by_instance);
+        let sleeper = sleepers.entry(id).or_default();
+        sleeper.send_modify(|status| {
+            change(status);
+            if !std::mem::replace(&mut status.is_tracked, true) {
                 self.changed.notify_one();
             }
         });
@@ -87,65 +98,77 @@ impl Sleepers {
     }
 
     pub fn forget(&self, id: InstanceId) {
-        lock(&self.all).remove(&id);
+        lock(&self.by_instance).remove(&id);
         self.changed.notify_one();
     }
 
-    pub fn obey(&self, all: Vec<(InstanceId, Orders)>) {
-        for (id, orders) in all {
+    /// Applies the leader's settings. An instance can sleep once they have brought a key for it.
+    pub fn apply_settings(&self, orders_by_instance: Vec<(InstanceId, Orders)>) {
+        for (id, orders) in orders_by_instance {
             if orders.key.is_some() || self.get(id).is_some() {
-                self.tend(id, |it| it.obey(orders));
+                self.track(id, |status| status.apply_settings(orders));
             }
         }
     }
 
-    /// Asleep, or on its way into or out of sleep.
-    pub fn is_away(&self, id: InstanceId) -> bool {
-        self.get(id).is_some_and(|it| it.borrow().is_away)
+    /// Returns whether the instance is asleep, or on its way into or out of sleep.
+    pub fn is_suspended(&self, id: InstanceId) -> bool {
+        self.get(id)
+            .is_some_and(|sleeper| sleeper.borrow().is_suspended)
     }
 
     pub async fn until_awake(&self, id: InstanceId) {
-        if let Some(mut it) = self.get(id).map(|it| it.subscribe()) {
-            // It fails if the instance is removed.
-            drop(it.wait_for(|it| !it.is_away).await);
+        if let Some(mut status) = self.get(id).map(|sleeper| sleeper.subscribe()) {
+            // The wait fails if the instance is removed.
+            drop(status.wait_for(|status| !status.is_suspended).await);
         }
     }
 
-    /// Wakes the instance if it sleeps.
-    pub async fn hold(self: &Arc<Self>, id: InstanceId, cause: Cause) -> Result<Hold, DriverError> {
+    /// Wakes the instance if it sleeps, and keeps it awake while the result lives.
+    pub async fn hold(
+        self: &Arc<Self>,
+        id: InstanceId,
+        cause: Cause,
+    ) -> Result<KeepAwake, DriverError> {
         let mut status = {
-            let mut all = lock(&self.all);
-            let it = all.entry(id).or_default();
-            it.send_modify(|it| it.hold(cause.clone()));
-            it.subscribe()
+            let mut sleepers = lock(&self.by_instance);
+            let sleeper = sleepers.entry(id).or_default();
+            sleeper.send_modify(|status| status.hold(cause.clone()));
+            sleeper.subscribe()
         };
-        let (hold, failures) = (Hold(Arc::clone(self), id, cause), status.borrow().failures);
-        match timeout(
-            WAKE_MAX,
-            status.wait_for(|it| !it.is_away || it.failures != failures),
-        )
-        .await
-        {
-            Ok(Ok(it)) if it.is_away => Err(DriverError::host("wake", &it.journal.last.problem)),
+        let hold = KeepAwake {
+            sleepers: Arc::clone(self),
+            instance: id,
+            cause,
+        };
+        let failures = status.borrow().failures;
+        let is_awake_or_failed =
+            |status: &Status| !status.is_suspended || status.failures != failures;
+        match timeout(WAKE_MAX, status.wait_for(is_awake_or_failed)).await {
+            Ok(Ok(status)) if status.is_suspended => {
+                Err(DriverError::host("wake", &status.journal.last.problem))
+            }
             Ok(_) => Ok(hold),
-            Err(late) => Err(DriverError::host("wake", late)),
+            Err(elapsed) => Err(DriverError::host("wake", elapsed)),
         }
     }
 
+    /// Explains why the instance is awake.
     pub fn awake(&self, id: InstanceId) -> AwakeReport {
         AwakeReport {
             because: self
                 .get(id)
-                .map(|it| it.borrow().awake_because())
+                .map(|sleeper| sleeper.borrow().awake_because())
                 .unwrap_or_default(),
         }
     }
 
+    /// Returns the journal entries that the leader has not confirmed, if there are any.
     pub fn report(&self) -> Option<SleepReport> {
         report(
-            lock(&self.all)
+            lock(&self.by_instance)
                 .iter()
-                .map(|(id, it)| it.borrow().journal.message(*id)),
+                .map(|(id, sleeper)| sleeper.borrow().journal.message(*id)),
             now_ms(),
         )
     }
@@ -153,7 +176,7 @@ impl Sleepers {
     pub async fn send_reports(self: Arc<Self>, leader: mpsc::Sender<agent_message::Message>) {
         loop {
             tokio::select! {
-                () = self.news.notified() => {}
+                () = self.journal_changed.notified() => {}
                 () = tokio::time::sleep(REPORT_EVERY) => {}
             }
             if let Some(report) = self.report()

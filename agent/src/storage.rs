@@ -35,16 +35,19 @@ impl Desired {
         let incoming = self
             .moves
             .iter()
-            .filter(|it| matches!(it.step, MoveStep::Receive | MoveStep::Finish));
+            .filter(|move_spec| matches!(move_spec.step, MoveStep::Receive | MoveStep::Finish));
         incoming
-            .filter_map(|it| Some((it.instance?, it.guest.clone())))
+            .filter_map(|move_spec| Some((move_spec.instance?, move_spec.guest.clone())))
             .collect()
     }
 
     /// For the reconciler's `Input::Departing`.
     pub fn departing(&self) -> BTreeSet<InstanceId> {
-        let sent = self.moves.iter().filter(|it| it.step == MoveStep::Send);
-        sent.filter_map(|it| it.instance).collect()
+        let sent = self
+            .moves
+            .iter()
+            .filter(|move_spec| move_spec.step == MoveStep::Send);
+        sent.filter_map(|move_spec| move_spec.instance).collect()
     }
 }
 
@@ -70,23 +73,23 @@ impl Parts {
     }
 
     async fn perform(&self, job: &Job, progress: &Arc<Progress>) -> Result<(), DriverError> {
-        let it = match job {
+        let move_spec = match job {
             Job::Volume(volume) => return self.driver.sync_volume(volume, &*self.sources).await,
-            Job::Move(it) => it,
+            Job::Move(move_spec) => move_spec,
         };
-        match it.step {
-            MoveStep::Send => self.driver.send(it, progress).await,
-            MoveStep::Receive => self.driver.receive(it, &*self.sources).await,
-            MoveStep::Resume => self.driver.resume(it).await,
-            MoveStep::Discard => self.driver.discard(it).await,
+        match move_spec.step {
+            MoveStep::Send => self.driver.send(move_spec, progress).await,
+            MoveStep::Receive => self.driver.receive(move_spec, &*self.sources).await,
+            MoveStep::Resume => self.driver.resume(move_spec).await,
+            MoveStep::Discard => self.driver.discard(move_spec).await,
             MoveStep::Finish => {
-                if let Some(found) = self.driver.finish(it).await? {
+                if let Some(found) = self.driver.finish(move_spec).await? {
                     let arrived = Event::Arrived {
                         found,
-                        was_live: it.is_live,
+                        was_live: move_spec.is_live,
                     };
-                    let told = self.reconciler.send(arrived).await;
-                    told.map_err(|_| DriverError::host("move", "the agent is exiting"))?;
+                    let sent = self.reconciler.send(arrived).await;
+                    sent.map_err(|_| DriverError::host("move", "the agent is exiting"))?;
                 }
                 Ok(())
             }
@@ -101,7 +104,8 @@ impl Parts {
 /// Guests decide how large their UEFI variables and TPMs are, and a message that is too long would
 /// end the host's session.
 fn split(mut report: StorageReport) -> Vec<StorageReport> {
-    let (mut parts, mut bytes) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut bytes = 0;
     for result in std::mem::take(&mut report.volumes) {
         if bytes > nube_types::limits::CHUNK_BYTES {
             parts.push(std::mem::take(&mut report));
@@ -117,7 +121,8 @@ fn split(mut report: StorageReport) -> Vec<StorageReport> {
 type Running = BTreeMap<Key, (JoinHandle<()>, Arc<Progress>)>;
 
 pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock: Clock) {
-    let (mut core, mut running) = (Core::default(), Running::new());
+    let mut core = Core::default();
+    let mut running = Running::new();
     let (finish, mut finished) = mpsc::unbounded_channel();
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -130,10 +135,11 @@ pub async fn run(parts: Parts, mut desired: watch::Receiver<Arc<Desired>>, clock
             Some(input) = finished.recv() => input,
             _ = ticks.tick() => {
                 running.retain(|_, (task, _)| !task.is_finished());
-                let broken = core.synced().filter(|it| parts.driver.is_broken(it));
+                let broken = core.synced().filter(|volume| parts.driver.is_broken(volume));
+                let progress = running.iter().map(|(key, (_, progress))| (*key, progress.get()));
                 Input::Tick {
-                    broken: broken.map(|it| it.id).collect(),
-                    progress: running.iter().map(|(key, (_, it))| (*key, it.get())).collect(),
+                    broken: broken.map(|volume| volume.id).collect(),
+                    progress: progress.collect(),
                 }
             }
         };
@@ -163,8 +169,11 @@ fn begin(
     (token, job): (u64, Job),
     finish: mpsc::UnboundedSender<Input>,
 ) {
-    let (key, parts, progress) = (job.key(), parts.clone(), Arc::<Progress>::default());
-    let (earlier, shared) = (running.remove(&key), Arc::clone(&progress));
+    let key = job.key();
+    let parts = parts.clone();
+    let progress = Arc::<Progress>::default();
+    let earlier = running.remove(&key);
+    let shared = Arc::clone(&progress);
     let task = tokio::spawn(async move {
         if let Some((earlier, _)) = earlier {
             // It has finished or was aborted, and its connections must be closed first.
@@ -207,8 +216,8 @@ mod test {
         assert!(
             parts
                 .iter()
-                .all(|it| it.encoded_len() < MESSAGE_BYTES_MAX / 4)
+                .all(|part| part.encoded_len() < MESSAGE_BYTES_MAX / 4)
         );
-        assert_eq!(parts.iter().flat_map(|it| &it.volumes).count(), 100);
+        assert_eq!(parts.iter().flat_map(|part| &part.volumes).count(), 100);
     }
 }

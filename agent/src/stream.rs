@@ -44,7 +44,7 @@ use crate::image::CopyStore;
 use crate::reconciler::convert;
 use crate::reconciler::report::shorten;
 use crate::sandbox::console::Console;
-use crate::sleep::{Cause, Hold};
+use crate::sleep::{Cause, KeepAwake};
 
 /// Between two attempts to connect to a guest that still boots: short at first, for a
 /// container answers within a tenth of a second.
@@ -160,13 +160,13 @@ impl<D: Driver> Streams<D> {
                     .back_up(&*self.driver, (project, &disks), up, down)
                     .await
             }
-            Ok(Target::Disk(id, asked)) => {
-                let disk = (id, asked, project);
+            Ok(Target::Disk(id, request)) => {
+                let disk = (id, request, project);
                 self.disks.send(&*self.driver, disk, up, down).await
             }
-            Ok(Target::Convert(it)) => {
+            Ok(Target::Convert(request)) => {
                 self.imports
-                    .serve(&*self.driver, (project, it), up, down)
+                    .serve(&*self.driver, (project, request), up, down)
                     .await
             }
             Ok(Target::Files(image)) => disk::answer(self.disks.fetch(*image), up, down).await,
@@ -180,9 +180,11 @@ impl<D: Driver> Streams<D> {
     }
 
     /// A session keeps its instance awake.
-    async fn wake(&self, open: &OpenStream) -> Result<Option<Hold>, DriverError> {
+    async fn wake(&self, open: &OpenStream) -> Result<Option<KeepAwake>, DriverError> {
         let session = match &open.kind {
-            Some(open_stream::Kind::Tunnel(it)) if !it.knock => "a session through `cloudctl`",
+            Some(open_stream::Kind::Tunnel(tunnel)) if !tunnel.knock => {
+                "a session through `cloudctl`"
+            }
             Some(open_stream::Kind::Console(_) | open_stream::Kind::Screen(_)) => "its console",
             Some(open_stream::Kind::Exec(_)) => "a command or a copy of files",
             _ => return Ok(None),
@@ -233,26 +235,26 @@ impl<D: Driver> Streams<D> {
                     files.base_format,
                 )?)))
             }
-            Some(open_stream::Kind::Convert(it)) => Ok(Target::Convert(it.clone())),
+            Some(open_stream::Kind::Convert(request)) => Ok(Target::Convert(request.clone())),
             Some(open_stream::Kind::Grow(grow)) => Ok(Target::Grow(id, *grow)),
-            Some(open_stream::Kind::Metrics(asked)) => {
-                Target::message(Ok(self.sampler.report(&*self.driver, asked).await))
+            Some(open_stream::Kind::Metrics(request)) => {
+                Target::message(Ok(self.sampler.report(&*self.driver, request).await))
             }
-            Some(open_stream::Kind::Links(it)) => {
-                Target::message(self.driver.links(it.clone()).await)
+            Some(open_stream::Kind::Links(request)) => {
+                Target::message(self.driver.links(request.clone()).await)
             }
             Some(open_stream::Kind::Awake(_)) => {
                 Target::message(Ok(self.driver.sleepers().awake(id)))
             }
             Some(open_stream::Kind::Boot(_)) => Target::message(self.driver.boot_report(id).await),
-            Some(open_stream::Kind::Inventory(asked)) => {
-                Target::message(self.driver.inventory(asked.in_full.parse().ok()).await)
+            Some(open_stream::Kind::Inventory(request)) => {
+                Target::message(self.driver.inventory(request.in_full.parse().ok()).await)
             }
-            Some(open_stream::Kind::Mounts(asked)) => {
-                let volume = asked.volume_id.parse().map_err(|e| format!("{e}"))?;
-                let found = self.driver.mount_point(id, volume).await;
-                Target::message(found.map(|it| MountReport {
-                    mount_point: it.unwrap_or_default(),
+            Some(open_stream::Kind::Mounts(request)) => {
+                let volume = request.volume_id.parse().map_err(|e| format!("{e}"))?;
+                let result = self.driver.mount_point(id, volume).await;
+                Target::message(result.map(|mount_point| MountReport {
+                    mount_point: mount_point.unwrap_or_default(),
                 }))
             }
             None => Err("this agent does not know this kind of stream".to_owned()),

@@ -115,7 +115,7 @@ struct Entry {
     spec: Arc<VolumeSpec>,
     /// Whether it has been made ready for this user. `None` while the first attempt is running.
     ready: Option<Result<(), String>>,
-    /// Of this `writer` only: another host may have had the volume before the next.
+    /// These belong to this `writer` only: another host may have the volume before the next one.
     facts: Facts,
 }
 
@@ -145,12 +145,15 @@ impl Volumes {
         self.table.send_modify(|table| {
             let mut before = std::mem::take(table);
             for spec in list {
-                let is_same =
-                    |it: &Entry| (&it.spec.user, it.spec.writer) == (&spec.user, spec.writer);
-                let known = before.remove(&spec.id);
-                let facts = known.as_ref().filter(|it| it.spec.writer == spec.writer);
-                let facts = facts.map(|it| it.facts.clone()).unwrap_or_default();
-                let ready = known.filter(is_same).and_then(|it| it.ready);
+                let is_same = |entry: &Entry| {
+                    (&entry.spec.user, entry.spec.writer) == (&spec.user, spec.writer)
+                };
+                let previous = before.remove(&spec.id);
+                let facts = previous
+                    .as_ref()
+                    .filter(|entry| entry.spec.writer == spec.writer);
+                let facts = facts.map(|entry| entry.facts.clone()).unwrap_or_default();
+                let ready = previous.filter(is_same).and_then(|entry| entry.ready);
                 let spec = Arc::clone(spec);
                 table.insert(spec.id, Entry { spec, ready, facts });
             }
@@ -158,14 +161,17 @@ impl Volumes {
     }
 
     pub fn desired(&self, id: VolumeId) -> Option<Arc<VolumeSpec>> {
-        self.table.borrow().get(&id).map(|it| Arc::clone(&it.spec))
+        self.table
+            .borrow()
+            .get(&id)
+            .map(|entry| Arc::clone(&entry.spec))
     }
 
     pub fn facts(&self, id: VolumeId) -> Facts {
         let table = self.table.borrow();
         table
             .get(&id)
-            .map(|it| it.facts.clone())
+            .map(|entry| entry.facts.clone())
             .unwrap_or_default()
     }
 
@@ -181,8 +187,9 @@ impl Volumes {
     /// Has no effect if the volume was given to another user meanwhile.
     pub fn set_ready(&self, spec: &VolumeSpec, ready: Result<(), String>) {
         self.table.send_modify(|table| {
-            let is_same =
-                |it: &&mut Entry| (&it.spec.user, it.spec.writer) == (&spec.user, spec.writer);
+            let is_same = |entry: &&mut Entry| {
+                (&entry.spec.user, entry.spec.writer) == (&spec.user, spec.writer)
+            };
             if let Some(entry) = table.get_mut(&spec.id).filter(is_same) {
                 entry.ready = Some(ready);
             }
@@ -191,7 +198,7 @@ impl Volumes {
 
     /// Returns when every volume of the instance is ready or has failed.
     pub async fn await_ready(&self, instance: InstanceId) {
-        let is_pending = |it: &Entry| it.ready.is_none() && is_for(it, instance);
+        let is_pending = |entry: &Entry| entry.ready.is_none() && is_for(entry, instance);
         let mut table = self.table.subscribe();
         // The sender lives in `self`.
         drop(
@@ -217,12 +224,12 @@ impl Volumes {
         let table = self.table.borrow();
         table
             .values()
-            .filter(|it| is_for(it, instance))
+            .filter(|entry| is_for(entry, instance))
             .map(disk)
             .collect()
     }
 
-    /// `None` if it has no user.
+    /// Returns `None` if the volume has no user.
     pub fn disk(&self, spec: &Arc<VolumeSpec>) -> Option<Disk> {
         Some(Disk {
             spec: Arc::clone(spec),
@@ -235,7 +242,7 @@ impl Volumes {
     pub async fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
         let turn = {
             let mut locks = lock(&self.locks);
-            locks.retain(|_, it| Arc::strong_count(it) > 1);
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(id).or_default())
         };
         turn.lock_owned().await
@@ -285,8 +292,8 @@ impl Volumes {
     /// Fails unless this many bytes can be written, with a margin for the guests.
     pub fn check_space(&self, bytes: u64) -> io::Result<()> {
         const MARGIN: u64 = 64 << 20;
-        let seen = rustix::fs::statvfs(&self.directory)?;
-        if seen.f_bavail.saturating_mul(seen.f_frsize) >= bytes.saturating_add(MARGIN) {
+        let status = rustix::fs::statvfs(&self.directory)?;
+        if status.f_bavail.saturating_mul(status.f_frsize) >= bytes.saturating_add(MARGIN) {
             return Ok(());
         }
         let text = format!(
@@ -301,7 +308,7 @@ impl Volumes {
         use std::os::unix::fs::MetadataExt;
         let sizes = files
             .into_iter()
-            .map(|it| Ok(it.metadata()?.blocks() * 512));
+            .map(|path| Ok(path.metadata()?.blocks() * 512));
         self.check_space(sizes.sum::<io::Result<u64>>()?)
     }
 
@@ -325,11 +332,11 @@ impl Volumes {
             let name = entry?.file_name();
             let parts = name.to_str().and_then(|name| name.split_once('.'));
             let digits = parts
-                .filter(|(_, found)| *found == extension)
+                .filter(|(_, actual)| *actual == extension)
                 .map(|(digits, _)| digits);
             ids.extend(
                 digits
-                    .and_then(|it| u64::from_str_radix(it, 16).ok())
+                    .and_then(|digits| u64::from_str_radix(digits, 16).ok())
                     .map(VolumeId),
             );
         }

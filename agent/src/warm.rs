@@ -33,7 +33,7 @@ pub async fn run<D: Driver>(
         done.retain(|spec| wanted.contains(spec));
         let Some(spec) = wanted
             .into_iter()
-            .find(|it| !done.contains(it))
+            .find(|spec| !done.contains(spec))
             .filter(|_| is_idle())
         else {
             continue;

@@ -284,8 +284,8 @@ impl Driver for LocalDriver {
     }
 
     async fn power_button(&self, instance: InstanceId) -> Result<(), DriverError> {
-        if let Some(it) = self.sleepers.get(instance)
-            && it.send_if_modified(Status::begin_shutdown)
+        if let Some(sleeper) = self.sleepers.get(instance)
+            && sleeper.send_if_modified(Status::begin_shutdown)
         {
             return Ok(());
         }
@@ -317,7 +317,7 @@ impl Driver for LocalDriver {
     }
 
     async fn probe(&self, instance: InstanceId, port: u16) -> Result<(), DriverError> {
-        match self.sleepers.is_away(instance) {
+        match self.sleepers.is_suspended(instance) {
             true => Ok(()),
             false => self.dial(instance, port, probe).await,
         }
@@ -470,7 +470,7 @@ impl Driver for LocalDriver {
     }
 
     async fn tend_sleepers(self: Arc<Self>, memory_mib: u64) {
-        self.tend_all(memory_mib).await;
+        self.run_sleep_tasks(memory_mib).await;
     }
 
     fn count_traffic(&self, instance: InstanceId, bytes_out: u64, bytes_in: u64) {

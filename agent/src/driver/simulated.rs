@@ -111,8 +111,8 @@ impl Storage for SimulatedDriver {
         Ok(())
     }
 
-    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
-        let Some(spec) = it.guest.as_deref().cloned() else {
+    async fn finish(&self, move_spec: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
+        let Some(spec) = move_spec.guest.as_deref().cloned() else {
             return Ok(None);
         };
         let guest = Guest {
@@ -120,7 +120,7 @@ impl Storage for SimulatedDriver {
             run: None,
         };
         lock(&self.guests).entry(spec.instance).or_insert(guest);
-        Ok(Some(match it.is_live {
+        Ok(Some(match move_spec.is_live {
             true => Recovered::Running(Box::new(spec.clone()), self.start(spec.instance).await?),
             false => Recovered::Prepared(Box::new(spec)),
         }))

@@ -46,17 +46,20 @@ pub trait Storage: Send + Sync + 'static {
         Facts::default()
     }
 
-    async fn send(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError>;
+    /// Sends the instance and its volumes to the move's target.
+    async fn send(&self, move_spec: &MoveSpec, progress: &Arc<Progress>)
+    -> Result<(), DriverError>;
 
     /// Nothing that was received runs, or is visible to the reconciler, before [`Storage::finish`].
-    async fn receive(&self, it: &MoveSpec, sources: &dyn Sources) -> Result<(), DriverError>;
+    async fn receive(&self, move_spec: &MoveSpec, sources: &dyn Sources)
+    -> Result<(), DriverError>;
 
     /// Resumes a VM that has arrived. Returns the instance, for the reconciler to take over.
-    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError>;
+    async fn finish(&self, move_spec: &MoveSpec) -> Result<Option<Recovered>, DriverError>;
 
     /// Undoes [`Storage::send`].
-    async fn resume(&self, it: &MoveSpec) -> Result<(), DriverError>;
+    async fn resume(&self, move_spec: &MoveSpec) -> Result<(), DriverError>;
 
     /// Undoes [`Storage::receive`].
-    async fn discard(&self, it: &MoveSpec) -> Result<(), DriverError>;
+    async fn discard(&self, move_spec: &MoveSpec) -> Result<(), DriverError>;
 }

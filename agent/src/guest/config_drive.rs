@@ -24,7 +24,8 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
         .collect();
     let mut meta_data =
         json!({ "uuid": spec.instance, "hostname": spec.hostname, "public_keys": keys });
-    let (mac, mtu) = (seed::mac_text(spec.port.mac), spec.port.mtu);
+    let mac = seed::mac_text(spec.port.mac);
+    let mtu = spec.port.mtu;
     let mut networks = vec![json!({ "id": "network0", "type": "ipv4_dhcp", "link": "port0" })];
     // FreeBSD has no DHCPv6 client.
     if let Some(address) = spec.port.address_v6.filter(|_| spec.windows.is_none()) {
@@ -48,7 +49,7 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
             files.extend(
                 (!spec.user_data.is_empty()).then(|| ("user_data", spec.user_data.clone())),
             );
-            // For Linux on this hardware.
+            // The vendor data serves a Linux guest that boots on this hardware.
             let vendor = seed::cloud_vendor_data(spec, Some(&spec.ssh_host_private_key));
             files.push((
                 "vendor_data.json",
@@ -61,17 +62,18 @@ pub fn files(spec: &GuestSpec) -> SeedFiles {
 }
 
 fn user_data(spec: &GuestSpec) -> Vec<u8> {
-    let tenants = block_mapping(&spec.user_data).unwrap_or_else(|| save(&spec.user_data));
+    let tenant_part = block_mapping(&spec.user_data).unwrap_or_else(|| save(&spec.user_data));
     // Of two equal keys, the later one counts.
-    let mut text =
-        format!("{CLOUD_CONFIG}\n{tenants}ssh_pwauth: false\nssh_keys:\n  ed25519_private: |\n");
+    let mut text = format!(
+        "{CLOUD_CONFIG}\n{tenant_part}ssh_pwauth: false\nssh_keys:\n  ed25519_private: |\n"
+    );
     for line in spec.ssh_host_private_key.lines() {
         text += &format!("    {line}\n");
     }
     text.into_bytes()
 }
 
-/// The keys that save user-data as a file. A script then runs, and anything else is reported.
+/// Returns the keys that save user-data as a file. A script then runs; anything else is reported.
 fn save(user_data: &[u8]) -> String {
     let content = STANDARD.encode(user_data);
     let command = match user_data.starts_with(b"#!") {
@@ -86,7 +88,7 @@ fn save(user_data: &[u8]) -> String {
     )
 }
 
-/// The lines of a cloud-config, if nuageinit can apply it and other keys can follow them.
+/// Returns the lines of a cloud-config, if nuageinit can apply it and other keys can follow them.
 fn block_mapping(user_data: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(user_data).ok()?;
     if text.trim().is_empty() {
@@ -104,7 +106,7 @@ fn block_mapping(user_data: &[u8]) -> Option<String> {
             .map(|line| format!("{line}\n"))
             .collect(),
     };
-    // A key can follow only a mapping in block style that is not indented, and that has not ended.
+    // A key can follow only a block-style mapping that is not indented and has not ended.
     let mut config: Yaml = serde_yaml_ng::from_str(&format!("{lines}nube: last\n")).ok()?;
     config.apply_merge().ok()?;
     let mut keys = config.as_mapping()?.iter();

@@ -3,14 +3,15 @@
 
 const SECTOR: usize = 2048;
 const DESCRIPTORS_AT: usize = 16;
-/// After the descriptors of the two trees and their terminator.
+/// The trees follow their two descriptors and the terminator.
 const TREES_AT: usize = DESCRIPTORS_AT + 3;
 /// Drives read ahead, and some readers refuse a shorter disc.
 const SECTORS_MIN: usize = 300;
-/// 2000-01-01.
+/// The date of every file is 2000-01-01.
 const RECORDED: [u8; 7] = [100, 1, 1, 0, 0, 0, 0];
 
-/// The names must be short enough for each directory to fit in a sector.
+/// Returns a disc that has `files` in the directory `path`. The names must be short enough for each
+/// directory to fit in a sector.
 pub fn write(label: &str, path: &[&str], files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     // A tree has two path tables, the root, and the directories of the path.
     let tree_sectors = 3 + path.len();
@@ -31,7 +32,7 @@ pub fn write(label: &str, path: &[&str], files: &[(&str, Vec<u8>)]) -> Vec<u8> {
         };
         let descriptor = tree.descriptor(label, disc.len() / SECTOR);
         put(&mut disc, (DESCRIPTORS_AT + number) * SECTOR, &descriptor);
-        let tables = [false, true].map(|is_big| tree.path_table(is_big));
+        let tables = [false, true].map(|is_big_endian| tree.path_table(is_big_endian));
         let directories = (0..=path.len()).map(|depth| tree.directory(depth, &extents));
         for (sector, bytes) in (tree.at..).zip(tables.into_iter().chain(directories)) {
             put(&mut disc, sector * SECTOR, &bytes);
@@ -43,6 +44,7 @@ pub fn write(label: &str, path: &[&str], files: &[(&str, Vec<u8>)]) -> Vec<u8> {
 
 struct Tree<'a> {
     is_joliet: bool,
+    /// The first sector of the tree.
     at: usize,
     path: &'a [&'a str],
 }
@@ -55,45 +57,50 @@ impl Tree<'_> {
         }
     }
 
+    /// Returns the sector of the directory at this depth, where the root is 0.
     fn sector(&self, depth: usize) -> usize {
         self.at + 2 + depth
     }
 
     fn descriptor(&self, label: &str, sectors: usize) -> Vec<u8> {
-        let mut all = vec![0; SECTOR];
-        put(&mut all, 0, b"\x01CD001\x01");
+        let mut buffer = vec![0; SECTOR];
+        put(&mut buffer, 0, b"\x01CD001\x01");
         if self.is_joliet {
-            all[0] = 2;
-            put(&mut all, 88, b"%/E");
+            buffer[0] = 2;
+            put(&mut buffer, 88, b"%/E");
         }
         for (at, width, text) in [(8, 32, ""), (40, 32, label), (190, 623, "")] {
-            put(&mut all, at, &self.text(&format!("{text:width$}"))[..width]);
+            put(
+                &mut buffer,
+                at,
+                &self.text(&format!("{text:width$}"))[..width],
+            );
         }
-        put(&mut all, 80, &both(sectors, 4));
+        put(&mut buffer, 80, &both(sectors, 4));
         put(
-            &mut all,
+            &mut buffer,
             120,
-            &[1, 1, SECTOR].map(|it| both(it, 2)).concat(),
+            &[1, 1, SECTOR].map(|number| both(number, 2)).concat(),
         );
-        put(&mut all, 132, &both(self.path_table(false).len(), 4));
-        put(&mut all, 140, &number(self.at, 4, false));
-        put(&mut all, 148, &number(self.at + 1, 4, true));
-        put(&mut all, 156, &record(&[0], self.sector(0), None));
-        // Four dates that are not specified, and the version of the structure.
-        put(&mut all, 813, &b"0000000000000000\0".repeat(4));
-        all[881] = 1;
-        all
+        put(&mut buffer, 132, &both(self.path_table(false).len(), 4));
+        put(&mut buffer, 140, &number(self.at, 4, false));
+        put(&mut buffer, 148, &number(self.at + 1, 4, true));
+        put(&mut buffer, 156, &record(&[0], self.sector(0), None));
+        // Four unspecified dates and the version of the structure follow.
+        put(&mut buffer, 813, &b"0000000000000000\0".repeat(4));
+        buffer[881] = 1;
+        buffer
     }
 
-    fn path_table(&self, is_big: bool) -> Vec<u8> {
+    fn path_table(&self, is_big_endian: bool) -> Vec<u8> {
         let names = [vec![0]]
             .into_iter()
-            .chain(self.path.iter().map(|it| self.text(it)));
+            .chain(self.path.iter().map(|name| self.text(name)));
         let mut table = Vec::new();
         for (depth, name) in names.enumerate() {
             table.extend([name.len() as u8, 0]);
-            table.extend(number(self.sector(depth), 4, is_big));
-            table.extend(number(depth.max(1), 2, is_big));
+            table.extend(number(self.sector(depth), 4, is_big_endian));
+            table.extend(number(depth.max(1), 2, is_big_endian));
             table.extend(name);
             table.resize(table.len().next_multiple_of(2), 0);
         }
@@ -101,22 +108,22 @@ impl Tree<'_> {
     }
 
     fn directory(&self, depth: usize, files: &[(&str, usize, usize)]) -> Vec<u8> {
-        let mut all = record(&[0], self.sector(depth), None);
-        all.extend(record(&[1], self.sector(depth.saturating_sub(1)), None));
+        let mut buffer = record(&[0], self.sector(depth), None);
+        buffer.extend(record(&[1], self.sector(depth.saturating_sub(1)), None));
         let file = |(name, at, bytes): &(&str, _, _)| record(&self.text(name), *at, Some(*bytes));
         match self.path.get(depth) {
-            Some(name) => all.extend(record(&self.text(name), self.sector(depth + 1), None)),
-            None => all.extend(files.iter().flat_map(file)),
+            Some(name) => buffer.extend(record(&self.text(name), self.sector(depth + 1), None)),
+            None => buffer.extend(files.iter().flat_map(file)),
         }
-        all
+        buffer
     }
 }
 
-/// Of a file, or of a directory if it has no size.
+/// Returns the directory record of a file, or of a directory if there is no size.
 fn record(name: &[u8], sector: usize, bytes: Option<usize>) -> Vec<u8> {
     let length = (33 + name.len()).next_multiple_of(2);
     let flags = if bytes.is_some() { 0 } else { 2 };
-    let mut all = [
+    let mut buffer = [
         &[length as u8, 0][..],
         &both(sector, 4),
         &both(bytes.unwrap_or(SECTOR), 4),
@@ -127,27 +134,27 @@ fn record(name: &[u8], sector: usize, bytes: Option<usize>) -> Vec<u8> {
         name,
     ]
     .concat();
-    all.resize(length, 0);
-    all
+    buffer.resize(length, 0);
+    buffer
 }
 
-fn number(value: usize, width: usize, is_big: bool) -> Vec<u8> {
+fn number(value: usize, width: usize, is_big_endian: bool) -> Vec<u8> {
     let mut bytes = value.to_le_bytes()[..width].to_vec();
-    if is_big {
+    if is_big_endian {
         bytes.reverse();
     }
     bytes
 }
 
-/// In both byte orders.
+/// Encodes a number in both byte orders.
 fn both(value: usize, width: usize) -> Vec<u8> {
     [false, true]
-        .map(|is_big| number(value, width, is_big))
+        .map(|is_big_endian| number(value, width, is_big_endian))
         .concat()
 }
 
-fn put(all: &mut [u8], at: usize, bytes: &[u8]) {
-    all[at..at + bytes.len()].copy_from_slice(bytes);
+fn put(buffer: &mut [u8], at: usize, bytes: &[u8]) {
+    buffer[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
 #[cfg(test)]
@@ -174,10 +181,10 @@ mod test {
                 .args(arguments.split(' '))
                 .output();
             let output = output.expect("needs the package xorriso");
-            let said = String::from_utf8_lossy(&output.stderr);
+            let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(
-                output.status.success() && said.contains("'config-2'"),
-                "{said}"
+                output.status.success() && stderr.contains("'config-2'"),
+                "{stderr}"
             );
             for (name, bytes) in &files {
                 assert_eq!(

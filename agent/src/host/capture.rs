@@ -12,10 +12,13 @@ use tokio::io::unix::AsyncFd;
 pub const HEADER_BYTES: usize = 10;
 const PACKET_VNET_HDR: libc::c_int = 15;
 const FRAME_BYTES_MAX: u32 = 66_000;
-/// For about 4,000 small frames. The kernel allocates only what is queued.
+/// This holds about 4,000 small frames. The kernel allocates only what is queued.
 const QUEUE_BYTES: usize = 2 << 20;
+/// A sample keeps this much of each frame, which covers its headers.
+const SAMPLE_BYTES: u32 = 160;
+const ETH_P_ALL: u16 = 3;
 
-// Classic BPF.
+// These are instructions and an operand of classic BPF.
 const LOAD: u16 = 0x20;
 const JUMP_IF_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
@@ -38,7 +41,7 @@ pub fn open(device: &str, is_sample: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
     let keep = |bytes| SockFilter::new(RETURN, 0, 0, bytes);
     if is_sample {
-        socket.attach_filter(&[keep(160)])?;
+        socket.attach_filter(&[keep(SAMPLE_BYTES)])?;
     } else {
         let is_sent = SockFilter::new(JUMP_IF_EQUAL, 0, 1, libc::PACKET_OUTGOING.into());
         socket.attach_filter(&[
@@ -51,19 +54,19 @@ pub fn open(device: &str, is_sample: bool) -> io::Result<Socket> {
     }
     let address = libc::sockaddr_ll {
         sll_family: rustix::net::AddressFamily::PACKET.as_raw(),
-        // ETH_P_ALL.
-        sll_protocol: 3_u16.to_be(),
+        sll_protocol: ETH_P_ALL.to_be(),
         sll_ifindex: netdevice::name_to_index(&socket, device)?.cast_signed(),
         sll_hatype: 0,
         sll_pkttype: 0,
         sll_halen: 0,
         sll_addr: [0; 8],
     };
-    let (number, on) = (socket.as_raw_fd(), 1_i32);
+    let fd = socket.as_raw_fd();
+    let on = 1_i32;
     // SAFETY: reads the 4 bytes of `on`.
     checked(unsafe {
         libc::setsockopt(
-            number,
+            fd,
             libc::SOL_PACKET,
             PACKET_VNET_HDR,
             (&raw const on).cast(),
@@ -71,7 +74,7 @@ pub fn open(device: &str, is_sample: bool) -> io::Result<Socket> {
         )
     })?;
     // SAFETY: reads the 20 bytes of `address`.
-    checked(unsafe { libc::bind(number, (&raw const address).cast(), 20) })?;
+    checked(unsafe { libc::bind(fd, (&raw const address).cast(), 20) })?;
     Ok(socket)
 }
 
@@ -86,12 +89,12 @@ fn receive(socket: &Socket) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// The frames that are waiting. An error means that there are no more, or that the device is gone.
+/// Returns the waiting frames. An error means that there are no more, or that the device is gone.
 pub fn queued(socket: &Socket) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(|| receive(socket).ok())
 }
 
-/// Closing a packet socket waits for the other processors, for tens of milliseconds.
+/// Closes the socket on another thread, because that waits for tens of milliseconds.
 pub fn close(socket: Socket) {
     tokio::task::spawn_blocking(move || drop(socket));
 }
@@ -115,7 +118,7 @@ impl Capture {
         let sent = first
             .into_iter()
             .chain(queued(socket))
-            .map(|it| socket.send(&it));
+            .map(|frame| socket.send(&frame));
         sent.filter_map(Result::err).last().map_or(Ok(()), Err)
     }
 

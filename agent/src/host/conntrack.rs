@@ -52,7 +52,10 @@ fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 
 /// The value at a path of nested attributes.
 fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
-    let child = |bytes, kind: &u16| Some(attributes(bytes).find(|it| it.0 == *kind)?.1);
+    let child = |bytes, wanted: &u16| {
+        let (_, value) = attributes(bytes).find(|(kind, _)| kind == wanted)?;
+        Some(value)
+    };
     path.iter().try_fold(bytes, child)
 }
 
@@ -85,8 +88,8 @@ impl Flow {
 
     fn parse(bytes: &[u8]) -> Option<Self> {
         let end = |direction, which: u16| {
-            let v4 =
-                find(bytes, &[direction, 1, which]).and_then(|it| <[u8; 4]>::try_from(it).ok());
+            let v4 = find(bytes, &[direction, 1, which])
+                .and_then(|value| <[u8; 4]>::try_from(value).ok());
             let v6 = || <[u8; 16]>::try_from(find(bytes, &[direction, 1, which + 2])?).ok();
             let address = v4.map(IpAddr::from).or_else(|| v6().map(IpAddr::from))?;
             let port = find(bytes, &[direction, 2, which + 1])?.first_chunk()?;
@@ -95,41 +98,46 @@ impl Flow {
         Some(Self {
             protocol: *find(bytes, &[ORIGINAL, 2, 1])?
                 .first()
-                .filter(|it| [TCP, UDP].contains(it))?,
+                .filter(|protocol| [TCP, UDP].contains(protocol))?,
             original: [end(ORIGINAL, 1)?, end(ORIGINAL, 2)?],
             reply: [end(REPLY, 1)?, end(REPLY, 2)?],
             timeout_s: u32::from_be_bytes(*find(bytes, &[TIMEOUT])?.first_chunk()?),
-            tcp_state: find(bytes, &[PROTOINFO, 1, 1]).and_then(|it| it.first().copied()),
+            tcp_state: find(bytes, &[PROTOINFO, 1, 1]).and_then(|value| value.first().copied()),
         })
     }
 
     /// Whether a guest with these addresses is one of its ends, and it can continue elsewhere. A
     /// flow that is masqueraded to a link-local uplink leaves with its host's own address.
     pub fn follows(&self, addresses: &[IpAddr]) -> bool {
-        let is_masqueraded = matches!(self.reply[1].0, IpAddr::V4(it) if it.is_link_local());
-        let ends = [self.original[0].0, self.reply[0].0];
+        let [(source, _), _] = self.original;
+        let [(new_destination, _), (new_source, _)] = self.reply;
+        let is_masqueraded = matches!(new_source, IpAddr::V4(address) if address.is_link_local());
+        let ends = [source, new_destination];
         !is_masqueraded && ends.iter().any(|end| addresses.contains(end))
     }
 
-    /// As the guest's next host sees it: a flow to an exposed port stays translated at its edge.
+    /// Returns the flow as the guest's next host sees it. A flow to an exposed port stays
+    /// translated at its edge.
     pub fn past_its_edge(mut self) -> Self {
-        if matches!(self.original[1].0, IpAddr::V4(it) if it.is_link_local()) {
+        let [_, (destination, _)] = self.original;
+        if matches!(destination, IpAddr::V4(address) if address.is_link_local()) {
             self.original = [self.reply[1], self.reply[0]];
         }
         self
     }
 
-    fn tuple(protocol: u8, kind: u16, [source, destination]: [End; 2]) -> Vec<u8> {
+    fn tuple(protocol: u8, kind: u16, ends: [End; 2]) -> Vec<u8> {
+        let [(source, source_port), (destination, destination_port)] = ends;
         let address = |which: u16, address| match address {
-            IpAddr::V4(it) => attribute(which, &it.octets()),
-            IpAddr::V6(it) => attribute(which + 2, &it.octets()),
+            IpAddr::V4(address) => attribute(which, &address.octets()),
+            IpAddr::V6(address) => attribute(which + 2, &address.octets()),
         };
         let ports = [
             attribute(1, &[protocol]),
-            attribute(2, &source.1.to_be_bytes()),
-            attribute(3, &destination.1.to_be_bytes()),
+            attribute(2, &source_port.to_be_bytes()),
+            attribute(3, &destination_port.to_be_bytes()),
         ];
-        let addresses = [address(1, source.0), address(2, destination.0)];
+        let addresses = [address(1, source), address(2, destination)];
         nest(kind, &[nest(1, &addresses), nest(2, &ports)])
     }
 
@@ -157,8 +165,9 @@ impl Flow {
             (NAT_DESTINATION, destination, self.reply[0]),
         ];
         for (kind, before, after) in pairs {
-            if let (IpAddr::V4(address), true) = (after.0, before != after) {
-                let ports = [1, 2].map(|it| attribute(it, &after.1.to_be_bytes()));
+            if let ((IpAddr::V4(address), port), true) = (after, before != after) {
+                // The range of ports has the same minimum and maximum.
+                let ports = [1, 2].map(|bound| attribute(bound, &port.to_be_bytes()));
                 bytes.extend(nest(
                     kind,
                     &[attribute(1, &address.octets()), nest(3, &ports)],
@@ -173,20 +182,22 @@ struct Socket(OwnedFd);
 
 impl Socket {
     fn open() -> io::Result<Self> {
-        let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::NETFILTER));
+        let family = AddressFamily::NETLINK;
+        let protocol = Some(netlink::NETFILTER);
         let socket =
             rustix::net::socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol);
         Ok(Self(socket?))
     }
 
-    /// Calls `each` with the attributes of every message before the final one.
+    /// Calls `on_message` with the attributes of every message before the final one.
     fn ask(
         &self,
         (kind, flags, family): (u16, i32, i32),
         body: &[u8],
-        mut each: impl FnMut(&[u8]),
+        mut on_message: impl FnMut(&[u8]),
     ) -> Result<(), Errno> {
-        let (length, flags) = (body.len() as u32 + 20, (flags | libc::NLM_F_REQUEST) as u16);
+        let length = body.len() as u32 + 20;
+        let flags = (flags | libc::NLM_F_REQUEST) as u16;
         let head = [
             &length.to_ne_bytes()[..],
             &kind.to_ne_bytes(),
@@ -211,7 +222,7 @@ impl Socket {
                     (libc::NLMSG_DONE | libc::NLMSG_ERROR, code) => {
                         return Err(Errno::from_raw_os_error(-code));
                     }
-                    _ => each(attributes),
+                    _ => on_message(attributes),
                 }
                 rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
             }
@@ -219,25 +230,29 @@ impl Socket {
     }
 }
 
-fn family(of: IpAddr) -> i32 {
-    if of.is_ipv4() {
+fn family(address: IpAddr) -> i32 {
+    if address.is_ipv4() {
         libc::AF_INET
     } else {
         libc::AF_INET6
     }
 }
 
-/// The value of the first flow that its source has opened. Each is looked up by itself,
+/// Returns the value of the first flow that its source has opened. Each is looked up by itself,
 /// because a dump walks the whole host's table.
-pub fn first_opened<T>(all: impl IntoIterator<Item = (Tuple, T)>) -> io::Result<Option<T>> {
+pub fn first_opened<T>(candidates: impl IntoIterator<Item = (Tuple, T)>) -> io::Result<Option<T>> {
     let socket = Socket::open()?;
-    for ((protocol, ends), value) in all {
+    for ((protocol, ends), value) in candidates {
         let request = (GET, libc::NLM_F_ACK, family(ends[0].0));
         let mut original = None;
         // The kernel finds an entry by either of its directions.
-        let answer = socket.ask(request, &Flow::tuple(protocol, ORIGINAL, ends), |it| {
-            original = Flow::parse(it).map(|flow| flow.original);
-        });
+        let answer = socket.ask(
+            request,
+            &Flow::tuple(protocol, ORIGINAL, ends),
+            |attributes| {
+                original = Flow::parse(attributes).map(|flow| flow.original);
+            },
+        );
         match answer {
             Ok(()) if original == Some(ends) => return Ok(Some(value)),
             Ok(()) | Err(Errno::NOENT) => {}
@@ -250,7 +265,9 @@ pub fn first_opened<T>(all: impl IntoIterator<Item = (Tuple, T)>) -> io::Result<
 pub fn read() -> io::Result<Vec<Flow>> {
     let mut flows = Vec::new();
     let request = (GET, libc::NLM_F_DUMP, libc::AF_UNSPEC);
-    Socket::open()?.ask(request, &[], |it| flows.extend(Flow::parse(it)))?;
+    Socket::open()?.ask(request, &[], |attributes| {
+        flows.extend(Flow::parse(attributes))
+    })?;
     Ok(flows)
 }
 
@@ -317,9 +334,9 @@ mod test {
         ];
         let fresh: Vec<Flow> = flows
             .iter()
-            .map(|it| Flow {
+            .map(|flow| Flow {
                 timeout_s: 100,
-                ..it.clone()
+                ..flow.clone()
             })
             .collect();
         let in_namespace = std::thread::spawn(move || {
@@ -336,10 +353,10 @@ mod test {
             }
             io::Result::Ok((refused, read()?))
         });
-        let (refused, mut found) = in_namespace.join().expect("no panic").expect("conntrack");
-        found.iter_mut().for_each(|it| it.timeout_s = 0);
-        found.sort_by_key(|it| it.original);
-        flows.sort_by_key(|it| it.original);
-        assert_eq!((refused, found), (0, flows));
+        let (refused, mut restored) = in_namespace.join().expect("no panic").expect("conntrack");
+        restored.iter_mut().for_each(|flow| flow.timeout_s = 0);
+        restored.sort_by_key(|flow| flow.original);
+        flows.sort_by_key(|flow| flow.original);
+        assert_eq!((refused, restored), (0, flows));
     }
 }

@@ -11,7 +11,7 @@ use super::link::get_sysctl;
 const LIMIT: &str = "netfilter/nf_conntrack_max";
 const BUCKETS: &str = "netfilter/nf_conntrack_buckets";
 const COUNT: &str = "netfilter/nf_conntrack_count";
-/// One guest's limit for each 256 MiB. A full table then takes about 2% of the host's memory.
+/// This allows one guest's limit for each 256 MiB. A full table takes about 2% of the memory.
 const FLOWS_PER_MIB: u64 = 64;
 const FLOWS_PER_BUCKET: u64 = 2;
 const FULL_PERCENT: u64 = 80;
@@ -26,7 +26,7 @@ pub fn grow() -> io::Result<()> {
     let memory_mib = fingerprint::memory_mib(&meminfo).ok_or(io::ErrorKind::InvalidData)?;
     let limit = memory_mib * FLOWS_PER_MIB;
     for (name, wanted) in [(LIMIT, limit), (BUCKETS, limit / FLOWS_PER_BUCKET)] {
-        // A limit of 0 is none.
+        // A limit of 0 means no limit.
         if !(1..wanted).contains(&number(name)?) {
             continue;
         }
@@ -46,7 +46,7 @@ pub fn grow() -> io::Result<()> {
     Ok(())
 }
 
-/// `None` also before the kernel has loaded connection tracking.
+/// Returns `None` if the table has room, or if the kernel has not loaded connection tracking.
 pub fn problem() -> Option<Problem> {
     problem_of(number(COUNT).ok()?, number(LIMIT).ok()?)
 }

@@ -36,7 +36,7 @@ pub struct Device {
 
 impl Device {
     pub fn wire(&self) -> Option<Wire> {
-        self.mac.filter(|it| *it != [0; 6]).map(|mac| Wire {
+        self.mac.filter(|mac| *mac != [0; 6]).map(|mac| Wire {
             index: self.index,
             mac,
         })
@@ -47,7 +47,7 @@ impl Device {
         self.addresses
             .iter()
             .copied()
-            .filter(|it| !matches!(it.0, IpAddr::V6(it) if it.is_unicast_link_local()))
+            .filter(|(address, _)| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()))
     }
 }
 
@@ -128,13 +128,14 @@ impl Links {
                 .attributes
                 .iter()
                 .find_map(|attribute| match attribute {
-                    AddressAttribute::Local(it) | AddressAttribute::Address(it @ IpAddr::V6(_)) => {
-                        Some((*it, message.header.prefix_len))
+                    AddressAttribute::Local(address)
+                    | AddressAttribute::Address(address @ IpAddr::V6(_)) => {
+                        Some((*address, message.header.prefix_len))
                     }
                     _ => None,
                 });
             all.entry(message.header.index)
-                .and_modify(|it| it.addresses.extend(own));
+                .and_modify(|device| device.addresses.extend(own));
         }
         Ok(all.into_values().collect())
     }

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 const ARP: u16 = 0x0806;
+const ARP_REQUEST: u8 = 1;
+const ARP_REPLY: u8 = 2;
 /// Each round of probes waits this long.
 const ANSWER_WAIT: Duration = Duration::from_millis(150);
 const ROUNDS: usize = 3;
@@ -21,17 +23,17 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Receives ARP, and sends any frame.
+    /// Opens a socket that receives ARP and sends any frame.
     fn open(self) -> io::Result<Socket> {
         let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
         // SAFETY: all bytes zero is a value of this plain struct.
-        let mut at: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-        at.sll_family = libc::AF_PACKET as u16;
-        at.sll_protocol = ARP.to_be();
-        at.sll_ifindex = i32::try_from(self.index).map_err(io::Error::other)?;
+        let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
+        address.sll_family = libc::AF_PACKET as u16;
+        address.sll_protocol = ARP.to_be();
+        address.sll_ifindex = i32::try_from(self.index).map_err(io::Error::other)?;
         let length = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
         // SAFETY: the address outlives the call and has this length.
-        match unsafe { libc::bind(socket.as_raw_fd(), (&raw const at).cast(), length) } {
+        match unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) } {
             0 => Ok(socket),
             _ => Err(io::Error::last_os_error()),
         }
@@ -51,10 +53,10 @@ impl Wire {
         .concat()
     }
 
-    /// An unsolicited advertisement to all nodes, with the override flag.
+    /// Returns an unsolicited advertisement to all nodes, with the override flag.
     fn advertisement(self, address: Ipv6Addr) -> Vec<u8> {
         let ends = [address, Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1)]
-            .map(|it| it.octets())
+            .map(|address| address.octets())
             .concat();
         let mut body = [
             &[136, 0, 0, 0, 0x20, 0, 0, 0][..],
@@ -81,22 +83,26 @@ impl Wire {
         let socket = self.open()?;
         let mut frames = addresses.iter().flat_map(|address| match *address {
             // Some hosts accept only a request, and some only a reply.
-            IpAddr::V4(it) => vec![self.arp(1, it, it), self.arp(2, it, it)],
-            IpAddr::V6(it) => vec![self.advertisement(it)],
+            IpAddr::V4(address) => vec![
+                self.arp(ARP_REQUEST, address, address),
+                self.arp(ARP_REPLY, address, address),
+            ],
+            IpAddr::V6(address) => vec![self.advertisement(address)],
         });
-        match frames.try_for_each(|it| socket.send(&it).map(drop)) {
+        match frames.try_for_each(|frame| socket.send(&frame).map(drop)) {
             // A device that is down has no neighbours to update.
             Err(error) if error.raw_os_error() == Some(libc::ENETDOWN) => Ok(()),
             sent => sent,
         }
     }
 
-    /// Who has these addresses (RFC 5227). Blocks for half a second.
+    /// Returns the MAC of each of these addresses that is in use (RFC 5227). It blocks for 450 ms.
     pub fn probe(self, addresses: &[u32]) -> io::Result<BTreeMap<u32, [u8; 6]>> {
-        let (socket, mut owners) = (self.open()?, BTreeMap::new());
+        let socket = self.open()?;
+        let mut owners = BTreeMap::new();
         for _ in 0..ROUNDS {
             for address in addresses {
-                socket.send(&self.arp(1, Ipv4Addr::UNSPECIFIED, (*address).into()))?;
+                socket.send(&self.arp(ARP_REQUEST, Ipv4Addr::UNSPECIFIED, (*address).into()))?;
             }
             receive(&socket, ANSWER_WAIT, |frame| {
                 if let Some(&[a, b, c, d, e, f, w, x, y, z]) = frame.get(22..32) {
@@ -110,13 +116,14 @@ impl Wire {
     }
 }
 
-/// Passes on the start of each packet, until `is_last` says so or the time is up. Returns which.
+/// Passes the start of each packet to `is_last`. Returns whether that accepted one within `wait`.
 pub fn receive(
     mut socket: &Socket,
     wait: Duration,
     mut is_last: impl FnMut(&[u8]) -> bool,
 ) -> io::Result<bool> {
-    let (begun, mut buffer) = (Instant::now(), [0; 128]);
+    let begun = Instant::now();
+    let mut buffer = [0; 128];
     while let Some(left) = wait.checked_sub(begun.elapsed()) {
         socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
         match socket.read(&mut buffer) {
@@ -137,7 +144,11 @@ pub fn receive(
 
 /// The internet checksum (RFC 1071) of an even number of bytes.
 pub fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes.as_chunks().0.iter().map(|it| u16::from_be_bytes(*it));
+    let words = bytes
+        .as_chunks()
+        .0
+        .iter()
+        .map(|pair| u16::from_be_bytes(*pair));
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)

@@ -60,7 +60,11 @@ pub fn run_of(pid: u32, host_boot_id: &str) -> Option<Run> {
 /// QEMU's arguments show whether it resumed from a boot snapshot.
 fn is_continued(pid: u32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let has = |wanted: &[u8]| arguments.split(|byte| *byte == 0).any(|it| it == wanted);
+    let has = |wanted: &[u8]| {
+        arguments
+            .split(|byte| *byte == 0)
+            .any(|argument| argument == wanted)
+    };
     // A VM that arrived by a move was started paused.
     has(b"-incoming") && !has(b"-S")
 }

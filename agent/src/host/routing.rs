@@ -20,7 +20,7 @@ use super::link::{Links, fault};
 /// RTPROT numbers from 64 up are free.
 pub const OWNER: RouteProtocol = RouteProtocol::Other(78);
 pub const MAIN: u32 = 254;
-/// Ahead of the main table's rule.
+/// This priority puts the rules ahead of the main table's rule.
 const PRIORITY: u32 = 7800;
 /// The default route's destination in each family.
 pub const ANY: [IpAddr; 2] = [
@@ -38,7 +38,7 @@ pub struct Routing {
 pub struct Route {
     pub table: u32,
     pub to: IpPrefix,
-    /// `None` for an unreachable route.
+    /// The device's index, or `None` for an unreachable route.
     pub device: Option<u32>,
     pub via: Option<IpAddr>,
     pub mtu: Option<u32>,
@@ -89,10 +89,8 @@ impl Route {
     }
 
     fn read(message: &RouteMessage, any: IpAddr) -> Self {
-        let (header, mut route) = (
-            &message.header,
-            Self::unreachable(0, IpPrefix::around(any, 0)),
-        );
+        let header = &message.header;
+        let mut route = Self::unreachable(0, IpPrefix::around(any, 0));
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Table(table) => route.table = *table,
@@ -106,7 +104,7 @@ impl Route {
                     route.device = Some(*index)
                 }
                 RouteAttribute::Gateway(via) => route.via = address_in(via),
-                RouteAttribute::Metrics(all) if let [RouteMetric::Mtu(mtu)] = all[..] => {
+                RouteAttribute::Metrics(metrics) if let [RouteMetric::Mtu(mtu)] = metrics[..] => {
                     route.mtu = Some(mtu)
                 }
                 _ => {}
@@ -117,29 +115,32 @@ impl Route {
 
     fn message(self) -> RouteMessage {
         let mut message = RouteMessage::default();
-        let (header, all) = (&mut message.header, &mut message.attributes);
-        (header.address_family, header.destination_prefix_length) =
-            (family(self.to.address()), self.to.length());
-        (header.protocol, header.kind) = (OWNER, RouteType::Unicast);
+        let RouteMessage {
+            header, attributes, ..
+        } = &mut message;
+        header.address_family = family(self.to.address());
+        header.destination_prefix_length = self.to.length();
+        header.protocol = OWNER;
+        header.kind = RouteType::Unicast;
         match (self.device, self.via) {
             (None, _) => {
                 header.kind = RouteType::Unreachable;
                 // Any route of the operator's to the same prefix wins.
-                all.push(RouteAttribute::Priority(65_535));
+                attributes.push(RouteAttribute::Priority(65_535));
             }
             (_, None) => header.scope = RouteScope::Link,
             (_, Some(IpAddr::V4(_))) => header.flags = RouteFlags::Onlink,
             (_, Some(IpAddr::V6(_))) => {}
         }
-        all.extend([
+        attributes.extend([
             RouteAttribute::Table(self.table),
             RouteAttribute::Destination(self.to.address().into()),
         ]);
-        all.extend(self.device.map(RouteAttribute::Oif));
-        all.extend(self.via.map(|it| RouteAttribute::Gateway(it.into())));
-        all.extend(
+        attributes.extend(self.device.map(RouteAttribute::Oif));
+        attributes.extend(self.via.map(|via| RouteAttribute::Gateway(via.into())));
+        attributes.extend(
             self.mtu
-                .map(|it| RouteAttribute::Metrics(vec![RouteMetric::Mtu(it)])),
+                .map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])),
         );
         message
     }
@@ -166,57 +167,65 @@ impl Rule {
     }
 
     fn message(self) -> RuleMessage {
-        let (mut message, is_main) = (RuleMessage::default(), self.table == MAIN);
-        let (header, all) = (&mut message.header, &mut message.attributes);
-        (header.family, header.src_len, header.action) = (
-            family(self.from.address()),
-            self.from.length(),
-            RuleAction::ToTable,
-        );
-        all.extend([
+        let mut message = RuleMessage::default();
+        let is_main = self.table == MAIN;
+        let RuleMessage {
+            header, attributes, ..
+        } = &mut message;
+        header.family = family(self.from.address());
+        header.src_len = self.from.length();
+        header.action = RuleAction::ToTable;
+        attributes.extend([
             RuleAttribute::Protocol(OWNER),
             RuleAttribute::Table(self.table),
             RuleAttribute::Priority(PRIORITY + u32::from(!is_main)),
         ]);
-        all.extend((self.from.length() > 0).then_some(RuleAttribute::Source(self.from.address())));
-        all.extend(self.mark.map(RuleAttribute::FwMark));
-        all.extend(is_main.then_some(RuleAttribute::SuppressPrefixLen(29)));
+        attributes
+            .extend((self.from.length() > 0).then_some(RuleAttribute::Source(self.from.address())));
+        attributes.extend(self.mark.map(RuleAttribute::FwMark));
+        attributes.extend(is_main.then_some(RuleAttribute::SuppressPrefixLen(29)));
         message
     }
 }
 
 impl Routing {
     async fn read(links: &Links) -> Result<Self, rtnetlink::Error> {
-        let mut found = Self::default();
+        let mut installed = Self::default();
         for (any, version) in ANY.into_iter().zip([IpVersion::V4, IpVersion::V6]) {
-            let mut question = RouteMessage::default();
-            question.header.address_family = family(any);
-            let mut routes = links.handle().route().get(question).execute();
-            while let Some(it) = routes.try_next().await? {
-                let is_own = (it.header.protocol, it.header.address_family) == (OWNER, family(any));
-                found.routes.extend(is_own.then(|| Route::read(&it, any)));
+            let mut request = RouteMessage::default();
+            request.header.address_family = family(any);
+            let mut routes = links.handle().route().get(request).execute();
+            while let Some(message) = routes.try_next().await? {
+                let is_own = (message.header.protocol, message.header.address_family)
+                    == (OWNER, family(any));
+                installed
+                    .routes
+                    .extend(is_own.then(|| Route::read(&message, any)));
             }
             let mut rules = links.handle().rule().get(version).execute();
-            while let Some(it) = rules.try_next().await? {
-                let is_own = it.attributes.contains(&RuleAttribute::Protocol(OWNER));
-                found.rules.extend(is_own.then(|| Rule::read(&it, any)));
+            while let Some(message) = rules.try_next().await? {
+                let is_own = message.attributes.contains(&RuleAttribute::Protocol(OWNER));
+                installed
+                    .rules
+                    .extend(is_own.then(|| Rule::read(&message, any)));
             }
         }
-        Ok(found)
+        Ok(installed)
     }
 
-    /// Makes these the only ones of Nube, and returns the number of changes.
+    /// Makes these Nube's only routes and rules, and returns the number of changes.
     pub async fn apply(&self, links: &Links) -> io::Result<u64> {
-        let (found, handle) = (Self::read(links).await.map_err(fault)?, links.handle());
-        // One that fails must not hold up the others.
+        let installed = Self::read(links).await.map_err(fault)?;
+        let handle = links.handle();
+        // A change that fails must not hold up the others.
         let mut results = Vec::new();
-        for rule in found.rules.difference(&self.rules) {
+        for rule in installed.rules.difference(&self.rules) {
             results.push(handle.rule().del(rule.message()).execute().await);
         }
-        for route in found.routes.difference(&self.routes) {
+        for route in installed.routes.difference(&self.routes) {
             results.push(handle.route().del(route.message()).execute().await);
         }
-        for route in self.routes.difference(&found.routes) {
+        for route in self.routes.difference(&installed.routes) {
             results.push(
                 handle
                     .route()
@@ -226,14 +235,14 @@ impl Routing {
                     .await,
             );
         }
-        for rule in self.rules.difference(&found.rules) {
+        for rule in self.rules.difference(&installed.rules) {
             let mut add = handle.rule().add();
             *add.message_mut() = rule.message();
             results.push(add.execute().await);
         }
         results
             .into_iter()
-            .try_fold(0, |count, it| it.map(|()| count + 1))
+            .try_fold(0, |count, result| result.map(|()| count + 1))
             .map_err(fault)
     }
 }

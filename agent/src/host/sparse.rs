@@ -13,15 +13,18 @@ use rustix::io::Errno;
 
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Calls `each` with the offset and bytes of every aligned piece that is not all zeros.
+/// Calls `on_piece` with the offset and bytes of every aligned piece that is not all zeros.
 pub fn pieces(
     file: &File,
     piece_bytes: usize,
-    mut each: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    mut on_piece: impl FnMut(u64, &[u8]) -> io::Result<()>,
     is_over: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let (length, step) = (file.metadata()?.len(), piece_bytes as u64);
-    let (mut buffer, zeros, mut at) = (vec![0; piece_bytes], vec![0; piece_bytes], 0);
+    let length = file.metadata()?.len();
+    let step = piece_bytes as u64;
+    let mut buffer = vec![0; piece_bytes];
+    let zeros = vec![0; piece_bytes];
+    let mut at = 0;
     while at < length {
         if is_over() {
             return Err(io::Error::other("the copy was cancelled"));
@@ -31,10 +34,10 @@ pub fn pieces(
             data => data? / step * step,
         };
         let count = usize::try_from(length.saturating_sub(at))
-            .map_or(piece_bytes, |it| it.min(piece_bytes));
+            .map_or(piece_bytes, |left| left.min(piece_bytes));
         file.read_exact_at(&mut buffer[..count], at)?;
         if buffer[..count] != zeros[..count] {
-            each(at, &buffer[..count])?;
+            on_piece(at, &buffer[..count])?;
         }
         at += step;
     }
@@ -53,7 +56,7 @@ pub fn pack(
         // Small files leave most of their piece empty.
         let zeros = bytes
             .rchunks(4096)
-            .take_while(|it| **it == [0; 4096][..it.len()]);
+            .take_while(|block| **block == [0; 4096][..block.len()]);
         let bytes = &bytes[..bytes.len() - zeros.map(<[u8]>::len).sum::<usize>()];
         to.write_all(&[at.to_be_bytes(), (bytes.len() as u64).to_be_bytes()].concat())?;
         sent(bytes.len() as u64);
@@ -78,14 +81,15 @@ pub fn unpack(
     };
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the disk's data is malformed");
     let length = Some(number(from)?)
-        .filter(|it| *it <= bytes_max)
+        .filter(|length| *length <= bytes_max)
         .ok_or_else(invalid)?;
     if file.metadata()?.len() < length {
         file.set_len(length)?;
     }
     let mut buffer = vec![0; PIECE_BYTES];
     while !is_over() {
-        let (at, count) = (number(from)?, number(from)?);
+        let at = number(from)?;
+        let count = number(from)?;
         let piece = usize::try_from(count)
             .ok()
             .and_then(|count| buffer.get_mut(..count));

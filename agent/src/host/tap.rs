@@ -121,7 +121,8 @@ pub fn pass_on(queue: &OwnedFd) -> io::Result<OwnedFd> {
 /// Duplicates the queues that a process has open, in their order.
 pub fn borrow(pid: u32, pidfd: std::os::fd::BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let mut queues = std::collections::BTreeMap::new();
-    let is_tap = |path| std::fs::read_link(path).is_ok_and(|it| it.as_os_str() == "/dev/net/tun");
+    let is_tap =
+        |path| std::fs::read_link(path).is_ok_and(|target| target.as_os_str() == "/dev/net/tun");
     for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
         let entry = entry?;
         if let (true, Ok(number)) = (

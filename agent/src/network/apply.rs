@@ -53,8 +53,12 @@ impl Networks {
         guests.retain(|instance, _| devices.contains(&tap_name(*instance)));
         let plan = plan(spec, overlay, &guests, uplink);
         let mut tables = vec![rules::closed()];
-        let (mut device, mut installed, mut limits) = (None, None, None);
-        let ways = spec.map(|it| it.outside.ways.clone()).unwrap_or_default();
+        let mut device = None;
+        let mut installed = None;
+        let mut limits = None;
+        let ways = spec
+            .map(|spec| spec.outside.ways.clone())
+            .unwrap_or_default();
         if let Some(spec) = spec {
             let policy = Policy {
                 spec,
@@ -63,7 +67,7 @@ impl Networks {
             };
             let (new, rules, sources) = Installed::new(&policy, uplink);
             (installed, tables) = (Some(new), vec![guard_rules(closed, &ways), rules]);
-            limits = Some(Limits::of(&policy));
+            limits = Some(Limits::for_network(&policy));
             device = sources.zip(overlay).map(|(table, own)| Overlay {
                 number,
                 own,
@@ -91,7 +95,7 @@ impl Networks {
         drop(turn);
         let replaced = namespace.run(move || {
             let standing = Standing::read()?;
-            tables.extend(limits.and_then(|it| it.table(&standing)));
+            tables.extend(limits.and_then(|limits| limits.table(&standing)));
             nft::replace(&standing, &tables)
         });
         let replaced = match replaced.await {
@@ -100,7 +104,7 @@ impl Networks {
             replaced => replaced?,
         };
         if let Some(spec) = spec.filter(|_| replaced > 0) {
-            let translations = Translations::of(spec, overlay);
+            let translations = Translations::for_network(spec, overlay);
             translations.forget_stale_flows(&namespace).await?;
         }
         let mut changes = made?;

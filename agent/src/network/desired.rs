@@ -1,5 +1,5 @@
-//! The networks that the leader wants on this host. Of a change, only its own records are
-//! validated. No I/O.
+//! The networks that the leader wants on this host. For a change, only the records that it contains
+//! are validated. The module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -17,9 +17,9 @@ use super::spec::{self, NetworkSpec};
 pub struct Desired {
     node: NodeId,
     records: Mirror<Bytes>,
-    /// By number. An invalid network keeps its previous spec.
+    /// The specs by network number. An invalid network keeps its previous spec.
     specs: BTreeMap<u32, NetworkSpec>,
-    /// By the network's id.
+    /// What the last successful validation has found, by the network's ID.
     checked: BTreeMap<u64, Checked>,
     /// How many records name each host, with its address and keys.
     hosts: BTreeMap<(String, Bytes, Bytes), u32>,
@@ -28,16 +28,17 @@ pub struct Desired {
 #[derive(Debug)]
 struct Checked {
     number: u32,
-    /// The addresses of the spec's ports. `None` if the records are invalid, and differ from it.
+    /// The addresses of the spec's ports. This is `None` while the records are invalid.
     taken: Option<BTreeSet<Ipv4Addr>>,
 }
 
-/// What a change means besides the specs.
+/// What a change means besides the new specs.
 #[derive(Debug, Default)]
-pub struct News {
-    /// Ports that have come to this host.
-    pub local: BTreeSet<InstanceId>,
-    pub of_hosts: bool,
+pub struct Effects {
+    /// The ports that have come to this host.
+    pub arrived_ports: BTreeSet<InstanceId>,
+    /// A host has come or gone, or has other keys.
+    pub hosts_changed: bool,
 }
 
 impl Desired {
@@ -57,38 +58,41 @@ impl Desired {
 
     /// The hosts of all networks, including this one.
     pub fn hosts(&self) -> Vec<OverlayHost> {
-        let all = self.hosts.keys().cloned();
-        all.map(|(address, key, key_next)| OverlayHost {
-            address,
-            key,
-            key_next,
-        })
-        .collect()
+        let hosts = self.hosts.keys().cloned();
+        hosts
+            .map(|(address, key, key_next)| OverlayHost {
+                address,
+                key,
+                key_next,
+            })
+            .collect()
     }
 
     pub fn snapshot(&self) -> NetworkChanges {
         self.records.snapshot()
     }
 
-    pub fn apply(&mut self, changes: &NetworkChanges, news: &mut News) {
-        // A copy, because a slice would keep its whole message in memory.
+    /// Applies the changes, and adds what follows from them to `effects`.
+    pub fn apply(&mut self, changes: &NetworkChanges, effects: &mut Effects) {
+        // The record is copied, because a slice would keep its whole message in memory.
         let dropped = self
             .records
-            .apply(changes, |it| Bytes::copy_from_slice(&it.part));
-        let added = changes.networks.iter().flat_map(|it| &it.records);
-        added.for_each(|it| news.of_hosts |= self.count_hosts(&it.part, true));
-        dropped
-            .iter()
-            .for_each(|it| news.of_hosts |= self.count_hosts(it, false));
+            .apply(changes, |record| Bytes::copy_from_slice(&record.part));
+        for record in changes.networks.iter().flat_map(|change| &change.records) {
+            effects.hosts_changed |= self.count_hosts(&record.part, true);
+        }
+        for part in &dropped {
+            effects.hosts_changed |= self.count_hosts(part, false);
+        }
         let records = self.records.networks();
-        for (_, gone) in self
+        for (_, removed) in self
             .checked
             .extract_if(.., |id, _| !records.contains_key(id))
         {
-            self.specs.remove(&gone.number);
+            self.specs.remove(&removed.number);
         }
         for change in &changes.networks {
-            if let Err(reason) = self.check(change, news) {
+            if let Err(reason) = self.check(change, effects) {
                 tracing::error!(reason, "ignored an invalid network from the leader");
             }
         }
@@ -108,14 +112,18 @@ impl Desired {
         has_changed
     }
 
-    fn check(&mut self, change: &NetworkChange, news: &mut News) -> Result<(), String> {
+    /// Validates one network after a change, and replaces its spec.
+    fn check(&mut self, change: &NetworkChange, effects: &mut Effects) -> Result<(), String> {
         let Some(records) = self.records.networks().get(&change.network) else {
             return Ok(());
         };
         let checked = self.checked.get_mut(&change.network);
-        let (number, taken) = checked.map(|it| (it.number, it.taken.take())).unzip();
-        let known = number.and_then(|number| self.specs.get(&number));
-        let (base, taken) = known
+        let (number, taken) = checked
+            .map(|checked| (checked.number, checked.taken.take()))
+            .unzip();
+        let previous = number.and_then(|number| self.specs.get(&number));
+        // Unless there is a valid spec to build on, all records are validated.
+        let (base, taken) = previous
             .zip(taken.flatten())
             .filter(|_| !change.replaces)
             .unzip();
@@ -123,23 +131,25 @@ impl Desired {
             Some(_) => change
                 .records
                 .iter()
-                .map(|it| it.id)
+                .map(|record| record.id)
                 .chain([SETTINGS])
                 .collect(),
             None => records.keys().copied().collect(),
         };
         let parts = ids.iter().filter_map(|id| records.get(id));
-        let parts: Result<Vec<_>, _> = parts.map(|it| NetworkPart::decode(&it[..])).collect();
+        let parts: Result<Vec<_>, _> = parts.map(|part| NetworkPart::decode(&part[..])).collect();
         let wire = assemble(parts.map_err(|error| error.to_string())?, self.node);
         let wire = wire.ok_or("its settings are missing")?;
-        let local = wire.ports.iter().filter(|it| it.local);
-        let local = local.filter_map(|it| it.instance_id.parse().ok());
+        let local = wire.ports.iter().filter(|port| port.local);
+        let local = local.filter_map(|port| port.instance_id.parse().ok());
         let was_local = |id: &InstanceId| {
-            known
-                .and_then(|it| it.ports.get(id))
-                .is_some_and(|it| it.local)
+            previous
+                .and_then(|spec| spec.ports.get(id))
+                .is_some_and(|port| port.local)
         };
-        news.local.extend(local.filter(|id| !was_local(id)));
+        effects
+            .arrived_ports
+            .extend(local.filter(|id| !was_local(id)));
         let mut taken = taken.unwrap_or_default();
         let spec = spec::network(
             &wire,
@@ -147,7 +157,8 @@ impl Desired {
             &ids.into_iter().map(InstanceId).collect(),
             &mut taken,
         )?;
-        let (number, taken) = (spec.number, Some(taken));
+        let number = spec.number;
+        let taken = Some(taken);
         if let Some(before) = self
             .checked
             .insert(change.network, Checked { number, taken })
@@ -244,16 +255,20 @@ mod test {
             1..20,
         )) {
             let mut desired = Desired::new(OWN);
-            desired.apply(&change([(SETTINGS, settings())]), &mut News::default());
+            desired.apply(&change([(SETTINGS, settings())]), &mut Effects::default());
             for step in steps {
-                let (before, hosts, mut news) = (desired.specs.clone(), desired.hosts(), News::default());
-                let parts = step.into_iter().map(|(id, it)| (id, it.map(|it| port(id, it)).unwrap_or_default()));
-                desired.apply(&change(parts), &mut news);
+                let before = desired.specs.clone();
+                let hosts = desired.hosts();
+                let mut effects = Effects::default();
+                let parts = step.into_iter().map(|(id, placement)| {
+                    (id, placement.map(|placement| port(id, placement)).unwrap_or_default())
+                });
+                desired.apply(&change(parts), &mut effects);
                 let mut fresh = Desired::new(OWN);
-                fresh.apply(&desired.snapshot(), &mut News::default());
+                fresh.apply(&desired.snapshot(), &mut Effects::default());
                 prop_assert_eq!(&desired.specs, if fresh.specs.is_empty() { &before } else { &fresh.specs });
                 prop_assert_eq!(desired.hosts(), fresh.hosts());
-                prop_assert_eq!(news.of_hosts, hosts != fresh.hosts());
+                prop_assert_eq!(effects.hosts_changed, hosts != fresh.hosts());
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Keeps the namespace of a network whose edge this host is, also without a guest in it, and routes
-//! a network's outbound traffic to its edges.
+//! Keeps the namespace of a network whose edge this host is, also without a guest in it, and
+//! routes a network's outbound traffic to its edges.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,16 +21,19 @@ pub const INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 2);
 /// An empty table that marks the namespace, so that a restarted agent keeps it too.
 const MARK: &str = "nube_edge";
 
-/// In a network's namespace.
+/// Returns whether the current namespace is kept for an edge.
 pub fn is_held() -> io::Result<bool> {
     Ok(Standing::read()?.has("inet", MARK))
 }
 
-/// In a network's namespace. An edge's address is both a packet mark and the number of a table.
+/// Routes outbound traffic to the edges, and returns the number of changes. It runs in a network's
+/// namespace. An edge's address is both a packet mark and the number of a routing table.
 pub async fn route(number: u32, ways: Ways, own: Option<Ipv4Addr>) -> io::Result<u64> {
-    let (links, mut routing) = (Links::open()?, Routing::default());
+    let links = Links::open()?;
+    let mut routing = Routing::default();
     for edge in ways.remote_edges(own) {
-        let (table, device) = (edge.to_bits(), links.require(OVERLAY).await?);
+        let table = edge.to_bits();
+        let device = links.require(OVERLAY).await?;
         for via in [IpAddr::from(transit_address(edge)), transit_v6(edge).into()] {
             routing
                 .routes
@@ -51,7 +54,7 @@ pub async fn route(number: u32, ways: Ways, own: Option<Ipv4Addr>) -> io::Result
         routing.routes.extend(
             ways.prefixes
                 .keys()
-                .map(|it| Route::unreachable(MAIN, it.network(number))),
+                .map(|prefix| Route::unreachable(MAIN, prefix.network(number))),
         );
     }
     routing.apply(&links).await
@@ -59,7 +62,7 @@ pub async fn route(number: u32, ways: Ways, own: Option<Ipv4Addr>) -> io::Result
 
 impl Networks {
     /// Keeps the namespaces of exactly these networks, besides those with guests. `before` is the
-    /// last call's set, or `None` to look at all.
+    /// last call's set, or `None` to look at all namespaces.
     pub async fn hold(
         &self,
         wanted: &BTreeSet<u32>,
@@ -67,10 +70,8 @@ impl Networks {
         has_guests: impl Fn(u32) -> bool,
     ) -> io::Result<()> {
         let policy = self.turn().await;
-        for number in wanted
-            .iter()
-            .filter(|it| before.as_ref().is_none_or(|all| !all.contains(it)))
-        {
+        let is_new = |number: &&u32| before.as_ref().is_none_or(|held| !held.contains(*number));
+        for number in wanted.iter().filter(is_new) {
             self.host_rules(policy.clone()).await?;
             self.ensure_network(*number, None).await?;
             let mark = || {
@@ -81,10 +82,8 @@ impl Networks {
             };
             self.namespace(*number).run(mark).await?;
         }
-        for number in before
-            .map_or_else(|| self.numbers(), Ok)?
-            .difference(wanted)
-        {
+        let candidates = before.map_or_else(|| self.numbers(), Ok)?;
+        for number in candidates.difference(wanted) {
             let namespace = self.namespace(*number);
             if !namespace.exists() || !namespace.run(is_held).await? {
                 continue;

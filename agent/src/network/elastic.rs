@@ -1,5 +1,5 @@
-//! Announces public addresses on the host's links, with a proxy ARP or NDP entry for each, and routes
-//! the IPv4 ones into their networks. Runs in the host's namespace.
+//! Announces public addresses on the host's links, with a proxy ARP or NDP entry for each, and
+//! routes the IPv4 ones into their networks. The code runs in the host's namespace.
 //!
 //! Proxy entries cover single addresses. The `proxy_arp` sysctl would answer for every address that
 //! this host can route.
@@ -21,14 +21,15 @@ use crate::network::firewall::{UPLINK_PREFIX, is_uplink};
 
 #[derive(Debug, Default)]
 pub struct Announced {
-    /// Each with its uplink's name and inner address.
+    /// The addresses to route, each with its uplink's name and inner address.
     pub routes: BTreeMap<Ipv4Addr, (String, Ipv4Addr)>,
-    /// Each with its interface, or `None` for all that have an address.
+    /// The addresses to answer for, each with its interface, or `None` for all with an address.
     pub proxies: BTreeMap<IpAddr, Option<String>>,
 }
 
-/// Our routes and proxy entries in the kernel.
-struct Found {
+/// The agent's routes and proxy entries in the kernel.
+struct KernelState {
+    /// Each route has its device's index, its gateway, and the message that deletes it.
     routes: BTreeMap<Ipv4Addr, (u32, Ipv4Addr, RouteMessage)>,
     proxies: BTreeMap<(u32, IpAddr), NeighbourMessage>,
     uplinks: Vec<Device>,
@@ -36,7 +37,7 @@ struct Found {
 }
 
 impl Announced {
-    fn on(&self, device: &Device) -> impl Iterator<Item = IpAddr> {
+    fn proxies_on(&self, device: &Device) -> impl Iterator<Item = IpAddr> {
         let belongs = |(address, only): &(&IpAddr, &Option<String>)| match only {
             Some(name) => *name == device.name,
             None => {
@@ -44,10 +45,13 @@ impl Announced {
                     && device
                         .addresses
                         .iter()
-                        .any(|it| it.0.is_ipv4() == address.is_ipv4())
+                        .any(|(own, _)| own.is_ipv4() == address.is_ipv4())
             }
         };
-        self.proxies.iter().filter(belongs).map(|it| *it.0)
+        self.proxies
+            .iter()
+            .filter(belongs)
+            .map(|(address, _)| *address)
     }
 }
 
@@ -55,22 +59,25 @@ impl Announced {
 /// already belong to another host.
 pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
     let links = Links::open()?;
-    let found = Found::read(&links).await?;
+    let installed = KernelState::read(&links).await?;
     let mut changes = 0;
-    for (address, (_, _, message)) in &found.routes {
+    for (address, (_, _, message)) in &installed.routes {
         if !wanted.routes.contains_key(address) {
             let del = links.handle().route().del(message.clone());
             del.execute().await.map_err(fault)?;
             changes += 1;
         }
     }
-    let kept = BTreeSet::from_iter(
-        found
-            .outside
-            .iter()
-            .flat_map(|device| wanted.on(device).map(|it| (device.index, it))),
-    );
-    for (_, message) in found.proxies.iter().filter(|it| !kept.contains(it.0)) {
+    let kept = BTreeSet::from_iter(installed.outside.iter().flat_map(|device| {
+        wanted
+            .proxies_on(device)
+            .map(|address| (device.index, address))
+    }));
+    for (_, message) in installed
+        .proxies
+        .iter()
+        .filter(|(key, _)| !kept.contains(*key))
+    {
         let del = links.handle().neighbours().del(message.clone());
         del.execute().await.map_err(fault)?;
         changes += 1;
@@ -81,14 +88,16 @@ pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
 /// Adds routes and proxy entries, and tells the neighbours of new ones.
 pub async fn announce(wanted: &Announced) -> io::Result<u64> {
     let links = Links::open()?;
-    let found = Found::read(&links).await?;
+    let installed = KernelState::read(&links).await?;
     let mut rerouted = BTreeSet::new();
     for (address, (link, inside)) in &wanted.routes {
-        let Some(&Device { index, .. }) = found.uplinks.iter().find(|it| it.name == *link) else {
+        let Some(&Device { index, .. }) =
+            installed.uplinks.iter().find(|uplink| uplink.name == *link)
+        else {
             continue;
         };
-        let known = found.routes.get(address);
-        if known.is_none_or(|(by, via, _)| (*by, *via) != (index, *inside)) {
+        let current = installed.routes.get(address);
+        if current.is_none_or(|(by, via, _)| (*by, *via) != (index, *inside)) {
             let route = RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(*address, 32)
                 .gateway(*inside)
@@ -98,19 +107,22 @@ pub async fn announce(wanted: &Announced) -> io::Result<u64> {
         }
     }
     let mut changes = rerouted.len();
-    for device in &found.outside {
+    for device in &installed.outside {
         let Some(wire) = device.wire() else { continue };
-        let (mut fresh, name) = (Vec::from_iter(wanted.on(device)), &device.name);
+        let mut addresses = Vec::from_iter(wanted.proxies_on(device));
+        let name = &device.name;
         // No other host answers for these addresses, so there is no reason to delay.
-        if fresh.iter().any(IpAddr::is_ipv4) {
+        if addresses.iter().any(IpAddr::is_ipv4) {
             set_sysctl(&format!("ipv4/neigh/{name}/proxy_delay"), "0")?;
         }
-        if fresh.iter().any(IpAddr::is_ipv6) {
+        if addresses.iter().any(IpAddr::is_ipv6) {
             set_sysctl(&format!("ipv6/neigh/{name}/proxy_delay"), "0")?;
             set_sysctl("ipv6/conf/all/proxy_ndp", "1")?;
         }
-        fresh.retain(|it| rerouted.contains(it) || !found.proxies.contains_key(&(wire.index, *it)));
-        for address in &fresh {
+        addresses.retain(|address| {
+            rerouted.contains(address) || !installed.proxies.contains_key(&(wire.index, *address))
+        });
+        for address in &addresses {
             let mut add = links
                 .handle()
                 .neighbours()
@@ -121,23 +133,23 @@ pub async fn announce(wanted: &Announced) -> io::Result<u64> {
                 .push(NeighbourAttribute::Protocol(OWNER));
             add.replace().execute().await.map_err(fault)?;
         }
-        if !fresh.is_empty() {
-            wire.announce(&fresh)?;
+        if !addresses.is_empty() {
+            wire.announce(&addresses)?;
         }
-        changes += fresh.len();
+        changes += addresses.len();
     }
     Ok(changes as u64)
 }
 
-impl Found {
+impl KernelState {
     async fn read(links: &Links) -> io::Result<Self> {
         let handle = links.handle();
         let (uplinks, outside) = links
             .devices()
             .await?
             .into_iter()
-            .partition(|it| is_uplink(&it.name));
-        let mut found = Self {
+            .partition(|device| is_uplink(&device.name));
+        let mut installed = Self {
             routes: BTreeMap::new(),
             proxies: BTreeMap::new(),
             uplinks,
@@ -149,30 +161,33 @@ impl Found {
             .execute();
         while let Some(message) = routes.try_next().await.map_err(fault)? {
             if let Some((address, index, via)) = route_of(&message)
-                && found.uplinks.iter().any(|it| it.index == index)
+                && installed.uplinks.iter().any(|uplink| uplink.index == index)
             {
-                found.routes.insert(address, (index, via, message));
+                installed.routes.insert(address, (index, via, message));
             }
         }
         let mut proxies = handle.neighbours().get().proxies().execute();
         while let Some(message) = proxies.try_next().await.map_err(fault)? {
             if let Some(address) = proxy_of(&message) {
-                found
+                installed
                     .proxies
                     .insert((message.header.ifindex, address), message);
             }
         }
-        Ok(found)
+        Ok(installed)
     }
 }
 
+/// Returns the destination, device index and gateway of a route to a public address.
 fn route_of(message: &RouteMessage) -> Option<(Ipv4Addr, u32, Ipv4Addr)> {
     if message.header.protocol != RouteProtocol::Static
         || message.header.destination_prefix_length != 32
     {
         return None;
     }
-    let (mut to, mut via, mut index) = (None, None, None);
+    let mut to = None;
+    let mut via = None;
+    let mut index = None;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(*address),
@@ -184,6 +199,7 @@ fn route_of(message: &RouteMessage) -> Option<(Ipv4Addr, u32, Ipv4Addr)> {
     Some((to.filter(|to| !UPLINK_PREFIX.has(*to))?, index?, via?))
 }
 
+/// Returns the address of a proxy entry that the agent has added.
 fn proxy_of(message: &NeighbourMessage) -> Option<IpAddr> {
     if !message
         .attributes

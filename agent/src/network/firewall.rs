@@ -64,9 +64,10 @@ fn open_ports(rules: &mut Rules, chain: &str, ranges: &BTreeSet<OpenRange>) {
     }
 }
 
-/// Each network filters these flows itself.
+/// Forwards exposed ports to their networks. Each network filters these flows itself.
 fn exposed_ports(rules: &mut Rules, policy: &HostPolicy) {
-    let (inward, outward) = (|| to_link(UPLINK_PATTERN), || from_link(UPLINK_PATTERN));
+    let inward = || to_link(UPLINK_PATTERN);
+    let outward = || from_link(UPLINK_PATTERN);
     let pairs = Vec::from_iter(policy.ports.iter().map(|((public, protocol), inner)| {
         json!([
             concat(vec![
@@ -116,12 +117,14 @@ fn exposed_ports(rules: &mut Rules, policy: &HostPolicy) {
     keep_offered_ports(rules, &policy.open_ranges);
 }
 
-/// Guests' own addresses in a LAN or an IPv6 prefix.
+/// Forwards the traffic of guests' own addresses in a LAN or an IPv6 prefix.
 fn routed_addresses(rules: &mut Rules, policy: &HostPolicy) {
-    let (inward, outward) = (|| to_link(UPLINK_PATTERN), || from_link(UPLINK_PATTERN));
+    let inward = || to_link(UPLINK_PATTERN);
+    let outward = || from_link(UPLINK_PATTERN);
     for (range, lan) in &policy.lans {
         let elsewhere = |link| differs(meta(link), json!(lan.interface));
-        let (from, to) = (|| within("saddr", *range), || within("daddr", *range));
+        let from = || within("saddr", *range);
+        let to = || within("daddr", *range);
         rules.rule("forward", vec![outward(), from(), inward(), to(), accept()]);
         rules.rule(
             "forward",
@@ -146,7 +149,7 @@ fn routed_addresses(rules: &mut Rules, policy: &HostPolicy) {
     }
 }
 
-/// Accepts it from the link's other end. A forwarded packet has a lower hop limit.
+/// Accepts neighbour discovery from the link's other end. A forwarded packet has a lower hop limit.
 pub fn neighbour_discovery(link: &str) -> Vec<Value> {
     let is_near = matches(payload("ip6", "hoplimit"), json!(255));
     vec![
@@ -157,7 +160,8 @@ pub fn neighbour_discovery(link: &str) -> Vec<Value> {
     ]
 }
 
-/// A guest that leaves from an offered port would get, as replies, what a client sends to that port.
+/// Keeps masquerading away from the ports that can be exposed. A guest that left from such a port
+/// would get, as replies, what a client sends to it.
 fn keep_offered_ports(rules: &mut Rules, ranges: &BTreeSet<OpenRange>) {
     let elsewhere = json!({ "masquerade": { "port": between(32_768, 60_999) } });
     for (_, first, last) in ranges {
@@ -202,7 +206,10 @@ pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Tabl
         vec![matches(inward, json!("@elastic")), accept()],
     );
     // Guests' IPv6 addresses lie within the host's subnets; the guard tells them apart.
-    let closed = closed.iter().copied().filter(|it| it.address().is_ipv4());
+    let closed = closed
+        .iter()
+        .copied()
+        .filter(|range| range.address().is_ipv4());
     close(
         &mut rules,
         "forward",
@@ -228,7 +235,7 @@ pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Tabl
 pub struct Closed {
     /// The host's own subnets, which may have a LAN or a prefix of guests in them.
     pub ranges: Vec<IpPrefix>,
-    /// Its addresses, the controllers, and what the operator has closed.
+    /// The host's addresses, the controllers, and what the operator has closed.
     pub always: Vec<IpPrefix>,
     /// Elastic addresses on this host, which are open also within those ranges.
     pub except: BTreeSet<Ipv4Addr>,
@@ -255,7 +262,7 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
         vec![matches(payload("ip", "daddr"), json!("@elastic")), accept()],
     );
     open_ports(&mut rules, chain, &ways.open_ranges);
-    let broadcast = ways.lan.as_ref().map(|it| IpAddr::from(it.whole.last()));
+    let broadcast = ways.lan.as_ref().map(|lan| IpAddr::from(lan.whole.last()));
     let machines = ways
         .closed
         .iter()
@@ -268,11 +275,11 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
         &[],
         [closed.always.clone(), machines.collect(), never()].concat(),
     );
-    let guests = ways.open_prefixes.iter().map(|it| it.guests());
-    for range in guests.chain(ways.lan.as_ref().map(|it| it.whole.into())) {
+    let guests = ways.open_prefixes.iter().map(|prefix| prefix.guests());
+    for range in guests.chain(ways.lan.as_ref().map(|lan| lan.whole.into())) {
         rules.rule(chain, vec![within("daddr", range), accept()]);
     }
-    let whole = ways.open_prefixes.iter().map(|it| it.whole());
+    let whole = ways.open_prefixes.iter().map(|prefix| prefix.whole());
     close(
         &mut rules,
         chain,
@@ -290,6 +297,7 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
     rules.finish()
 }
 
+/// Returns the ranges that are closed on every host.
 fn never() -> Vec<IpPrefix> {
     vec![LINK_LOCAL.into(), MULTICAST_AND_ABOVE.into()]
 }
@@ -298,10 +306,10 @@ fn never() -> Vec<IpPrefix> {
 fn close(rules: &mut Rules, chain: &str, matching: &[Value], ranges: Vec<IpPrefix>) {
     let (v4, v6): (Vec<_>, _) = outermost(ranges)
         .into_iter()
-        .partition(|it| it.address().is_ipv4());
+        .partition(|range| range.address().is_ipv4());
     for (family, ranges) in [("ip", v4), ("ip6", v6)]
         .into_iter()
-        .filter(|it| !it.1.is_empty())
+        .filter(|(_, ranges)| !ranges.is_empty())
     {
         rules.rule(
             chain,
@@ -370,10 +378,10 @@ fn outermost(mut prefixes: Vec<IpPrefix>) -> Vec<IpPrefix> {
 }
 
 fn prefixes(list: &[impl Into<IpPrefix> + Copy]) -> Value {
-    let ranges = list.iter().map(|it| (*it).into());
+    let ranges = list.iter().map(|range| (*range).into());
     any_of(
         ranges
-            .map(|it: IpPrefix| prefix(it.address(), it.length()))
+            .map(|range: IpPrefix| prefix(range.address(), range.length()))
             .collect(),
     )
 }

@@ -21,7 +21,7 @@ type Listener = (u8, Option<Ipv4Addr>, u16);
 pub struct Translations {
     /// The guests that an open flow may go on reaching.
     listeners: BTreeMap<Listener, Vec<Ipv4Addr>>,
-    /// By the elastic address: its guest, and whether this host announces it.
+    /// For each elastic address: its guest, and whether this host announces it.
     elastic: BTreeMap<Ipv4Addr, (Ipv4Addr, bool)>,
     subnets: Vec<Ipv4Prefix>,
     nats: Vec<Nat>,
@@ -46,7 +46,8 @@ fn targets(spec: &NetworkSpec, balancer: &LoadBalancerSpec, protocol: u8) -> Vec
 }
 
 impl Translations {
-    pub fn of(spec: &NetworkSpec, own: Option<Ipv4Addr>) -> Self {
+    /// `own` is this host's overlay address.
+    pub fn for_network(spec: &NetworkSpec, own: Option<Ipv4Addr>) -> Self {
         let mut translations = Self {
             subnets: spec.subnets.iter().map(|subnet| subnet.range).collect(),
             nats: spec.outside.nats.clone(),
@@ -106,7 +107,7 @@ impl Translations {
         }
     }
 
-    /// Call after the rules have changed.
+    /// Removes the flows that these translations contradict. Call it after the rules have changed.
     pub async fn forget_stale_flows(self, namespace: &Namespace) -> io::Result<()> {
         namespace
             .run(move || conntrack::forget(|flow| self.is_stale(flow)))
@@ -114,12 +115,9 @@ impl Translations {
     }
 
     fn is_stale(&self, flow: &Flow) -> bool {
-        let addresses = [
-            flow.original[0].0,
-            flow.original[1].0,
-            flow.reply[1].0,
-            flow.reply[0].0,
-        ];
+        let [(source, _), (destination, destination_port)] = flow.original;
+        let [(new_destination, _), (new_source, _)] = flow.reply;
+        let addresses = [source, destination, new_source, new_destination];
         // Only IPv4 is translated.
         let [
             IpAddr::V4(source),
@@ -133,7 +131,7 @@ impl Translations {
         let address = Some(destination).filter(|address| !UPLINK_PREFIX.has(*address));
         if let Some(targets) = self
             .listeners
-            .get(&(flow.protocol, address, flow.original[1].1))
+            .get(&(flow.protocol, address, destination_port))
         {
             return !targets.contains(&new_destination);
         }
@@ -157,14 +155,14 @@ impl Translations {
         self.translates_sources && is_inside(source) && !is_near
     }
 
-    /// A masqueraded TCP connection goes on when its guest gets a better address, because it would not
-    /// survive the change.
+    /// Returns whether a guest's flow may keep its translated source. A masqueraded TCP connection
+    /// goes on when its guest gets a better address, because it would not survive the change.
     fn may_leave_as(&self, protocol: u8, guest: Ipv4Addr, new_source: Ipv4Addr) -> bool {
         let is_masqueraded = UPLINK_PREFIX.has(new_source);
         if let Some(nat) = self.nats.iter().find(|nat| nat.range.has(guest)) {
             return match Some(nat.edge) == self.own {
                 true => new_source == nat.address || is_masqueraded && protocol == TCP,
-                // Its edge translates it.
+                // The gateway's edge translates the flow.
                 false => new_source == guest,
             };
         }

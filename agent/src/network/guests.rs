@@ -114,7 +114,7 @@ impl Guests {
         let present = self.present.borrow();
         present
             .get(&instance)
-            .map(|it| Arc::clone(&it.asked))
+            .map(|guest| Arc::clone(&guest.asked))
             .unwrap_or_default()
     }
 

@@ -132,8 +132,11 @@ impl Health {
 
     /// Replaces the set of targets to check. Each comes with whether it is in service.
     pub fn set(&mut self, wanted: BTreeMap<Key, (Check, bool)>) {
-        self.targets
-            .retain(|key, target| wanted.get(key).is_some_and(|it| it.0 == target.check));
+        self.targets.retain(|key, target| {
+            wanted
+                .get(key)
+                .is_some_and(|(check, _)| *check == target.check)
+        });
         for (key, (check, is_in_service)) in wanted {
             if self.targets.contains_key(&key) {
                 continue;

@@ -226,7 +226,7 @@ impl Found {
             {
                 continue;
             }
-            let index = way.device().map_or(Ok(0), |it| self.index(it))?;
+            let index = way.device().map_or(Ok(0), |device| self.index(device))?;
             links.route_message(route(*range, way, index)).await?;
             count("route");
         }

@@ -1,4 +1,4 @@
-//! A host's copy of the records of its networks. No I/O.
+//! A host's copy of the records of its networks. The module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ impl<V> Mirror<V> {
     ) -> Vec<V> {
         let mut dropped = Vec::new();
         if changes.since == 0 {
-            let all = std::mem::take(&mut self.0).into_values();
-            dropped.extend(all.flat_map(BTreeMap::into_values));
+            let networks = std::mem::take(&mut self.0).into_values();
+            dropped.extend(networks.flat_map(BTreeMap::into_values));
         }
         for change in &changes.networks {
             let records = self.0.entry(change.network).or_default();
@@ -50,7 +50,7 @@ impl<V> Mirror<V> {
 }
 
 impl Mirror<Bytes> {
-    /// The message that gives another mirror these records, without their checksums.
+    /// Returns the message that gives another mirror these records, without their checksums.
     pub fn snapshot(&self) -> NetworkChanges {
         let networks = self.0.iter().map(|(network, records)| {
             let records = records.iter().map(|(id, part)| record(*id, part.clone()));

@@ -67,10 +67,11 @@ pub fn plan(
         for (instance, port) in &spec.ports {
             plan.add_port(own, port, guests.get_key_value(instance));
         }
-        let hosts = spec.ports.values().filter_map(|it| it.remote_host(own));
-        BTreeSet::from_iter(hosts.chain(spec.outside.ways.remote_edges(overlay)))
-            .into_iter()
-            .for_each(|it| plan.add_host(it));
+        let hosts = spec.ports.values().filter_map(|port| port.remote_host(own));
+        let hosts = BTreeSet::from_iter(hosts.chain(spec.outside.ways.remote_edges(overlay)));
+        for host in hosts {
+            plan.add_host(host);
+        }
     }
     plan
 }
@@ -109,9 +110,9 @@ pub fn local(
     let own_range = (network_prefix_v6(spec.id).into(), NETWORK_V6_LENGTH);
     plan.routes.insert(own_range, Way::Unreachable);
     if spec.internet_gateway {
-        let all = (Ipv4Addr::UNSPECIFIED.into(), 0);
+        let default_route = (Ipv4Addr::UNSPECIFIED.into(), 0);
         plan.routes
-            .insert(all, Way::Via(uplink.into(), UPLINK.to_owned()));
+            .insert(default_route, Way::Via(uplink.into(), UPLINK.to_owned()));
     }
     if let Some(overlay) = overlay {
         plan.own(transit_address(overlay).into(), 32);
@@ -184,22 +185,23 @@ impl Plan {
 
     /// Leaves out the entries that `other` has too.
     pub fn without(mut self, other: &Self) -> Self {
-        self.addresses.retain(|it| !other.addresses.contains(it));
+        self.addresses
+            .retain(|address| !other.addresses.contains(address));
         self.routes
             .retain(|key, way| other.routes.get(key) != Some(way));
         self.neighbours
             .retain(|key, mac| other.neighbours.get(key) != Some(mac));
-        self.forwards.retain(|it| !other.forwards.contains(it));
+        self.forwards
+            .retain(|forward| !other.forwards.contains(forward));
         self
     }
 
     /// The devices that its entries name.
     pub fn devices(&self) -> impl Iterator<Item = &str> {
         let routes = self.routes.values().filter_map(Way::device);
-        let addresses = self.addresses.iter().map(|it| it.0.as_str());
-        routes
-            .chain(addresses)
-            .chain(self.neighbours.keys().map(|it| it.0.as_str()))
+        let addresses = self.addresses.iter().map(|(device, _, _)| device.as_str());
+        let neighbours = self.neighbours.keys().map(|(device, _)| device.as_str());
+        routes.chain(addresses).chain(neighbours)
     }
 }
 

@@ -105,7 +105,10 @@ impl Networks {
     /// The ranges that guests may not reach, as the host's addresses are now.
     pub async fn closed(&self, except: BTreeSet<Ipv4Addr>) -> io::Result<Closed> {
         let mut own = self.host.run_async(own_addresses).await?;
-        let ranges = own.iter().map(|it| IpPrefix::around(it.0, it.1)).collect();
+        let ranges = own
+            .iter()
+            .map(|(address, length)| IpPrefix::around(*address, *length))
+            .collect();
         let machine = Namespace::outer();
         if machine != Namespace::of(None) {
             // This host is emulated, so close the outer host's addresses too.
@@ -113,7 +116,7 @@ impl Networks {
         }
         let always = own
             .iter()
-            .map(|it| it.0.into())
+            .map(|(address, _)| (*address).into())
             .chain(self.closed.clone())
             .collect();
         Ok(Closed {
@@ -243,7 +246,7 @@ impl Networks {
         let prefix = namespace_prefix(self.node);
         Ok(namespace::list(&prefix)?
             .iter()
-            .filter_map(|it| it[prefix.len()..].parse().ok())
+            .filter_map(|name| name[prefix.len()..].parse().ok())
             .collect())
     }
 

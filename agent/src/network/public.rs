@@ -22,12 +22,12 @@ use crate::host::conntrack_table;
 use crate::host::link::{Device, Links, get_sysctl, set_sysctl};
 use crate::host::routing::{MAIN, Route, Routing, Rule};
 
-/// Desired state of the host's own namespace. Each address has its network's number.
+/// The desired state of the host's own namespace. Each address has its network's number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostPlan {
-    /// Elastic addresses and those in a LAN.
+    /// The elastic addresses, those of NAT gateways, and those of guests in a LAN.
     pub elastic: BTreeMap<Ipv4Addr, u32>,
-    /// By the guests' range.
+    /// The LANs, by their guests' range.
     lans: BTreeMap<Ipv4Prefix, Lan>,
     ports: BTreeMap<(SocketAddrV4, &'static str), u32>,
     /// Pool addresses with exposed ports. The kernel answers ARP only for what it can route.
@@ -40,79 +40,85 @@ pub struct HostPlan {
 }
 
 impl HostPlan {
+    /// Adds what a network needs on this host. `own` is the host's overlay address.
     pub fn add<'a>(
         &mut self,
         spec: &NetworkSpec,
         own: Option<Ipv4Addr>,
         guests: impl Iterator<Item = &'a InstanceId>,
     ) {
-        let (number, ways) = (spec.number, &spec.outside.ways);
+        let number = spec.number;
+        let ways = &spec.outside.ways;
         if !spec.internet_gateway {
             return;
         }
-        (self.guest_mtu, self.export_table) = (spec.mtu, ways.export_table);
+        self.guest_mtu = spec.mtu;
+        self.export_table = ways.export_table;
         self.open_ranges.extend(&ways.open_ranges);
-        self.lans.extend(
-            spec.subnets
-                .first()
-                .map(|it| it.range)
-                .zip(ways.lan.clone()),
-        );
-        self.elastic.extend(
-            spec.elastic
-                .iter()
-                .filter(|it| it.1.announced)
-                .map(|it| (*it.0, number)),
-        );
-        for port in spec.outside.ports.iter().filter(|it| Some(it.edge) == own) {
+        let guest_range = spec.subnets.first().map(|subnet| subnet.range);
+        self.lans.extend(guest_range.zip(ways.lan.clone()));
+        let announced = spec.elastic.iter().filter(|(_, elastic)| elastic.announced);
+        self.elastic
+            .extend(announced.map(|(address, _)| (*address, number)));
+        for port in spec
+            .outside
+            .ports
+            .iter()
+            .filter(|port| Some(port.edge) == own)
+        {
             self.ports.insert((port.public, port.protocol), number);
             self.pooled
                 .extend(port.is_pooled.then_some((*port.public.ip(), number)));
         }
-        let nats = spec.outside.nats.iter().filter(|it| Some(it.edge) == own);
-        self.elastic.extend(nats.map(|it| (it.address, number)));
+        let nats = spec.outside.nats.iter().filter(|nat| Some(nat.edge) == own);
+        self.elastic.extend(nats.map(|nat| (nat.address, number)));
         let routed = ways
             .prefixes
             .iter()
-            .filter(|it| own.is_some() && *it.1 == own);
+            .filter(|(_, edge)| own.is_some() && **edge == own);
         self.ipv6
-            .extend(routed.map(|it| (it.0.network(number), number)));
+            .extend(routed.map(|(prefix, _)| (prefix.network(number), number)));
         for port in guests
             .filter_map(|id| spec.ports.get(id))
-            .filter(|it| it.local)
+            .filter(|port| port.local)
         {
             self.elastic
                 .extend(ways.lan.as_ref().map(|_| (port.address, number)));
             let on_link = port
                 .address_v6
-                .filter(|it| ways.prefixes.get(&PublicPrefix::of(*it)) == Some(&None));
+                .filter(|address| ways.prefixes.get(&PublicPrefix::of(*address)) == Some(&None));
             self.ipv6
-                .extend(on_link.map(|it| (IpPrefix::around(it, 128), number)));
+                .extend(on_link.map(|address| (IpPrefix::around(address, 128), number)));
         }
     }
 
     fn lan_of(&self, address: Ipv4Addr) -> Option<&Lan> {
-        self.lans.iter().find(|it| it.0.has(address)).map(|it| it.1)
+        self.lans
+            .iter()
+            .find(|(range, _)| range.has(address))
+            .map(|(_, lan)| lan)
     }
 
-    /// The elastic addresses, which guests of all networks may reach.
+    /// Returns the elastic addresses, which guests of all networks may reach.
     pub fn open(&self) -> BTreeSet<Ipv4Addr> {
         self.elastic
             .keys()
             .copied()
-            .filter(|it| self.lan_of(*it).is_none())
+            .filter(|address| self.lan_of(*address).is_none())
             .collect()
     }
 
-    /// Leaves out the networks that were removed meanwhile.
-    fn on(&self, devices: &Devices) -> (Announced, HostPolicy) {
+    /// Returns what to announce and what to forward, without the networks that were removed
+    /// meanwhile.
+    fn for_devices(&self, devices: &Devices) -> (Announced, HostPolicy) {
+        // A network's end of its uplink has the address after the host's.
         let inner = |number: &u32| {
             devices
                 .get(&uplink_name(*number))?
                 .addresses
                 .iter()
-                .find_map(|it| match it.0 {
-                    IpAddr::V4(near) => Some(Ipv4Addr::from_bits(near.to_bits() + 1)),
+                .find_map(|(address, _)| match address {
+                    IpAddr::V4(outer) => Some(Ipv4Addr::from_bits(outer.to_bits() + 1)),
                     IpAddr::V6(_) => None,
                 })
         };
@@ -124,24 +130,24 @@ impl HostPlan {
                     .insert(*address, (uplink_name(*number), inner));
                 announced.proxies.insert(
                     (*address).into(),
-                    self.lan_of(*address).map(|it| it.interface.clone()),
+                    self.lan_of(*address).map(|lan| lan.interface.clone()),
                 );
             }
         }
-        let on_link = self.ipv6.keys().filter(|it| it.length() == 128);
+        let on_link = self.ipv6.keys().filter(|prefix| prefix.length() == 128);
         announced
             .proxies
-            .extend(on_link.map(|it| (it.address(), None)));
+            .extend(on_link.map(|prefix| (prefix.address(), None)));
         let policy = HostPolicy {
             elastic: self
                 .elastic
                 .iter()
-                .map(|it| (*it.0, uplink_name(*it.1)))
+                .map(|(address, number)| (*address, uplink_name(*number)))
                 .collect(),
             ports: self
                 .ports
                 .iter()
-                .filter_map(|it| Some((*it.0, inner(it.1)?)))
+                .filter_map(|(port, number)| Some((*port, inner(number)?)))
                 .collect(),
             open_ranges: self.open_ranges.clone(),
             lans: self.lans.clone(),
@@ -150,8 +156,10 @@ impl HostPlan {
         (announced, policy)
     }
 
+    /// Installs the routes for IPv6, LANs and the routing daemon. Returns the number of changes.
     async fn route(&self, devices: &Devices) -> io::Result<u64> {
-        let (links, mut routing) = (Links::open()?, Routing::default());
+        let links = Links::open()?;
+        let mut routing = Routing::default();
         if !self.ipv6.is_empty() {
             forward_ipv6(devices)?;
         }
@@ -164,7 +172,7 @@ impl HostPlan {
                 links.address_v6(uplink.index, GATEWAY_V6, 64).await?;
             }
             if to.length() < 128 {
-                // Or else the rest of the prefix would bounce between this host and its router.
+                // Otherwise the rest of the prefix would bounce between this host and its router.
                 routing
                     .routes
                     .insert(Route::unreachable(MAIN, IpPrefix::around(to.address(), 64)));
@@ -178,7 +186,7 @@ impl HostPlan {
             });
         }
         for (range, lan) in &self.lans {
-            let Some(device) = devices.get(&lan.interface).filter(|it| it.is_up) else {
+            let Some(device) = devices.get(&lan.interface).filter(|device| device.is_up) else {
                 continue;
             };
             let out = Route::default_via(range.address().to_bits(), lan.router, device.index);
@@ -198,28 +206,33 @@ impl HostPlan {
         }
         if self.export_table != 0 {
             let v4 = self.open().into_iter().chain(self.pooled.keys().copied());
-            let all = v4
-                .map(|it| IpPrefix::around(it, 32))
+            let exported = v4
+                .map(|address| IpPrefix::around(address, 32))
                 .chain(self.ipv6.keys().copied());
             routing
                 .routes
-                .extend(all.map(|to| Route::unreachable(self.export_table, to)));
+                .extend(exported.map(|to| Route::unreachable(self.export_table, to)));
         }
         routing.apply(&links).await
     }
 }
 
+/// The host's devices, by name.
 type Devices = BTreeMap<String, Device>;
 
-/// With `accept_ra` at 1, forwarding would cost the host the default route that it has learned.
+/// A device with a smaller MTU has no IPv6 settings.
+const IPV6_MTU_MIN: u32 = 1280;
+
+/// Turns IPv6 forwarding on. With `accept_ra` at 1, that would cost the host the default route that
+/// it has learned.
 fn forward_ipv6(devices: &Devices) -> io::Result<()> {
     if get_sysctl("ipv6/conf/all/forwarding")? == "1" {
         return Ok(());
     }
     let with_ipv6 = devices
         .values()
-        .filter(|it| it.mtu >= 1280)
-        .map(|it| it.name.as_str());
+        .filter(|device| device.mtu >= IPV6_MTU_MIN)
+        .map(|device| device.name.as_str());
     for device in with_ipv6.chain(["default"]) {
         let name = format!("ipv6/conf/{device}/accept_ra");
         if get_sysctl(&name)? == "1" {
@@ -231,39 +244,43 @@ fn forward_ipv6(devices: &Devices) -> io::Result<()> {
 
 impl Networks {
     async fn devices(&self) -> io::Result<Devices> {
-        let all = self
+        let devices = self
             .host()
-            .run_async(|| async { Links::open()?.devices().await });
-        Ok(all
-            .await?
+            .run_async(|| async { Links::open()?.devices().await })
+            .await?;
+        Ok(devices
             .into_iter()
-            .map(|it| (it.name.clone(), it))
+            .map(|device| (device.name.clone(), device))
             .collect())
     }
 
     /// Withdraws addresses that are not this host's any more.
     pub async fn withdraw(&self, host: &HostPlan) -> io::Result<Changes> {
         let _turn = self.turn().await;
-        let (announced, _) = host.on(&self.devices().await?);
-        let gone = self
+        let (announced, _) = host.for_devices(&self.devices().await?);
+        let withdrawn = self
             .host()
             .run_async(move || async move { elastic::withdraw(&announced).await });
-        Ok(counted("elastic", gone.await?))
+        Ok(counted("elastic", withdrawn.await?))
     }
 
     /// Updates the host's rules and routes, then announces its addresses.
     pub async fn announce(&self, host: &HostPlan) -> io::Result<Changes> {
         let mut turn = self.turn().await;
-        let (host, devices) = (host.clone(), self.devices().await?);
-        let (announced, policy) = host.on(&devices);
+        let host = host.clone();
+        let devices = self.devices().await?;
+        let (announced, policy) = host.for_devices(&devices);
         let mut changes = counted("rules", self.host_rules(Some(policy.clone())).await?);
-        let (ports, before) = (policy.ports.clone(), turn.replace(policy));
+        let ports = policy.ports.clone();
+        let before = turn.replace(policy);
         if before.is_none()
             && let Err(error) = self.host().run(conntrack_table::grow).await
         {
             tracing::warn!(%error, "cannot size the table of tracked connections");
         }
-        if before.is_none_or(|it| it.ports != ports) && ports.keys().any(|it| it.1 == "udp") {
+        let has_udp = ports.keys().any(|(_, protocol)| *protocol == "udp");
+        if before.is_none_or(|before| before.ports != ports) && has_udp {
+            // A UDP flow has no end, so it would keep its old translation.
             let is_stale = move |flow: &Flow| {
                 let (conntrack::UDP, (IpAddr::V4(address), port)) =
                     (flow.protocol, flow.original[1])
@@ -271,15 +288,16 @@ impl Networks {
                     return false;
                 };
                 let uplink = ports.get(&(SocketAddrV4::new(address, port), "udp"));
-                uplink.is_some_and(|uplink| flow.reply[0].0 != *uplink)
+                let [(reply_source, _), _] = flow.reply;
+                uplink.is_some_and(|uplink| reply_source != *uplink)
             };
             self.host().run(|| conntrack::forget(is_stale)).await?;
         }
-        let made = self.host().run_async(move || async move {
+        let applied = self.host().run_async(move || async move {
             let routed = host.route(&devices).await;
             Ok(elastic::announce(&announced).await? + routed?)
         });
-        changes.extend(counted("elastic", made.await?));
+        changes.extend(counted("elastic", applied.await?));
         Ok(changes)
     }
 }

@@ -72,7 +72,7 @@ impl<'a> Policy<'a> {
             .outside
             .nats
             .iter()
-            .filter(|it| Some(it.edge) == self.overlay)
+            .filter(|nat| Some(nat.edge) == self.overlay)
     }
 
     /// This host's address inside networks.

@@ -73,7 +73,10 @@ pub(crate) struct Current {
 
 impl Current {
     fn of(site: Site, before: Option<&Self>) -> Arc<Self> {
-        let names = before.map_or_else(|| Zone::of(&site.spec), |it| it.names.updated(&site.spec));
+        let names = before.map_or_else(
+            || Zone::of(&site.spec),
+            |before| before.names.updated(&site.spec),
+        );
         Arc::new(Self { site, names })
     }
 
@@ -139,7 +142,7 @@ impl Services {
         let mut running = self.running.lock().await;
         let before = running
             .get(&number)
-            .map(|it| Arc::clone(&it.current.borrow()));
+            .map(|services| Arc::clone(&services.current.borrow()));
         let current = Current::of(site, before.as_deref());
         if let Some(found) = running.get(&number) {
             if found.current.borrow().site.namespace == current.site.namespace {

@@ -202,7 +202,7 @@ pub fn network(
     let number = Some(wire.number).filter(|number| (1..=NUMBER_MAX).contains(number));
     let mtu = Some(wire.mtu).filter(|mtu| MTU.contains(mtu));
     let groups = groups(wire)?;
-    let mut ports = base.map(|it| it.ports.clone()).unwrap_or_default();
+    let mut ports = base.map(|base| base.ports.clone()).unwrap_or_default();
     for port in changed.iter().filter_map(|id| ports.remove(id)) {
         taken.remove(&port.address);
     }
@@ -212,9 +212,9 @@ pub fn network(
         .iter()
         .map(|balancer| balancer::check(balancer, &ports))
         .collect::<Result<BTreeMap<_, _>, _>>()?;
-    let mut public = base.map(|it| it.elastic.clone()).unwrap_or_default();
+    let mut public = base.map(|base| base.elastic.clone()).unwrap_or_default();
     public
-        .retain(|_, it| matches!(it.target, ElasticTarget::Instance(id) if !changed.contains(&id)));
+        .retain(|_, elastic| matches!(elastic.target, ElasticTarget::Instance(id) if !changed.contains(&id)));
     for address in &wire.addresses {
         public.extend([elastic(address, &ports, &load_balancers)?]);
     }

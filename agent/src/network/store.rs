@@ -63,7 +63,8 @@ impl Store {
         // Where both exist, an agent of 0.2.0 has run last.
         let (path, loaded) = match (read(&self.complete)?, read(&self.path)?) {
             (Some(bytes), _) => {
-                let complete = unsealed(&bytes).and_then(|it| DesiredNetworks::decode(it).ok());
+                let complete =
+                    unsealed(&bytes).and_then(|payload| DesiredNetworks::decode(payload).ok());
                 (
                     &self.complete,
                     Vec::from_iter(complete.map(mirror::from_complete)),
@@ -92,8 +93,8 @@ impl Store {
         snapshot: impl FnOnce() -> NetworkChanges,
     ) -> io::Result<()> {
         let room = std::mem::take(&mut self.room);
-        if changes.iter().all(|it| it.since > 0) {
-            let filled = changes.iter().filter(|it| !it.networks.is_empty());
+        if changes.iter().all(|change| change.since > 0) {
+            let filled = changes.iter().filter(|change| !change.networks.is_empty());
             let bytes: Vec<u8> = filled.flat_map(sealed).collect();
             if bytes.len() < room {
                 if !bytes.is_empty() {

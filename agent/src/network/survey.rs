@@ -1,4 +1,4 @@
-//! Reports the host's links, its listening ports and the path to another host. Changes nothing.
+//! Reports the host's links, its listening ports and the path to another host. It changes nothing.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -19,98 +19,112 @@ use crate::host::neighbours::{checksum, receive};
 /// Every IPv4 link carries so many bytes.
 const PING_MIN: u32 = 68;
 const PING_WAIT: Duration = Duration::from_millis(500);
+const IP_HEADER_BYTES: usize = 20;
+/// The state of a listening TCP socket, as `/proc` prints it.
+const TCP_LISTEN: &str = "0A";
+/// The state of a UDP socket that is not connected, as `/proc` prints it.
+const UDP_UNCONNECTED: &str = "07";
 
 impl Networks {
-    pub async fn survey(&self, asked: LinksTarget) -> Result<LinkReport, DriverError> {
-        let report = self.host().run_async(move || report(asked)).await;
+    pub async fn survey(&self, request: LinksTarget) -> Result<LinkReport, DriverError> {
+        let report = self.host().run_async(move || report(request)).await;
         report.map_err(|error| DriverError::host("read links", error))
     }
 }
 
 /// Blocks while it waits for answers.
-async fn report(asked: LinksTarget) -> io::Result<LinkReport> {
-    let (mut report, routes) = (LinkReport::default(), table("route")?);
-    for it in Links::open()?.devices().await? {
-        if it.name == "lo" || is_uplink(&it.name) || !it.is_up {
+async fn report(request: LinksTarget) -> io::Result<LinkReport> {
+    let mut report = LinkReport::default();
+    let routes = proc_table("route")?;
+    for device in Links::open()?.devices().await? {
+        if device.name == "lo" || is_uplink(&device.name) || !device.is_up {
             continue;
         }
-        if let Some(wire) = it.wire().filter(|_| it.name == asked.interface) {
-            let owners = wire.probe(&asked.probed)?.into_iter();
+        if let Some(wire) = device.wire().filter(|_| device.name == request.interface) {
+            let owners = wire.probe(&request.probed)?.into_iter();
             report.answers = owners
                 .map(|(address, mac)| (address, mac_text(mac)))
                 .collect();
         }
         let router = routes.iter().find_map(|row| match &row[..] {
-            [name, to, via, ..] if *name == it.name && to == "00000000" => address(via),
+            [name, to, via, ..] if *name == device.name && to == "00000000" => parse_address(via),
             _ => None,
         });
         report.links.push(HostLink {
-            addresses: it
+            addresses: device
                 .routable()
                 .map(|(address, length)| format!("{address}/{length}"))
                 .collect(),
-            router: router.map(|it| it.to_string()).unwrap_or_default(),
-            name: it.name,
-            mtu: it.mtu,
+            router: router.map(|router| router.to_string()).unwrap_or_default(),
+            name: device.name,
+            mtu: device.mtu,
         });
     }
-    for (name, waiting) in [("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07")] {
-        report
-            .listening
-            .extend(table(name)?.iter().filter_map(|row| {
-                let (own, port) = row
-                    .get(3)
-                    .filter(|it| *it == waiting)
-                    .and(row.get(1))?
-                    .split_once(':')?;
-                Some(format!(
-                    "{}:{}",
-                    address(own)?,
-                    u16::from_str_radix(port, 16).ok()?
-                ))
-            }));
+    for (name, state) in [
+        ("tcp", TCP_LISTEN),
+        ("tcp6", TCP_LISTEN),
+        ("udp", UDP_UNCONNECTED),
+        ("udp6", UDP_UNCONNECTED),
+    ] {
+        let sockets = proc_table(name)?;
+        let listening = sockets.iter().filter_map(|row| local_endpoint(row, state));
+        report.listening.extend(listening);
     }
     let ports = get_sysctl("ipv4/ip_local_port_range")?;
     if let [Ok(first), Ok(last)] = Vec::from_iter(ports.split_whitespace().map(str::parse))[..] {
-        (report.ephemeral_first, report.ephemeral_last) = (first, last);
+        report.ephemeral_first = first;
+        report.ephemeral_last = last;
     }
-    if let Ok(peer) = asked.peer.parse() {
+    if let Ok(peer) = request.peer.parse() {
         report.path_mtu = path_mtu(peer)?;
     }
     Ok(report)
 }
 
-fn table(name: &str) -> io::Result<Vec<Vec<String>>> {
+/// Returns the local address and port in a row of a socket table, if the socket has this state.
+fn local_endpoint(row: &[String], wanted_state: &str) -> Option<String> {
+    let [_, local, _, state, ..] = row else {
+        return None;
+    };
+    if state != wanted_state {
+        return None;
+    }
+    let (address, port) = local.split_once(':')?;
+    Some(format!(
+        "{}:{}",
+        parse_address(address)?,
+        u16::from_str_radix(port, 16).ok()?
+    ))
+}
+
+/// Returns the words of each line of a table in `/proc/net`, for the thread's namespace.
+fn proc_table(name: &str) -> io::Result<Vec<Vec<String>>> {
     match std::fs::read_to_string(format!("/proc/thread-self/net/{name}")) {
         // The kernel has no IPv6.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         text => Ok(text?
             .lines()
-            .map(|it| it.split_whitespace().map(str::to_owned).collect())
+            .map(|line| line.split_whitespace().map(str::to_owned).collect())
             .collect()),
     }
 }
 
-/// An address in `/proc`. Of IPv6, only the wildcard and mapped addresses take IPv4 clients.
-fn address(digits: &str) -> Option<IpAddr> {
+/// Parses an address in `/proc`. Of IPv6, only the wildcard and mapped addresses take IPv4 clients.
+fn parse_address(digits: &str) -> Option<IpAddr> {
     let digits = digits
         .strip_prefix("0000000000000000FFFF0000")
         .unwrap_or(digits);
-    let is_v4 = digits.len() == 8 || digits.bytes().all(|it| it == b'0');
-    Some(
-        u32::from_str_radix(digits, 16)
-            .ok()
-            .filter(|_| is_v4)?
-            .to_ne_bytes()
-            .into(),
-    )
+    let is_v4 = digits.len() == 8 || digits.bytes().all(|digit| digit == b'0');
+    let bits = u32::from_str_radix(digits, 16).ok().filter(|_| is_v4)?;
+    Some(bits.to_ne_bytes().into())
 }
 
-/// The largest ping that arrives unfragmented, or 0. It relies on no ICMP error, because those are
-/// what a broken path loses.
+/// Returns the size of the largest ping that arrives unfragmented, or 0. The search relies on no
+/// ICMP error, because those are what a broken path loses.
 fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?;
-    let (fd, mode) = (socket.as_raw_fd(), libc::IP_PMTUDISC_PROBE);
+    let fd = socket.as_raw_fd();
+    let mode = libc::IP_PMTUDISC_PROBE;
     // SAFETY: the option is an int, which outlives the call.
     if unsafe {
         libc::setsockopt(
@@ -127,7 +141,7 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
     let ping = |size: u32, wait| {
         let tag: [u8; 4] = rand::random();
         let mut echo = [&[8, 0][..], &checksum(&[&[8, 0][..], &tag].concat()), &tag].concat();
-        echo.resize(size as usize - 20, 0);
+        echo.resize(size as usize - IP_HEADER_BYTES, 0);
         let lost = [
             libc::EMSGSIZE,
             libc::ENOBUFS,
@@ -138,8 +152,9 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
         match socket.send_to(&echo, &SocketAddrV4::new(peer, 0).into()) {
             Err(error) if lost.map(Some).contains(&error.raw_os_error()) => Ok(false),
             Err(error) => Err(error),
-            Ok(_) => receive(&socket, wait, |it| {
-                it.get(20) == Some(&0) && it.get(24..28) == Some(&tag)
+            Ok(_) => receive(&socket, wait, |reply| {
+                // An echo reply has type 0, and its tag follows the checksum.
+                reply.get(IP_HEADER_BYTES) == Some(&0) && reply.get(24..28) == Some(&tag)
             }),
         }
     };
@@ -148,7 +163,8 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
         return Ok(0);
     }
     let wait = (begun.elapsed() * 2 + PING_WAIT / 5).min(PING_WAIT);
-    let (mut passes, mut fails) = (PING_MIN, LINK_MTU_MAX + 1);
+    let mut passes = PING_MIN;
+    let mut fails = LINK_MTU_MAX + 1;
     while passes + 1 < fails {
         match passes.midpoint(fails) {
             size if ping(size, wait)? || ping(size, wait)? => passes = size,

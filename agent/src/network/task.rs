@@ -17,7 +17,7 @@ use nube_types::{InstanceId, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::desired::{Desired, News};
+use super::desired::{Desired, Effects};
 use super::guests::{Guest, Present};
 use super::health::{self, Health};
 use super::hosts::Hosts;
@@ -65,7 +65,7 @@ pub struct Parts {
 }
 
 /// The inputs that a network was last configured from.
-struct Made {
+struct Configured {
     spec: Option<NetworkSpec>,
     guests: Present,
     closed: Closed,
@@ -78,8 +78,9 @@ pub struct Task {
     parts: Parts,
     desired: Desired,
     /// A list has come, from disk or from a leader.
-    informed: bool,
-    made: BTreeMap<u32, Made>,
+    /// A list of networks has come, from disk or from a leader.
+    /// What each network was last configured from, by its number.
+    configured: BTreeMap<u32, Configured>,
     /// Networks whose guests are served.
     served: BTreeSet<u32>,
     host: Option<HostPlan>,
@@ -102,7 +103,7 @@ impl Task {
             desired: Desired::new(parts.node),
             parts,
             informed: false,
-            made: BTreeMap::new(),
+            configured: BTreeMap::new(),
             served: BTreeSet::new(),
             host: None,
             held: None,
@@ -121,7 +122,7 @@ impl Task {
         let mut health = every(HEALTH);
         let counted = self.parts.networks.meter().clone();
         let mut changes = host::changes::Changes::of(self.parts.networks.host()).await;
-        let mut whole = self.settle().await;
+        let mut is_complete = self.settle().await;
         let mut rested = Instant::now();
         loop {
             tokio::select! {
@@ -129,7 +130,7 @@ impl Task {
                     Some(first) => {
                         let new = self.take_desired(vec![first]);
                         self.await_guests(new).await;
-                        whole = self.settle().await;
+                        is_complete = self.settle().await;
                     }
                     None => return,
                 },
@@ -137,7 +138,7 @@ impl Task {
                     Ok(()) => {
                         tokio::time::sleep_until(rested).await;
                         let begun = Instant::now();
-                        whole = self.settle().await;
+                        is_complete = self.settle().await;
                         rested = Instant::now() + (begun.elapsed() * REST_TIMES).min(REST_MAX);
                     }
                     Err(_) => return,
@@ -145,10 +146,10 @@ impl Task {
                 () = changes.next() => {
                     tokio::time::sleep(CHANGES_SETTLE).await;
                     self.host = None;
-                    whole = self.settle().await;
+                    is_complete = self.settle().await;
                 }
-                () = tokio::time::sleep(RETRY), if !whole => whole = self.settle().await,
-                _ = repair.tick() => whole = self.repair(clock::unix_now_s()).await,
+                () = tokio::time::sleep(RETRY), if !is_complete => is_complete = self.settle().await,
+                _ = repair.tick() => is_complete = self.repair(clock::unix_now_s()).await,
                 _ = meter.tick() => self.read_meters().await,
                 _ = traffic.tick() => {
                     self.read_meters().await;
@@ -160,7 +161,7 @@ impl Task {
                 },
                 _ = health.tick() => {
                     self.report_health();
-                    whole &= self.follow_hosts().await;
+                    is_complete &= self.follow_hosts().await;
                 }
             }
         }
@@ -173,11 +174,11 @@ impl Task {
         let _ = tokio::time::timeout(GUEST_WAIT, self.parts.guests.wait_for(are_here)).await;
     }
 
-    /// Keeps WireGuard working, even without a leader.
+    /// Keeps WireGuard working, even without a leader. Returns whether that succeeded.
     pub(super) async fn follow_hosts(&mut self) -> bool {
         if self.parts.hosts.are_cut_off(&self.parts.networks).await {
             tracing::warn!("the WireGuard device is gone; recreating it");
-            self.forget_made();
+            self.forget_configured();
             return self.settle().await;
         }
         if self.parts.hosts.change_keys() {
@@ -188,8 +189,8 @@ impl Task {
     }
 
     /// Makes the next pass compare everything with the kernel's state.
-    fn forget_made(&mut self) {
-        self.made.clear();
+    fn forget_configured(&mut self) {
+        self.configured.clear();
         self.held = None;
         self.host = None;
         self.parts.hosts.check_again();
@@ -197,7 +198,7 @@ impl Task {
 
     /// Undoes external changes, and rotates the key if that is due.
     pub(super) async fn repair(&mut self, now_s: u64) -> bool {
-        self.forget_made();
+        self.forget_configured();
         self.parts.hosts.renew_key(now_s);
         self.settle().await
     }
@@ -216,18 +217,19 @@ impl Task {
         new
     }
 
+    /// Updates the desired networks and hosts. Returns the ports that have come to this host.
     fn learn(&mut self, changes: &[NetworkChanges]) -> BTreeSet<InstanceId> {
-        let mut news = News::default();
+        let mut effects = Effects::default();
         for changes in changes {
             self.informed = true;
-            self.desired.apply(changes, &mut news);
+            self.desired.apply(changes, &mut effects);
         }
-        let mtu = self.desired.specs().values().next().map(|it| it.mtu);
+        let mtu = self.desired.specs().values().next().map(|spec| spec.mtu);
         self.parts.hosts.set_guest_mtu(mtu);
-        if news.of_hosts {
+        if effects.hosts_changed {
             self.parts.hosts.learn(&self.desired.hosts());
         }
-        news.local
+        effects.arrived_ports
     }
 
     /// Applies everything that differs. Returns whether all of it succeeded.
@@ -238,11 +240,12 @@ impl Task {
             let number = guest.port.network_number;
             by_number.entry(number).or_default().insert(instance, guest);
         }
-        let mut whole = !self.informed || self.hold_edges(&mut by_number).await;
-        self.made.retain(|number, _| by_number.contains_key(number));
+        let mut is_complete = !self.informed || self.hold_edges(&mut by_number).await;
+        self.configured
+            .retain(|number, _| by_number.contains_key(number));
         let here = |number: &u32| by_number.contains_key(number);
-        let gone: Vec<u32> = self.served.iter().copied().filter(|n| !here(n)).collect();
-        for number in gone {
+        let abandoned: Vec<u32> = self.served.iter().copied().filter(|n| !here(n)).collect();
+        for number in abandoned {
             self.parts.services.remove(number).await;
             self.served.remove(&number);
         }
@@ -251,33 +254,34 @@ impl Task {
             return true;
         }
         let connected = self.parts.hosts.connect(&self.parts.networks).await;
-        whole &= self.done("connect with other hosts", connected);
+        is_complete &= self.done("connect with other hosts", connected);
         let host = self.host_plan(&by_number);
         if self.host.as_ref() != Some(&host) {
             let withdrawn = self.parts.networks.withdraw(&host).await;
-            whole &= self.done("withdraw elastic addresses", withdrawn);
+            is_complete &= self.done("withdraw elastic addresses", withdrawn);
         }
-        whole &= self.settle_networks(&by_number, &host).await;
+        is_complete &= self.settle_networks(&by_number, &host).await;
         if self.host.as_ref() != Some(&host) {
             let announced = self.parts.networks.announce(&host).await;
             match self.done("announce elastic addresses", announced) {
                 true => self.host = Some(host),
-                false => whole = false,
+                false => is_complete = false,
             }
         }
         self.check_targets(&by_number);
-        whole
+        is_complete
     }
 
-    /// Adds the networks whose edge this host is.
+    /// Adds the networks whose edge this host is to `by_number`, and keeps their namespaces.
     async fn hold_edges(&mut self, by_number: &mut BTreeMap<u32, Present>) -> bool {
         let own = self.parts.hosts.own();
         let specs = self.desired.specs().values();
-        let held = specs.filter(|it| own.is_some_and(|own| it.outside.ways.edges.contains(&own)));
-        let held = BTreeSet::from_iter(held.map(|it| it.number));
-        held.iter().for_each(|it| {
-            by_number.entry(*it).or_default();
-        });
+        let held =
+            specs.filter(|spec| own.is_some_and(|own| spec.outside.ways.edges.contains(&own)));
+        let held = BTreeSet::from_iter(held.map(|spec| spec.number));
+        for number in &held {
+            by_number.entry(*number).or_default();
+        }
         if self.held.as_ref() == Some(&held) {
             return true;
         }
@@ -286,14 +290,15 @@ impl Task {
             guests
                 .borrow()
                 .values()
-                .any(|it| it.port.network_number == number)
+                .any(|guest| guest.port.network_number == number)
         };
         let result = self
             .parts
             .networks
             .hold(&held, self.held.take(), has_guests)
             .await;
-        (self.held, self.host) = (result.is_ok().then_some(held), None);
+        self.held = result.is_ok().then_some(held);
+        self.host = None;
         self.done(
             "keep networks without guests",
             result.map(|()| Changes::new()),
@@ -309,27 +314,29 @@ impl Task {
             Ok(closed) => closed,
             Err(error) => return self.done("read the host's addresses", Err(error)),
         };
-        let mut whole = true;
+        let mut is_complete = true;
         for (number, guests) in by_number {
-            whole &= self.settle_network(*number, guests, &closed).await;
+            is_complete &= self.settle_network(*number, guests, &closed).await;
         }
-        whole
+        is_complete
     }
 
     /// Writes what has changed since `before`, or else compares everything with the kernel.
     async fn install(
         &self,
         number: u32,
-        before: Option<&mut Made>,
-        made: &mut Made,
+        before: Option<&mut Configured>,
+        configured: &mut Configured,
     ) -> std::io::Result<Changes> {
-        let (networks, guests) = (&self.parts.networks, ports(&made.guests));
-        if let Some(before) = before.filter(|it| it.closed == made.closed)
+        let networks = &self.parts.networks;
+        let guests = ports(&configured.guests);
+        if let Some(before) = before.filter(|before| before.closed == configured.closed)
             && let (Some(mut installed), Some(old), Some(spec)) =
-                (before.installed.take(), &before.spec, &made.spec)
+                (before.installed.take(), &before.spec, &configured.spec)
         {
-            let all = before.guests.keys().chain(made.guests.keys());
-            let restarted = all.filter(|id| before.guests.get(id) != made.guests.get(id));
+            let instances = before.guests.keys().chain(configured.guests.keys());
+            let restarted =
+                instances.filter(|id| before.guests.get(id) != configured.guests.get(id));
             let old = Version {
                 spec: old,
                 guests: &ports(&before.guests),
@@ -343,7 +350,7 @@ impl Task {
                 .await
             {
                 Ok(Some(changes)) => {
-                    made.installed = Some(installed);
+                    configured.installed = Some(installed);
                     return Ok(changes);
                 }
                 Ok(None) => {}
@@ -353,41 +360,47 @@ impl Task {
             }
         }
         let own = self.parts.hosts.own();
-        let applied = networks.apply(number, made.spec.as_ref(), own, &guests, &made.closed);
+        let applied = networks.apply(
+            number,
+            configured.spec.as_ref(),
+            own,
+            &guests,
+            &configured.closed,
+        );
         let (changes, installed) = applied.await?;
-        made.installed = installed;
+        configured.installed = installed;
         Ok(changes)
     }
 
     async fn settle_network(&mut self, number: u32, guests: &Present, closed: &Closed) -> bool {
         let spec = self.desired.specs().get(&number);
-        let is_same = |it: &Made| {
-            it.is_complete && (it.spec.as_ref(), &it.guests, &it.closed) == (spec, guests, closed)
+        let is_same = |current: &Configured| {
+            current.is_complete
+                && (current.spec.as_ref(), &current.guests, &current.closed)
+                    == (spec, guests, closed)
         };
-        if self.made.get(&number).is_some_and(is_same) {
+        if self.configured.get(&number).is_some_and(is_same) {
             return true;
         }
-        let mut made = Made {
+        let mut configured = Configured {
             spec: spec.cloned(),
             guests: guests.clone(),
             closed: closed.clone(),
             installed: None,
             is_complete: true,
         };
-        let mut before = self.made.remove(&number);
-        let applied = self.install(number, before.as_mut(), &mut made).await;
-        let counted = before.as_ref().map(|it| self::owners(&it.guests));
-        // Its traffic is read also while it cannot be changed.
-        self.made.extend(before.map(|it| {
-            (
-                number,
-                Made {
-                    installed: None,
-                    is_complete: false,
-                    ..it
-                },
-            )
-        }));
+        let mut before = self.configured.remove(&number);
+        let applied = self.install(number, before.as_mut(), &mut configured).await;
+        let counted = before.as_ref().map(|before| self::owners(&before.guests));
+        // The network stays listed, so that its traffic is read even while it cannot be changed.
+        if let Some(before) = before {
+            let incomplete = Configured {
+                installed: None,
+                is_complete: false,
+                ..before
+            };
+            self.configured.insert(number, incomplete);
+        }
         let networks = Arc::clone(&self.parts.networks);
         if !self.done("make network", applied) {
             return false;
@@ -403,7 +416,7 @@ impl Task {
             tracing::warn!(number, %error, "cannot count a network's traffic");
             return false;
         }
-        if let Some(spec) = made.spec.clone() {
+        if let Some(spec) = configured.spec.clone() {
             let port = |(instance, guest): (&InstanceId, &Guest)| {
                 let local = LocalPort {
                     tap: tap_name(*instance),
@@ -422,7 +435,7 @@ impl Task {
             self.parts.services.update(number, site).await;
             self.served.insert(number);
         }
-        self.made.insert(number, made);
+        self.configured.insert(number, configured);
         true
     }
 
@@ -436,6 +449,7 @@ impl Task {
         host
     }
 
+    /// Counts a step's changes or logs its error. Returns whether it succeeded.
     fn done(&mut self, step: &'static str, result: std::io::Result<Changes>) -> bool {
         match result {
             Ok(changes) => {
@@ -461,7 +475,7 @@ impl Task {
 fn ports(guests: &Present) -> BTreeMap<InstanceId, PortSpec> {
     guests
         .iter()
-        .map(|(id, it)| (*id, it.port.clone()))
+        .map(|(id, guest)| (*id, guest.port.clone()))
         .collect()
 }
 

@@ -68,7 +68,7 @@ pub async fn ensure_host_rules(
         own_addresses()
             .await?
             .iter()
-            .map(|it| IpPrefix::around(it.0, it.1)),
+            .map(|(address, length)| IpPrefix::around(*address, *length)),
     );
     let rules = firewall::host_rules(&table, &closed, &policy.unwrap_or_default());
     nft::replace(&standing, &[rules])
@@ -77,8 +77,10 @@ pub async fn ensure_host_rules(
 /// The current namespace's addresses with their prefix lengths, without the links into networks.
 pub async fn own_addresses() -> io::Result<Vec<(IpAddr, u8)>> {
     let devices = Links::open()?.devices().await?;
-    let outer = devices.iter().filter(|it| !firewall::is_uplink(&it.name));
-    Ok(outer.flat_map(|it| it.routable()).collect())
+    let outer = devices
+        .iter()
+        .filter(|device| !firewall::is_uplink(&device.name));
+    Ok(outer.flat_map(|device| device.routable()).collect())
 }
 
 /// In the host namespace: forwarding, and the link into the network. Returns the

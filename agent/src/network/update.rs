@@ -24,7 +24,7 @@ use crate::host::nft::{self, Element, Filled, Standing, Table};
 #[derive(Debug)]
 pub struct Installed {
     rules: Filled,
-    /// With this host's overlay address.
+    /// This host's overlay address, and the table of the sources that the overlay accepts.
     sources: Option<(Ipv4Addr, Filled)>,
     /// The number of ports on each other host, and one more for an edge.
     hosts: BTreeMap<Ipv4Addr, u32>,
@@ -39,25 +39,34 @@ pub struct Version<'a> {
 }
 
 /// The other hosts that have lost their last port, and those that have got their first.
-type HostChanges = [Vec<Ipv4Addr>; 2];
+struct HostChanges {
+    gone: Vec<Ipv4Addr>,
+    new: Vec<Ipv4Addr>,
+}
 
 impl Installed {
     /// Also returns the whole tables to install: the rules, and the overlay's sources.
     pub fn new(policy: &Policy<'_>, uplink: Ipv4Addr) -> (Self, Table, Option<Table>) {
-        let (ports, named) = (|| policy.spec.ports.values(), filter::named(policy.spec));
-        let members: Vec<_> = ports().flat_map(|it| filter::members(&named, it)).collect();
+        let ports = || policy.spec.ports.values();
+        let named = filter::named(policy.spec);
+        let members: Vec<_> = ports()
+            .flat_map(|port| filter::members(&named, port))
+            .collect();
         let (rules, whole) = Filled::new(rules::table(policy, rand::random()), &members);
         let mut hosts = BTreeMap::new();
         let sources = policy.overlay.map(|own| {
             let edges = || policy.spec.outside.ways.remote_edges(Some(own));
-            for host in ports().filter_map(|it| it.remote_host(own)).chain(edges()) {
+            for host in ports()
+                .filter_map(|port| port.remote_host(own))
+                .chain(edges())
+            {
                 *hosts.entry(host).or_default() += 1;
             }
-            let of_ports = ports().flat_map(|it| overlay::of_port(own, it));
-            let all: Vec<_> = of_ports
+            let port_elements = ports().flat_map(|port| overlay::of_port(own, port));
+            let elements: Vec<_> = port_elements
                 .chain(hosts.keys().copied().map(overlay::of_host))
                 .collect();
-            let (filled, whole) = Filled::new(overlay::table(edges()), &all);
+            let (filled, whole) = Filled::new(overlay::table(edges()), &elements);
             ((own, filled), whole)
         });
         let (sources, whole_sources) = sources.unzip();
@@ -71,11 +80,11 @@ impl Installed {
     }
 
     fn own(&self) -> Option<Ipv4Addr> {
-        self.sources.as_ref().map(|it| it.0)
+        self.sources.as_ref().map(|(own, _)| *own)
     }
 
     fn is_in(&self, standing: &Standing) -> bool {
-        self.rules.is_in(standing) && self.sources.iter().all(|it| it.1.is_in(standing))
+        self.rules.is_in(standing) && self.sources.iter().all(|(_, table)| table.is_in(standing))
     }
 
     fn count_hosts(&mut self, ports: &[PortChange<'_>]) -> HostChanges {
@@ -90,7 +99,8 @@ impl Installed {
                 *differences.entry(host).or_default() += step;
             }
         }
-        let [mut gone, mut new] = HostChanges::default();
+        let mut gone = Vec::new();
+        let mut new = Vec::new();
         for (host, difference) in differences {
             let before = self.hosts.remove(&host).unwrap_or_default();
             let after = before.saturating_add_signed(difference);
@@ -98,15 +108,16 @@ impl Installed {
             gone.extend((after == 0).then_some(host));
             new.extend((before == 0).then_some(host));
         }
-        [gone, new]
+        HostChanges { gone, new }
     }
 
-    /// The transaction, and whether it replaces the rules. `None` if other groups need sets.
+    /// Returns the commands, and whether they replace the rules. Returns `None` if the rules need
+    /// sets for other groups than before.
     fn transaction(
         &mut self,
         [before, after]: [Version<'_>; 2],
         ports: &[PortChange<'_>],
-        [gone, new]: &HostChanges,
+        HostChanges { gone, new }: &HostChanges,
     ) -> Option<(Vec<Value>, bool)> {
         let named = filter::named(after.spec);
         let (removed, added) = elements(ports, |port| filter::members(&named, port));
@@ -118,7 +129,7 @@ impl Installed {
             && settings(before.spec) == settings(after.spec)
             && ports
                 .iter()
-                .all(|(_, old, new)| old.is_none() && new.is_some_and(|it| !it.local));
+                .all(|(_, old, new)| old.is_none() && new.is_some_and(|port| !port.local));
         let mut commands = Vec::new();
         if !only_adds_remote_ports {
             let policy = Policy {
@@ -146,7 +157,7 @@ impl Installed {
         Some((commands, replaces_rules))
     }
 
-    /// The plan for only these instances and hosts.
+    /// Returns the plan for only these instances and hosts.
     fn plan(&self, version: Version<'_>, ids: &BTreeSet<InstanceId>, hosts: &[Ipv4Addr]) -> Plan {
         let guests = ids
             .iter()
@@ -163,23 +174,24 @@ impl Installed {
     }
 }
 
-/// The elements that the ports have lost, and those that they have gained.
+/// Returns the elements that the ports have lost, and those that they have gained.
 fn elements(
     ports: &[PortChange<'_>],
-    of: impl Fn(&NetworkPortSpec) -> Vec<Element>,
+    elements_of_port: impl Fn(&NetworkPortSpec) -> Vec<Element>,
 ) -> (Vec<Element>, Vec<Element>) {
     let (mut removed, mut added) = (Vec::new(), Vec::new());
     for (_, old, new) in ports {
-        let [old, new] = [old, new].map(|port| port.map(&of).unwrap_or_default());
-        removed.extend(old.iter().filter(|it| !new.contains(it)).cloned());
-        added.extend(new.into_iter().filter(|it| !old.contains(it)));
+        let [old, new] = [old, new].map(|port| port.map(&elements_of_port).unwrap_or_default());
+        removed.extend(old.iter().filter(|element| !new.contains(element)).cloned());
+        added.extend(new.into_iter().filter(|element| !old.contains(element)));
     }
     (removed, added)
 }
 
 impl Networks {
-    /// `restarted` are guests whose devices may be new. After `None` or an error, `installed` is
-    /// invalid, and the network needs [`Networks::apply`].
+    /// Applies only the difference between two versions of a network. `restarted` are guests whose
+    /// devices may be new. After `None` or an error, `installed` is invalid, and the network needs
+    /// [`Networks::apply`].
     pub async fn update(
         &self,
         installed: &mut Installed,
@@ -203,7 +215,7 @@ impl Networks {
             overlay: installed.own(),
             guests: &after.guests.keys().copied().collect(),
         };
-        if let Some(table) = Limits::of(&policy).table(&standing) {
+        if let Some(table) = Limits::for_network(&policy).table(&standing) {
             namespace
                 .run(move || nft::replace(&standing, &[table]))
                 .await?;
@@ -222,14 +234,14 @@ impl Networks {
             changes.extend(counted("elements", (!replaces_rules).into()));
         }
         if replaces_rules {
-            let translations = Translations::of(after.spec, installed.own());
+            let translations = Translations::for_network(after.spec, installed.own());
             // Finding the flows walks the whole host's table.
-            if translations != Translations::of(before.spec, installed.own()) {
+            if translations != Translations::for_network(before.spec, installed.own()) {
                 translations.forget_stale_flows(&namespace).await?;
             }
         }
         let mut ids = restarted;
-        ids.extend(ports.iter().map(|it| it.0));
+        ids.extend(ports.iter().map(|(id, _, _)| *id));
         let _turn = self.turn().await;
         let mut plugged = after.guests.clone();
         if ids.iter().any(|id| plugged.contains_key(id)) {
@@ -237,8 +249,8 @@ impl Networks {
             plugged.retain(|id, _| devices.contains(&tap_name(*id)));
         }
         let guests = &plugged;
-        let old = installed.plan(before, &ids, &hosts[0]);
-        let new = installed.plan(Version { guests, ..after }, &ids, &hosts[1]);
+        let old = installed.plan(before, &ids, &hosts.gone);
+        let new = installed.plan(Version { guests, ..after }, &ids, &hosts.new);
         // The driver writes routes too, so those of these instances are written in any case.
         let added = new
             .clone()

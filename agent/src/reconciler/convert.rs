@@ -171,7 +171,8 @@ fn guest(
         uefi_variables: spec.uefi_variables.to_vec(),
         config_drive,
         project: spec.project_id.parse().ok(),
-        disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second)).filter(|it| *it != (0, 0)),
+        disk_limits: Some((spec.disk_iops, spec.disk_mib_per_second))
+            .filter(|limits| *limits != (0, 0)),
         without_nesting: spec.without_nesting,
         media: None,
         tpm: key.map(|key| Tpm {
@@ -218,7 +219,7 @@ pub fn image(mut image: Image, base_format: i32) -> Result<ImageSpec, String> {
     let layer = image
         .layer
         .take()
-        .map(|it| blob("layer", Some(it)))
+        .map(|layer| blob("layer", Some(layer)))
         .transpose()?;
     let format = if layer.is_some() {
         base_format

@@ -167,7 +167,7 @@ impl Core {
         let next = index
             .wakes
             .first()
-            .map(|it| it.0)
+            .map(|(at_ms, _)| *at_ms)
             .into_iter()
             .chain(deadline_ms)
             .min();
@@ -184,7 +184,10 @@ impl Core {
         let permit = self.terms.permit(self.now_ms);
         self.listed = true;
         self.terms.listed(fence_epoch);
-        let mut named: BTreeSet<_> = desired_list.iter().map(|it| it.instance).collect();
+        let mut named: BTreeSet<_> = desired_list
+            .iter()
+            .map(|desired| desired.instance)
+            .collect();
         let others = || {
             self.slots
                 .keys()
@@ -255,13 +258,14 @@ impl Core {
     }
 
     fn wake(&mut self) {
-        let (now_ms, over) = (self.now_ms, self.terms.is_over(self.now_ms));
+        let now_ms = self.now_ms;
+        let over = self.terms.is_over(now_ms);
         let index = self.slots.index();
         let due = index
             .wakes
             .iter()
-            .take_while(|it| it.0 <= now_ms)
-            .map(|it| it.1);
+            .take_while(|(at_ms, _)| *at_ms <= now_ms)
+            .map(|(_, id)| *id);
         let ids = due
             .chain(index.fenceable.iter().copied().take_while(|_| over))
             .collect();

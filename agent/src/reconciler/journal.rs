@@ -280,9 +280,9 @@ mod test {
             reboots: Some(u64::MAX),
             ..record(1)
         };
-        for it in [long, record(1), record(2), record(2), record(1)] {
-            journal.write(&it).expect("write");
-            assert_eq!(journal.load().expect("load")[&it.instance], it);
+        for written in [long, record(1), record(2), record(2), record(1)] {
+            journal.write(&written).expect("write");
+            assert_eq!(journal.load().expect("load")[&written.instance], written);
         }
         for id in [1, 2] {
             journal.forget(InstanceId(id)).expect("forget");

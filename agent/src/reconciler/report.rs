@@ -145,8 +145,13 @@ impl Outbox {
         };
         self.full_due &= !under_way.report.full;
         self.acked = under_way.told;
-        let dead = under_way.report.instances.iter().filter(|it| it.found_dead);
-        dead.filter_map(|it| it.instance_id.parse().ok()).collect()
+        let dead = under_way
+            .report
+            .instances
+            .iter()
+            .filter(|instance| instance.found_dead);
+        dead.filter_map(|instance| instance.instance_id.parse().ok())
+            .collect()
     }
 }
 
@@ -174,10 +179,10 @@ pub fn observe(machine: &LocalInstance) -> ObservedInstance {
         },
         reboot_count: machine.reboots.unwrap_or(0),
         failed_generation: match &machine.phase {
-            Phase::Failed(it)
-                if state == InstanceState::Failed && it.version.epoch == machine.epoch =>
+            Phase::Failed(failure)
+                if state == InstanceState::Failed && failure.version.epoch == machine.epoch =>
             {
-                it.version.generation
+                failure.version.generation
             }
             _ => 0,
         },
@@ -187,7 +192,7 @@ pub fn observe(machine: &LocalInstance) -> ObservedInstance {
 fn state_and_stage(machine: &LocalInstance) -> (InstanceState, InstanceStage) {
     use InstanceStage as Stage;
     use InstanceState as State;
-    let is_being_cut = machine.busy.is_some_and(|it| it.verb == Verb::PowerCut);
+    let is_being_cut = machine.busy.is_some_and(|busy| busy.verb == Verb::PowerCut);
     let pair = match &machine.phase {
         Phase::Absent => (State::Pending, Stage::Unspecified),
         Phase::Fetching | Phase::Fetched => (State::Starting, Stage::Image),

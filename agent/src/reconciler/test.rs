@@ -408,7 +408,7 @@ async fn g2_hanging_starts_of_one_project_delay_no_other_and_end_after_a_stop() 
     };
     let greedy: Vec<_> = (10..40).map(InstanceId).collect();
     host.inside().hanging.clone_from(&greedy);
-    let mut list: Vec<_> = greedy.iter().map(|it| of(2, *it, None)).collect();
+    let mut list: Vec<_> = greedy.iter().map(|id| of(2, *id, None)).collect();
     agent.list(list.clone()).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let begun = tokio::time::Instant::now();
@@ -421,13 +421,13 @@ async fn g2_hanging_starts_of_one_project_delay_no_other_and_end_after_a_stop() 
         .list(
             greedy
                 .iter()
-                .map(|it| of(2, *it, Some(Desire::Stopped)))
+                .map(|id| of(2, *id, Some(Desire::Stopped)))
                 .collect(),
         )
         .await;
     tokio::time::sleep(Duration::from_secs(15)).await;
     let view = agent.view.borrow();
-    let states: Vec<_> = greedy.iter().map(|it| view.instances[it].state()).collect();
+    let states: Vec<_> = greedy.iter().map(|id| view.instances[id].state()).collect();
     assert_eq!(states, [State::Stopped; 30]);
 }
 

@@ -249,7 +249,7 @@ impl Runtime for Containers {
         let mut copies = Vec::new();
         for disk in disks {
             let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
-            copies.push((disk.as_ref().filter(|it| it.user.slot.is_some()), to));
+            copies.push((disk.as_ref().filter(|disk| disk.user.slot.is_some()), to));
         }
         self.copy_still(record, relock, copies).await
     }

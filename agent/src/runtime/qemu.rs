@@ -117,7 +117,7 @@ impl Qemu {
     ) -> Result<Option<String>, DriverError> {
         let asking = async {
             let agent = self.guest_agent(instance, locked, Duration::ZERO).await?;
-            guest_agent::mounts::of_disk(&agent, &volume.to_string()).await
+            guest_agent::mounts::mount_point_of_disk(&agent, &volume.to_string()).await
         };
         asking
             .await
@@ -330,7 +330,7 @@ impl Runtime for Qemu {
         let is_plugged = volume::attach(&record.spec, live, disk).await?;
         self.host
             .volumes
-            .note(disk.spec.id, |it| it.awaits_start = !is_plugged);
+            .note(disk.spec.id, |facts| facts.awaits_start = !is_plugged);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! Converts a tenant's file into an image. `cloudctl` does it, jailed like QEMU and without a network.
-//! Whatever it leaves in its directory is untrusted.
+//! Converts a tenant's file into an image. `cloudctl` does it, jailed like QEMU and without a
+//! network. Whatever it leaves in its directory is untrusted.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -35,10 +35,10 @@ const TIME_MAX: Duration = Duration::from_secs(3600);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// An import leaves guests at least this much of the disk, and half of what was free before it.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Of the image's description, which may hold UEFI variables.
+/// The limit on the image's description, which may hold UEFI variables.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
-/// Its files are removed on drop.
+/// One import. Its files are removed on drop.
 pub struct Conversion {
     host: Arc<Host>,
     directory: PathBuf,
@@ -51,17 +51,17 @@ fn program() -> io::Result<PathBuf> {
 }
 
 pub fn is_possible() -> bool {
-    program().is_ok_and(|it| it.exists()) && Path::new(CONVERTERS[0]).exists()
+    program().is_ok_and(|path| path.exists()) && Path::new(CONVERTERS[0]).exists()
 }
 
-fn place(host: &Host) -> PathBuf {
+fn imports_directory(host: &Host) -> PathBuf {
     host.config.instances_dir.with_file_name("imports")
 }
 
 /// Removes what an agent left that was killed.
 pub async fn sweep(host: &Host) -> io::Result<()> {
     host.cgroups.remove(CGROUP).await?;
-    unless_absent(fs::remove_dir_all(place(host)))
+    unless_absent(fs::remove_dir_all(imports_directory(host)))
 }
 
 fn free_bytes(directory: &Path) -> io::Result<u64> {
@@ -71,7 +71,7 @@ fn free_bytes(directory: &Path) -> io::Result<u64> {
 
 impl Conversion {
     pub fn new(host: Arc<Host>) -> io::Result<Self> {
-        let directory = place(&host).join(format!("{:016x}", rand::random::<u64>()));
+        let directory = imports_directory(&host).join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir_all(&directory)?;
         Ok(Self {
             source: File::create(directory.join(SOURCE))?.into(),
@@ -96,9 +96,9 @@ impl Conversion {
     }
 
     /// Returns the encoded image, and its disk.
-    pub async fn run(&mut self, asked: &ConvertTarget) -> io::Result<(Vec<u8>, File)> {
+    pub async fn run(&mut self, request: &ConvertTarget) -> io::Result<(Vec<u8>, File)> {
         self.source.flush().await?;
-        fs::write(self.directory.join(REQUEST), asked.encode_to_vec())?;
+        fs::write(self.directory.join(REQUEST), request.encode_to_vec())?;
         let uid = uid::of_snapshot_builder(self.host.config.uid_base);
         for name in [SOURCE, REQUEST, "."] {
             lchown(self.directory.join(name), Some(uid), Some(uid))?;
@@ -133,10 +133,8 @@ impl Conversion {
             sockets: Some(self.directory.clone()),
             fencer: None,
         };
-        let (_child, begun) = (
-            host::blocking(move || Child::start(launch, NICE, CGROUP)).await?,
-            Instant::now(),
-        );
+        let _child = host::blocking(move || Child::start(launch, NICE, CGROUP)).await?;
+        let begun = Instant::now();
         while timeout(LOOK_EVERY, ours.read_u8()).await.is_err() {
             self.check_space()?;
             if begun.elapsed() > TIME_MAX {

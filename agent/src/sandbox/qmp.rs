@@ -59,7 +59,7 @@ impl Error {
         let says = |cause: &str| {
             ["not found", "Failed to find"]
                 .iter()
-                .any(|it| cause.contains(it))
+                .any(|phrase| cause.contains(phrase))
         };
         matches!(self, Self::Refused { cause, .. } if says(cause))
     }

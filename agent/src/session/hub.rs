@@ -196,7 +196,9 @@ impl Hub {
                     .record_claim(from, said.leader, said.term, now_ms);
             }
             Message::Desired(desired) if leads => self.accept_desired(desired),
-            Message::Desired(desired) => link.desired = Some(desired).filter(|it| it.since == 0),
+            Message::Desired(desired) => {
+                link.desired = Some(desired).filter(|desired| desired.since == 0)
+            }
             Message::NetworkChanges(changes) if leads => self.obey_networks(changes),
             Message::Networks(networks) if leads => {
                 self.obey_networks(mirror::from_complete(networks))
@@ -243,7 +245,7 @@ impl Hub {
 
     fn leader_sends_changes(&self) -> bool {
         let link = self.leader.and_then(|link| self.links.get(&link));
-        link.is_some_and(|it| it.sends_changes)
+        link.is_some_and(|link| link.sends_changes)
     }
 
     fn resume(&mut self, answer: Option<&HeartbeatAck>) {
@@ -325,7 +327,11 @@ impl Hub {
             return;
         }
         self.outputs.push(HubOutput::Sleep(
-            desired.instances.iter().filter_map(Orders::of).collect(),
+            desired
+                .instances
+                .iter()
+                .filter_map(Orders::from_desired)
+                .collect(),
         ));
         let has_storage = !desired.volumes.is_empty() || !desired.moves.is_empty();
         if !desired.same_storage

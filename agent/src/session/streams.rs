@@ -1,5 +1,5 @@
 //! What this host has of the leader's two streams, its desired state and its networks. A change
-//! counts only if it follows the last one. No I/O.
+//! counts only if it follows the last one. The module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Streams {
 
 #[derive(Default)]
 struct Stream {
-    /// 0 if only a snapshot can continue it.
+    /// The revision is 0 if only a snapshot can continue the stream.
     revision: u64,
     gate: RevisionGate,
     /// The sum of the checksums.
@@ -29,9 +29,10 @@ struct Stream {
     asked_after: u64,
 }
 
+/// Whether a message of a stream was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {
-    /// It is old, or one before it is missing.
+    /// The message is old, or one before it is missing.
     No,
     Yes,
     /// The result differs from the leader's. The next heartbeat's answer leads to a snapshot.
@@ -49,7 +50,7 @@ impl Stream {
     }
 
     fn reach(&mut self, revision: u64, digest: Option<u64>) -> Taken {
-        let agrees = digest.is_none_or(|it| it == self.digest);
+        let agrees = digest.is_none_or(|digest| digest == self.digest);
         self.revision = if agrees { revision } else { 0 };
         if agrees {
             Taken::Yes
@@ -58,7 +59,8 @@ impl Stream {
         }
     }
 
-    /// Its revision, if the leader must be told.
+    /// Returns the stream's revision if the leader must get it. `answer` has the sequence number of
+    /// a heartbeat, and the leader's revision in its answer.
     fn ask(&mut self, beats: u64, answer: Option<(u64, Option<u64>)>) -> Option<u64> {
         let differs =
             |(sequence, theirs)| sequence > self.asked_after && theirs != Some(self.revision);
@@ -89,12 +91,17 @@ impl Streams {
                 .iter()
                 .filter_map(|id| self.instances.remove(id)),
         );
-        for it in &desired.instances {
-            let id = it.instance_id.parse().map_or(0, |id: InstanceId| id.0);
-            dropped.extend(self.instances.insert(id, it.checksum));
+        for instance in &desired.instances {
+            let id = instance
+                .instance_id
+                .parse()
+                .map_or(0, |id: InstanceId| id.0);
+            dropped.extend(self.instances.insert(id, instance.checksum));
         }
-        self.desired
-            .count(desired.instances.iter().map(|it| it.checksum), dropped);
+        self.desired.count(
+            desired.instances.iter().map(|instance| instance.checksum),
+            dropped,
+        );
         self.desired.reach(desired.revision, desired.digest)
     }
 
@@ -102,15 +109,17 @@ impl Streams {
         if !self.networks.admits(changes.since, changes.revision) {
             return Taken::No;
         }
-        let dropped = self.records.apply(changes, |it| it.checksum);
-        let added = changes.networks.iter().flat_map(|it| &it.records);
-        self.networks.count(added.map(|it| it.checksum), dropped);
+        let dropped = self.records.apply(changes, |record| record.checksum);
+        let added = changes.networks.iter().flat_map(|change| &change.records);
+        self.networks
+            .count(added.map(|record| record.checksum), dropped);
         self.networks.reach(changes.revision, changes.digest)
     }
 
     /// Makes the next leader send snapshots.
     pub fn interrupt(&mut self) {
-        (self.desired.revision, self.networks.revision) = (0, 0);
+        self.desired.revision = 0;
+        self.networks.revision = 0;
     }
 
     /// Call after a restore: the new log's indexes are not comparable with the old ones.
@@ -124,12 +133,14 @@ impl Streams {
     /// differ. `beats` is the last heartbeat that was sent.
     pub fn resume(&mut self, beats: u64, answer: Option<&HeartbeatAck>) -> Option<Resume> {
         let mut resume = Resume {
-            desired_revision: self
-                .desired
-                .ask(beats, answer.map(|it| (it.sequence, it.desired_revision))),
-            networks_revision: self
-                .networks
-                .ask(beats, answer.map(|it| (it.sequence, it.networks_revision))),
+            desired_revision: self.desired.ask(
+                beats,
+                answer.map(|ack| (ack.sequence, ack.desired_revision)),
+            ),
+            networks_revision: self.networks.ask(
+                beats,
+                answer.map(|ack| (ack.sequence, ack.networks_revision)),
+            ),
             ..Resume::default()
         };
         if resume.networks_revision.is_some() {

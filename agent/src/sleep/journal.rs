@@ -1,5 +1,5 @@
-//! What a host stores about one instance's sleep: the leader's last orders, and the sleeps and wakes
-//! that the leader has not confirmed. No I/O; the simulator runs it too.
+//! What a host stores about one instance's sleep: the leader's last settings, and the sleeps and
+//! wakes that the leader has not confirmed. The module does no I/O, so the simulator runs it too.
 
 use nube_proto::agent::v1::{DesiredInstance, SleepJournal, SleepReport};
 use nube_proto::v1::DesiredState;
@@ -8,85 +8,98 @@ use nube_types::limits::SLEEP_ENTRIES_MAX;
 use nube_types::sleep::{Entry, Policy};
 use serde::{Deserialize, Serialize};
 
-/// So that a report fits one message.
+/// The limit makes a report fit one message.
 const ENTRIES_PER_REPORT_MAX: usize = 5_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// See `DesiredSleep`.
+/// The leader's settings for one instance's sleep. `DesiredSleep` describes the fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders {
     epoch: u32,
-    /// False after a stop, which is also how a spending limit arrives.
+    /// This is false after a stop, which is also how a spending limit arrives.
     pub runs: bool,
     pub policy: Policy,
     request: u64,
     wake: bool,
     until_woken: bool,
     acknowledged: u64,
-    /// `None` if the cluster has nothing about this instance's sleep. Never on the host's disk.
+    /// This is `None` if the cluster has nothing about this instance's sleep. It is never on disk.
     #[serde(skip)]
     pub key: Option<[u8; 32]>,
 }
 
 impl Orders {
-    pub fn of(desired: &DesiredInstance) -> Option<(InstanceId, Self)> {
-        let it = desired.sleep.clone().unwrap_or_default();
+    /// Returns `None` if the instance's ID is invalid.
+    pub fn from_desired(desired: &DesiredInstance) -> Option<(InstanceId, Self)> {
+        let sleep = desired.sleep.clone().unwrap_or_default();
         let orders = Self {
             epoch: desired.placement_epoch,
             runs: desired.state() == DesiredState::Running,
-            // With a policy that this agent cannot read, it sleeps only on request.
-            policy: it.policy.and_then(|it| it.check().ok()).unwrap_or_default(),
-            request: it.request,
-            wake: it.wake,
-            until_woken: it.until_woken,
-            acknowledged: it.acknowledged,
-            key: it.key[..].try_into().ok(),
+            // With a policy that this agent cannot read, the instance sleeps only on request.
+            policy: sleep
+                .policy
+                .and_then(|policy| policy.check().ok())
+                .unwrap_or_default(),
+            request: sleep.request,
+            wake: sleep.wake,
+            until_woken: sleep.until_woken,
+            acknowledged: sleep.acknowledged,
+            key: sleep.key[..].try_into().ok(),
         };
         Some((desired.instance_id.parse().ok()?, orders))
     }
 }
 
+/// The stored state of one instance's sleep.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
     pub orders: Orders,
-    /// It stays after its confirmation, because a restored cluster needs it again.
+    /// The newest entry. It stays after its confirmation, because a restored cluster needs it.
     pub last: Entry,
+    /// The older entries that the leader has not confirmed, oldest first.
     earlier: Vec<Entry>,
+    /// The owner has put the instance to sleep "until woken".
     ignores_traffic: bool,
     /// A UTC day, and the milliseconds awake in it.
     awake: (u64, u64),
-    /// Of the SSH keys that the guest has.
+    /// The version of the SSH keys that the guest has.
     pub keys_version: u64,
 }
 
 impl Journal {
+    /// Takes the leader's settings, and drops the entries that they confirm.
     pub fn obey(&mut self, mut orders: Orders) {
         orders.key = orders.key.or(self.orders.key);
-        self.earlier.retain(|it| it.sequence > orders.acknowledged);
+        self.earlier
+            .retain(|entry| entry.sequence > orders.acknowledged);
         self.orders = orders;
     }
 
-    /// Whether the owner's open request is to sleep.
+    /// Returns the owner's open request, if there is one: `true` to sleep, `false` to wake.
     pub fn request(&self) -> Option<bool> {
         (self.orders.request > self.last.request).then_some(!self.orders.wake)
     }
 
-    /// The next entry answers the open request, if that asks for this.
+    /// Adds an entry. It answers the open request if that matches `sleeps`.
     pub fn answer(&mut self, sleeps: bool, now_ms: u64, change: impl FnOnce(&mut Entry)) {
         let mut request = self.last.request;
         if self.request() == Some(sleeps) {
-            (request, self.ignores_traffic) = (self.orders.request, self.orders.until_woken);
+            request = self.orders.request;
+            self.ignores_traffic = self.orders.until_woken;
         }
-        self.add(now_ms, |it| {
-            (it.request, it.problem, it.is_brief) = (request, String::new(), false);
-            change(it);
+        self.add(now_ms, |entry| {
+            entry.request = request;
+            entry.problem = String::new();
+            entry.is_brief = false;
+            change(entry);
         });
     }
 
-    /// Numbered by time, so that no number returns if a crash loses an entry that was reported.
+    /// Adds an entry that is the last one with `change` applied. Entries are numbered by time, so
+    /// that no number returns if a crash loses an entry that was reported.
     pub fn add(&mut self, now_ms: u64, change: impl FnOnce(&mut Entry)) {
-        let old = self.last.clone();
-        self.last.sequence = old
+        let previous = self.last.clone();
+        self.last.sequence = previous
             .sequence
             .max(self.orders.acknowledged)
             .saturating_add(1)
@@ -98,16 +111,17 @@ impl Journal {
             self.ignores_traffic &= self.last.is_brief;
         }
         // The bill needs only the changes.
-        if old.sequence > self.orders.acknowledged
+        if previous.sequence > self.orders.acknowledged
             && self
                 .earlier
                 .last()
-                .is_none_or(|it| it.is_asleep != old.is_asleep)
+                .is_none_or(|entry| entry.is_asleep != previous.is_asleep)
         {
-            self.earlier.push(old);
+            self.earlier.push(previous);
         }
     }
 
+    /// Returns whether the owner has put the instance to sleep so that traffic does not wake it.
     pub fn is_until_woken(&self) -> bool {
         self.ignores_traffic
     }
@@ -116,47 +130,47 @@ impl Journal {
         self.earlier.len() >= SLEEP_ENTRIES_MAX
     }
 
+    /// Returns the time awake in the current UTC day.
     fn awake_ms(&self, now_ms: u64) -> u64 {
-        if self.awake.0 == now_ms / DAY_MS {
-            self.awake.1
-        } else {
-            0
-        }
+        let (day, awake_ms) = self.awake;
+        if day == now_ms / DAY_MS { awake_ms } else { 0 }
     }
 
     pub fn count_awake(&mut self, ms: u64, now_ms: u64) {
         self.awake = (now_ms / DAY_MS, self.awake_ms(now_ms).saturating_add(ms));
     }
 
+    /// Returns whether traffic wakes the instance and keeps it awake.
     pub fn heeds_traffic(&self, now_ms: u64) -> bool {
         let has_time = self
             .orders
             .policy
             .seconds_per_day
-            .is_none_or(|it| self.awake_ms(now_ms) / 1000 < it.into());
+            .is_none_or(|limit_s| self.awake_ms(now_ms) / 1000 < limit_s.into());
         self.orders.runs && !self.ignores_traffic && has_time
     }
 
+    /// Returns the entries that the leader has not confirmed.
     pub fn message(&self, id: InstanceId) -> SleepJournal {
-        let open = self
+        let unconfirmed = self
             .earlier
             .iter()
             .chain([&self.last])
-            .filter(|it| it.sequence > self.orders.acknowledged);
+            .filter(|entry| entry.sequence > self.orders.acknowledged);
         SleepJournal {
             instance_id: id.to_string(),
             placement_epoch: self.orders.epoch,
-            entries: open.cloned().map(Into::into).collect(),
+            entries: unconfirmed.cloned().map(Into::into).collect(),
         }
     }
 }
 
-/// `None` if the leader has everything.
+/// Gives each journal an equal share of a report. Returns `None` if the leader has every entry.
 pub fn report(journals: impl Iterator<Item = SleepJournal>, now_ms: u64) -> Option<SleepReport> {
-    let mut journals = Vec::from_iter(journals.filter(|it| !it.entries.is_empty()));
+    let mut journals = Vec::from_iter(journals.filter(|journal| !journal.entries.is_empty()));
     let share = ENTRIES_PER_REPORT_MAX.checked_div(journals.len())?.max(1);
-    for it in &mut journals {
-        it.entries.truncate(share);
+    for journal in &mut journals {
+        journal.entries.truncate(share);
     }
     Some(SleepReport {
         sent_at_ms: now_ms,

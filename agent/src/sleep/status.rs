@@ -7,18 +7,19 @@ use tokio::time::Instant;
 
 use super::{Journal, Orders, now_ms};
 
-/// After work for which it was woken. The next step of that work may follow.
+/// The time awake after work of the host, because the next step of that work may follow.
 const LINGER: Duration = Duration::from_secs(3);
-/// After a failed attempt to sleep, which may have paused the guest.
+/// The time awake after a failed attempt to sleep, which may have paused the guest.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// A reason to be awake, from the weakest.
+/// A reason to be awake. The variants are ordered from the weakest to the strongest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Afterwards it sleeps again.
+    /// Work of the host, such as a backup. Afterwards the instance sleeps again.
     Work(&'static str),
-    /// Also CPU use, which any client can cause too.
+    /// Traffic, or CPU use, which any client can cause too.
     Traffic(String),
+    /// An action of the instance's owner.
     Owner(&'static str),
 }
 
@@ -35,71 +36,90 @@ impl Cause {
     }
 }
 
+/// What the agent knows about one instance's sleep: its journal, and what is only in memory.
 #[derive(Debug)]
 pub struct Status {
     pub journal: Journal,
-    /// Otherwise it is only held awake, in case its first orders arrive meanwhile.
-    pub(super) is_tended: bool,
+    /// The instance can sleep. Otherwise it is only held awake, in case its first settings arrive.
+    pub(super) is_tracked: bool,
     /// The journal's file is behind.
     pub is_dirty: bool,
-    /// From the decision to sleep until the guest is ready again.
-    pub is_away: bool,
-    /// The power button is pressed once it is awake.
+    /// This is true from the decision to sleep until the guest is ready again.
+    pub is_suspended: bool,
+    /// The power button is pressed once the instance is awake.
     pub owes_shutdown: bool,
-    /// Failed attempts to wake.
+    /// The number of failed attempts to wake.
     pub failures: u64,
     pub known_since: Instant,
     holds: Vec<Cause>,
-    /// The strongest hold since it went away.
-    call: Option<Cause>,
-    used: (Instant, Cause),
+    /// The strongest cause of a hold since the instance was suspended.
+    wake_cause: Option<Cause>,
+    last_use: LastUse,
+    /// Being idle does not put the instance to sleep before this time.
     not_before: Instant,
+}
+
+/// What restarted the idle time, and when.
+#[derive(Debug)]
+struct LastUse {
+    at: Instant,
+    cause: Cause,
+}
+
+impl LastUse {
+    fn now(cause: Cause) -> Self {
+        Self {
+            at: Instant::now(),
+            cause,
+        }
+    }
 }
 
 impl Default for Status {
     fn default() -> Self {
         Self {
             journal: Journal::default(),
-            is_tended: false,
+            is_tracked: false,
             is_dirty: false,
-            is_away: false,
+            is_suspended: false,
             owes_shutdown: false,
             failures: 0,
             known_since: Instant::now(),
             holds: Vec::new(),
-            call: None,
-            used: (Instant::now(), Cause::Owner("its start")),
+            wake_cause: None,
+            last_use: LastUse::now(Cause::Owner("its start")),
             not_before: Instant::now(),
         }
     }
 }
 
 impl Status {
-    pub(super) fn obey(&mut self, orders: Orders) {
+    pub(super) fn apply_settings(&mut self, orders: Orders) {
         if orders.policy != self.journal.orders.policy {
-            self.used = (Instant::now(), Cause::Owner("a change of its settings"));
+            self.last_use = LastUse::now(Cause::Owner("a change of its settings"));
         }
         self.is_dirty |= orders != self.journal.orders;
         self.journal.obey(orders);
     }
 
     pub(super) fn hold(&mut self, cause: Cause) {
-        match self.is_away {
-            true => self.call = self.call.take().max(Some(cause.clone())),
+        match self.is_suspended {
+            true => self.wake_cause = self.wake_cause.take().max(Some(cause.clone())),
             false => self.note(cause.clone()),
         }
         self.holds.push(cause);
     }
 
     pub(super) fn release(&mut self, cause: &Cause) {
-        if let Some(at) = self.holds.iter().position(|it| it == cause) {
-            let cause = self.holds.remove(at);
+        if let Some(index) = self.holds.iter().position(|hold| hold == cause) {
+            let cause = self.holds.remove(index);
             self.note(cause);
         }
     }
 
+    /// Returns whether the status can be forgotten.
     pub(super) fn is_vacant(&self) -> bool {
-        !self.is_tended && self.holds.is_empty()
+        !self.is_tracked && self.holds.is_empty()
     }
 
     fn postpone(&mut self, time: Duration) {
@@ -112,50 +132,57 @@ impl Status {
             return self.postpone(LINGER);
         }
         if self.journal.last.is_brief {
-            self.journal.add(now_ms(), |it| it.is_brief = false);
+            self.journal.add(now_ms(), |entry| entry.is_brief = false);
             self.is_dirty = true;
         }
-        self.used = (Instant::now(), cause);
+        self.last_use = LastUse::now(cause);
     }
 
-    /// Returns whether it must wake first.
+    /// Keeps the instance awake for its shutdown. Returns whether it must wake first.
     pub fn begin_shutdown(&mut self) -> bool {
-        self.owes_shutdown = self.is_away;
+        self.owes_shutdown = self.is_suspended;
         self.postpone(Duration::from_millis(STOP_GRACE_MS));
-        self.is_away
+        self.is_suspended
     }
 
-    pub fn come_back(&mut self, cause: Cause) {
-        self.is_away = false;
-        for it in self.call.take().into_iter().chain([cause]) {
-            self.note(it);
+    /// Ends the suspension, and notes why the instance is awake.
+    pub fn end_suspension(&mut self, cause: Cause) {
+        self.is_suspended = false;
+        for cause in self.wake_cause.take().into_iter().chain([cause]) {
+            self.note(cause);
         }
     }
 
     pub fn fail_to_sleep(&mut self, problem: String) {
         let is_brief = self.journal.last.is_brief;
-        self.journal.answer(true, now_ms(), |it| {
-            (it.is_asleep, it.is_brief, it.problem) = (false, is_brief, problem)
+        self.journal.answer(true, now_ms(), |entry| {
+            entry.is_asleep = false;
+            entry.is_brief = is_brief;
+            entry.problem = problem;
         });
-        (self.is_away, self.call) = (false, None);
+        self.is_suspended = false;
+        self.wake_cause = None;
         self.postpone(RETRY);
     }
 
     pub fn fail_to_wake(&mut self, problem: String) {
         if self.journal.request() == Some(false) || self.journal.last.problem != problem {
             self.journal
-                .answer(false, now_ms(), |it| it.problem = problem);
+                .answer(false, now_ms(), |entry| entry.problem = problem);
             self.is_dirty = true;
         }
-        (self.failures, self.call) = (self.failures + 1, None);
+        self.failures += 1;
+        self.wake_cause = None;
     }
 
+    /// Returns the rest of the idle time, or `None` if being idle never leads to sleep.
     fn idle_left(&self) -> Option<Duration> {
-        if matches!(self.used.1, Cause::Traffic(_)) && !self.journal.heeds_traffic(now_ms()) {
+        if matches!(self.last_use.cause, Cause::Traffic(_)) && !self.journal.heeds_traffic(now_ms())
+        {
             return Some(Duration::ZERO);
         }
-        let after = Duration::from_secs(self.journal.orders.policy.after_seconds?.into());
-        Some(after.saturating_sub(self.used.0.elapsed()))
+        let idle_time = Duration::from_secs(self.journal.orders.policy.after_seconds?.into());
+        Some(idle_time.saturating_sub(self.last_use.at.elapsed()))
     }
 
     pub fn should_sleep(&self) -> bool {
@@ -168,17 +195,19 @@ impl Status {
             && self.journal.request().unwrap_or(is_idle)
     }
 
-    /// Any reason besides traffic.
+    /// Returns a reason to wake other than traffic, if there is one.
     pub fn should_wake(&self) -> Option<Cause> {
         if self.owes_shutdown {
             return Some(Cause::Owner("its shutdown"));
         }
-        let asked = (self.journal.request() == Some(false)).then_some(Cause::Owner("a request"));
-        asked
-            .or(self.call.clone())
+        let requested =
+            (self.journal.request() == Some(false)).then_some(Cause::Owner("a request"));
+        requested
+            .or(self.wake_cause.clone())
             .filter(|_| self.journal.orders.runs)
     }
 
+    /// Describes, for the owner, what keeps the instance awake.
     pub fn awake_because(&self) -> String {
         if let Some(cause) = self.holds.iter().max() {
             return cause.text().to_owned();
@@ -187,7 +216,7 @@ impl Status {
             .idle_left()
             .unwrap_or_default()
             .max(self.not_before - Instant::now());
-        let (at, cause) = &self.used;
+        let LastUse { at, cause } = &self.last_use;
         format!(
             "{}, {} s ago; it sleeps in {} s",
             cause.text(),

@@ -1,5 +1,5 @@
-//! Which frames on an instance's port count as use. Those for the guest have passed its security
-//! groups. Those from it have not, so only an open flow's count.
+//! Decides which frames on an instance's port count as use. Frames for the guest have passed its
+//! security groups. Frames from it have not, so they count only as part of an open flow.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,6 +9,13 @@ use nube_types::sleep::Policy;
 use crate::guest::PortSpec;
 use crate::host::conntrack::{TCP, Tuple, UDP};
 
+const ETHERNET_HEADER_BYTES: usize = 14;
+const ETHERTYPE_OFFSET: usize = 12;
+const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
+const IPV6_HEADER_BYTES: usize = 40;
+const ECHO_REQUEST: u8 = 8;
+const ECHO_REQUEST_V6: u8 = 128;
 const ICMP: u8 = 1;
 const ICMP_V6: u8 = 58;
 const SYN: u8 = 2;
@@ -17,62 +24,75 @@ const ACK: u8 = 16;
 /// Most guests ask for the time all day.
 const NTP: u16 = 123;
 const UDP_HEADER_BYTES: usize = 8;
-/// Guests open their own connections from here on.
+/// Guests open their own connections from this port upwards.
 const EPHEMERAL: u16 = 32_768;
 
+/// A frame that counts as use of the instance.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Traffic {
+    /// The description that the owner sees.
     pub text: String,
-    /// A bare acknowledgement or the end of a connection is worth no wake.
+    /// This is false for a bare acknowledgement or the end of a connection.
     pub wakes: bool,
-    /// It seems to belong to a connection that the guest has opened.
+    /// The frame seems to belong to a connection that the guest has opened.
     pub is_own: bool,
-    /// It counts only if the guest has really opened this flow. It could also be an answer to a
-    /// client that the policy excludes, or a datagram that the security groups drop.
+    /// The frame counts only if the guest has really opened this flow. It could also be an answer
+    /// to a client that the policy excludes, or a datagram that the security groups drop.
     pub if_opened: Option<Tuple>,
 }
 
-fn bytes<const N: usize>(of: &[u8], at: usize) -> Option<[u8; N]> {
-    of.get(at..)?.first_chunk().copied()
+struct Packet<'a> {
+    from: IpAddr,
+    to: IpAddr,
+    protocol: u8,
+    /// The part of the payload that was captured.
+    payload: &'a [u8],
+    /// The payload's full length, according to the IP header.
+    payload_bytes: usize,
 }
 
-fn number(of: &[u8], at: usize) -> Option<u16> {
-    bytes(of, at).map(u16::from_be_bytes)
+fn bytes_at<const N: usize>(data: &[u8], offset: usize) -> Option<[u8; N]> {
+    data.get(offset..)?.first_chunk().copied()
 }
 
-/// The source and destination, the protocol, and the payload with its full length.
-fn packet(frame: &[u8]) -> Option<([IpAddr; 2], u8, &[u8], usize)> {
-    let ip = frame.get(14..)?;
-    match number(frame, 12)? {
+fn u16_at(data: &[u8], offset: usize) -> Option<u16> {
+    bytes_at(data, offset).map(u16::from_be_bytes)
+}
+
+fn parse_packet(frame: &[u8]) -> Option<Packet<'_>> {
+    let ip = frame.get(ETHERNET_HEADER_BYTES..)?;
+    match u16_at(frame, ETHERTYPE_OFFSET)? {
         // Only a first fragment has ports.
-        0x0800 if number(ip, 6)? << 3 == 0 => {
-            let header = usize::from(ip.first()? & 15) * 4;
-            let length = usize::from(number(ip, 2)?).saturating_sub(header);
-            Some((
-                [bytes::<4>(ip, 12)?.into(), bytes::<4>(ip, 16)?.into()],
-                *ip.get(9)?,
-                ip.get(header..)?,
-                length,
-            ))
+        ETHERTYPE_IPV4 if u16_at(ip, 6)? << 3 == 0 => {
+            let header_bytes = usize::from(ip.first()? & 15) * 4;
+            let total_bytes = usize::from(u16_at(ip, 2)?);
+            Some(Packet {
+                from: bytes_at::<4>(ip, 12)?.into(),
+                to: bytes_at::<4>(ip, 16)?.into(),
+                protocol: *ip.get(9)?,
+                payload: ip.get(header_bytes..)?,
+                payload_bytes: total_bytes.saturating_sub(header_bytes),
+            })
         }
-        0x86dd => Some((
-            [bytes::<16>(ip, 8)?.into(), bytes::<16>(ip, 24)?.into()],
-            *ip.get(6)?,
-            ip.get(40..)?,
-            number(ip, 4)?.into(),
-        )),
+        ETHERTYPE_IPV6 => Some(Packet {
+            from: bytes_at::<16>(ip, 8)?.into(),
+            to: bytes_at::<16>(ip, 24)?.into(),
+            protocol: *ip.get(6)?,
+            payload: ip.get(IPV6_HEADER_BYTES..)?,
+            payload_bytes: u16_at(ip, 4)?.into(),
+        }),
         _ => None,
     }
 }
 
 fn is_service(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(it) => [METADATA, RESOLVER].contains(&it),
-        IpAddr::V6(it) => it == METADATA_V6 || it.is_unicast_link_local(),
+        IpAddr::V4(address) => [METADATA, RESOLVER].contains(&address),
+        IpAddr::V6(address) => address == METADATA_V6 || address.is_unicast_link_local(),
     }
 }
 
-fn is_for_many(address: IpAddr) -> bool {
+fn is_multicast_or_broadcast(address: IpAddr) -> bool {
     address.is_multicast() || address == Ipv4Addr::BROADCAST
 }
 
@@ -83,27 +103,40 @@ fn is_ntp_answer(datagram: &[u8]) -> bool {
         .is_none_or(|first| matches!(first & 7, 4 | 5))
 }
 
-/// `None` if this Ethernet frame does not count. `is_checked` if health checks may run.
-pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> Option<Traffic> {
-    let ([from, to], protocol, payload, length) = packet(frame)?;
-    let (mut ports, mut flags, mut has_data) = ([0; 2], 0, true);
-    if matches!(protocol, TCP | UDP) {
-        ports = [number(payload, 0)?, number(payload, 2)?];
-    }
+/// Returns `None` if this Ethernet frame does not count as use.
+pub fn classify(
+    frame: &[u8],
+    port: &PortSpec,
+    policy: &Policy,
+    has_health_checks: bool,
+) -> Option<Traffic> {
+    let Packet {
+        from,
+        to,
+        protocol,
+        payload,
+        payload_bytes,
+    } = parse_packet(frame)?;
+    let (from_port, to_port) = match protocol {
+        TCP | UDP => (u16_at(payload, 0)?, u16_at(payload, 2)?),
+        _ => (0, 0),
+    };
+    let mut flags = 0;
+    let mut has_data = true;
     if protocol == TCP {
-        (flags, has_data) = (
-            *payload.get(13)?,
-            length > usize::from(payload.get(12)? >> 4) * 4,
-        );
+        flags = *payload.get(13)?;
+        let header_bytes = usize::from(payload.get(12)? >> 4) * 4;
+        has_data = payload_bytes > header_bytes;
     }
-    if !frame.starts_with(&port.mac) {
+    let is_for_guest = frame.starts_with(&port.mac);
+    if !is_for_guest {
         let counts = match protocol {
-            TCP => flags & (SYN | RST) == 0 && ports[0] >= EPHEMERAL,
-            UDP => ports[1] != NTP && !is_for_many(to),
+            TCP => flags & (SYN | RST) == 0 && from_port >= EPHEMERAL,
+            UDP => to_port != NTP && !is_multicast_or_broadcast(to),
             _ => false,
         };
-        let needs_proof = protocol == UDP || !policy.admits(to, ports[0]);
-        let ends = [(from, ports[0]), (to, ports[1])];
+        let needs_proof = protocol == UDP || !policy.admits(to, from_port);
+        let ends = [(from, from_port), (to, to_port)];
         return (counts && !is_service(to) && to != port.gateway).then(|| Traffic {
             text: format!("its connection to {to}"),
             wakes: false,
@@ -112,24 +145,24 @@ pub fn of(frame: &[u8], port: &PortSpec, policy: &Policy, is_checked: bool) -> O
         });
     }
     let text = match (protocol, *payload.first()?) {
-        // Health checks send no data. Tunnels come from there too, and a single host's balancers.
-        (TCP, _) if from == port.gateway && !has_data && is_checked => return None,
+        // Health checks send no data. Tunnels and a single host's balancers use that address too.
+        (TCP, _) if from == port.gateway && !has_data && has_health_checks => return None,
         _ if from == port.gateway && protocol != TCP
             || is_service(from)
-            || !policy.admits(from, ports[1]) =>
+            || !policy.admits(from, to_port) =>
         {
             return None;
         }
-        (UDP, _) if ports[0] == NTP && is_ntp_answer(payload) => return None,
-        (TCP | UDP, _) => format!("traffic from {from} to port {}", ports[1]),
-        (ICMP, 8) | (ICMP_V6, 128) => format!("a ping from {from}"),
+        (UDP, _) if from_port == NTP && is_ntp_answer(payload) => return None,
+        (TCP | UDP, _) => format!("traffic from {from} to port {to_port}"),
+        (ICMP, ECHO_REQUEST) | (ICMP_V6, ECHO_REQUEST_V6) => format!("a ping from {from}"),
         (ICMP | ICMP_V6, _) => return None,
         _ => format!("traffic from {from}"),
     };
     Some(Traffic {
         text,
         wakes: has_data || flags & SYN != 0,
-        is_own: ports[1] >= EPHEMERAL && flags & (SYN | ACK) != SYN,
+        is_own: to_port >= EPHEMERAL && flags & (SYN | ACK) != SYN,
         if_opened: None,
     })
 }
@@ -156,7 +189,7 @@ mod test {
         }
     }
 
-    /// From port 123 to port 80 of the guest.
+    /// Returns a frame from port 123 to port 80 of the guest.
     fn frame(from: [u8; 4], protocol: u8, flags: u8, data_bytes: u8) -> Vec<u8> {
         let ip = [
             0x45,
@@ -196,15 +229,16 @@ mod test {
                 sources: Some(vec![source.parse().expect("a range")]),
                 ..Policy::default()
             };
-            let traffic = of(&sent, &port(), &policy, true).expect("it may count");
+            let traffic = classify(&sent, &port(), &policy, true).expect("it may count");
             assert_eq!(traffic.if_opened, expected);
         }
     }
 
     #[test]
     fn a_connection_or_its_data_wakes_and_background_traffic_does_not() {
-        let wakes = |frame: &[u8], is_checked| {
-            of(frame, &port(), &Policy::default(), is_checked).map(|it| it.wakes)
+        let wakes = |frame: &[u8], has_health_checks| {
+            classify(frame, &port(), &Policy::default(), has_health_checks)
+                .map(|traffic| traffic.wakes)
         };
         for (frame, expected) in [
             (frame(CLIENT, TCP, SYN, 0), Some(true)),
@@ -225,7 +259,7 @@ mod test {
         for (first_byte, wakes) in [(0x23, Some(true)), (0x21, Some(true)), (0x24, None)] {
             let mut datagram = frame(CLIENT, UDP, 0, 1);
             datagram[34 + UDP_HEADER_BYTES] = first_byte;
-            let traffic = of(&datagram, &port(), &Policy::default(), true);
+            let traffic = classify(&datagram, &port(), &Policy::default(), true);
             assert_eq!(
                 traffic.map(|traffic| traffic.wakes),
                 wakes,
@@ -247,7 +281,7 @@ mod test {
             sent[..6].fill(4);
             sent[30..34].copy_from_slice(&to);
             sent[36..38].copy_from_slice(&to_port.to_be_bytes());
-            let traffic = of(&sent, &port(), &Policy::default(), true);
+            let traffic = classify(&sent, &port(), &Policy::default(), true);
             assert_eq!(
                 traffic.is_some_and(|traffic| traffic.if_opened.is_some()),
                 counts,

@@ -28,92 +28,92 @@ fn id<T: std::str::FromStr<Err = nube_types::ParseIdError>>(text: &str) -> Resul
     text.parse().map_err(|error| format!("{error}"))
 }
 
-fn volume(it: DesiredVolume) -> Result<Arc<VolumeSpec>, String> {
-    let backend = VolumeBackend::try_from(it.backend).map_err(|_| "its backend is unknown")?;
-    if it.size_mib > *VOLUME_MIB.end() {
-        return Err(format!("{} MiB are too many", it.size_mib));
+fn volume(wire: DesiredVolume) -> Result<Arc<VolumeSpec>, String> {
+    let backend = VolumeBackend::try_from(wire.backend).map_err(|_| "its backend is unknown")?;
+    if wire.size_mib > *VOLUME_MIB.end() {
+        return Err(format!("{} MiB are too many", wire.size_mib));
     }
     Ok(Arc::new(VolumeSpec {
-        id: id(&it.volume_id)?,
-        generation: it.generation,
-        writer: it.writer,
-        size_mib: it.size_mib,
+        id: id(&wire.volume_id)?,
+        generation: wire.generation,
+        writer: wire.writer,
+        size_mib: wire.size_mib,
         is_ceph: backend == VolumeBackend::Ceph,
-        content: it
+        content: wire
             .content
             .try_into()
             .map_err(|_| "its content is unknown")?,
-        is_filled: it.filled,
-        source: it.source.map(source).transpose()?.flatten(),
-        user: it.user.map(user).transpose()?,
-        iops: it.iops,
-        mib_per_s: it.mib_per_second,
-        destroy: it.destroy,
+        is_filled: wire.filled,
+        source: wire.source.map(source).transpose()?.flatten(),
+        user: wire.user.map(user).transpose()?,
+        iops: wire.iops,
+        mib_per_s: wire.mib_per_second,
+        destroy: wire.destroy,
     }))
 }
 
-/// `None` for a container's image without a layer: the volume starts empty.
-fn source(it: VolumeSource) -> Result<Option<Source>, String> {
+/// Returns `None` for a container's image without a layer: the volume starts empty.
+fn source(wire: VolumeSource) -> Result<Option<Source>, String> {
     let checked = |blob| {
         convert::blob("source", Some(blob)).map(|(sha256, size_bytes)| Blob { sha256, size_bytes })
     };
-    Ok(match (it.backup_index, it.disk, it.layer) {
+    Ok(match (wire.backup_index, wire.disk, wire.layer) {
         (Some(index), ..) => Some(Source::Backup(checked(index)?)),
         (None, None, layer) => layer.map(checked).transpose()?.map(Source::Layer),
         (None, disk, layer) => {
             let image = Image {
                 disk,
-                disk_format: it.disk_format,
+                disk_format: wire.disk_format,
                 layer,
                 ..Image::default()
             };
             Some(Source::Image(Box::new(convert::image(
                 image,
-                it.disk_format,
+                wire.disk_format,
             )?)))
         }
     })
 }
 
-fn user(it: VolumeUser) -> Result<User, String> {
-    let slot = u8::try_from(it.slot)
+fn user(wire: VolumeUser) -> Result<User, String> {
+    let slot = u8::try_from(wire.slot)
         .ok()
         .filter(|slot| *slot < VOLUMES_PER_INSTANCE_MAX);
     let slot = slot.ok_or("its slot is out of range")?;
-    if !it.path.is_empty()
-        && (!it.path.starts_with('/') || it.path.split('/').any(|part| part == ".."))
+    if !wire.path.is_empty()
+        && (!wire.path.starts_with('/') || wire.path.split('/').any(|part| part == ".."))
     {
         return Err("its mount point is not an absolute path".to_owned());
     }
     Ok(User {
-        instance: id(&it.instance_id)?,
-        slot: (!it.root).then_some(slot),
-        path: it.path,
+        instance: id(&wire.instance_id)?,
+        slot: (!wire.root).then_some(slot),
+        path: wire.path,
     })
 }
 
-fn one_move(mut it: DesiredMove) -> Result<Arc<MoveSpec>, String> {
+fn one_move(mut wire: DesiredMove) -> Result<Arc<MoveSpec>, String> {
     // A transfer without a valid specification fails, and says so.
-    let guest = it
+    let guest = wire
         .instance
         .as_mut()
         .and_then(|instance| convert::guest_of(instance).ok());
     Ok(Arc::new(MoveSpec {
-        id: id(&it.operation_id)?,
-        step: it.step(),
-        is_live: it.live,
-        instance: it
+        id: id(&wire.operation_id)?,
+        step: wire.step(),
+        is_live: wire.live,
+        instance: wire
             .instance
             .map(|instance| id(&instance.instance_id))
             .transpose()?,
         guest: guest.map(Arc::new),
-        volumes: it
+        volumes: wire
             .volumes
             .into_iter()
             .map(volume)
             .collect::<Result<_, _>>()?,
-        target: it.target_address.parse().ok(),
-        key: it.key[..]
+        target: wire.target_address.parse().ok(),
+        key: wire.key[..]
             .try_into()
             .map_err(|_| "its key is not 32 bytes")?,
     }))

@@ -37,8 +37,8 @@ pub enum Job {
 impl Job {
     pub fn key(&self) -> Key {
         match self {
-            Self::Volume(it) => Key::Volume(it.id),
-            Self::Move(it) => Key::Move(it.id),
+            Self::Volume(volume) => Key::Volume(volume.id),
+            Self::Move(move_spec) => Key::Move(move_spec.id),
         }
     }
 
@@ -46,11 +46,11 @@ impl Job {
     pub fn step(&self) -> &'static str {
         match self {
             Self::Volume(_) => "sync",
-            Self::Move(it) => it.step.as_str_name(),
+            Self::Move(move_spec) => move_spec.step.as_str_name(),
         }
     }
 
-    /// Whether a result of one is a result of the other.
+    /// Returns whether a result of one job is a result of the other.
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Volume(a), Self::Volume(b)) => {
@@ -67,7 +67,7 @@ impl Job {
     }
 
     fn is_transfer(&self) -> bool {
-        matches!(self, Self::Move(it) if matches!(it.step, MoveStep::Send | MoveStep::Receive))
+        matches!(self, Self::Move(move_spec) if matches!(move_spec.step, MoveStep::Send | MoveStep::Receive))
     }
 }
 
@@ -102,7 +102,7 @@ pub enum Output {
 #[derive(Debug)]
 struct Entry {
     job: Job,
-    /// It may be for an earlier desired state.
+    /// The token and the job that runs now, which may be for an earlier desired state.
     running: Option<(u64, Job)>,
     result: Option<Result<(), String>>,
     failures: u32,
@@ -124,7 +124,7 @@ impl Core {
         let done = self
             .entries
             .values()
-            .filter(|it| it.result == Some(Ok(())) && it.running.is_none());
+            .filter(|entry| entry.result == Some(Ok(())) && entry.running.is_none());
         done.filter_map(|entry| match &entry.job {
             Job::Volume(volume) => Some(&**volume),
             Job::Move(_) => None,
@@ -133,30 +133,38 @@ impl Core {
 
     /// Handles one input. `now_ms` must not decrease.
     pub fn handle(&mut self, now_ms: u64, input: Input) -> Vec<Output> {
-        let (mut outputs, mut has_news) = (Vec::new(), false);
+        let mut outputs = Vec::new();
+        let mut has_new_result = false;
         match input {
             Input::Desired(desired) => self.desire(&desired, now_ms, &mut outputs),
             Input::Finished { key, token, result } => {
-                has_news = self
+                has_new_result = self
                     .entries
                     .get_mut(&key)
-                    .is_some_and(|it| it.finish(token, result, now_ms));
+                    .is_some_and(|entry| entry.finish(token, result, now_ms));
             }
             Input::Tick { broken, progress } => {
                 for id in broken {
                     self.entries
                         .entry(Key::Volume(id))
-                        .and_modify(|it| it.due_ms = Some(now_ms));
+                        .and_modify(|entry| entry.due_ms = Some(now_ms));
                 }
                 for (key, bytes) in progress {
-                    self.entries.entry(key).and_modify(|it| it.progress = bytes);
+                    self.entries
+                        .entry(key)
+                        .and_modify(|entry| entry.progress = bytes);
                 }
             }
         }
-        for entry in self.entries.values_mut().filter(|it| it.running.is_none()) {
+        for entry in self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.running.is_none())
+        {
             if entry.due_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
                 self.next_token += 1;
-                let (token, job) = (self.next_token, entry.job.clone());
+                let token = self.next_token;
+                let job = entry.job.clone();
                 entry.running = Some((token, job.clone()));
                 outputs.push(Output::Begin { token, job });
             }
@@ -167,7 +175,7 @@ impl Core {
         } else {
             REPORT_MS
         };
-        if !self.entries.is_empty() && (has_news || now_ms >= self.reported_ms + every_ms) {
+        if !self.entries.is_empty() && (has_new_result || now_ms >= self.reported_ms + every_ms) {
             self.reported_ms = now_ms;
             outputs.push(Output::Report(self.report()));
         }
@@ -180,10 +188,13 @@ impl Core {
         for job in volumes.chain(desired.moves.iter().cloned().map(Job::Move)) {
             let key = job.key();
             let entry = match before.remove(&key) {
-                Some(known) if known.job.is_same(&job) => Entry { job, ..known },
-                known => {
-                    let mut running = known.and_then(|it| it.running);
-                    if running.take_if(|(_, it)| !it.may_precede(&job)).is_some() {
+                Some(previous) if previous.job.is_same(&job) => Entry { job, ..previous },
+                previous => {
+                    let mut running = previous.and_then(|entry| entry.running);
+                    if running
+                        .take_if(|(_, running_job)| !running_job.may_precede(&job))
+                        .is_some()
+                    {
                         outputs.push(Output::Abort(key));
                     }
                     Entry {
@@ -198,7 +209,9 @@ impl Core {
             };
             self.entries.insert(key, entry);
         }
-        let unlisted = before.into_iter().filter(|(_, it)| it.running.is_some());
+        let unlisted = before
+            .into_iter()
+            .filter(|(_, entry)| entry.running.is_some());
         outputs.extend(unlisted.map(|(key, _)| Output::Abort(key)));
     }
 
@@ -210,21 +223,22 @@ impl Core {
                 .clone()
                 .and_then(Result::err)
                 .unwrap_or_default();
+            let (done_bytes, total_bytes) = entry.progress;
             match &entry.job {
                 Job::Volume(_) if entry.result.is_none() => {}
-                Job::Volume(it) => report.volumes.push(VolumeResult {
-                    volume_id: it.id.to_string(),
-                    generation: it.generation,
+                Job::Volume(volume) => report.volumes.push(VolumeResult {
+                    volume_id: volume.id.to_string(),
+                    generation: volume.generation,
                     problem,
                     ..VolumeResult::default()
                 }),
-                Job::Move(it) => report.moves.push(MoveResult {
-                    operation_id: it.id.to_string(),
-                    step: it.step.into(),
+                Job::Move(move_spec) => report.moves.push(MoveResult {
+                    operation_id: move_spec.id.to_string(),
+                    step: move_spec.step.into(),
                     done: entry.result == Some(Ok(())),
                     problem,
-                    done_bytes: entry.progress.0,
-                    total_bytes: entry.progress.1,
+                    done_bytes,
+                    total_bytes,
                 }),
             }
         }
@@ -233,7 +247,7 @@ impl Core {
 }
 
 impl Entry {
-    /// Whether the result is new.
+    /// Records a job's result, and returns whether it is new.
     fn finish(&mut self, token: u64, result: Result<(), String>, now_ms: u64) -> bool {
         let ran = self.running.take_if(|(running, _)| *running == token);
         if !ran.is_some_and(|(_, job)| job.is_same(&self.job)) {

@@ -52,13 +52,13 @@ impl Copies {
         let Some(index) = &asked.previous_index else {
             return Ok(Vec::new());
         };
-        let mut all = packs::read_index(&*self.copies, index).await?.packs;
-        all.retain(|pack| {
+        let mut sound = packs::read_index(&*self.copies, index).await?.packs;
+        sound.retain(|pack| {
             pack.file
                 .as_ref()
-                .is_some_and(|it| asked.sound_packs.contains(it))
+                .is_some_and(|file| asked.sound_packs.contains(file))
         });
-        Ok(all)
+        Ok(sound)
     }
 
     async fn send_backup<D: Driver>(
@@ -90,7 +90,7 @@ impl Copies {
             let index = Bytes::from(plan.index.encode_to_vec());
             let new = plan.index.packs.split_off(plan.first_new);
             let files =
-                |packs: &[BackupPack]| packs.iter().filter_map(|it| it.file.clone()).collect();
+                |packs: &[BackupPack]| packs.iter().filter_map(|pack| pack.file.clone()).collect();
             let made = BackupMade {
                 index: Some(packs::describe(&index)),
                 new_packs: files(&new),

@@ -15,6 +15,7 @@ use super::serial::{last, left};
 use crate::driver::Driver;
 use crate::reconciler::report::shorten;
 
+/// The queue for the host's one conversion at a time, in which projects take turns.
 pub struct Imports(Queue<Option<ProjectId>>);
 
 impl Default for Imports {
@@ -27,11 +28,11 @@ impl Imports {
     pub async fn serve(
         &self,
         driver: &impl Driver,
-        asked: (Option<ProjectId>, ConvertTarget),
+        request: (Option<ProjectId>, ConvertTarget),
         up: mpsc::Sender<StreamUp>,
         mut down: impl Stream<Item = Result<StreamDown, Status>> + Unpin,
     ) -> Result<(), String> {
-        match self.convert(driver, asked, &mut down).await {
+        match self.convert(driver, request, &mut down).await {
             Ok((image, disk)) => {
                 send(&up, image.into()).await?;
                 tokio::select! {
@@ -50,27 +51,27 @@ impl Imports {
     async fn convert(
         &self,
         driver: &impl Driver,
-        (project, asked): (Option<ProjectId>, ConvertTarget),
+        (project, target): (Option<ProjectId>, ConvertTarget),
         down: &mut (impl Stream<Item = Result<StreamDown, Status>> + Unpin),
     ) -> io::Result<(Vec<u8>, File)> {
-        let (mut conversion, gone) = (driver.conversion()?, || {
-            io::Error::other("the controller left")
-        });
+        let mut conversion = driver.conversion()?;
+        let gone = || io::Error::other("the controller left");
         loop {
-            match down
+            let data = down
                 .next()
                 .await
                 .and_then(Result::ok)
                 .ok_or_else(gone)?
-                .data
-            {
-                data if data.is_empty() => break,
-                data => conversion.append(&data).await?,
+                .data;
+            // An empty message ends the file.
+            if data.is_empty() {
+                break;
             }
+            conversion.append(&data).await?;
         }
         let converting = async {
             let _turn = self.0.take(project).await;
-            conversion.run(&asked).await
+            conversion.run(&target).await
         };
         tokio::select! {
             converted = converting => converted,

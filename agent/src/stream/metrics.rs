@@ -81,7 +81,9 @@ impl Samples {
                     time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
                     counters,
                 };
-                self.current = earlier.map(|it| newest.since(&it)).unwrap_or_default();
+                self.current = earlier
+                    .map(|earlier| newest.since(&earlier))
+                    .unwrap_or_default();
                 newest
             }
         };
@@ -203,7 +205,10 @@ mod test {
                 &measurement(start, second, 0),
             );
         }
-        let times: Vec<_> = samples.history[&ID].iter().map(|it| it.time_ms).collect();
+        let times: Vec<_> = samples.history[&ID]
+            .iter()
+            .map(|sample| sample.time_ms)
+            .collect();
         assert_eq!(
             (times.len(), times[0], times[359]),
             (360, 3_610_000, 7_200_000)

@@ -17,7 +17,8 @@ use super::serial::{close, last};
 use super::{IDLE_MAX, send};
 
 const READ_BYTES: usize = 64 * 1024;
-/// 50 kB a second, far above any mouse. QEMU handles input in the thread of its emulated devices.
+/// This allows 50 kB a second, far above any mouse. QEMU handles input in the thread of its
+/// emulated devices.
 const INPUT_BYTE_TIME: Duration = Duration::from_micros(20);
 const INPUT_BURST: Duration = Duration::from_secs(1);
 /// A viewer that reads nothing for this long loses its place.
@@ -57,7 +58,8 @@ async fn copy(
         let mut paid_until = Instant::now();
         while let Ok(message) = timeout(IDLE_MAX, down.next()).await {
             let Some(Ok(StreamDown { data, .. })) = message else {
-                // QEMU drops the unread keys of a closed socket. After a half close, it ends the output.
+                // QEMU drops the unread keys of a closed socket. After a half close, it ends the
+                // output.
                 writer.shutdown().await.map_err(|error| error.to_string())?;
                 tokio::time::sleep(STALL_MAX).await;
                 return Err("the viewer left".to_owned());

@@ -76,7 +76,7 @@ pub struct Ceph<'a> {
 pub fn is_possible() -> bool {
     [DAEMON, rbd::RBD, rbd::CEPH]
         .iter()
-        .all(|it| std::path::Path::new(it).exists())
+        .all(|program| std::path::Path::new(program).exists())
 }
 
 impl<'a> Ceph<'a> {
@@ -98,8 +98,10 @@ impl<'a> Ceph<'a> {
     }
 
     fn serving(self, id: VolumeId, export: Export) -> io::Result<Option<Daemon>> {
-        let is_serving = |it: &Daemon| {
-            it.export == export && it.client.is_some() && process::is_alive(&it.run, self.boot_id)
+        let is_serving = |daemon: &Daemon| {
+            daemon.export == export
+                && daemon.client.is_some()
+                && process::is_alive(&daemon.run, self.boot_id)
         };
         Ok(self.recorded(id)?.filter(is_serving))
     }
@@ -108,7 +110,7 @@ impl<'a> Ceph<'a> {
     pub fn is_open(self, spec: &VolumeSpec, export: Export) -> io::Result<bool> {
         Ok(self
             .serving(spec.id, export)?
-            .is_some_and(|it| it.claimed == Some(spec.writer)))
+            .is_some_and(|daemon| daemon.claimed == Some(spec.writer)))
     }
 
     /// The names of all images in the pool; none on a host without Ceph.
@@ -128,15 +130,17 @@ impl<'a> Ceph<'a> {
         if self.is_open(spec, export)? && spec.is_filled {
             return Ok(true);
         }
-        let (rbd, id, kept) = (self.rbd()?, spec.id, self.serving(spec.id, export)?);
+        let rbd = self.rbd()?;
+        let id = spec.id;
+        let kept = self.serving(id, export)?;
         if kept.is_none() {
             self.close(id).await?;
         }
-        let own = kept.as_ref().and_then(|it| it.client.as_deref());
+        let own = kept.as_ref().and_then(|daemon| daemon.client.as_deref());
         let claimed = rbd.claim(id, spec.writer, own).await;
         if claimed
             .as_ref()
-            .is_err_and(|it| it.kind() == io::ErrorKind::ConnectionAborted)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
         {
             // The next attempt starts a new daemon.
             self.close(id).await?;
@@ -194,16 +198,14 @@ impl<'a> Ceph<'a> {
         let before = rbd.watchers(image).await?;
         let mut daemon = self.spawn(id, image, export).await?;
         let mut new = rbd.watchers(image).await?;
-        new.retain(|it| !before.contains(it));
+        new.retain(|watcher| !before.contains(watcher));
         let [client] = <[String; 1]>::try_from(new).map_err(|_| {
             io::Error::other("another client opened the Ceph image at the same time")
         })?;
         rbd.add_client(id, image, &client).await?;
         if let Export::Socket { instance, .. } = export {
-            let (socket, link) = (
-                self.volumes.path(id, "sock"),
-                self.volumes.sockets(instance)?.join(id.hex()),
-            );
+            let socket = self.volumes.path(id, "sock");
+            let link = self.volumes.sockets(instance)?.join(id.hex());
             fs::set_permissions(&socket, fs::Permissions::from_mode(0o666))?;
             unless_absent(fs::remove_file(&link))?;
             fs::hard_link(socket, link)?;
@@ -215,7 +217,8 @@ impl<'a> Ceph<'a> {
 
     /// Returns when the export is up. The daemon outlives the agent.
     async fn spawn(self, id: VolumeId, image: &str, export: Export) -> io::Result<Daemon> {
-        let (config, name) = (self.rbd()?.0, id.hex());
+        let Rbd(config) = self.rbd()?;
+        let name = id.hex();
         let node = json!({
             "driver": "rbd", "node-name": "image", "pool": config.pool, "image": image,
             "user": config.user, "conf": config.conf, "discard": "unmap", "cache": { "direct": true },
@@ -246,7 +249,7 @@ impl<'a> Ceph<'a> {
         let join = move || {
             procs
                 .iter()
-                .try_for_each(|it| Ok(rustix::io::write(it, b"0").map(drop)?))
+                .try_for_each(|file| Ok(rustix::io::write(file, b"0").map(drop)?))
         };
         let log = self.volumes.path(id, "log");
         command
@@ -260,8 +263,8 @@ impl<'a> Ceph<'a> {
         // SAFETY: only writes to descriptors that were opened before the fork.
         let mut child = unsafe { command.pre_exec(join) }.spawn()?;
         let failure = || {
-            let said = fs::read_to_string(&log).unwrap_or_default();
-            io::Error::other(format!("cannot open the Ceph image: {}", said.trim()))
+            let output = fs::read_to_string(&log).unwrap_or_default();
+            io::Error::other(format!("cannot open the Ceph image: {}", output.trim()))
         };
         let run = child
             .id()
@@ -307,7 +310,7 @@ impl<'a> Ceph<'a> {
         for extension in ["raw", "sock", "pid", "log", "daemon"] {
             unless_absent(fs::remove_file(self.volumes.path(id, extension)))?;
         }
-        let client = daemon.and_then(|it| it.client).filter(|_| is_clean);
+        let client = daemon.and_then(|daemon| daemon.client).filter(|_| is_clean);
         if let (Some(client), Some(config)) = (client, self.config)
             && let Err(error) = Rbd(config).remove_client(id, &client).await
         {

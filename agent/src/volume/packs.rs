@@ -80,15 +80,16 @@ pub fn plan(
         Ok(())
     };
     sparse::pieces(disk, CHUNK_BYTES, note, is_over)?;
-    let size = |pack: &BackupPack| pack.file.as_ref().map_or(0, |it| it.size_bytes);
+    let size = |pack: &BackupPack| pack.file.as_ref().map_or(0, |file| file.size_bytes);
     reusable.sort_by_key(|pack| std::cmp::Reverse(size(pack)));
-    let (mut packs, mut small) = (Vec::new(), 0);
+    let mut packs = Vec::new();
+    let mut small = 0;
     for mut pack in reusable.into_iter().take(REUSED_MAX) {
         let used = pack
             .chunks
             .iter()
-            .filter(|it| wanted.contains_key(&it.sha256));
-        let used: u64 = used.map(|it| u64::from(it.stored_bytes)).sum();
+            .filter(|chunk| wanted.contains_key(&chunk.sha256));
+        let used: u64 = used.map(|chunk| u64::from(chunk.stored_bytes)).sum();
         // Otherwise one chunk could keep a whole pack stored and billed.
         if used * 2 < size(&pack) || small == SMALL_REUSED_MAX {
             continue;
@@ -212,7 +213,7 @@ fn write(disk: &File, length: u64, chunk: &PackedChunk, stored: &[u8]) -> io::Re
         return Ok(());
     }
     let bytes = zstd::bulk::decompress(stored, CHUNK_BYTES).ok();
-    let bytes = bytes.filter(|it| Sha256::digest(it)[..] == chunk.sha256[..]);
+    let bytes = bytes.filter(|bytes| Sha256::digest(bytes)[..] == chunk.sha256[..]);
     let bytes = bytes.ok_or_else(|| damaged("its data was altered"))?;
     for at in chunk.positions.iter().copied().map(offset) {
         if at + bytes.len() as u64 > length {

@@ -18,7 +18,7 @@ use crate::runtime::qemu::{boot_loader, cd, tpm};
 const STEP: &str = "inspect boot";
 const SSH_PORT: u16 = 22;
 const PROBE_MAX: Duration = Duration::from_millis(1500);
-/// What SeaBIOS, boot sectors and UEFI say when they find nothing to start, in lower case.
+/// What SeaBIOS, boot sectors and UEFI print when they find nothing to start, in lower case.
 const NOT_BOOTABLE: [&str; 6] = [
     "no bootable",
     "not a bootable disk",
@@ -33,9 +33,9 @@ const UEFI_TAIL_BYTES: usize = 4096;
 /// What the host sees of a VM.
 #[derive(Default)]
 struct Signs {
-    /// The last line on its screen, if no kernel is running.
+    /// The last line on the VM's screen, if no kernel is running.
     screen: Option<String>,
-    /// `None` if it does not answer at its address.
+    /// This is `None` if the VM does not answer at its address.
     is_ssh_open: Option<bool>,
     has_asked_dhcp: bool,
     has_asked_metadata: bool,
@@ -43,19 +43,21 @@ struct Signs {
 }
 
 impl Signs {
+    /// Names the first step of the boot that is missing.
     fn report(self) -> BootReport {
         let lower = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_ascii_lowercase();
-        let says = |text: String, phrases: &[&str]| phrases.iter().any(|it| text.contains(it));
+        let contains_any =
+            |text: String, phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
         let tail = &self.console[self.console.len().saturating_sub(UEFI_TAIL_BYTES)..];
         let is_configured = self.has_asked_metadata
-            || says(
+            || contains_any(
                 lower(&self.console),
                 &["cloud-init", "nube: ", "ignition", "nuageinit"],
             );
         let state = match (&self.screen, self.is_ssh_open) {
             (_, Some(true)) => BootState::Up,
             (Some(screen), None)
-                if says(lower(screen.as_bytes()) + &lower(tail), &NOT_BOOTABLE) =>
+                if contains_any(lower(screen.as_bytes()) + &lower(tail), &NOT_BOOTABLE) =>
             {
                 BootState::NoBootableDisk
             }
@@ -81,7 +83,7 @@ impl LocalDriver {
         let live = slot
             .running()
             .ok_or_else(|| DriverError::host(STEP, "it does not run"))?;
-        // Under the lock: after a restart, this would take the next run's only control socket.
+        // Without the lock, this could take the next run's only control socket after a restart.
         let unanswered = |error| DriverError::host(STEP, error);
         let control = live.control().await.map_err(unanswered)?;
         let started_ms = process::started_ms(&live.run);
@@ -96,12 +98,12 @@ impl LocalDriver {
                 _ => None,
             })
         };
-        let asked = self.host.guests.asked(instance);
+        let requests = self.host.guests.asked(instance);
         let signs = Signs {
             screen: boot_loader::screen(&control).await.map_err(unanswered)?,
             is_ssh_open: self.dial(instance, SSH_PORT, connect).await?,
-            has_asked_dhcp: Asked::since(&asked.dhcp_ms, started_ms),
-            has_asked_metadata: Asked::since(&asked.metadata_ms, started_ms),
+            has_asked_dhcp: Asked::since(&requests.dhcp_ms, started_ms),
+            has_asked_metadata: Asked::since(&requests.metadata_ms, started_ms),
             console: self
                 .port(instance)
                 .tail(SERIAL_RING_BYTES)
@@ -127,28 +129,31 @@ mod test {
             change(&mut signs);
             signs.report().state()
         };
-        let bios = |it: &mut Signs| it.screen = Some("No bootable device.".into());
+        let bios = |signs: &mut Signs| signs.screen = Some("No bootable device.".into());
         assert_eq!(state(bios), BootState::NoBootableDisk);
-        let uefi = |it: &mut Signs| {
-            it.screen = Some(String::new());
-            it.console = b"UEFI Interactive Shell v2.2".into();
+        let uefi = |signs: &mut Signs| {
+            signs.screen = Some(String::new());
+            signs.console = b"UEFI Interactive Shell v2.2".into();
         };
         assert_eq!(state(uefi), BootState::NoBootableDisk);
         assert_eq!(
-            state(|it| it.screen = Some("grub>".into())),
+            state(|signs| signs.screen = Some("grub>".into())),
             BootState::Firmware
         );
         assert_eq!(state(|_| {}), BootState::NoDhcp);
-        assert_eq!(state(|it| it.has_asked_dhcp = true), BootState::NoCloudInit);
         assert_eq!(
-            state(|it| it.is_ssh_open = Some(false)),
+            state(|signs| signs.has_asked_dhcp = true),
             BootState::NoCloudInit
         );
-        let configured = |it: &mut Signs| {
-            it.is_ssh_open = Some(false);
-            it.console = b"Cloud-init v. 22.4.2 running 'init'".into();
+        assert_eq!(
+            state(|signs| signs.is_ssh_open = Some(false)),
+            BootState::NoCloudInit
+        );
+        let configured = |signs: &mut Signs| {
+            signs.is_ssh_open = Some(false);
+            signs.console = b"Cloud-init v. 22.4.2 running 'init'".into();
         };
         assert_eq!(state(configured), BootState::NoSsh);
-        assert_eq!(state(|it| it.is_ssh_open = Some(true)), BootState::Up);
+        assert_eq!(state(|signs| signs.is_ssh_open = Some(true)), BootState::Up);
     }
 }

@@ -10,10 +10,10 @@ use tokio::net::TcpSocket;
 use super::LocalDriver;
 use crate::error::DriverError;
 
-/// Time limit for a connection to a guest. A guest that listens answers in
-/// milliseconds. One that is booting loses the first packet, and answers the second one
-/// a second later.
+/// The time limit for a connection to a guest. A guest that listens answers in milliseconds. One
+/// that is booting loses the first packet, and answers the second one a second later.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+
 impl LocalDriver {
     /// Calls `connect` with a socket of the guest's gateway and the address of this port.
     pub(super) async fn dial<T, F: Future<Output = io::Result<T>>>(
@@ -23,11 +23,16 @@ impl LocalDriver {
         connect: impl FnOnce(TcpSocket, SocketAddr) -> F,
     ) -> Result<T, DriverError> {
         let fault = |error| DriverError::host("connect to guest", error);
-        let place = self.record(instance)?.spec.port;
-        let socket = self.host.networks.socket(&place).await.map_err(fault)?;
+        let guest_port = self.record(instance)?.spec.port;
+        let socket = self
+            .host
+            .networks
+            .socket(&guest_port)
+            .await
+            .map_err(fault)?;
         let socket = TcpSocket::from_std_stream(socket.into());
-        let source = SocketAddrV4::new(place.gateway, 0);
-        let target = SocketAddrV4::new(place.address, port);
+        let source = SocketAddrV4::new(guest_port.gateway, 0);
+        let target = SocketAddrV4::new(guest_port.address, port);
         socket.bind(SocketAddr::V4(source)).map_err(fault)?;
         let connecting = connect(socket, SocketAddr::V4(target));
         match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {

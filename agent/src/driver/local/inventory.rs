@@ -14,9 +14,11 @@ use crate::sandbox::record;
 
 const STEP: &str = "list disks";
 
+/// Describes an instance as it is outside a rescue. Only `is_in_full` adds keys and user-data.
 fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
-    if let Some(own) = spec.media.and_then(|it| it.rescue) {
-        (spec.hardware, spec.user_data) = (own.hardware, own.user_data);
+    if let Some(own) = spec.media.and_then(|media| media.rescue) {
+        spec.hardware = own.hardware;
+        spec.user_data = own.user_data;
     }
     let private = is_in_full.then_some((spec.authorized_keys, spec.user_data));
     let (authorized_keys, user_data) = private.unwrap_or_default();
@@ -36,7 +38,7 @@ fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
         ipv6_address: spec
             .port
             .address_v6
-            .map(|it| it.to_string())
+            .map(|address| address.to_string())
             .unwrap_or_default(),
         mac_address: spec.port.mac.to_vec().into(),
         hardware: Some(spec.hardware.into()),
@@ -47,19 +49,24 @@ fn held(mut spec: GuestSpec, running: bool, is_in_full: bool) -> HeldInstance {
 }
 
 impl LocalDriver {
-    /// Takes no instance's lock, which a long copy may hold.
+    /// This takes no instance's lock, which a long copy may hold.
     pub(super) async fn list_disks(
         &self,
         in_full: Option<InstanceId>,
     ) -> Result<Inventory, DriverError> {
         let host = self.host.clone();
         let listing = crate::host::blocking(move || {
-            let mut all = Inventory::default();
+            let mut inventory = Inventory::default();
             for id in record::list(&host.config.instances_dir)?.0 {
-                if let Some(record) = host.directory(id).read()?.filter(|it| !it.is_incoming) {
+                if let Some(record) = host
+                    .directory(id)
+                    .read()?
+                    .filter(|record| !record.is_incoming)
+                {
                     let is_running = !host.cgroups.processes(&id.hex())?.is_empty()
                         || memory_file(&host.directory(id)).exists();
-                    all.instances
+                    inventory
+                        .instances
                         .push(held(record.spec, is_running, in_full == Some(id)));
                 }
             }
@@ -73,23 +80,23 @@ impl LocalDriver {
                 };
                 let holder = host.volumes.holder(id)?;
                 // An empty file is the mount point of a closed Ceph image.
-                all.volumes.extend((size_mib > 0).then(|| HeldVolume {
+                inventory.volumes.extend((size_mib > 0).then(|| HeldVolume {
                     volume_id: id.to_string(),
                     size_mib,
-                    file_system: holder.is_some_and(|it| !it.path.is_empty()),
+                    file_system: holder.is_some_and(|holder| !holder.path.is_empty()),
                 }));
             }
-            Ok(all)
+            Ok(inventory)
         });
-        let mut all: Inventory = listing.await.map_err(fault(STEP))?;
+        let mut inventory: Inventory = listing.await.map_err(fault(STEP))?;
         // Local disks can be adopted while Ceph is down.
         match self.host.ceph().images().await {
-            Ok(images) => all.ceph_images = images,
+            Ok(images) => inventory.ceph_images = images,
             Err(error) => {
                 tracing::warn!(%error, "cannot list the Ceph pool");
-                all.ceph_listing_failed = true;
+                inventory.ceph_listing_failed = true;
             }
         }
-        Ok(all)
+        Ok(inventory)
     }
 }

@@ -30,14 +30,15 @@ impl LocalDriver {
         let sleeper = self
             .sleepers
             .get(spec.instance)
-            .filter(|it| it.borrow().is_away);
+            .filter(|sleeper| sleeper.borrow().is_suspended);
         if sleeper
             .as_ref()
-            .is_some_and(|it| it.borrow().journal.keys_version == spec.login.version)
+            .is_some_and(|sleeper| sleeper.borrow().journal.keys_version == spec.login.version)
         {
             return Ok(KeysInstalled::Finally);
         }
-        // A VM's wake updates them. A frozen container accepts connections, so it cannot wait for that.
+        // A VM's wake updates the keys. A frozen container accepts connections, so it cannot wait
+        // for its wake.
         let _awake = match super::sleep::is_vm(spec) {
             true if sleeper.is_some() => return Err(crate::sleep::KEYS_WAIT.to_owned()),
             true => None,
@@ -45,7 +46,7 @@ impl LocalDriver {
                 self.sleepers
                     .hold(spec.instance, Cause::Work("a change of its keys"))
                     .await
-                    .map_err(|it| it.to_string())?,
+                    .map_err(|error| error.to_string())?,
             ),
         };
         let problem = match self.install_keys(spec).await {
@@ -61,7 +62,7 @@ impl LocalDriver {
         }
     }
 
-    /// For the metadata service, also after a restart of the agent.
+    /// Stores the keys, so that the metadata service has them also after a restart of the agent.
     async fn record_keys(&self, spec: &GuestSpec) -> Result<(), DriverError> {
         let _slot = self.slot(spec.instance).await;
         let directory = self.host.directory(spec.instance);
@@ -119,8 +120,9 @@ impl LocalDriver {
         let running = self
             .exec(spec.instance, &shell)
             .await
-            .map_err(|it| it.reason)?;
-        let (mut input, script) = (running.input, keys::script(spec, When::Running));
+            .map_err(|failure| failure.reason)?;
+        let mut input = running.input;
+        let script = keys::script(spec, When::Running);
         let write = async move { input.write_all(script.as_bytes()).await };
         let (written, output, errors, ended) = tokio::join!(
             write,
@@ -130,8 +132,8 @@ impl LocalDriver {
         );
         let code = ended.map_err(|failed| failed.reason)?;
         let (output, errors) = output
-            .and_then(|it| Ok((it, errors?)))
-            .map_err(|it| it.to_string())?;
+            .and_then(|output| Ok((output, errors?)))
+            .map_err(|error| error.to_string())?;
         if code != 0 {
             let cause = errors.lines().last().unwrap_or("no message");
             return Err(format!(

@@ -21,8 +21,9 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
     text.lines().filter_map(|line| {
         let (name, numbers) = line.split_once(':')?;
-        let mut numbers = numbers.split_whitespace().map(|it| it.parse().ok());
-        let (received, sent) = (numbers.next()??, numbers.nth(7)??);
+        let mut numbers = numbers.split_whitespace().map(|number| number.parse().ok());
+        let received = numbers.next()??;
+        let sent = numbers.nth(7)??;
         Some((name.trim().to_owned(), [sent, received]))
     })
 }
@@ -30,7 +31,10 @@ fn traffic(text: &str) -> impl Iterator<Item = (String, [u64; 2])> {
 impl LocalDriver {
     pub(super) async fn measure(&self) -> BTreeMap<InstanceId, Counters> {
         let present = self.host.guests.watch().borrow().clone();
-        let networks: BTreeSet<_> = present.values().map(|it| it.port.network_number).collect();
+        let networks: BTreeSet<_> = present
+            .values()
+            .map(|guest| guest.port.network_number)
+            .collect();
         let mut ports = BTreeMap::new();
         for number in networks {
             let read = || std::fs::read_to_string("/proc/thread-self/net/dev");

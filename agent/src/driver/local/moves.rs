@@ -42,17 +42,18 @@ struct Files {
     tpm_state: Vec<u8>,
 }
 
-fn guest(it: &MoveSpec) -> Result<&GuestSpec, DriverError> {
-    it.guest
+fn guest(move_spec: &MoveSpec) -> Result<&GuestSpec, DriverError> {
+    move_spec
+        .guest
         .as_deref()
         .ok_or_else(|| DriverError::host(STEP, "the instance has no valid specification"))
 }
 
 impl LocalDriver {
     /// The files that a cold move copies, in the order in which they are sent.
-    fn paths(&self, it: &MoveSpec) -> Vec<PathBuf> {
+    fn paths(&self, move_spec: &MoveSpec) -> Vec<PathBuf> {
         let mut paths = Vec::new();
-        if let Some(spec) = &it.guest {
+        if let Some(spec) = &move_spec.guest {
             paths.push(self.host.directory(spec.instance).uefi_variables());
             paths.extend(
                 spec.root_volume
@@ -60,13 +61,14 @@ impl LocalDriver {
                     .then(|| self.runtime(spec).disk_file(spec)),
             );
         }
-        let local = it.volumes.iter().filter(|volume| !volume.is_ceph);
+        let local = move_spec.volumes.iter().filter(|volume| !volume.is_ceph);
         paths.extend(local.map(|volume| self.host.volumes.file(volume.id)));
         paths
     }
 
-    fn disks(&self, it: &MoveSpec) -> Vec<Disk> {
-        it.volumes
+    fn disks(&self, move_spec: &MoveSpec) -> Vec<Disk> {
+        move_spec
+            .volumes
             .iter()
             .filter_map(|volume| self.host.volumes.disk(volume))
             .collect()
@@ -85,23 +87,30 @@ impl LocalDriver {
             .transpose()
     }
 
-    async fn send_all(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError> {
-        let _awake = self.hold_any(it.instance, Cause::Work("a move")).await?;
-        let target = Target::new(it.id, it.target, &it.key).map_err(fault(STEP))?;
-        match (self.running(it.instance).await?, it.is_live) {
+    async fn send_all(
+        &self,
+        move_spec: &MoveSpec,
+        progress: &Arc<Progress>,
+    ) -> Result<(), DriverError> {
+        let _awake = self
+            .hold_any(move_spec.instance, Cause::Work("a move"))
+            .await?;
+        let target =
+            Target::new(move_spec.id, move_spec.target, &move_spec.key).map_err(fault(STEP))?;
+        match (self.running(move_spec.instance).await?, move_spec.is_live) {
             (Some((record, live)), true) => {
                 self.qemu
                     .send(
-                        (&record, &self.disks(it)),
+                        (&record, &self.disks(move_spec)),
                         &live,
-                        (it.id, &target),
+                        (move_spec.id, &target),
                         progress,
                     )
                     .await
             }
             (None, false) => {
-                it.instance.map(|_| guest(it)).transpose()?;
-                self.send_files(it, &target, progress)
+                move_spec.instance.map(|_| guest(move_spec)).transpose()?;
+                self.send_files(move_spec, &target, progress)
                     .await
                     .map_err(fault(STEP))
             }
@@ -114,13 +123,13 @@ impl LocalDriver {
 
     async fn send_files(
         &self,
-        it: &MoveSpec,
+        move_spec: &MoveSpec,
         target: &Target,
         progress: &Arc<Progress>,
     ) -> io::Result<()> {
-        for volume in &it.volumes {
+        for volume in &move_spec.volumes {
             let holder = self.host.volumes.holder(volume.id)?;
-            if holder.is_some_and(|holder| Some(holder.instance) != it.instance) {
+            if holder.is_some_and(|holder| Some(holder.instance) != move_spec.instance) {
                 return Err(io::Error::other(
                     "another guest has not released the volume yet",
                 ));
@@ -132,7 +141,7 @@ impl LocalDriver {
             file => file.map(Some),
         };
         let files = self
-            .paths(it)
+            .paths(move_spec)
             .into_iter()
             .map(open)
             .collect::<io::Result<Vec<_>>>()?;
@@ -140,7 +149,9 @@ impl LocalDriver {
             .iter()
             .flatten()
             .map(|file| Ok(file.metadata()?.blocks() * 512));
-        let tpm_state = it.instance.map(|id| tpm::read(&self.host.directory(id)));
+        let tpm_state = move_spec
+            .instance
+            .map(|id| tpm::read(&self.host.directory(id)));
         let offer = Files {
             tpm_state: tpm_state.transpose()?.unwrap_or_default(),
             present: files.iter().map(Option::is_some).collect(),
@@ -152,7 +163,8 @@ impl LocalDriver {
         nube_failpoint::reach("move-offered");
         transfer::receive::<()>(&mut link).await?;
         for file in files.into_iter().flatten() {
-            let (mut to, progress) = (SyncIoBridge::new(link), Arc::clone(progress));
+            let mut to = SyncIoBridge::new(link);
+            let progress = Arc::clone(progress);
             let sending = host::cancellable(move |is_over| {
                 disk::wait_until_free(&file)?;
                 let sent = |bytes| _ = progress.0.fetch_add(bytes, Ordering::Relaxed);
@@ -183,7 +195,7 @@ impl LocalDriver {
 
     async fn receive_files(
         &self,
-        it: &MoveSpec,
+        move_spec: &MoveSpec,
         mut link: Stream,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
@@ -192,13 +204,13 @@ impl LocalDriver {
             .volumes
             .check_space(offer.used_bytes)
             .map_err(fault(STEP))?;
-        if it.instance.is_some() {
-            self.prepare_arrival(guest(it)?, sources).await?;
+        if move_spec.instance.is_some() {
+            self.prepare_arrival(guest(move_spec)?, sources).await?;
         }
-        if let Some(id) = it.instance.filter(|_| !offer.tpm_state.is_empty()) {
+        if let Some(id) = move_spec.instance.filter(|_| !offer.tpm_state.is_empty()) {
             tpm::write(&self.host.directory(id), &offer.tpm_state).map_err(fault(STEP))?;
         }
-        let paths = self.paths(it);
+        let paths = self.paths(move_spec);
         if paths.len() != offer.present.len() {
             return Err(DriverError::host(
                 STEP,
@@ -234,18 +246,18 @@ impl LocalDriver {
 
     async fn receive_live(
         &self,
-        it: &MoveSpec,
+        move_spec: &MoveSpec,
         mut source: Source,
         mut link: Stream,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
         let offer: Offer = transfer::receive(&mut link).await.map_err(fault(STEP))?;
-        let cpu = self.qemu.check_offer(&offer, guest(it)?).await?;
+        let cpu = self.qemu.check_offer(&offer, guest(move_spec)?).await?;
         self.host
             .volumes
             .check_space(offer.used_bytes)
             .map_err(fault(STEP))?;
-        let mut spec = guest(it)?.clone();
+        let mut spec = guest(move_spec)?.clone();
         spec.disk_mib = spec.disk_mib.min(offer.disk_mib);
         self.prepare_arrival(&spec, sources).await?;
         for image in spec.media_images() {
@@ -254,14 +266,12 @@ impl LocalDriver {
                 .await
                 .map_err(|error| DriverError::host(STEP, error))?;
         }
-        let disks = self.disks(it);
+        let disks = self.disks(move_spec);
         for disk in &disks {
             self.prepare_volume(disk).await.map_err(fault(STEP))?;
         }
-        let (lock, record) = (
-            Arc::new(self.slot(spec.instance).await),
-            self.record(spec.instance)?,
-        );
+        let lock = Arc::new(self.slot(spec.instance).await);
+        let record = self.record(spec.instance)?;
         let context = self.context(&spec);
         let live = self
             .qemu
@@ -285,7 +295,7 @@ impl LocalDriver {
             .await
     }
 
-    /// An empty file for the mirror, or a second connection to the Ceph image.
+    /// Creates an empty file for the mirror, or a second connection to the Ceph image.
     async fn prepare_volume(&self, Disk { spec, user, .. }: &Disk) -> io::Result<()> {
         let volumes = &self.host.volumes;
         let _turn = volumes.lock(spec.id).await;
@@ -303,11 +313,11 @@ impl LocalDriver {
         volumes.keep(spec.id)
     }
 
-    /// `None` if the host has nothing of the instance.
+    /// Returns `None` if the host has nothing of the instance.
     fn arrived(&self, instance: Option<InstanceId>) -> Result<Option<Record>, DriverError> {
         match instance.map(|instance| self.record(instance)).transpose() {
             Err(DriverError::Absent(_)) => Ok(None),
-            found => found,
+            result => result,
         }
     }
 }
@@ -330,19 +340,27 @@ impl Storage for LocalDriver {
         self.facts_of(volume)
     }
 
-    async fn send(&self, it: &MoveSpec, progress: &Arc<Progress>) -> Result<(), DriverError> {
-        let sent = self.send_all(it, progress).await;
+    async fn send(
+        &self,
+        move_spec: &MoveSpec,
+        progress: &Arc<Progress>,
+    ) -> Result<(), DriverError> {
+        let sent = self.send_all(move_spec, progress).await;
         if sent.is_err() {
             tokio::time::sleep(REPORT_DELAY).await;
         }
         sent
     }
 
-    async fn receive(&self, it: &MoveSpec, sources: &dyn Sources) -> Result<(), DriverError> {
+    async fn receive(
+        &self,
+        move_spec: &MoveSpec,
+        sources: &dyn Sources,
+    ) -> Result<(), DriverError> {
         let is_here = |volume: &Arc<VolumeSpec>| {
             !volume.is_ceph && self.host.volumes.file(volume.id).exists()
         };
-        if self.arrived(it.instance)?.is_some() || it.volumes.iter().any(is_here) {
+        if self.arrived(move_spec.instance)?.is_some() || move_spec.volumes.iter().any(is_here) {
             return Err(DriverError::host(
                 STEP,
                 "the new host's agent was restarted",
@@ -350,18 +368,18 @@ impl Storage for LocalDriver {
         }
         let mut source = self
             .listener
-            .expect(it.id, &it.key)
+            .expect(move_spec.id, &move_spec.key)
             .await
             .map_err(fault(STEP))?;
         let link = source.take().await.map_err(fault(STEP))?;
-        match it.is_live {
-            true => self.receive_live(it, source, link, sources).await,
-            false => self.receive_files(it, link, sources).await,
+        match move_spec.is_live {
+            true => self.receive_live(move_spec, source, link, sources).await,
+            false => self.receive_files(move_spec, link, sources).await,
         }
     }
 
-    async fn finish(&self, it: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
-        let Some(mut record) = self.arrived(it.instance)? else {
+    async fn finish(&self, move_spec: &MoveSpec) -> Result<Option<Recovered>, DriverError> {
+        let Some(mut record) = self.arrived(move_spec.instance)? else {
             return Ok(None);
         };
         let instance = record.spec.instance;
@@ -383,22 +401,22 @@ impl Storage for LocalDriver {
         }))
     }
 
-    async fn resume(&self, it: &MoveSpec) -> Result<(), DriverError> {
-        match self.running(it.instance).await? {
-            Some((record, live)) => self.qemu.undo_departure(&record, &live, it.id).await,
+    async fn resume(&self, move_spec: &MoveSpec) -> Result<(), DriverError> {
+        match self.running(move_spec.instance).await? {
+            Some((record, live)) => self.qemu.undo_departure(&record, &live, move_spec.id).await,
             None => Ok(()),
         }
     }
 
-    async fn discard(&self, it: &MoveSpec) -> Result<(), DriverError> {
+    async fn discard(&self, move_spec: &MoveSpec) -> Result<(), DriverError> {
         if let Some(record) = self
-            .arrived(it.instance)?
+            .arrived(move_spec.instance)?
             .filter(|record| record.is_incoming)
         {
             self.remove_guest(record.spec.instance).await?;
         }
         let volumes = &self.host.volumes;
-        for id in it.volumes.iter().map(|volume| volume.id) {
+        for id in move_spec.volumes.iter().map(|volume| volume.id) {
             let _turn = volumes.lock(id).await;
             // A Ceph volume may have been attached here since.
             if volumes.desired(id).is_none() {

@@ -26,7 +26,7 @@ impl LocalDriver {
         step: &'static str,
     ) -> Result<Arc<Qmp>, DriverError> {
         self.record(instance)?;
-        // Under the lock: after a restart, this would take the next run's only control socket.
+        // Without the lock, this could take the next run's only control socket after a restart.
         let slot = self.slot(instance).await;
         let live = slot
             .running()
@@ -44,21 +44,22 @@ impl LocalDriver {
     pub(super) async fn capture_screen(
         &self,
         id: InstanceId,
-        asked: ScreenshotTarget,
+        request: ScreenshotTarget,
     ) -> Result<Screenshot, DriverError> {
-        let picture = screen::capture(&*self.control(id, SCREEN).await?, asked).await;
+        let picture = screen::capture(&*self.control(id, SCREEN).await?, request).await;
         picture.map_err(|error| DriverError::host(SCREEN, error))
     }
 
+    /// Puts the spec's discs into the drives. A sleeping VM is woken only if they differ.
     pub(super) async fn sync_discs(
         &self,
         spec: &GuestSpec,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
         self.note_cd_problem(spec.instance, String::new()).await?;
-        let known = self.record(spec.instance)?.spec;
-        if self.sleepers.is_away(spec.instance)
-            && (0..CD_DRIVES).all(|it| known.disc(it) == spec.disc(it))
+        let recorded = self.record(spec.instance)?.spec;
+        if self.sleepers.is_suspended(spec.instance)
+            && (0..CD_DRIVES).all(|drive| recorded.disc(drive) == spec.disc(drive))
         {
             return Ok(());
         }
@@ -66,7 +67,7 @@ impl LocalDriver {
             .sleepers
             .hold(spec.instance, super::volumes::CHANGE)
             .await?;
-        // Side by side, so that a long download does not hold up the other drive.
+        // The drives change concurrently, so that a long download does not hold up the other one.
         let drives = (0..CD_DRIVES).map(|drive| self.sync_disc(spec, drive, sources));
         let result: Result<(), _> = futures::future::join_all(drives)
             .await

@@ -23,7 +23,7 @@ impl LocalDriver {
             self.end_sleep(&mut slot, instance, Cause::Owner("its removal"))
                 .await?;
             self.end_processes(&mut slot, instance, uid).await?;
-            if let Some(id) = record.as_ref().and_then(|it| it.spec.root_volume) {
+            if let Some(id) = record.as_ref().and_then(|record| record.spec.root_volume) {
                 self.note_variables(id);
             }
             self.host.guests.remove(instance);

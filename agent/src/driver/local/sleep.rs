@@ -5,7 +5,8 @@
 //!              new QEMU ─► load ─► journal: awake ─► run ─► clock, keys ─► replay frames
 //!  container:  journal: asleep ─► freeze          thaw ─► journal: awake
 //! ```
-//! After a crash the journal decides. Asleep: no process may exist. Awake: the saved memory is void.
+//! After a crash the journal decides. If it says asleep, no process of a VM may exist. If it says
+//! awake, the saved memory is void.
 
 mod fall;
 mod wake;
@@ -30,13 +31,17 @@ use crate::network::tenant::tap_name;
 use crate::runtime::qemu::save;
 use crate::sandbox::record::Record;
 use crate::sleep::traffic::{self, Traffic};
-use crate::sleep::{Cause, Hold, Journal, Sleeper, Status, now_ms};
+use crate::sleep::{Cause, Journal, KeepAwake, Sleeper, Status, now_ms};
 use crate::volume::read_json;
 
 const JOURNAL: &str = "sleep.json";
+/// The cause of a wake that a new agent performs or finishes.
 const RESTART: &str = "a restart of its host's agent";
-/// Frames that do not wake a VM, such as the ends of connections, but that it gets when it wakes.
+/// The limit on frames that do not wake a VM, such as the ends of connections, but that it gets
+/// when it wakes.
 const QUIET_FRAMES_MAX: usize = 64;
+/// Instances share this many locks for the writes of their journals.
+const WRITE_LOCK_COUNT: usize = 64;
 
 /// The keys of sleeping VMs are kept in the host's memory, for an agent that restarts while the
 /// controllers are down.
@@ -48,21 +53,29 @@ pub(super) fn is_vm(spec: &GuestSpec) -> bool {
     spec.image.disk_format != DiskFormat::Rootfs
 }
 
+/// Classifies a captured frame. Returns `None` if it does not count as use of the instance.
 fn traffic_of(status: &Status, frame: &[u8], port: &PortSpec) -> Option<Traffic> {
     let frame = frame
         .get(HEADER_BYTES..)
         .filter(|_| status.journal.heeds_traffic(now_ms()))?;
-    traffic::of(frame, port, &status.journal.orders.policy, !status.is_away)
+    let has_health_checks = !status.is_suspended;
+    traffic::classify(
+        frame,
+        port,
+        &status.journal.orders.policy,
+        has_health_checks,
+    )
 }
 
-/// The frames for a sleeping instance.
-struct Held {
+/// The frames that arrive for a sleeping instance. A VM gets them when it wakes.
+struct HeldFrames {
     capture: Capture,
     port: PortSpec,
     read: Vec<Vec<u8>>,
 }
 
-impl Held {
+impl HeldFrames {
+    /// Collects frames until one of them is a reason to wake.
     async fn until_traffic(&mut self, sleeper: &Sleeper) -> Cause {
         loop {
             // The error is about one frame, or is reported once when the device goes away.
@@ -89,24 +102,25 @@ impl Held {
     }
 }
 
-/// One instance that can sleep.
-struct Tended<'a> {
+/// The task that puts one instance to sleep and wakes it.
+struct SleepTask<'a> {
     driver: &'a LocalDriver,
     id: InstanceId,
     status: Sleeper,
 }
 
-impl Tended<'_> {
+impl SleepTask<'_> {
     async fn capture(&self, port: &PortSpec, is_sample: bool) -> io::Result<socket2::Socket> {
-        let (name, networks) = (tap_name(self.id), &self.driver.host.networks);
+        let name = tap_name(self.id);
+        let networks = &self.driver.host.networks;
         networks
             .namespace(port.network_number)
             .run(move || capture::open(&name, is_sample))
             .await
     }
 
-    async fn hold_frames(&self, port: &PortSpec) -> io::Result<Held> {
-        Ok(Held {
+    async fn hold_frames(&self, port: &PortSpec) -> io::Result<HeldFrames> {
+        Ok(HeldFrames {
             capture: Capture::new(self.capture(port, false).await?)?,
             port: port.clone(),
             read: Vec::new(),
@@ -119,27 +133,26 @@ impl Tended<'_> {
 
     /// Writes the journal and reports it. The caller has the instance's lock.
     async fn store(&self, _: &Slot) -> io::Result<()> {
-        /// A write may outlive its caller.
-        static TURNS: [Mutex<()>; 64] = [const { Mutex::new(()) }; 64];
-        let (status, path) = (
-            self.status.clone(),
-            self.driver.host.directory(self.id).path().join(JOURNAL),
-        );
-        let turn = &TURNS[(self.id.0 % 64) as usize];
+        /// A write may outlive its caller, so the instance's lock does not order the writes.
+        static WRITE_LOCKS: [Mutex<()>; WRITE_LOCK_COUNT] =
+            [const { Mutex::new(()) }; WRITE_LOCK_COUNT];
+        let status = self.status.clone();
+        let path = self.driver.host.directory(self.id).path().join(JOURNAL);
+        let write_lock = &WRITE_LOCKS[(self.id.0 % WRITE_LOCK_COUNT as u64) as usize];
         let stored = host::blocking(move || {
-            let _turn = lock(turn);
-            let mark = |is_dirty| {
-                status.send_if_modified(|it| {
-                    it.is_dirty = is_dirty;
+            let _guard = lock(write_lock);
+            let set_dirty = |is_dirty| {
+                status.send_if_modified(|status| {
+                    status.is_dirty = is_dirty;
                     false
                 })
             };
-            mark(false);
+            set_dirty(false);
             let bytes = serde_json::to_vec(&status.borrow().journal)?;
-            durable::replace(&path, &bytes, 0o600).inspect_err(|_| _ = mark(true))
+            durable::replace(&path, &bytes, 0o600).inspect_err(|_| _ = set_dirty(true))
         })
         .await;
-        self.driver.sleepers.news.notify_one();
+        self.driver.sleepers.journal_changed.notify_one();
         stored
     }
 
@@ -150,14 +163,14 @@ impl Tended<'_> {
         }
     }
 
-    /// Answers a request for the state that it is in, and writes what has changed.
+    /// Answers a request for the state that the instance is already in, and writes a dirty journal.
     async fn settle(&self) {
-        self.status.send_if_modified(|it| {
-            let is_asleep = it.journal.last.is_asleep;
-            if it.journal.request() == Some(is_asleep) {
-                it.journal.answer(is_asleep, now_ms(), |_| {});
-                it.note(Cause::Owner("a request"));
-                it.is_dirty = true;
+        self.status.send_if_modified(|status| {
+            let is_asleep = status.journal.last.is_asleep;
+            if status.journal.request() == Some(is_asleep) {
+                status.journal.answer(is_asleep, now_ms(), |_| {});
+                status.note(Cause::Owner("a request"));
+                status.is_dirty = true;
             }
             false
         });
@@ -167,19 +180,23 @@ impl Tended<'_> {
         }
     }
 
+    /// Adds a wake to the journal in memory. `problem` is empty unless the wake went wrong.
     fn journal_awake(&self, cause: &Cause, problem: String) {
         self.status.send_modify(|status| {
             let is_brief =
                 cause.is_work() && status.journal.request() != Some(false) && problem.is_empty();
-            status.journal.answer(false, now_ms(), |it| {
-                (it.is_asleep, it.is_brief, it.problem) = (false, is_brief, problem);
-                cause.text().clone_into(&mut it.cause);
+            status.journal.answer(false, now_ms(), |entry| {
+                entry.is_asleep = false;
+                entry.is_brief = is_brief;
+                entry.problem = problem;
+                cause.text().clone_into(&mut entry.cause);
             });
         });
     }
 
-    fn excuse_from_checks(&self, is_away: bool) {
-        let until = if is_away {
+    /// Suspends the instance's health checks, or ends their suspension as of now.
+    fn excuse_from_checks(&self, is_suspended: bool) {
+        let until = if is_suspended {
             u64::MAX
         } else {
             host::clock::boot_time_ms()
@@ -192,14 +209,16 @@ impl Tended<'_> {
             .store(until, Ordering::Relaxed);
     }
 
+    /// Removes the saved memory and its key.
     fn remove_memory(&self) -> io::Result<()> {
         unless_absent(std::fs::remove_file(self.key_file()))?;
         save::remove(&self.driver.host.directory(self.id))
     }
 
-    fn come_back(&self, cause: Cause) {
+    fn end_suspension(&self, cause: Cause) {
         self.excuse_from_checks(false);
-        self.status.send_modify(|it| it.come_back(cause));
+        self.status
+            .send_modify(|status| status.end_suspension(cause));
     }
 
     fn is_asleep(&self) -> bool {
@@ -218,82 +237,90 @@ impl Tended<'_> {
                 self.until_asleep(&mut held).await;
             }
             self.until_awake(&mut held).await;
-            if let Some(it) = held {
-                it.capture.close();
+            if let Some(frames) = held {
+                frames.capture.close();
             }
         }
     }
 }
 
 impl LocalDriver {
-    fn tended(&self, id: InstanceId) -> Option<Tended<'_>> {
-        Some(Tended {
+    fn sleep_task(&self, id: InstanceId) -> Option<SleepTask<'_>> {
+        Some(SleepTask {
             driver: self,
             id,
             status: self.sleepers.get(id)?,
         })
     }
 
-    pub(super) async fn tend_all(self: Arc<Self>, memory_mib: u64) {
+    /// Runs one task for each instance that can sleep. `memory_mib` is the host's memory for guests.
+    pub(super) async fn run_sleep_tasks(self: Arc<Self>, memory_mib: u64) {
         self.memory_mib.store(memory_mib, Ordering::Relaxed);
         let mut tasks: BTreeMap<InstanceId, (Sleeper, AbortOnDropHandle<()>)> = BTreeMap::new();
         loop {
-            let all = self.sleepers.tended();
-            tasks.retain(|id, task| all.get(id).is_some_and(|it| it.same_channel(&task.0)));
-            for (id, status) in all {
-                let (driver, known) = (Arc::clone(&self), status.clone());
+            let sleepers = self.sleepers.tracked();
+            tasks.retain(|id, (task_status, _)| {
+                sleepers
+                    .get(id)
+                    .is_some_and(|status| status.same_channel(task_status))
+            });
+            for (id, status) in sleepers {
+                let driver = Arc::clone(&self);
+                let task_status = status.clone();
                 let run = async move {
-                    Tended {
+                    let task = SleepTask {
                         driver: &driver,
                         id,
                         status,
-                    }
-                    .run()
-                    .await
+                    };
+                    task.run().await
                 };
                 tasks
                     .entry(id)
-                    .or_insert_with(|| (known, AbortOnDropHandle::new(tokio::spawn(run))));
+                    .or_insert_with(|| (task_status, AbortOnDropHandle::new(tokio::spawn(run))));
             }
             self.sleepers.changed.notified().await;
         }
     }
 
+    /// Wakes the instance, if one is given, and keeps it awake while the result lives.
     pub(super) async fn hold_any(
         &self,
         id: Option<InstanceId>,
         cause: Cause,
-    ) -> Result<Option<Hold>, DriverError> {
+    ) -> Result<Option<KeepAwake>, DriverError> {
         match id {
             Some(id) => self.sleepers.hold(id, cause).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// A VM that has slept may find its memory taken.
+    /// Reserves an instance's memory. A VM that has slept may find its memory taken.
     pub(super) fn reserve(&self, spec: &GuestSpec) -> io::Result<()> {
-        let (mut all, mib) = (lock(&self.reserved_mib), spec.memory_mib);
-        let free = self
+        let mut reservations = lock(&self.reserved_mib);
+        let mib = spec.memory_mib;
+        let free_mib = self
             .memory_mib
             .load(Ordering::Relaxed)
-            .saturating_sub(all.values().sum());
-        if mib > free
-            && !all.contains_key(&spec.instance)
+            .saturating_sub(reservations.values().sum());
+        if mib > free_mib
+            && !reservations.contains_key(&spec.instance)
             && self.sleepers.get(spec.instance).is_some()
         {
             return Err(io::Error::other(format!(
                 "its host has no {mib} MiB of memory free, until another instance there sleeps or leaves"
             )));
         }
-        all.insert(spec.instance, mib);
+        reservations.insert(spec.instance, mib);
         Ok(())
     }
 
-    /// Why an instance is awake after a start. An owner's stop or reboot has ended a sleep until woken
-    /// before, so one that is still in force has lost its processes with the host.
+    /// Returns why an instance is awake after a start. An owner's stop or reboot ends a sleep
+    /// "until woken". If such a sleep is still in force, the host has lost the processes, and the
+    /// instance goes back to sleep.
     pub(super) fn cause_of_start(&self, id: InstanceId) -> Cause {
-        let tended = self.tended(id);
-        match tended.is_some_and(|tended| tended.status.borrow().journal.is_until_woken()) {
+        let task = self.sleep_task(id);
+        match task.is_some_and(|task| task.status.borrow().journal.is_until_woken()) {
             true => Cause::Work("its start"),
             false => Cause::Owner("its start"),
         }
@@ -306,21 +333,24 @@ impl LocalDriver {
         id: InstanceId,
         cause: Cause,
     ) -> Result<(), DriverError> {
-        let Some(it) = self.tended(id) else {
+        let Some(task) = self.sleep_task(id) else {
             return Ok(());
         };
-        if it.is_asleep() {
-            it.remove_memory()
-                .and_then(|()| it.thaw())
+        if task.is_asleep() {
+            task.remove_memory()
+                .and_then(|()| task.thaw())
                 .map_err(fault("end sleep"))?;
 
-            it.journal_awake(&cause, String::new());
-            it.try_store(slot).await;
+            task.journal_awake(&cause, String::new());
+            task.try_store(slot).await;
         }
-        (slot.taps, slot.continues) = (Vec::new(), None);
-        it.status
-            .send_modify(|it| (it.owes_shutdown, it.journal.keys_version) = (false, 0));
-        it.come_back(cause);
+        slot.taps = Vec::new();
+        slot.continues = None;
+        task.status.send_modify(|status| {
+            status.owes_shutdown = false;
+            status.journal.keys_version = 0;
+        });
+        task.end_suspension(cause);
         Ok(())
     }
 
@@ -341,21 +371,21 @@ impl LocalDriver {
         let Some(journal) = journal else {
             return self.adopt(slot, record, pids).await;
         };
-        let it = Tended {
+        let task = SleepTask {
             driver: self,
             id,
-            status: self.sleepers.tend(id, |it| it.journal = journal),
+            status: self.sleepers.track(id, |status| status.journal = journal),
         };
-        let key = std::fs::read(it.key_file())
+        let key = std::fs::read(task.key_file())
             .ok()
-            .and_then(|it| it.try_into().ok());
-        it.status.send_modify(|status| {
+            .and_then(|bytes| bytes.try_into().ok());
+        task.status.send_modify(|status| {
             status.journal.orders.key = key;
             // The leader may have a later entry that was never written.
             status.journal.add(now_ms(), |_| {});
-            status.is_away = status.journal.last.is_asleep;
+            status.is_suspended = status.journal.last.is_asleep;
         });
-        if it.is_asleep() && is_vm(&record.spec) {
+        if task.is_asleep() && is_vm(&record.spec) {
             self.end_processes(slot, id, Some(record.uid)).await?;
             lock(&self.reserved_mib).remove(&id);
             slot.continues = Some(Run {
@@ -367,16 +397,16 @@ impl LocalDriver {
             return Ok(slot.continues.clone());
         }
         // A frozen shim cannot be adopted, and connections may be waiting for the container.
-        it.thaw().map_err(fault("thaw"))?;
-        if it.is_asleep() {
+        task.thaw().map_err(fault("thaw"))?;
+        if task.is_asleep() {
             let cause = Cause::Work(RESTART);
-            it.journal_awake(&cause, String::new());
-            it.come_back(cause);
+            task.journal_awake(&cause, String::new());
+            task.end_suspension(cause);
         }
-        it.try_store(slot).await;
+        task.try_store(slot).await;
         let run = self.adopt(slot, record, pids).await?;
-        if save::memory_file(&directory).exists() && !it.adopt_wake(slot, record).await {
-            it.cancel_save(slot).await;
+        if save::memory_file(&directory).exists() && !task.adopt_wake(slot, record).await {
+            task.cancel_save(slot).await;
         }
         Ok(run)
     }

@@ -46,8 +46,8 @@ impl LocalDriver {
         self.reserve(&record.spec).map_err(fault("start"))?;
         self.stand(&mut slot, record).await?;
         let disks = self.host.volumes.disks_of(instance)?;
-        let root = disks.iter().find(|it| it.user.slot.is_none());
-        if root.map(|it| it.spec.id) != record.spec.root_volume {
+        let root = disks.iter().find(|disk| disk.user.slot.is_none());
+        if root.map(|disk| disk.spec.id) != record.spec.root_volume {
             return Err(DriverError::host(
                 "start",
                 "its root volume is not attached",
@@ -55,7 +55,7 @@ impl LocalDriver {
         }
         for disk in disks
             .iter()
-            .filter(|it| it.spec.content != VolumeContent::Block)
+            .filter(|disk| disk.spec.content != VolumeContent::Block)
             .cloned()
         {
             let growing = host::blocking(move || grow::resting(&disk.file, disk.spec.size_mib));
@@ -96,8 +96,8 @@ impl LocalDriver {
             .processes(&instance.hex())
             .map_err(fault("adopt"))?;
         if candidates.is_empty() && !self.host.cgroups.is_available() {
-            let found = process::by_uid(&(record.uid..record.uid + 1)).map_err(fault("adopt"))?;
-            candidates.extend(found.into_values().flatten());
+            let by_uid = process::by_uid(&(record.uid..record.uid + 1)).map_err(fault("adopt"))?;
+            candidates.extend(by_uid.into_values().flatten());
         }
         candidates.extend(pids);
         for pid in candidates {

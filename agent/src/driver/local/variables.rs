@@ -10,15 +10,17 @@ use crate::runtime::qemu::{tpm, uefi};
 use crate::sandbox::record::Directory;
 use crate::volume::Facts;
 
-/// Each change is a log entry, and a guest could change them without pause.
+/// This limits the rate of reports: each change is a log entry, and a guest could make many.
 const BYTES_PER_SECOND: u64 = 4096;
 const STEP: &str = "read UEFI variables";
 
 impl LocalDriver {
-    /// The instance that may have the volume as its root.
+    /// Returns the instance that may have the volume as its root.
     fn booting_from(&self, id: VolumeId) -> Result<Option<InstanceId>, DriverError> {
         let holder = self.host.volumes.holder(id).map_err(fault(STEP))?;
-        Ok(holder.filter(|it| it.slot.is_none()).map(|it| it.instance))
+        Ok(holder
+            .filter(|holder| holder.slot.is_none())
+            .map(|holder| holder.instance))
     }
 
     fn directory_of(&self, disk: DiskId) -> Result<Option<Directory>, DriverError> {
@@ -26,18 +28,20 @@ impl LocalDriver {
             DiskId::Own(instance, _) => Some(instance),
             DiskId::Volume(id) => self.booting_from(id)?,
         };
-        Ok(instance.map(|it| self.host.directory(it)))
+        Ok(instance.map(|instance| self.host.directory(instance)))
     }
 
     pub(super) fn variables_of(&self, disk: DiskId) -> Result<Vec<u8>, DriverError> {
         let packed = self
             .directory_of(disk)?
-            .map(|it| uefi::pack(&it.uefi_variables()));
+            .map(|directory| uefi::pack(&directory.uefi_variables()));
         Ok(packed.transpose().map_err(fault(STEP))?.unwrap_or_default())
     }
 
     pub(super) fn tpm_state_of(&self, disk: DiskId) -> Result<Vec<u8>, DriverError> {
-        let state = self.directory_of(disk)?.map(|it| tpm::read(&it));
+        let state = self
+            .directory_of(disk)?
+            .map(|directory| tpm::read(&directory));
         Ok(state
             .transpose()
             .map_err(fault("read TPM"))?
@@ -49,28 +53,35 @@ impl LocalDriver {
     pub(super) fn note_variables(&self, id: VolumeId) {
         let note = |read: Result<Vec<u8>, DriverError>, set: fn(&mut Facts, Vec<u8>)| match read {
             Ok(bytes) if bytes.is_empty() => {}
-            Ok(bytes) => self.host.volumes.note(id, |it| set(it, bytes)),
+            Ok(bytes) => self.host.volumes.note(id, |facts| set(facts, bytes)),
             Err(error) => tracing::warn!(volume = %id, %error, "a boot volume keeps older state"),
         };
         let disk = DiskId::Volume(id);
-        note(self.variables_of(disk), |it, new| {
-            it.uefi_variables = new.into()
+        note(self.variables_of(disk), |facts, bytes| {
+            facts.uefi_variables = bytes.into()
         });
-        note(self.tpm_state_of(disk), |it, new| it.tpm_state = new.into());
+        note(self.tpm_state_of(disk), |facts, bytes| {
+            facts.tpm_state = bytes.into()
+        });
     }
 
+    /// Returns what to report about a volume, after reading a root volume's state if that is due.
     pub(super) fn facts_of(&self, id: VolumeId) -> Facts {
-        let user = self.host.volumes.desired(id).and_then(|it| it.user.clone());
-        let known = self.host.volumes.facts(id);
+        let user = self
+            .host
+            .volumes
+            .desired(id)
+            .and_then(|spec| spec.user.clone());
+        let facts = self.host.volumes.facts(id);
         let pause_s =
-            (known.uefi_variables.len() + known.tpm_state.len()) as u64 / BYTES_PER_SECOND;
-        let is_due = known
+            (facts.uefi_variables.len() + facts.tpm_state.len()) as u64 / BYTES_PER_SECOND;
+        let is_due = facts
             .read_at
-            .is_none_or(|it| it.elapsed().as_secs() >= pause_s);
-        if is_due && user.is_some_and(|it| it.slot.is_none()) {
+            .is_none_or(|read_at| read_at.elapsed().as_secs() >= pause_s);
+        if is_due && user.is_some_and(|user| user.slot.is_none()) {
             self.host
                 .volumes
-                .note(id, |it| it.read_at = Some(std::time::Instant::now()));
+                .note(id, |facts| facts.read_at = Some(std::time::Instant::now()));
             self.note_variables(id);
         }
         self.host.volumes.facts(id)

@@ -52,7 +52,8 @@ impl LocalDriver {
             .iter()
             .chain(&spec.user)
         {
-            if !Saved::read(&self.host.directory(user.instance)).is_ok_and(|it| it.has(spec)) {
+            if !Saved::read(&self.host.directory(user.instance)).is_ok_and(|saved| saved.has(spec))
+            {
                 awake.push(self.sleepers.hold(user.instance, CHANGE).await?);
             }
         }
@@ -120,13 +121,14 @@ impl LocalDriver {
         &self,
         id: VolumeId,
     ) -> Result<(Arc<VolumeSpec>, OwnedMutexGuard<()>), DriverError> {
-        let (volumes, deadline) = (&self.host.volumes, Instant::now() + SYNC_MAX);
+        let volumes = &self.host.volumes;
+        let deadline = Instant::now() + SYNC_MAX;
         while Instant::now() < deadline {
             let turn = volumes.lock(id).await;
             let holder = volumes.holder(id).map_err(fault(STEP))?;
             if let Some(spec) = volumes
                 .desired(id)
-                .filter(|it| it.user == holder && !it.destroy)
+                .filter(|spec| spec.user == holder && !spec.destroy)
             {
                 return Ok((spec, turn));
             }
@@ -144,9 +146,14 @@ impl LocalDriver {
         spec: &Arc<VolumeSpec>,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
-        let (volumes, ceph, id) = (&self.host.volumes, self.host.ceph(), spec.id);
+        let volumes = &self.host.volumes;
+        let ceph = self.host.ceph();
+        let id = spec.id;
         let holder = volumes.holder(id).map_err(fault(STEP))?;
-        if let Some(holder) = holder.as_ref().filter(|it| Some(*it) != spec.user.as_ref()) {
+        if let Some(holder) = holder
+            .as_ref()
+            .filter(|holder| Some(*holder) != spec.user.as_ref())
+        {
             self.release(id, holder).await?;
             self.note_variables(id);
             volumes.set_holder(id, None).map_err(fault(STEP))?;

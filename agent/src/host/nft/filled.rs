@@ -1,5 +1,5 @@
-//! A table with large sets. Their elements change one by one, and stay in the kernel while the rules
-//! are replaced. An empty chain is named after the sum of the elements' hashes.
+//! A table with large sets. Their elements change one by one, and stay in the kernel while the
+//! rules are replaced. An empty chain is named after the sum of the elements' hashes.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ pub struct Element {
 
 #[derive(Debug)]
 pub struct Filled {
-    /// Without the elements.
+    /// The table without the elements.
     rules: Table,
     sum: u64,
 }
 
 fn sum(elements: &[Element]) -> u64 {
-    let hash = |it: &Element| {
-        let bytes: [u8; 32] = Sha256::digest(format!("{} {}", it.set, it.value)).into();
+    let hash = |element: &Element| {
+        let bytes: [u8; 32] = Sha256::digest(format!("{} {}", element.set, element.value)).into();
         u64::from_be_bytes(*bytes.first_chunk().expect("32 bytes"))
     };
     elements.iter().map(hash).fold(0, u64::wrapping_add)
@@ -45,6 +45,7 @@ impl Filled {
         (filled, whole)
     }
 
+    /// Returns whether the kernel has this table with these elements.
     pub fn is_in(&self, standing: &Standing) -> bool {
         standing.is(&self.rules) && standing.has_chain(&self.rules, &self.mark())
     }
@@ -54,28 +55,30 @@ impl Filled {
         self.rules.filled == rules.filled
     }
 
+    /// Returns whether these are the current rules.
     pub fn has(&self, rules: &Table) -> bool {
         self.rules.marks == rules.marks
     }
 
-    /// The commands that replace everything but the large sets, with rules that fit.
+    /// Returns the commands that replace everything but the large sets. The rules must fit.
     pub fn replace_rules(&mut self, rules: Table) -> Vec<Value> {
         let old = std::mem::replace(&mut self.rules, rules);
         let table = json!({ "family": old.family, "name": old.name });
         let mut commands = vec![json!({ "flush": { "table": table } })];
         for kind in ["map", "set"] {
-            let small = names(&old, kind).filter(|it| !old.filled.contains(*it));
+            let small = names(&old, kind).filter(|name| !old.filled.contains(*name));
             commands.extend(small.map(|name| self.command("flush", kind, name)));
         }
-        let gone =
-            names(&old, "chain").filter(|it| names(&self.rules, "chain").all(|new| new != *it));
-        commands.extend(gone.map(|name| self.command("delete", "chain", name)));
-        let is_content = |it: &&Value| it["add"].is_object() && it["add"]["table"].is_null();
+        let obsolete =
+            names(&old, "chain").filter(|name| names(&self.rules, "chain").all(|new| new != *name));
+        commands.extend(obsolete.map(|name| self.command("delete", "chain", name)));
+        let is_content =
+            |command: &&Value| command["add"].is_object() && command["add"]["table"].is_null();
         commands.extend(self.rules.commands.iter().filter(is_content).cloned());
         commands
     }
 
-    /// The commands that change elements.
+    /// Returns the commands that change elements.
     pub fn edit(&mut self, removed: &[Element], added: &[Element]) -> Vec<Value> {
         let mut commands = self.elements("delete", removed);
         commands.extend(self.elements("add", added));
@@ -121,5 +124,5 @@ impl Filled {
 /// The names of a table's chains, sets or maps.
 fn names<'a>(table: &'a Table, kind: &'a str) -> impl Iterator<Item = &'a str> {
     let commands = table.commands.iter();
-    commands.filter_map(move |it| it["add"][kind]["name"].as_str())
+    commands.filter_map(move |command| command["add"][kind]["name"].as_str())
 }

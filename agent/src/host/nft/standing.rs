@@ -129,7 +129,8 @@ impl Standing {
     }
 
     pub(super) fn has_chain(&self, table: &Table, name: &str) -> bool {
-        self.chains(table.family, &table.name).any(|it| it == name)
+        self.chains(table.family, &table.name)
+            .any(|chain| chain == name)
     }
 }
 

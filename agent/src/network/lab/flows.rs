@@ -40,19 +40,19 @@ async fn udp_flows_follow_a_balancer_and_an_elastic_address() {
     let mut lab = Lab::new(&[3]).await;
     let everyone = rule(true, "any", (0, 0), range("0.0.0.0/0"));
     network(&mut lab).security_groups[0].rules.push(everyone);
-    let one = lab.guest(3, 0, 11, &[1]).await;
-    let two = lab.guest(3, 0, 12, &[1]).await;
+    let first = lab.guest(3, 0, 11, &[1]).await;
+    let second = lab.guest(3, 0, 12, &[1]).await;
     let client = lab.guest(3, 1, 13, &[1]).await;
     let servers = [
-        bind(&one.namespace, 8080).await,
-        bind(&two.namespace, 8080).await,
+        bind(&first.namespace, 8080).await,
+        bind(&second.namespace, 8080).await,
     ];
 
     let inside = bind(&client.namespace, 4000).await;
     for (targets, answering) in [
-        (vec![(one.instance, true)], 0),
-        (vec![(one.instance, false), (two.instance, true)], 1),
-        (vec![(one.instance, true)], 0),
+        (vec![(first.instance, true)], 0),
+        (vec![(first.instance, false), (second.instance, true)], 1),
+        (vec![(first.instance, true)], 0),
     ] {
         let mut balancer = wire::balancer(&targets);
         balancer.listeners[0].protocol = "udp".to_owned();
@@ -70,10 +70,10 @@ async fn udp_flows_follow_a_balancer_and_an_elastic_address() {
     world
         .set_read_timeout(Some(Duration::from_secs(10)))
         .expect("set");
-    let sender = bind(&one.namespace, 4001).await;
+    let sender = bind(&first.namespace, 4001).await;
     let host = lab.hosts[0].overlay;
     assert_eq!(ask(&sender, (WORLD, 9000), &world), host);
-    for (holder, server, source) in [(&one, &servers[0], ELASTIC), (&two, &servers[1], host)] {
+    for (holder, server, source) in [(&first, &servers[0], ELASTIC), (&second, &servers[1], host)] {
         network(&mut lab).addresses = vec![wire::elastic(ELASTIC, host, holder.instance)];
         lab.sync_networks().await;
         ask(&outside, (ELASTIC, 8080), server);

@@ -202,7 +202,7 @@ async fn changes_write_only_themselves_and_leave_nothing_to_repair() {
         let network = lab.desired_list.get_mut(&3).expect("network");
         network
             .ports
-            .retain(|it| it.instance_id != guest.instance.to_string());
+            .retain(|port| port.instance_id != guest.instance.to_string());
         assert_eq!(written(&mut lab).await, [1, 0, routes]);
     }
 }

@@ -177,7 +177,7 @@ async fn every_kind_of_forgery_is_dropped_and_counted() {
     let tap = networks
         .open_tap(guest.instance, &guest.port, 1)
         .await
-        .map(|mut it| it.remove(0));
+        .map(|mut queues| queues.remove(0));
     let mut tap = File::from(tap.expect("a tap"));
     let inside = lab.hosts[0].inside(3);
     let device = tap_name(guest.instance);

@@ -287,7 +287,7 @@ async fn a_guest_reaches_what_it_may_and_nothing_else() {
         networks
             .apply(3, spec, None, &guests, &closed)
             .await
-            .map(|it| it.0)
+            .map(|(changes, _)| changes)
     });
     apply(None).await.expect("closed");
     assert!(!apply(Some(&policy)).await.expect("opened").is_empty());

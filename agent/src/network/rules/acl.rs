@@ -8,12 +8,14 @@ use crate::host::nft::Rules;
 use crate::host::nft::word::{accept, drop, from_link, matches, meta, to_link, translated, within};
 
 pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
-    let (spec, chain) = (policy.spec, "acl");
+    let spec = policy.spec;
+    let chain = "acl";
     if spec.outside.denied.is_empty() {
         return;
     }
     rules.base_chain(chain, "filter", "forward", -5, "accept");
-    for range in spec.subnets.iter().map(|it| it.range) {
+    // The ACL does not apply within a subnet.
+    for range in spec.subnets.iter().map(|subnet| subnet.range) {
         let mut v6 = vec![IpPrefix::around(
             address_v6(spec.id, range.address()),
             96 + range.length(),
@@ -23,7 +25,7 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
                 .ways
                 .prefixes
                 .keys()
-                .map(|it| it.subnet(spec.number, range)),
+                .map(|prefix| prefix.subnet(spec.number, range)),
         );
         let pairs = v6.iter().flat_map(|from| v6.iter().map(|to| (*from, *to)));
         for (from, to) in pairs.chain([(range.into(), range.into())]) {
@@ -34,7 +36,8 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
         }
     }
     // Only the host that balances a flow knows its client, so it decides for the target's host.
-    let (inward, outward) = (|| from_link(OVERLAY), || to_link(OVERLAY));
+    let inward = || from_link(OVERLAY);
+    let outward = || to_link(OVERLAY);
     rules.rule(chain, vec![inward(), within("saddr", TRANSIT), accept()]);
     rules.rule(chain, vec![outward(), within("daddr", TRANSIT), accept()]);
     for &(is_egress, is_ipv6) in &spec.outside.denied {

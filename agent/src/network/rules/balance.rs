@@ -32,7 +32,7 @@ pub(super) fn all<'a>(
         addresses.extend(
             public
                 .map(|(address, _)| *address)
-                .filter(|it| *it != balancer.address),
+                .filter(|address| *address != balancer.address),
         );
         (addresses, balancer)
     })

@@ -70,8 +70,9 @@ pub fn input(rules: &mut Rules) {
 
 /// The service's sockets send with a hop limit of 1.
 pub fn metadata_hops(rules: &mut Rules, policy: &Policy<'_>) {
-    let (mut local, chain) = (policy.local(), "metadata_hops");
-    local.retain(|_, it| it.metadata_hop_limit > 1);
+    let mut local = policy.local();
+    let chain = "metadata_hops";
+    local.retain(|_, port| port.metadata_hop_limit > 1);
     if !local.is_empty() {
         rules.base_chain(chain, "filter", "output", 0, "accept");
     }
@@ -96,9 +97,9 @@ pub fn metadata_hops(rules: &mut Rules, policy: &Policy<'_>) {
 
 /// Diverts the internet traffic of private subnets, unless this host translates it.
 fn private_subnets(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
-    for subnet in policy.spec.subnets.iter().filter(|it| it.private) {
+    for subnet in policy.spec.subnets.iter().filter(|subnet| subnet.private) {
         let range = || prefix(subnet.range.address(), subnet.range.length());
-        let has_nat = policy.nats().any(|it| it.range == subnet.range);
+        let has_nat = policy.nats().any(|nat| nat.range == subnet.range);
         for (link, field, inbound) in [
             (to_link(UPLINK), "saddr", "reply"),
             (from_link(UPLINK), "daddr", "original"),
@@ -136,7 +137,7 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     let mark = assign(marked(), json!(generation));
     first_packets(rules, &mark, policy);
     answers(rules, &mark, policy);
-    if policy.spec.subnets.iter().any(|it| it.private) {
+    if policy.spec.subnets.iter().any(|subnet| subnet.private) {
         // Between the internet and a private subnet, only a load balancer's flows pass.
         rules.chain("private");
         for (way, chain) in [("original", "balanced_first"), ("reply", "balanced_answer")] {
@@ -330,7 +331,7 @@ pub fn named(spec: &NetworkSpec) -> BTreeSet<SecurityGroupId> {
 
 /// A port's elements in the sets of the `named` groups.
 pub fn members(named: &BTreeSet<SecurityGroupId>, port: &NetworkPortSpec) -> Vec<Element> {
-    let groups = port.groups.iter().filter(|it| named.contains(it));
+    let groups = port.groups.iter().filter(|group| named.contains(group));
     let elements = groups.flat_map(|group| {
         let addresses = [
             (4, Some(text(port.address))),

@@ -7,32 +7,33 @@ use crate::host::nft::word::{drop, goto, meta};
 use crate::host::nft::{Rules, Standing, Table};
 
 const TABLE: &str = "nube_limits";
+const BYTES_PER_MBIT: u64 = 125_000;
 
 /// The limited taps of a network on this host, with their Mbit/s.
 pub struct Limits(Vec<(String, u32)>);
 
 impl Limits {
-    pub fn of(policy: &Policy<'_>) -> Self {
-        let all = policy
+    pub fn for_network(policy: &Policy<'_>) -> Self {
+        let taps = policy
             .local()
             .into_iter()
             .map(|(tap, port)| (tap, port.bandwidth_mbit));
-        Self(all.filter(|it| it.1 > 0).collect())
+        Self(taps.filter(|(_, mbit)| *mbit > 0).collect())
     }
 
-    /// `None` if the network has never had a limit.
+    /// Returns `None` if the network has never had a limit.
     pub fn table(&self, standing: &Standing) -> Option<Table> {
         if self.0.is_empty() && !standing.has("inet", TABLE) {
             return None;
         }
         let mut rules = Rules::replacing("inet", TABLE);
-        // After the filter and before the meter, so that what either drops costs nothing.
+        // The chains come after the filter and before the meter, so that a drop costs nothing.
         for (link, priority) in [("iifname", 5), ("oifname", 6)] {
             let mut taps = Vec::new();
             for (tap, mbit) in &self.0 {
                 let chain = format!("{link}_{tap}");
                 // The kernel's bucket holds one second of traffic.
-                let kib = u64::from(*mbit) * 125_000 / 1024;
+                let kib = u64::from(*mbit) * BYTES_PER_MBIT / 1024;
                 let over = json!({ "limit": { "rate": kib, "rate_unit": "kbytes", "per": "second", "inv": true } });
                 rules.chain(&chain);
                 rules.rule(&chain, vec![over, drop()]);

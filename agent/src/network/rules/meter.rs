@@ -67,7 +67,8 @@ pub fn extension<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
                 json!(format!("@{}", SETS_V6[way])),
             )
         };
-        let ([overlay, mark], (first, last)) = (&outside::relayed()[way], balance::INTERNET_PORTS);
+        let [overlay, mark] = &outside::relayed()[way];
+        let (first, last) = balance::INTERNET_PORTS;
         let is_client = matches(payload("th", port), between(first, last));
         rules.rule("to_forward", vec![uplink, v6()]);
         rules.rule("to_forward", vec![overlay.clone(), mark.clone(), v4()]);
@@ -77,11 +78,11 @@ pub fn extension<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
             vec![overlay.clone(), within(other, TRANSIT), is_client, v4()],
         );
     }
-    let mut all = rules.commands();
-    if let Value::Array(commands) = &mut all["nftables"] {
-        commands.extend(guests.flat_map(|it| change("add", it)));
+    let mut batch = rules.commands();
+    if let Value::Array(commands) = &mut batch["nftables"] {
+        commands.extend(guests.flat_map(|guest| change("add", guest)));
     }
-    all
+    batch
 }
 
 /// The query whose result [`read`] parses.
@@ -108,11 +109,11 @@ pub fn read(answer: &[Value]) -> Reading {
             let bytes = element["counter"]["bytes"].as_u64();
             if let (Some(address), Some(bytes)) = (address, bytes) {
                 let address = match address {
-                    IpAddr::V4(it) => it,
-                    IpAddr::V6(it) => Ipv4Addr::from_bits(it.to_bits() as u32),
+                    IpAddr::V4(address) => address,
+                    IpAddr::V6(address) => Ipv4Addr::from_bits(address.to_bits() as u32),
                 };
-                let counts = reading.bytes.entry(address).or_default();
-                *(if out { &mut counts.0 } else { &mut counts.1 }) += bytes;
+                let (sent, received) = reading.bytes.entry(address).or_default();
+                *(if out { sent } else { received }) += bytes;
             }
         }
     }
@@ -126,8 +127,8 @@ pub fn addition<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
 }
 
 fn change(verb: &str, address: &Ipv4Addr) -> impl Iterator<Item = Value> {
-    let v6 = SETS_V6.map(|it| (it, IpAddr::V6(address.to_ipv6_compatible())));
-    SETS.map(|it| (it, IpAddr::V4(*address)))
+    let v6 = SETS_V6.map(|set| (set, IpAddr::V6(address.to_ipv6_compatible())));
+    SETS.map(|set| (set, IpAddr::V4(*address)))
         .into_iter()
         .chain(v6)
         .map(move |(name, address)| {

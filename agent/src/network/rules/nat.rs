@@ -36,11 +36,11 @@ pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
         rules.rule(chain, vec![to_itself, snat]);
     }
     if policy.spec.internet_gateway && policy.spec.outside.ways.lan.is_none() {
-        for it in policy.nats() {
-            let snat = json!({ "snat": { "family": "ip", "addr": text(it.address) } });
+        for nat in policy.nats() {
+            let snat = json!({ "snat": { "family": "ip", "addr": text(nat.address) } });
             rules.rule(
                 chain,
-                vec![to_link(UPLINK), within("saddr", it.range), snat],
+                vec![to_link(UPLINK), within("saddr", nat.range), snat],
             );
         }
         let announced = policy.elastic().filter(|(_, _, announced)| *announced);

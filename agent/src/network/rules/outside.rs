@@ -23,6 +23,7 @@ use crate::network::spec::outside::Forwarded;
 /// The mark of a packet that an edge has forwarded to this host.
 pub const FROM_EDGE: u32 = 1;
 
+/// Returns whether the network has an edge, a public prefix or a LAN.
 pub(super) fn is_used(policy: &Policy<'_>) -> bool {
     let ways = &policy.spec.outside.ways;
     !ways.edges.is_empty() || !ways.prefixes.is_empty() || ways.lan.is_some()
@@ -32,17 +33,18 @@ pub(super) fn marked(mark: u32) -> Value {
     matches(meta("mark"), json!(mark))
 }
 
-/// The balancer that a port leads to, with its targets' port.
+/// Returns the balancer that a port leads to, with its targets' port.
 fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalancerSpec, u16)> {
-    let found = policy
+    let balancer = policy
         .spec
         .load_balancers
         .values()
-        .find(|it| it.address == *port.target.ip())?;
-    let mut listeners = found.listeners.iter();
-    let listener =
-        listeners.find(|it| (balance::word(it), it.port) == (port.protocol, port.target.port()))?;
-    Some((found, listener.target_port))
+        .find(|balancer| balancer.address == *port.target.ip())?;
+    let mut listeners = balancer.listeners.iter();
+    let listener = listeners.find(|listener| {
+        (balance::word(listener), listener.port) == (port.protocol, port.target.port())
+    })?;
+    Some((balancer, listener.target_port))
 }
 
 /// Matches a port's flows at its edge, in both directions.
@@ -66,17 +68,17 @@ pub(super) fn translate(rules: &mut Rules, policy: &Policy<'_>) {
         .outside
         .ports
         .iter()
-        .filter(|it| Some(it.edge) == policy.overlay)
+        .filter(|port| Some(port.edge) == policy.overlay)
     {
-        let (target, number) = match balancer(policy, port) {
-            Some((balancer, number)) => {
+        let (target, target_port) = match balancer(policy, port) {
+            Some((balancer, target_port)) => {
                 rules.rule("to_postrouting", flows(port, [goto(balance::HIDE)]));
-                (balance::pick(policy, balancer), number)
+                (balance::pick(policy, balancer), target_port)
             }
             None => (Some(text(port.target.ip())), port.target.port()),
         };
         if let Some(target) = target {
-            let dnat = json!({ "dnat": { "family": "ip", "addr": target, "port": number } });
+            let dnat = json!({ "dnat": { "family": "ip", "addr": target, "port": target_port } });
             rules.rule("to_prerouting", flows(port, [from_link(UPLINK), dnat]));
         }
     }
@@ -93,7 +95,9 @@ fn crosses(policy: &Policy<'_>, edge: Option<Ipv4Addr>, enters: bool) -> Value {
 }
 
 fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Value) {
-    let (spec, chain, is_first) = (policy.spec, &format!("outside_{way}"), way == "first");
+    let spec = policy.spec;
+    let chain = &format!("outside_{way}");
+    let is_first = way == "first";
     let groups = || goto(&format!("groups_{way}"));
     let (address, number) = if is_first {
         ("daddr", "dport")
@@ -120,7 +124,7 @@ fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Val
             (None, true) => rules.rule(chain, flows(port, direct())),
             (Some((balancer, target_port)), true) if !balancer.targets.is_empty() => {
                 let targets = balancer.targets.keys().filter_map(|id| spec.ports.get(id));
-                let targets = any_of(targets.map(|it| text(it.address)).collect());
+                let targets = any_of(targets.map(|target| text(target.address)).collect());
                 let then = [to(targets, target_port), vec![remember.clone(), accept()]];
                 rules.rule(&format!("balanced_{way}"), flows(port, then.concat()));
             }
@@ -129,26 +133,27 @@ fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Val
     }
 }
 
-/// Only the guest's side opens a flow.
+/// Admits the flows through NAT gateways. Only the guest's side opens one.
 fn admit_nats(rules: &mut Rules, policy: &Policy<'_>, way: &str) {
     let (enters, field) = if way == "first" {
         (false, "saddr")
     } else {
         (true, "daddr")
     };
-    for it in &policy.spec.outside.nats {
+    for nat in &policy.spec.outside.nats {
         let rule = vec![
-            crosses(policy, Some(it.edge), enters),
-            within(field, it.range),
+            crosses(policy, Some(nat.edge), enters),
+            within(field, nat.range),
             goto(&format!("groups_{way}")),
         ];
         rules.rule(&format!("outside_{way}"), rule);
     }
 }
 
-/// The chain `outside_first` or `outside_answer`. `remember` marks an accepted flow.
+/// Adds the chain `outside_first` or `outside_answer`. `remember` marks an accepted flow.
 pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Value) {
-    let (spec, chain) = (policy.spec, &format!("outside_{way}"));
+    let spec = policy.spec;
+    let chain = &format!("outside_{way}");
     let groups = || goto(&format!("groups_{way}"));
     rules.chain(chain);
     // With a guest's address, a client would count as a member of its groups.
@@ -162,7 +167,7 @@ pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember:
     for subnet in spec
         .subnets
         .iter()
-        .filter(|it| spec.internet_gateway && !it.private)
+        .filter(|subnet| spec.internet_gateway && !subnet.private)
     {
         for (public, edge) in &spec.outside.ways.prefixes {
             let range = public.subnet(spec.number, subnet.range);
@@ -217,7 +222,9 @@ pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember:
 
 /// Marks what must leave through another host, and checks what such a host has forwarded.
 pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
-    let (spec, ways, chain) = (policy.spec, &policy.spec.outside.ways, "to_edge");
+    let spec = policy.spec;
+    let ways = &spec.outside.ways;
+    let chain = "to_edge";
     if ways.remote_edges(policy.overlay).next().is_none() {
         return;
     }
@@ -226,8 +233,16 @@ pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
         TRANSIT.into(),
         IpPrefix::around(network_prefix_v6(spec.id), 48),
     ];
-    inside.extend(spec.subnets.iter().map(|it| IpPrefix::from(it.range)));
-    inside.extend(ways.prefixes.keys().map(|it| it.network(spec.number)));
+    inside.extend(
+        spec.subnets
+            .iter()
+            .map(|subnet| IpPrefix::from(subnet.range)),
+    );
+    inside.extend(
+        ways.prefixes
+            .keys()
+            .map(|prefix| prefix.network(spec.number)),
+    );
     for range in &inside {
         // A fenced edge must not go on sending as a guest that it has lost.
         rules.rule(
@@ -246,20 +261,25 @@ pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
 }
 
 fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
-    let (spec, ways) = (policy.spec, &policy.spec.outside.ways);
-    for it in spec
+    let spec = policy.spec;
+    let ways = &spec.outside.ways;
+    for nat in spec
         .outside
         .nats
         .iter()
-        .filter(|it| Some(it.edge) != policy.overlay)
+        .filter(|nat| Some(nat.edge) != policy.overlay)
     {
-        let mark = assign(meta("mark"), json!(it.edge.to_bits()));
+        let mark = assign(meta("mark"), json!(nat.edge.to_bits()));
         rules.rule(
             chain,
-            vec![direction("original"), within("saddr", it.range), mark],
+            vec![direction("original"), within("saddr", nat.range), mark],
         );
     }
-    for (public, edge) in ways.prefixes.iter().filter(|it| *it.1 != policy.overlay) {
+    for (public, edge) in ways
+        .prefixes
+        .iter()
+        .filter(|(_, edge)| **edge != policy.overlay)
+    {
         if let Some(edge) = edge {
             let mark = assign(meta("mark"), json!(edge.to_bits()));
             rules.rule(
@@ -272,15 +292,15 @@ fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
         .outside
         .ports
         .iter()
-        .filter(|it| Some(it.edge) != policy.overlay && balancer(policy, it).is_none());
-    let pairs = Vec::from_iter(remote.map(|it| {
+        .filter(|port| Some(port.edge) != policy.overlay && balancer(policy, port).is_none());
+    let pairs = Vec::from_iter(remote.map(|port| {
         json!([
             concat(vec![
-                text(it.target.ip()),
-                json!(it.protocol),
-                json!(it.target.port())
+                text(port.target.ip()),
+                json!(port.protocol),
+                json!(port.target.port())
             ]),
-            it.edge.to_bits()
+            port.edge.to_bits()
         ])
     }));
     if !pairs.is_empty() {
@@ -297,7 +317,7 @@ fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     }
 }
 
-/// Guests keep the MTU of their launch, so TCP is told what its path carries.
+/// Clamps TCP's segment size to the route's MTU, because guests keep the MTU of their launch.
 pub(super) fn clamp(rules: &mut Rules) {
     rules.base_chain("clamp", "filter", "forward", 1, "accept");
     let syn = json!({ "match": { "op": "in", "left": payload("tcp", "flags"), "right": "syn" } });

@@ -47,7 +47,7 @@ pub fn of_port(own: Ipv4Addr, port: &NetworkPortSpec) -> Vec<Element> {
     let Some(host) = port.remote_host(own) else {
         return Vec::new();
     };
-    let v6 = port.address_v6.map(|it| source(host, it.into()));
+    let v6 = port.address_v6.map(|address| source(host, address.into()));
     [source(host, port.address.into())]
         .into_iter()
         .chain(v6)

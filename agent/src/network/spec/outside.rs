@@ -1,4 +1,4 @@
-//! How a network is connected to the operator's networks. An edge is given by its overlay address.
+//! How a network is connected to the operator's networks. An edge is named by its overlay address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -33,27 +33,31 @@ pub struct Nat {
 pub struct Ways {
     /// The prefixes that the network uses, with their edges. `None` is on the hosts' link.
     pub prefixes: BTreeMap<PublicPrefix, Option<Ipv4Addr>>,
-    /// Of its ports, prefixes and NAT gateways.
+    /// The edges of the network's exposed ports, prefixes and NAT gateways.
     pub edges: BTreeSet<Ipv4Addr>,
     pub lan: Option<Lan>,
     /// Where the guests of all networks can be reached.
     pub open_ranges: BTreeSet<OpenRange>,
     pub open_prefixes: BTreeSet<PublicPrefix>,
-    /// Hosts and controllers.
+    /// The addresses of hosts and controllers, which guests must not reach.
     pub closed: Vec<IpAddr>,
+    /// The routing table that lists public addresses for a routing daemon, or 0 for none.
     pub export_table: u32,
 }
 
+/// An exposed port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Forwarded {
-    /// Its name in nftables.
+    /// The protocol's name in nftables.
     pub protocol: &'static str,
     pub public: SocketAddrV4,
     pub target: SocketAddrV4,
     pub edge: Ipv4Addr,
+    /// The public address is from a pool, and not the edge's own.
     pub is_pooled: bool,
 }
 
+/// An external network in which guests have their addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lan {
     pub interface: String,
@@ -62,60 +66,54 @@ pub struct Lan {
 }
 
 impl Ways {
-    /// None for a host without an overlay.
+    /// Returns the edges other than this host. A host without an overlay address has none.
     pub fn remote_edges(&self, own: Option<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> {
         self.edges
             .iter()
             .copied()
-            .filter(move |it| own.is_some_and(|own| own != *it))
+            .filter(move |edge| own.is_some_and(|own| own != *edge))
     }
 }
 
 pub(super) fn check(wire: &v1::Outside) -> Result<Outside, String> {
-    let (mut ports, mut ways) = (Vec::new(), Ways::default());
-    for it in &wire.ports {
-        let protocol = ["tcp", "udp"].into_iter().find(|word| *word == it.protocol);
-        ports.push(Forwarded {
-            protocol: protocol.ok_or("exposed port: neither tcp nor udp")?,
-            public: SocketAddrV4::new(address("address", &it.address)?, port(it.port)?),
-            target: SocketAddrV4::new(address("target", &it.target)?, port(it.target_port)?),
-            edge: address("edge", &it.edge)?,
-            is_pooled: it.is_pooled,
-        });
+    let mut ports = Vec::new();
+    let mut ways = Ways::default();
+    for exposed in &wire.ports {
+        ports.push(forwarded(exposed)?);
     }
-    for it in &wire.prefixes {
-        ways.open_prefixes.insert(PublicPrefix(it.bits));
-        let edge = match &it.way {
+    for prefix in &wire.prefixes {
+        ways.open_prefixes.insert(PublicPrefix(prefix.bits));
+        let edge = match &prefix.way {
             Some(Way::Edge(edge)) => Some(address("edge", edge)?),
             Some(Way::OnLink(_)) => None,
             None => continue,
         };
-        ways.prefixes.insert(PublicPrefix(it.bits), edge);
+        ways.prefixes.insert(PublicPrefix(prefix.bits), edge);
     }
-    for it in &wire.open_ranges {
+    for range in &wire.open_ranges {
         ways.open_ranges.insert((
-            address("address", &it.address)?,
-            port(it.first)?,
-            port(it.last)?,
+            address("address", &range.address)?,
+            port(range.first)?,
+            port(range.last)?,
         ));
     }
-    if let Some(it) = &wire.lan {
-        let interface = Some(it.interface.clone()).filter(|it| is_interface_name(it));
+    if let Some(lan) = &wire.lan {
+        let interface = Some(lan.interface.clone()).filter(|name| is_interface_name(name));
         ways.lan = Some(Lan {
             interface: interface.ok_or("interface: not a name")?,
-            whole: address("cidr", &it.cidr)?,
-            router: address("router", &it.router)?,
+            whole: address("cidr", &lan.cidr)?,
+            router: address("router", &lan.router)?,
         });
     }
     ways.edges = ports
         .iter()
-        .map(|it| it.edge)
+        .map(|port| port.edge)
         .chain(ways.prefixes.values().flatten().copied())
         .collect();
     ways.closed = wire
         .closed
         .iter()
-        .map(|it| address("closed", it))
+        .map(|text| address("closed", text))
         .collect::<Result<_, _>>()?;
     ways.export_table = wire.export_table;
     let nats = wire
@@ -123,8 +121,12 @@ pub(super) fn check(wire: &v1::Outside) -> Result<Outside, String> {
         .iter()
         .map(nat)
         .collect::<Result<Vec<_>, _>>()?;
-    ways.edges.extend(nats.iter().map(|it| it.edge));
-    let denied = wire.denied.iter().map(|it| (it.egress, it.ipv6)).collect();
+    ways.edges.extend(nats.iter().map(|nat| nat.edge));
+    let denied = wire
+        .denied
+        .iter()
+        .map(|denial| (denial.egress, denial.ipv6))
+        .collect();
     Ok(Outside {
         ports,
         nats,
@@ -133,10 +135,26 @@ pub(super) fn check(wire: &v1::Outside) -> Result<Outside, String> {
     })
 }
 
-fn nat(it: &v1::NatRoute) -> Result<Nat, String> {
+fn forwarded(exposed: &v1::ForwardedPort) -> Result<Forwarded, String> {
+    let protocol = ["tcp", "udp"]
+        .into_iter()
+        .find(|word| *word == exposed.protocol);
+    Ok(Forwarded {
+        protocol: protocol.ok_or("exposed port: neither tcp nor udp")?,
+        public: SocketAddrV4::new(address("address", &exposed.address)?, port(exposed.port)?),
+        target: SocketAddrV4::new(
+            address("target", &exposed.target)?,
+            port(exposed.target_port)?,
+        ),
+        edge: address("edge", &exposed.edge)?,
+        is_pooled: exposed.is_pooled,
+    })
+}
+
+fn nat(route: &v1::NatRoute) -> Result<Nat, String> {
     Ok(Nat {
-        range: address("cidr", &it.cidr)?,
-        address: address("address", &it.address)?,
-        edge: address("edge", &it.edge)?,
+        range: address("cidr", &route.cidr)?,
+        address: address("address", &route.address)?,
+        edge: address("edge", &route.edge)?,
     })
 }

@@ -1,4 +1,4 @@
-//! What the network task tells the leader: traffic totals, and the health of load balancers' targets.
+//! The network task's reports to the leader: traffic totals, and the health of balancers' targets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ impl Task {
 
     pub(super) async fn read_meters(&self) {
         let networks = &self.parts.networks;
-        let numbers: BTreeSet<u32> = self.made.keys().copied().collect();
+        let numbers: BTreeSet<u32> = self.configured.keys().copied().collect();
         for number in numbers {
             let namespace = networks.namespace(number);
             if namespace.exists()

@@ -12,7 +12,7 @@ pub fn add(mut spec: GuestSpec, wanted: Option<Box<v1::Media>>) -> Result<GuestS
         return Ok(spec);
     };
     let mut media = Media {
-        boot_drive: wanted.boot_drive.map(|it| it as usize),
+        boot_drive: wanted.boot_drive.map(|drive| drive as usize),
         ..Media::default()
     };
     for (drive, file) in wanted.discs {
@@ -30,14 +30,18 @@ pub fn add(mut spec: GuestSpec, wanted: Option<Box<v1::Media>>) -> Result<GuestS
     if let Some(system) = wanted.rescue {
         spec.login.user.clone_from(&system.user);
         let image = image(system, 0)?;
-        // Its kernel has only virtio drivers.
+        // The rescue system's kernel has only virtio drivers.
         let hardware = Hardware {
             version: spec.hardware.version.max(VERSION_DEVICES),
             devices: Devices::default(),
         };
-        (spec.image.boot, spec.image.seed_volume) = (image.boot.clone(), false);
-        (spec.metadata_only, spec.without_token, spec.config_drive) = (false, false, false);
-        (spec.tpm, spec.windows) = (None, None);
+        spec.image.boot = image.boot.clone();
+        spec.image.seed_volume = false;
+        spec.metadata_only = false;
+        spec.without_token = false;
+        spec.config_drive = false;
+        spec.tpm = None;
+        spec.windows = None;
         media.rescue = Some(Rescue {
             image,
             hardware: std::mem::replace(&mut spec.hardware, hardware),

@@ -23,27 +23,29 @@ pub struct Incoming {
 
 impl Core {
     pub(super) fn expected(&self) -> impl Iterator<Item = &GuestSpec> {
-        self.incoming.values().filter_map(|it| it.spec.as_deref())
+        self.incoming
+            .values()
+            .filter_map(|incoming| incoming.spec.as_deref())
     }
 
     pub(super) fn expect(&mut self, list: BTreeMap<InstanceId, Option<Arc<GuestSpec>>>) {
         let mut before = std::mem::take(&mut self.incoming);
         for (id, spec) in list {
-            let ended = before.remove(&id).and_then(|it| it.ended);
+            let ended = before.remove(&id).and_then(|incoming| incoming.ended);
             self.incoming.insert(id, Incoming { spec, ended });
         }
         self.pin_images();
         self.prolong();
     }
 
-    pub(super) fn arrived(&mut self, found: Recovered, was_live: bool) {
-        let (spec, found) = Found::of(found);
+    pub(super) fn arrived(&mut self, recovered: Recovered, was_live: bool) {
+        let (spec, found) = Found::of(recovered);
         let id = spec.instance;
         // The step is repeated until the leader has committed its result.
         if self
             .slots
             .get(&id)
-            .is_some_and(|it| it.machine.touched || it.desired.is_some())
+            .is_some_and(|slot| slot.machine.touched || slot.desired.is_some())
         {
             return;
         }
@@ -52,7 +54,11 @@ impl Core {
             slot.machine.phase = Phase::Stopped(Ending::Asked);
         }
         self.slots.insert(id, slot);
-        match self.incoming.get_mut(&id).and_then(|it| it.ended.take()) {
+        match self
+            .incoming
+            .get_mut(&id)
+            .and_then(|incoming| incoming.ended.take())
+        {
             Some(ended) => self.guest_ended(ended),
             None => self.settle(id),
         }

@@ -1,5 +1,5 @@
-//! Instances that move away from this host. None of them may boot here, because the target may take
-//! over at any time, and this host learns of that only later.
+//! Instances that move away from this host. None of them may boot here, because the target may
+//! take over at any time, and this host learns of that only later.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,9 @@ use nube_types::InstanceId;
 
 #[derive(Debug, Default)]
 pub struct Departures {
+    /// The departures in the leader's last list.
     listed: BTreeSet<InstanceId>,
+    /// The listed instances, and those that have left the list since the last release.
     held: BTreeSet<InstanceId>,
 }
 
@@ -21,9 +23,10 @@ impl Departures {
         self.held.contains(&id)
     }
 
-    /// Returns those whose move has ended. Call it with the list of instances, which tells a switch
-    /// from an abort.
+    /// Returns the instances whose move has ended. Call it with the list of instances, which tells
+    /// a switch from an abort.
     pub fn release(&mut self) -> BTreeSet<InstanceId> {
-        &std::mem::replace(&mut self.held, self.listed.clone()) - &self.listed
+        let held_before = std::mem::replace(&mut self.held, self.listed.clone());
+        &held_before - &self.listed
     }
 }

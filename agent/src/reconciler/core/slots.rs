@@ -11,8 +11,8 @@ use crate::reconciler::instance::Desire;
 
 #[derive(Debug, Default)]
 pub struct Slots {
-    all: BTreeMap<InstanceId, Slot>,
-    /// Those that may have changed since the index was updated.
+    by_instance: BTreeMap<InstanceId, Slot>,
+    /// The instances that may have changed since the index was updated.
     touched: BTreeSet<InstanceId>,
     index: Index,
 }
@@ -21,9 +21,9 @@ pub struct Slots {
 pub struct Index {
     pub wakes: BTreeSet<(u64, InstanceId)>,
     pub leased: BTreeSet<InstanceId>,
-    /// Those that an expired lease affects.
+    /// The instances that an expired lease affects.
     pub fenceable: BTreeSet<InstanceId>,
-    /// Those without a desired state.
+    /// The instances without a desired state.
     pub unlisted: BTreeSet<InstanceId>,
     /// How often each image file is needed.
     pub files: BTreeMap<String, u32>,
@@ -35,34 +35,34 @@ impl Deref for Slots {
     type Target = BTreeMap<InstanceId, Slot>;
 
     fn deref(&self) -> &Self::Target {
-        &self.all
+        &self.by_instance
     }
 }
 
 impl Slots {
     pub fn get_mut(&mut self, id: &InstanceId) -> Option<&mut Slot> {
         self.touched.insert(*id);
-        self.all.get_mut(id)
+        self.by_instance.get_mut(id)
     }
 
     pub fn get_or_new(&mut self, id: InstanceId) -> &mut Slot {
         self.touched.insert(id);
-        self.all.entry(id).or_insert_with(|| Slot::new(id))
+        self.by_instance.entry(id).or_insert_with(|| Slot::new(id))
     }
 
     pub fn insert(&mut self, id: InstanceId, slot: Slot) {
         self.touched.insert(id);
-        self.all.insert(id, slot);
+        self.by_instance.insert(id, slot);
     }
 
     pub fn remove(&mut self, id: &InstanceId) {
         self.touched.insert(*id);
-        self.all.remove(id);
+        self.by_instance.remove(id);
     }
 
     pub fn index(&mut self) -> &Index {
         for id in std::mem::take(&mut self.touched) {
-            self.index.update(id, self.all.get(&id));
+            self.index.update(id, self.by_instance.get(&id));
         }
         &self.index
     }
@@ -71,11 +71,11 @@ impl Slots {
 impl Index {
     fn update(&mut self, id: InstanceId, slot: Option<&Slot>) {
         for (set, is_in) in [
-            (&mut self.leased, slot.is_some_and(|it| it.leased)),
+            (&mut self.leased, slot.is_some_and(|slot| slot.leased)),
             (&mut self.fenceable, slot.is_some_and(Slot::may_be_fenced)),
             (
                 &mut self.unlisted,
-                slot.is_some_and(|it| it.desired.is_none()),
+                slot.is_some_and(|slot| slot.desired.is_none()),
             ),
         ] {
             match is_in {
@@ -90,10 +90,13 @@ impl Index {
             self.files.extend(rest.map(|count| (file, count - 1)));
         }
         let Some(slot) = slot else { return };
-        let desired = slot.desired.as_ref().and_then(|it| match &it.desire {
-            Desire::Running(spec) => Some(spec.media_images().chain([&spec.image])),
-            _ => None,
-        });
+        let desired = slot
+            .desired
+            .as_ref()
+            .and_then(|desired| match &desired.desire {
+                Desire::Running(spec) => Some(spec.media_images().chain([&spec.image])),
+                _ => None,
+            });
         let images = slot.image.iter().chain(desired.into_iter().flatten());
         let files: Vec<String> = images.flat_map(image::digests).cloned().collect();
         for file in &files {

@@ -109,7 +109,8 @@ impl Containers {
                 Some(disk) => (disk.file.clone(), volume::mount_point(disk.spec.id)),
                 None => (self.disk_file(&record.spec), root::DISK.to_owned()),
             };
-            let (is_fuse, left) = (data.is_some_and(|it| it.spec.is_ceph), left.clone());
+            let is_fuse = data.is_some_and(|disk| disk.spec.is_ceph);
+            let left = left.clone();
             let first = blocking(STEP, move || {
                 let from = File::open(path)?;
                 copy::copy(&from, &to, || left.is_cancelled())?;
@@ -127,25 +128,26 @@ impl Containers {
         let shim = live.map(|live| live.run);
         let boot_id = self.host.boot_id.clone();
         let second = blocking(STEP, move || {
-            let (_lock, mut frozen) = (lock, Vec::new());
-            for it in &copies {
+            let _lock = lock;
+            let mut frozen = Vec::new();
+            for copying in &copies {
                 match &shim {
-                    None => disk::wait_until_free(&it.from)?,
+                    None => disk::wait_until_free(&copying.from)?,
                     Some(shim) => {
-                        let mounted = freeze::mount_of(shim, &boot_id, &it.mount)?;
+                        let mounted = freeze::mount_of(shim, &boot_id, &copying.mount)?;
                         frozen.push(Frozen::freeze(mounted)?);
                     }
                 }
             }
-            for it in &copies {
+            for copying in &copies {
                 // The loop device's direct writes bypass the pages that the first pass has cached.
-                if it.is_fuse {
-                    rustix::fs::fadvise(&it.from, 0, None, rustix::fs::Advice::DontNeed)?;
+                if copying.is_fuse {
+                    rustix::fs::fadvise(&copying.from, 0, None, rustix::fs::Advice::DontNeed)?;
                 }
-                copy::copy(&it.from, &it.to, || left.is_cancelled())?;
+                copy::copy(&copying.from, &copying.to, || left.is_cancelled())?;
             }
             frozen.into_iter().try_for_each(Frozen::thaw)?;
-            let files = copies.into_iter().map(|it| it.to).collect();
+            let files = copies.into_iter().map(|copying| copying.to).collect();
             Ok((files, shim.map_or(DiskUse::Off, |_| DiskUse::AtRest)))
         });
         second.await
@@ -156,7 +158,7 @@ impl Containers {
 struct Copying {
     from: File,
     to: File,
-    /// In the shim's namespace.
+    /// The mount point in the shim's namespace.
     mount: String,
     is_fuse: bool,
 }

@@ -51,8 +51,8 @@ pub async fn assemble(
     // A Ceph volume's file may block.
     let (disk, data) = blocking("open disk", move || {
         let open = |path: &PathBuf| File::options().read(true).write(true).open(path);
-        let data = disks.into_iter().filter(|it| it.user.slot.is_some());
-        let data = data.map(|it| Ok((open(&it.file)?, it)));
+        let data = disks.into_iter().filter(|disk| disk.user.slot.is_some());
+        let data = data.map(|disk| Ok((open(&disk.file)?, disk)));
         Ok((open(&root)?, data.collect::<io::Result<Vec<_>>>()?))
     })
     .await?;
@@ -75,9 +75,9 @@ pub async fn assemble(
     };
     let gauges = host.cgroups.gauges(&spec.instance.hex());
     let gauges = gauges.ok_or_else(|| DriverError::host("find cgroup", "there is none"))?;
-    let volumes = data.into_iter().map(|(file, it)| {
-        let is_root = it.spec.is_container_root();
-        (it.spec.id, inherited.add(file), it.user.path, is_root)
+    let volumes = data.into_iter().map(|(file, disk)| {
+        let is_root = disk.spec.is_container_root();
+        (disk.spec.id, inherited.add(file), disk.user.path, is_root)
     });
     let order = Order {
         volumes: volumes.collect(),

@@ -51,7 +51,7 @@ pub fn mounted(prefix: &str) -> io::Result<Vec<(VolumeId, String)>> {
         let entry = entry?;
         let name = entry.file_name();
         let digits = name.to_str().and_then(|name| name.strip_suffix(".path"));
-        if let Some(id) = digits.and_then(|it| u64::from_str_radix(it, 16).ok()) {
+        if let Some(id) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
             found.push((VolumeId(id), fs::read_to_string(entry.path())?));
         }
     }
@@ -86,7 +86,10 @@ fn take_owner(volume: impl AsFd, folder: impl AsFd, first_uid: u32) -> io::Resul
     let (own, folder) = (rustix::fs::fstat(&top)?, rustix::fs::fstat(folder)?);
     let is_new = (own.st_uid, own.st_gid, own.st_mode & 0o7777) == (first_uid, first_uid, 0o755)
         && rustix::fs::Dir::read_from(&top)?.nth(2).is_none();
-    let is_mapped = |id: u32| id.checked_sub(first_uid).is_some_and(|it| it < UIDS);
+    let is_mapped = |id: u32| {
+        id.checked_sub(first_uid)
+            .is_some_and(|offset| offset < UIDS)
+    };
     if is_new && is_mapped(folder.st_uid) && is_mapped(folder.st_gid) {
         let (user, group) = (Uid::from_raw(folder.st_uid), Gid::from_raw(folder.st_gid));
         rustix::fs::fchown(&top, Some(user), Some(group))?;
@@ -269,7 +272,7 @@ impl Shim {
         let device = rustix::fs::fstat(&mounted)?.st_dev;
         if let Some(container) = self
             .container()?
-            .filter(|it| it.places_of(device).is_empty())
+            .filter(|container| container.places_of(device).is_empty())
         {
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
             let tree = inside(&self.namespace, || {
@@ -315,7 +318,7 @@ impl Container {
             let mut fields = line.split(' ');
             let place = fields
                 .nth(2)
-                .filter(|it| *it == number)
+                .filter(|field| *field == number)
                 .and(fields.nth(1))?;
             let escapes = [
                 ("\\040", " "),

@@ -19,7 +19,7 @@ async fn monitor(control: &Qmp, command: &str) -> Result<String, qmp::Error> {
     Ok(text.as_str().unwrap_or_default().to_owned())
 }
 
-/// The last line on the screen, which may be empty. `None` if a kernel is running.
+/// Returns the last line on the screen, which may be empty, or `None` if a kernel is running.
 pub async fn screen(control: &Qmp) -> Result<Option<String>, qmp::Error> {
     if has_kernel(&monitor(control, "info registers").await?) {
         return Ok(None);
@@ -35,7 +35,7 @@ fn has_kernel(registers: &str) -> bool {
         let mut words = registers.split_whitespace();
         let digits = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
         digits
-            .and_then(|it| u64::from_str_radix(it, 16).ok())
+            .and_then(|digits| u64::from_str_radix(digits, 16).ok())
             .unwrap_or(0)
     };
     let is_uefi = value("EFER") & LONG_MODE != 0 && value("CPL") == 0 && value("RIP") >> 32 == 0;
@@ -46,7 +46,7 @@ fn has_kernel(registers: &str) -> bool {
 fn last_line(dump: &str) -> String {
     let words = dump
         .split_whitespace()
-        .filter_map(|it| it.strip_prefix("0x"));
+        .filter_map(|word| word.strip_prefix("0x"));
     let character = |word| match u16::from_str_radix(word, 16).map(u16::to_le_bytes) {
         Ok([byte, _]) if byte.is_ascii_graphic() => char::from(byte),
         _ => ' ',

@@ -140,7 +140,10 @@ impl<'a> StartMode<'a> {
         match self {
             Self::Incoming { cpu, .. } => cpu.map(str::to_owned),
             // Otherwise QEMU leaves out what the host lacks, and the model is no longer common.
-            _ => config.cpu_model.as_ref().map(|it| format!("{it},enforce")),
+            _ => config
+                .cpu_model
+                .as_ref()
+                .map(|model| format!("{model},enforce")),
         }
     }
 

@@ -16,12 +16,12 @@ pub fn device(drive: usize) -> String {
     format!("cdrom{drive}")
 }
 
-/// QEMU allows 31 characters.
+/// The digest is shortened, because QEMU allows 31 characters.
 pub fn node_name(drive: usize, disc: &ImageSpec) -> String {
     format!("cd{drive}-{:.24}", disc.disk_sha256)
 }
 
-/// For the disc that a VM starts with.
+/// Returns the descriptor set of the disc that a VM starts with.
 pub fn fd_set(drive: usize) -> u32 {
     8 + drive as u32
 }
@@ -38,23 +38,26 @@ async fn inserted(control: &Qmp, drive: usize) -> Result<Option<String>, Error> 
     Ok(block["inserted"]["node-name"].as_str().map(str::to_owned))
 }
 
-/// For each drive, the start of its disc's digest, or nothing.
+/// Returns the start of each drive's digest, which is empty for a drive without a disc.
 pub async fn digests(control: &Qmp) -> Result<Vec<String>, Error> {
-    let mut all = Vec::new();
+    let mut digests = Vec::new();
     for drive in 0..CD_DRIVES {
         let name = inserted(control, drive).await?.unwrap_or_default();
-        all.push(name.split_once('-').unwrap_or_default().1.to_owned());
+        let (_, digest) = name.split_once('-').unwrap_or_default();
+        digests.push(digest.to_owned());
     }
-    Ok(all)
+    Ok(digests)
 }
 
+/// Inserts a disc, or with `None` ejects the current one. The call is safe to repeat.
 pub async fn change(
     control: &Qmp,
     drive: usize,
     disc: Option<(&ImageSpec, File)>,
 ) -> Result<(), Error> {
-    let (id, old) = (device(drive), inserted(control, drive).await?);
-    let new = disc.as_ref().map(|it| node_name(drive, it.0));
+    let id = device(drive);
+    let old = inserted(control, drive).await?;
+    let new = disc.as_ref().map(|(image, _)| node_name(drive, image));
     if old == new {
         return Ok(());
     }
@@ -82,7 +85,7 @@ pub async fn change(
     run("blockdev-close-tray", json!({ "id": id })).await
 }
 
-/// The firmware gets the new order at the next reset.
+/// Takes the drive out of the boot order. The firmware gets the new order at the next reset.
 pub async fn end_boot(control: &Qmp, drive: usize) -> Result<(), Error> {
     let path = format!("/machine/peripheral/{}", device(drive));
     let order = json!({ "path": path, "property": "bootindex", "value": -1 });

@@ -323,7 +323,7 @@ fn nodes(line: &mut Line, own_disk: Option<Chain>, volumes: &[(Disk, Option<Disk
         if let Some(file) = file {
             line.fdset(volume::fd_set(&disk.user), file.number);
         }
-        line.blockdev(&volume::node(disk, file.is_some_and(|it| it.is_direct)));
+        line.blockdev(&volume::node(disk, file.is_some_and(|file| file.is_direct)));
     }
 }
 

@@ -63,7 +63,7 @@ fn name(number: usize) -> String {
 
 /// The sets that a job's new file and its raw data file are passed in.
 fn fd_sets(number: usize) -> [usize; 2] {
-    [0, 1].map(|it| FD_SET_FIRST + 2 * number + it)
+    [0, 1].map(|offset| FD_SET_FIRST + 2 * number + offset)
 }
 
 /// One backup job.
@@ -134,11 +134,12 @@ impl Qemu {
             Some(disk) if disk.spec.is_ceph => Ok(0),
             Some(disk) => Ok(disk.file.metadata()?.blocks() * 512),
         });
-        let (volumes, bytes) = (&self.host.volumes, bytes.sum::<io::Result<u64>>());
+        let volumes = &self.host.volumes;
+        let bytes = bytes.sum::<io::Result<u64>>();
         volumes.check_space(bytes.map_err(fault)?).map_err(fault)?;
         let mut targets = Vec::new();
         for disk in disks {
-            let mib = disk.as_ref().map(|it| it.spec.size_mib);
+            let mib = disk.as_ref().map(|disk| disk.spec.size_mib);
             let mib = mib.unwrap_or(record.spec.disk_mib);
             let raw = volumes.scratch().map_err(fault)?;
             raw.set_len(mib << 20).map_err(fault)?;
@@ -307,7 +308,9 @@ async fn run_jobs(
     for (number, job) in jobs.iter().enumerate() {
         add_target(control, number, job).await.map_err(fault)?;
         let sync = job.layer_mib.map_or("full", |_| "top");
-        let source = job.source.map(|it| volume::node_name(it.spec.id, &it.user));
+        let source = job
+            .source
+            .map(|disk| volume::node_name(disk.spec.id, &disk.user));
         let data = json!({
             "job-id": name(number), "device": source.as_deref().unwrap_or("root"),
             "target": name(number), "sync": sync, "auto-dismiss": false,
@@ -323,12 +326,12 @@ async fn run_jobs(
     nube_failpoint::reach("disk-copying");
     loop {
         tokio::time::sleep(POLL).await;
-        let found = jobs_of(control).await.map_err(fault)?;
-        if found.len() < jobs.len() {
+        let states = jobs_of(control).await.map_err(fault)?;
+        if states.len() < jobs.len() {
             return Err(fault("the backup job disappeared"));
-        } else if let Some(error) = found.iter().find_map(|it| it["error"].as_str()) {
+        } else if let Some(error) = states.iter().find_map(|job| job["error"].as_str()) {
             return Err(fault(error));
-        } else if found.iter().all(|it| it["status"] == "concluded") {
+        } else if states.iter().all(|job| job["status"] == "concluded") {
             return Ok(disk_use);
         } else if is_halted(control).await {
             return Err(fault("the host's disk is full"));

@@ -24,7 +24,7 @@ const EXIT_MAX: Duration = Duration::from_secs(5);
 /// A guest may have compromised the QEMU that described it, so no part of it is trusted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cpu {
-    /// Such as `host` or `Nehalem`.
+    /// The model's name, such as `host` or `Nehalem`.
     model: String,
     /// The model's static expansion: every feature, and the CPU's identity.
     properties: BTreeMap<String, Value>,
@@ -33,19 +33,22 @@ pub struct Cpu {
 
 async fn property(control: &Qmp, name: &str) -> Result<Value, qmp::Error> {
     // `query-cpus-fast` would name this path, in an answer that is too long for a large VM.
-    let first = json!({ "path": "/machine/unattached/device[0]", "property": name });
-    control.execute("qom-get", first, None).await
+    let arguments = json!({ "path": "/machine/unattached/device[0]", "property": name });
+    control.execute("qom-get", arguments, None).await
 }
 
 impl Cpu {
-    pub async fn of(control: &Qmp) -> Result<Self, qmp::Error> {
+    /// Asks a QEMU for the CPU of its VM.
+    pub async fn query(control: &Qmp) -> Result<Self, qmp::Error> {
         let class = property(control, "type").await?;
-        let model = class.as_str().and_then(|it| it.strip_suffix("-x86_64-cpu"));
+        let model = class
+            .as_str()
+            .and_then(|class| class.strip_suffix("-x86_64-cpu"));
         let model = model.ok_or_else(|| io::Error::other("QEMU names no CPU model"))?;
         // The process's `-cpu` options apply to this too.
-        let asked = json!({ "type": "static", "model": { "name": model } });
+        let arguments = json!({ "type": "static", "model": { "name": model } });
         let mut expanded = control
-            .execute("query-cpu-model-expansion", asked, None)
+            .execute("query-cpu-model-expansion", arguments, None)
             .await?;
         let properties = expanded.pointer_mut("/model/props").map(Value::take);
         let properties = serde_json::from_value(properties.unwrap_or_default());
@@ -57,24 +60,24 @@ impl Cpu {
     }
 
     pub fn features(&self) -> BTreeSet<&str> {
-        let on = self.properties.iter().filter(|(_, value)| **value == true);
-        on.map(|(name, _)| name.as_str()).collect()
+        let enabled = self.properties.iter().filter(|(_, value)| **value == true);
+        enabled.map(|(name, _)| name.as_str()).collect()
     }
 
-    /// The `-cpu` option that turns this CPU into `guest`, which has the same model.
+    /// Returns the `-cpu` option that turns this CPU into `guest`, which has the same model.
     fn option_for(&self, guest: &Self) -> Result<String, String> {
         if self.properties.get("vendor") != guest.properties.get("vendor") {
             return Err("the target's processor is another vendor's".to_owned());
         }
         let mut unknown = guest.features();
-        unknown.retain(|it| !self.properties.contains_key(*it));
+        unknown.retain(|feature| !self.properties.contains_key(*feature));
         check_lacks(unknown)?;
         let mut option = self.model.clone();
         for (name, own) in &self.properties {
             let value = match (own, guest.properties.get(name)) {
                 (own, Some(wanted)) if own == wanted => continue,
                 (Value::Bool(false), Some(Value::Bool(true))) => "on".to_owned(),
-                // Also a feature that the source's QEMU does not know.
+                // This also turns off a feature that the source's QEMU does not know.
                 (Value::Bool(true), _) => "off".to_owned(),
                 (Value::Number(_), Some(Value::Number(number))) => number.to_string(),
                 // A comma cannot be escaped here.
@@ -105,7 +108,7 @@ pub struct Prober<'a> {
 }
 
 impl Prober<'_> {
-    /// The CPU that a `-cpu` option gives, and its features that this host does not have.
+    /// Returns the CPU that a `-cpu` option gives, and those of its features that this host lacks.
     pub async fn probe(self, option: &str) -> Result<(Cpu, Vec<String>), String> {
         let text = |error: io::Error| format!("QEMU does not start: {error}");
         let (ours, theirs) = UnixStream::pair().map_err(text)?;
@@ -125,10 +128,10 @@ impl Prober<'_> {
             let (control, _events) = Qmp::handshake(ours).await?;
             let lacks = property(&control, "unavailable-features").await?;
             let lacks = serde_json::from_value(lacks).map_err(io::Error::other)?;
-            Ok::<_, qmp::Error>((Cpu::of(&control).await?, lacks))
+            Ok::<_, qmp::Error>((Cpu::query(&control).await?, lacks))
         };
         match asking.await {
-            Ok(found) => child.kill().await.map(|()| found).map_err(text),
+            Ok(probed) => child.kill().await.map(|()| probed).map_err(text),
             Err(error) => match tokio::time::timeout(EXIT_MAX, child.wait_with_output()).await {
                 Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
                 _ => Err(error.to_string()),
@@ -136,17 +139,19 @@ impl Prober<'_> {
         }
     }
 
-    /// The `-cpu` option for a VM that moves here, or why there is none. `None` is the default.
+    /// Returns the `-cpu` option for a VM that moves here, or `None` if the default fits.
     pub async fn option_for(self, guest: &Cpu) -> Result<Option<String>, String> {
         let (default, _) = self.probe(default_cpu(self.accelerator)).await?;
         if default == *guest {
             return Ok(None);
         }
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+        let is_plain =
+            |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
         if !guest.model.chars().all(is_plain) {
             return Err("its CPU model has an invalid name".to_owned());
         }
-        let option = self.probe(&guest.model).await?.0.option_for(guest)?;
+        let (same_model, _) = self.probe(&guest.model).await?;
+        let option = same_model.option_for(guest)?;
         let (given, lacks) = self.probe(&option).await?;
         check_lacks(lacks.iter().map(String::as_str))?;
         match given.address_bits < guest.address_bits {

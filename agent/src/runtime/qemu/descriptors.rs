@@ -83,10 +83,10 @@ impl Inherited {
             record
                 .spec
                 .disc(drive)
-                .map(|it| File::open(record.cached(it)))
+                .map(|image| File::open(record.cached(image)))
         });
         files
-            .map(|file| Ok(file.transpose()?.map(|it| self.add(it))))
+            .map(|file| Ok(file.transpose()?.map(|file| self.add(file))))
             .collect()
     }
 
@@ -129,7 +129,7 @@ impl Inherited {
     }
 
     pub(super) fn ignition(&mut self, spec: &GuestSpec) -> io::Result<Option<RawFd>> {
-        let file = ignition::config(spec).map(|it| inherited::in_memory(it.as_bytes()));
+        let file = ignition::config(spec).map(|config| inherited::in_memory(config.as_bytes()));
         Ok(file.transpose()?.map(|file| self.add(file)))
     }
 

@@ -104,8 +104,8 @@ impl Machine {
 
     /// `None` if an older agent has started this run.
     fn read(directory: &Directory, run: &Run) -> io::Result<Option<Self>> {
-        let found: Option<Self> = read_json(&directory.path().join("machine.json"))?;
-        Ok(found.filter(|it| it.run_id == run.id()))
+        let stored: Option<Self> = read_json(&directory.path().join("machine.json"))?;
+        Ok(stored.filter(|machine| machine.run_id == run.id()))
     }
 }
 
@@ -149,8 +149,8 @@ fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
         .root_volume
         .is_none()
         .then(|| ("root".to_owned(), "top"));
-    let local = disks.iter().filter(|it| !it.spec.is_ceph);
-    let local = local.map(|it| (volume::node_name(it.spec.id, &it.user), "full"));
+    let local = disks.iter().filter(|disk| !disk.spec.is_ceph);
+    let local = local.map(|disk| (volume::node_name(disk.spec.id, &disk.user), "full"));
     let rescue = record.spec.rescue().map(|_| ("rescue".to_owned(), "top"));
     own.into_iter().chain(local).chain(rescue).collect()
 }

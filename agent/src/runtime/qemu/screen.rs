@@ -14,7 +14,7 @@ use super::migrate::socket_for;
 use crate::host;
 use crate::sandbox::qmp::{Error, Qmp};
 
-/// Enough for all of the adapter's 16 MiB at 8 bits per pixel.
+/// This is enough for all of the adapter's 16 MiB at 8 bits per pixel.
 const DUMP_BYTES_MAX: u64 = 49 << 20;
 /// A screenshot is one message of the API.
 const FILE_BYTES_MAX: usize = 3 << 20;
@@ -34,7 +34,7 @@ pub async fn connect(control: &Qmp) -> Result<UnixStream, Error> {
 }
 
 /// QEMU could write a PNG itself, but its devices would wait meanwhile.
-pub async fn capture(control: &Qmp, asked: ScreenshotTarget) -> Result<Screenshot, Error> {
+pub async fn capture(control: &Qmp, request: ScreenshotTarget) -> Result<Screenshot, Error> {
     let file = rustix::fs::memfd_create("nube-screenshot", MemfdFlags::CLOEXEC);
     let file = File::from(file.map_err(io::Error::from)?);
     let writer = File::options()
@@ -47,24 +47,24 @@ pub async fn capture(control: &Qmp, asked: ScreenshotTarget) -> Result<Screensho
         (&file).take(DUMP_BYTES_MAX).read_to_end(&mut dump)?;
         // A paused QEMU keeps its descriptor.
         file.set_len(0)?;
-        encode(&dump, asked)
+        encode(&dump, request)
     });
     Ok(encoding.await?)
 }
 
-fn encode(dump: &[u8], asked: ScreenshotTarget) -> io::Result<Screenshot> {
+fn encode(dump: &[u8], request: ScreenshotTarget) -> io::Result<Screenshot> {
     let mut picture =
         Picture::parse(dump).ok_or_else(|| io::Error::other("QEMU wrote no picture"))?;
-    let mut width_max = if asked.width_max == 0 {
+    let mut width_max = if request.width_max == 0 {
         picture.width
     } else {
-        asked.width_max as usize
+        request.width_max as usize
     };
     loop {
         if picture.width > width_max {
             picture = picture.shrunk(picture.width.div_ceil(width_max));
         }
-        let data = picture.file(asked.jpeg)?;
+        let data = picture.file(request.jpeg)?;
         if data.len() <= FILE_BYTES_MAX {
             return Ok(Screenshot {
                 data: data.into(),
@@ -84,7 +84,7 @@ struct Picture {
 }
 
 impl Picture {
-    /// A PPM file as QEMU writes it.
+    /// Parses a PPM file as QEMU writes it.
     fn parse(dump: &[u8]) -> Option<Self> {
         let mut parts = dump
             .strip_prefix(b"P6\n")?
@@ -96,10 +96,12 @@ impl Picture {
                 .ok()
                 .map(usize::from)
         };
-        let (width, height, _depth) = (number()?, number()?, number()?);
+        let width = number()?;
+        let height = number()?;
+        let _depth = number()?;
         let rgb = parts
             .next()
-            .filter(|it| !it.is_empty() && it.len() == 3 * width * height)?;
+            .filter(|pixels| !pixels.is_empty() && pixels.len() == 3 * width * height)?;
         Some(Self {
             width,
             height,
@@ -107,15 +109,19 @@ impl Picture {
         })
     }
 
-    /// Each pixel is the mean of a square with this side.
+    /// Returns a picture in which each pixel is the mean of a square with this side.
     fn shrunk(&self, side: usize) -> Self {
-        let (width, height) = (self.width.div_ceil(side), self.height.div_ceil(side));
+        let width = self.width.div_ceil(side);
+        let height = self.height.div_ceil(side);
         let mut rgb = Vec::new();
         for rows in self.rgb.chunks(3 * self.width * side) {
             let mut sums = vec![(0, 0); 3 * width];
             for (at, value) in rows.iter().enumerate() {
-                let (sum, count) = &mut sums[at / 3 % self.width / side * 3 + at % 3];
-                (*sum, *count) = (*sum + usize::from(*value), *count + 1);
+                let column = at / 3 % self.width / side;
+                let channel = at % 3;
+                let (sum, count) = &mut sums[column * 3 + channel];
+                *sum += usize::from(*value);
+                *count += 1;
             }
             rgb.extend(sums.into_iter().map(|(sum, count)| (sum / count) as u8));
         }
@@ -123,7 +129,9 @@ impl Picture {
     }
 
     fn file(&self, is_jpeg: bool) -> io::Result<Vec<u8>> {
-        let (width, height, mut file) = (self.width as u16, self.height as u16, Vec::new());
+        let width = self.width as u16;
+        let height = self.height as u16;
+        let mut file = Vec::new();
         if is_jpeg {
             let encoder = jpeg_encoder::Encoder::new(&mut file, JPEG_QUALITY);
             encoder
@@ -146,11 +154,11 @@ mod test {
     #[test]
     fn a_dump_is_averaged_to_its_width_and_a_broken_one_is_refused() {
         let dump = [&b"P6\n3 1\n255\n"[..], &[10, 0, 0, 30, 0, 100, 1, 2, 3]].concat();
-        let asked = ScreenshotTarget {
+        let request = ScreenshotTarget {
             width_max: 2,
             jpeg: false,
         };
-        let small = encode(&dump, asked).expect("encoded");
+        let small = encode(&dump, request).expect("encoded");
         let mut reader = png::Decoder::new(io::Cursor::new(small.data))
             .read_info()
             .expect("a PNG");
@@ -158,7 +166,7 @@ mod test {
         reader.next_frame(&mut rgb).expect("pixels");
         assert_eq!((small.width, rgb), (2, [20, 0, 50, 1, 2, 3]));
         for broken in [&dump[..dump.len() - 1], b"P6\n0 0\n255\n", b""] {
-            assert!(encode(broken, asked).is_err());
+            assert!(encode(broken, request).is_err());
         }
     }
 
@@ -166,10 +174,10 @@ mod test {
     fn a_screen_of_noise_fits_a_message() {
         let mut noise = vec![0; 1280 * 1024 * 3];
         File::open("/dev/urandom")
-            .and_then(|mut it| it.read_exact(&mut noise))
+            .and_then(|mut random| random.read_exact(&mut noise))
             .expect("read");
         let dump = [&b"P6\n1280 1024\n255\n"[..], &noise].concat();
-        let made = encode(&dump, ScreenshotTarget::default()).expect("encoded");
-        assert!(made.data.len() <= FILE_BYTES_MAX && made.width == 640);
+        let screenshot = encode(&dump, ScreenshotTarget::default()).expect("encoded");
+        assert!(screenshot.data.len() <= FILE_BYTES_MAX && screenshot.width == 640);
     }
 }

@@ -153,7 +153,7 @@ impl Qemu {
     ) -> Result<Spawned, DriverError> {
         let tap = self.open_tap(&record.spec).await;
         // A sleep may have left it blocked.
-        let tap = tap.and_then(|it| tap::set_blocked(&it, false).map(|()| it));
+        let tap = tap.and_then(|queues| tap::set_blocked(&queues, false).map(|()| queues));
         self.spawn_on(
             tap.map_err(fault("open tap"))?,
             (record, disks),
@@ -257,7 +257,7 @@ pub(super) fn machine(
     let mut arguments = command_line::arguments(spec, accelerator, &descriptors)
         .map_err(|error| DriverError::host("make command line", error))?;
     let memory = mode.memory().map_err(fault("open memory"))?;
-    arguments.extend(mode.arguments(memory.map(|it| inherited.add(it)), spec.memory_mib));
+    arguments.extend(mode.arguments(memory.map(|file| inherited.add(file)), spec.memory_mib));
     let (group, view) = access(accelerator).map_err(fault("open /dev/kvm"))?;
     let launch = Launch {
         program: config.qemu.clone(),
@@ -281,9 +281,10 @@ fn descriptors(
     mode: StartMode<'_>,
     inherited: &mut Inherited,
 ) -> Result<Descriptors, DriverError> {
-    let (spec, accelerator) = (&record.spec, config.accelerator());
+    let spec = &record.spec;
+    let accelerator = config.accelerator();
     let [tap, vhost] = [tap, vhost(spec, accelerator)]
-        .map(|files| files.into_iter().map(|it| inherited.add(it)).collect());
+        .map(|files| files.into_iter().map(|file| inherited.add(file)).collect());
     let own_disk = match spec.root_volume {
         Some(_) => None,
         None => Some(inherited.own_disk(record, &directory.overlay(spec.epoch), Some(spec))?),
@@ -299,7 +300,7 @@ fn descriptors(
     let serial_log = inherited.add(serial_log);
     let mut listen = |name| {
         let socket = socket::listen(directory.path(), name).map_err(fault("listen for QEMU"));
-        socket.map(|it| inherited.add(it))
+        socket.map(|socket| inherited.add(socket))
     };
     Ok(Descriptors {
         tap,
@@ -322,7 +323,7 @@ fn descriptors(
         has_snapshot_memory: mode.has_snapshot_memory(),
         discs: inherited.discs(record).map_err(fault("open CD"))?,
         rescue: inherited.rescue(record, &directory.rescue_overlay())?,
-        tpm: tpm.map(|it| inherited.add(it)),
+        tpm: tpm.map(|file| inherited.add(file)),
     })
 }
 

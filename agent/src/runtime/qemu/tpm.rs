@@ -21,7 +21,7 @@ use crate::sandbox::spawn::{self, Launch};
 use crate::sandbox::watch::Live;
 
 const PROGRAM: &str = "/usr/bin/swtpm";
-/// `swtpm` replaces it by a rename, so it is complete at any time.
+/// `swtpm` replaces this file by a rename, so it is complete at any time.
 const STATE: &str = "tpm2-00.permall";
 
 /// Returns QEMU's end of the control channel.
@@ -31,7 +31,8 @@ pub async fn start(host: &Host, record: &Record, tpm: &Tpm, lock: Lock) -> io::R
             "this host has no swtpm; next: apt-get install swtpm",
         ));
     }
-    let (instance, uid) = (record.spec.instance, Some(record.uid));
+    let instance = record.spec.instance;
+    let uid = Some(record.uid);
     let directory = host.directory(instance);
     stop(host, record).await?;
     if read(&directory)?.is_empty() {
@@ -41,10 +42,8 @@ pub async fn start(host: &Host, record: &Record, tpm: &Tpm, lock: Lock) -> io::R
     lchown(directory.tpm(), uid, uid)?;
     let (ours, theirs) = UnixStream::pair()?;
     let mut inherited = Inherited::default();
-    let (control, key) = (
-        inherited.add(theirs),
-        inherited.add(inherited::in_memory(&tpm.key)?),
-    );
+    let control = inherited.add(theirs);
+    let key = inherited.add(inherited::in_memory(&tpm.key)?);
     let arguments = format!(
         "socket --tpm2 --terminate --tpmstate dir={SOCKETS},mode=0600 \
          --ctrl type=unixio,clientfd={control} --key fd={key},format=binary,mode=aes-256-cbc"
@@ -68,25 +67,26 @@ pub async fn start(host: &Host, record: &Record, tpm: &Tpm, lock: Lock) -> io::R
 pub fn is_swtpm(pid: u32) -> bool {
     // The link of a process whose package was upgraded ends in ` (deleted)`.
     fs::read_link(format!("/proc/{pid}/exe"))
-        .is_ok_and(|it| it.to_string_lossy().starts_with(PROGRAM))
+        .is_ok_and(|path| path.to_string_lossy().starts_with(PROGRAM))
 }
 
 fn processes(host: &Host, record: &Record) -> io::Result<Vec<u32>> {
     if record.spec.tpm.is_none() {
         return Ok(Vec::new());
     }
-    let mut all = match host.cgroups.is_available() {
+    let mut pids = match host.cgroups.is_available() {
         true => host.cgroups.processes(&record.spec.instance.hex())?,
         false => process::by_uid(&(record.uid..record.uid + 1))?
             .into_values()
             .flatten()
             .collect(),
     };
-    all.retain(|pid| is_swtpm(*pid));
-    Ok(all)
+    pids.retain(|pid| is_swtpm(*pid));
+    Ok(pids)
 }
 
-/// For a running VM. QEMU cannot connect to another `swtpm`, so only a new run helps.
+/// Returns whether a running VM has lost its `swtpm`. QEMU cannot connect to another one, so only a
+/// new run helps.
 pub fn has_failed(host: &Host, record: &Record) -> io::Result<bool> {
     Ok(record.spec.tpm.is_some() && processes(host, record)?.is_empty())
 }
@@ -97,9 +97,10 @@ pub async fn stop(host: &Host, record: &Record) -> io::Result<()> {
 
 /// Ends `swtpm` with this run. It exits by itself, unless it hangs or the guest has compromised it.
 pub fn bind(host: &Host, record: &Record, live: &Live) {
-    // One that is missed here ends at the VM's next stop or start.
+    // A process that is missed here ends at the VM's next stop or start.
     for pid in processes(host, record).unwrap_or_default() {
-        let (live, process) = (live.clone(), Process::open(pid, &host.boot_id));
+        let live = live.clone();
+        let process = Process::open(pid, &host.boot_id);
         tokio::spawn(async move {
             live.noticed().await;
             if let Ok(Some(process)) = process
@@ -112,7 +113,7 @@ pub fn bind(host: &Host, record: &Record, live: &Live) {
     }
 }
 
-/// The encrypted state. Empty if there is none.
+/// Returns the encrypted state, which is empty if there is none.
 pub fn read(directory: &Directory) -> io::Result<Vec<u8>> {
     let mut options = File::options();
     options
@@ -120,8 +121,8 @@ pub fn read(directory: &Directory) -> io::Result<Vec<u8>> {
         .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
     let mut state = Vec::new();
     let file = options.open(directory.tpm().join(STATE));
-    unless_absent(file.and_then(|it| {
-        it.take(TPM_STATE_BYTES_MAX as u64 + 1)
+    unless_absent(file.and_then(|file| {
+        file.take(TPM_STATE_BYTES_MAX as u64 + 1)
             .read_to_end(&mut state)
             .map(drop)
     }))?;

@@ -138,7 +138,8 @@ mod test {
             std::fs::read(&path).expect("read")
         };
         let (plain, secure) = (flash(false), flash(true));
-        let has = |flash: &[u8], part: &[u8]| flash.windows(part.len()).any(|it| it == part);
+        let has =
+            |flash: &[u8], part: &[u8]| flash.windows(part.len()).any(|window| window == part);
         for subject in [
             "Production PCA 2011",
             "Corporation UEFI CA 2011",

@@ -100,8 +100,8 @@ async fn plugged(control: &Qmp, id: VolumeId, user: &User) -> Result<Option<Valu
 }
 
 pub async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Error> {
-    let is_meant = |it: &&Value| {
-        it["qdev"]
+    let is_meant = |block: &&Value| {
+        block["qdev"]
             .as_str()
             .is_some_and(|path| path.contains(device))
     };
@@ -197,10 +197,11 @@ pub async fn limit_own_disk(guest: &GuestSpec, control: &Qmp) -> Result<(), qmp:
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.
 async fn hold(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
-    let (nodes, name) = (nodes.await?, node_name(disk.spec.id, &disk.user));
-    let is_current = |it: &Value| {
-        it["node-name"] == name
-            && it["image"]["virtual-size"].as_u64() >= Some(disk.spec.size_mib << 20)
+    let nodes = nodes.await?;
+    let name = node_name(disk.spec.id, &disk.user);
+    let is_current = |node: &Value| {
+        node["node-name"] == name
+            && node["image"]["virtual-size"].as_u64() >= Some(disk.spec.size_mib << 20)
     };
     match nodes.as_array().into_iter().flatten().any(is_current) {
         true => Ok(()),
@@ -218,7 +219,7 @@ async fn add_node(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), q
     control
         .execute(
             "blockdev-add",
-            node(disk, opened.is_some_and(|it| it.1)),
+            node(disk, opened.is_some_and(|(_, is_direct)| is_direct)),
             None,
         )
         .await

@@ -95,10 +95,11 @@ impl Rbd<'_> {
 
     /// The highest writer number among the volume's images.
     async fn writer(self, id: VolumeId) -> io::Result<Option<u64>> {
-        let (names, prefix): (Vec<String>, _) = (self.images().await?, format!("{id}."));
+        let names = self.images().await?;
+        let prefix = format!("{id}.");
         Ok(names
             .iter()
-            .filter_map(|it| it.strip_prefix(&prefix)?.parse().ok())
+            .filter_map(|name| name.strip_prefix(&prefix)?.parse().ok())
             .max())
     }
 
@@ -113,24 +114,25 @@ impl Rbd<'_> {
         let image = name(id, writer);
         match self.writer(id).await? {
             None => return Ok(None),
-            Some(found) if found > writer => return Err(taken_over()),
-            Some(found) if found == writer => {}
-            Some(found) => {
+            Some(current) if current > writer => return Err(taken_over()),
+            Some(current) if current == writer => {}
+            Some(current) => {
                 let pool = &self.0.pool;
-                let (from, to) = (
-                    format!("{pool}/{}", name(id, found)),
-                    format!("{pool}/{image}"),
-                );
+                let from = format!("{pool}/{}", name(id, current));
+                let to = format!("{pool}/{image}");
                 self.call(RBD, &["rename", &from, &to]).await?;
             }
         }
         let metadata: BTreeMap<String, String> = self.read(&["image-meta", "list", &image]).await?;
-        if own.is_some_and(|it| !metadata.contains_key(&format!("{CLIENT}{it}"))) {
+        if own.is_some_and(|client| !metadata.contains_key(&format!("{CLIENT}{client}"))) {
             let cause = "another host has blocklisted this host's daemon";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, cause));
         }
         for key in metadata.keys() {
-            if let Some(client) = key.strip_prefix(CLIENT).filter(|it| Some(*it) != own) {
+            if let Some(client) = key
+                .strip_prefix(CLIENT)
+                .filter(|client| Some(*client) != own)
+            {
                 self.call(CEPH, &["osd", "blocklist", "add", client, BLOCKED_S])
                     .await?;
                 self.run(&["image-meta", "remove", &image, key]).await?;
@@ -140,7 +142,8 @@ impl Rbd<'_> {
     }
 
     pub async fn create(self, id: VolumeId, writer: u64, size_mib: u64) -> io::Result<String> {
-        let (image, size) = (name(id, writer), format!("{size_mib}M"));
+        let image = name(id, writer);
+        let size = format!("{size_mib}M");
         self.run(&[
             "create",
             "--image-feature",
@@ -176,19 +179,20 @@ impl Rbd<'_> {
         Ok(())
     }
 
-    /// An image whose removal was interrupted is listed but cannot be opened, so it first gets a name
-    /// that no writer claims.
+    /// An image whose removal was interrupted is listed but cannot be opened, so it first gets a
+    /// name that no writer claims.
     pub async fn remove(self, id: VolumeId, image: &str) -> io::Result<()> {
         self.finish_removals(id).await?;
         let [from, to] =
-            [image, &format!("{image}{REMOVED}")].map(|it| format!("{}/{it}", self.0.pool));
+            [image, &format!("{image}{REMOVED}")].map(|name| format!("{}/{name}", self.0.pool));
         self.call(RBD, &["rename", &from, &to]).await?;
         self.finish_removals(id).await
     }
 
     pub async fn finish_removals(self, id: VolumeId) -> io::Result<()> {
-        let (names, prefix): (Vec<String>, _) = (self.images().await?, format!("{id}."));
-        for image in names.iter().filter(|it| it.starts_with(&prefix)) {
+        let names = self.images().await?;
+        let prefix = format!("{id}.");
+        for image in names.iter().filter(|name| name.starts_with(&prefix)) {
             // 0.2.0 removed an image under its last writer's name.
             let is_begun = image.ends_with(REMOVED)
                 || *image == name(id, u64::MAX) && self.is_half_removed(image).await?;
@@ -209,9 +213,9 @@ impl Rbd<'_> {
     /// The addresses of the clients that have the image open.
     pub async fn watchers(self, image: &str) -> io::Result<Vec<String>> {
         let status: Value = self.read(&["status", image]).await?;
-        let all = status["watchers"].as_array().into_iter().flatten();
-        Ok(all
-            .filter_map(|it| Some(it["address"].as_str()?.to_owned()))
+        let watchers = status["watchers"].as_array().into_iter().flatten();
+        Ok(watchers
+            .filter_map(|watcher| Some(watcher["address"].as_str()?.to_owned()))
             .collect())
     }
 
@@ -228,7 +232,7 @@ impl Rbd<'_> {
         let is_current = self
             .writer(id)
             .await?
-            .is_some_and(|found| name(id, found) == image);
+            .is_some_and(|current| name(id, current) == image);
         is_current.then_some(()).ok_or_else(taken_over)
     }
 

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use nube_types::sleep::CPU_PERCENT_DEFAULT;
 use tokio::time::{Instant, sleep};
 
-use super::{Held, Tended, is_vm, key_directory, traffic_of};
+use super::{HeldFrames, SleepTask, is_vm, key_directory, traffic_of};
 use crate::driver::Driver;
 use crate::driver::local::Slot;
 use crate::guest::PortSpec;
@@ -21,7 +21,7 @@ use crate::sandbox::watch::Live;
 use crate::sleep::{Cause, now_ms};
 
 const TICK: Duration = Duration::from_secs(1);
-/// After a move or a restart of the agent, its orders come before its volumes are confirmed.
+/// After a move or an agent's restart, the sleep settings arrive before the volumes are confirmed.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
 const FRAMES_PER_TICK_MAX: usize = 512;
 /// CPU use is averaged over this many seconds, or half the idle time, so that a timer's short
@@ -30,16 +30,26 @@ const CPU_WINDOW_S: u32 = 60;
 /// A restart of the agent forgets at most this much of the day's time awake.
 const STORE_EVERY_MS: u64 = 300_000;
 
-/// What one process of the instance has used.
+const MIB: u64 = 1 << 20;
+
+/// Measures the traffic and the CPU time of one run of the instance.
 struct Meter {
     run: Run,
     port: PortSpec,
+    /// A socket that gets samples of the port's frames.
     sample: socket2::Socket,
-    cpu: (Instant, Duration),
+    /// The reading at the start of the current window.
+    cpu: CpuReading,
 }
 
-impl Tended<'_> {
-    fn cpu(&self) -> io::Result<(Instant, Duration)> {
+struct CpuReading {
+    taken_at: Instant,
+    /// The user and system time of the instance's cgroup.
+    total: Duration,
+}
+
+impl SleepTask<'_> {
+    fn read_cpu(&self) -> io::Result<CpuReading> {
         let usage = self
             .driver
             .host
@@ -47,24 +57,30 @@ impl Tended<'_> {
             .gauges(&self.id.hex())
             .ok_or(io::ErrorKind::NotFound)?
             .read()?;
-        Ok((Instant::now(), usage.user + usage.system))
+        Ok(CpuReading {
+            taken_at: Instant::now(),
+            total: usage.user + usage.system,
+        })
     }
 
     /// Describes some traffic since the last call that counts as use.
     async fn traffic(&self, meter: &Meter, is_brief: bool) -> io::Result<Option<String>> {
-        let (mut used, mut unproven) = (None, BTreeMap::new());
+        let mut activity = None;
+        let mut unproven = BTreeMap::new();
         for frame in capture::queued(&meter.sample).take(FRAMES_PER_TICK_MAX) {
             let traffic = traffic_of(&self.status.borrow(), &frame, &meter.port);
-            // Overdue timers would otherwise end the sleep for good at each backup.
-            if let Some(it) = traffic.filter(|it| !is_brief || it.wakes && !it.is_own) {
-                match it.if_opened {
-                    Some(ends) => _ = unproven.insert(ends, it.text),
-                    None => used = Some(it.text),
+            // During a brief wake only clients count. The guest's overdue timers would otherwise
+            // end the sleep for good at each backup.
+            let counts = |traffic: &traffic::Traffic| !is_brief || traffic.wakes && !traffic.is_own;
+            if let Some(traffic) = traffic.filter(counts) {
+                match traffic.if_opened {
+                    Some(flow) => _ = unproven.insert(flow, traffic.text),
+                    None => activity = Some(traffic.text),
                 }
             }
         }
-        if used.is_some() || unproven.is_empty() {
-            return Ok(used);
+        if activity.is_some() || unproven.is_empty() {
+            return Ok(activity);
         }
         let networks = &self.driver.host.networks;
         let namespace = networks.namespace(meter.port.network_number);
@@ -73,13 +89,14 @@ impl Tended<'_> {
             .await
     }
 
+    /// Restarts the idle time if the instance has had traffic or has used the CPU.
     async fn measure(&self, meter: &mut Option<Meter>, live: &Live) -> Result<()> {
         let (policy, is_brief) = {
             let journal = &self.status.borrow().journal;
             (journal.orders.policy.clone(), journal.last.is_brief)
         };
         let is_needed = is_brief || policy.after_seconds.is_some();
-        if let Some(old) = meter.take_if(|it| it.run != live.run || !is_needed) {
+        if let Some(old) = meter.take_if(|meter| meter.run != live.run || !is_needed) {
             capture::close(old.sample);
         }
         if meter.is_none() && is_needed {
@@ -88,41 +105,46 @@ impl Tended<'_> {
                 run: live.run.clone(),
                 sample: self.capture(&port, true).await?,
                 port,
-                cpu: self.cpu()?,
+                cpu: self.read_cpu()?,
             });
         }
         let Some(meter) = meter else { return Ok(()) };
-        let mut used = self.traffic(meter, is_brief).await?;
-        let window = policy
-            .after_seconds
-            .map_or(CPU_WINDOW_S, |it| CPU_WINDOW_S.min(it / 2));
-        if meter.cpu.0.elapsed().as_secs() >= window.into() {
-            let (since, before) = std::mem::replace(&mut meter.cpu, self.cpu()?);
-            let percent = meter.cpu.1.saturating_sub(before).as_millis() * 100
-                / since.elapsed().as_millis().max(1);
+        let mut activity = self.traffic(meter, is_brief).await?;
+        let window_s = policy.after_seconds.map_or(CPU_WINDOW_S, |idle_seconds| {
+            CPU_WINDOW_S.min(idle_seconds / 2)
+        });
+        if meter.cpu.taken_at.elapsed().as_secs() >= window_s.into() {
+            let previous = std::mem::replace(&mut meter.cpu, self.read_cpu()?);
+            let busy_ms = meter.cpu.total.saturating_sub(previous.total).as_millis();
+            let percent = busy_ms * 100 / previous.taken_at.elapsed().as_millis().max(1);
             if percent > policy.cpu_percent.unwrap_or(CPU_PERCENT_DEFAULT).into()
                 && !is_brief
                 && self.status.borrow().journal.heeds_traffic(now_ms())
             {
-                used.get_or_insert(format!("CPU use of {percent}%"));
+                activity.get_or_insert(format!("CPU use of {percent}%"));
             }
         }
-        if let Some(text) = used {
-            self.status.send_modify(|it| it.note(Cause::Traffic(text)));
+        if let Some(text) = activity {
+            self.status
+                .send_modify(|status| status.note(Cause::Traffic(text)));
         }
         Ok(())
     }
 
     fn count_awake(&self, time: Duration) {
-        let (ms, now) = (time.as_millis().try_into().unwrap_or(0), now_ms());
-        self.status.send_modify(|it| {
-            it.journal.count_awake(ms, now);
-            it.is_dirty |= now % STORE_EVERY_MS < ms;
+        let ms = time.as_millis().try_into().unwrap_or(0);
+        let now = now_ms();
+        self.status.send_modify(|status| {
+            status.journal.count_awake(ms, now);
+            status.is_dirty |= now % STORE_EVERY_MS < ms;
         });
     }
 
-    pub(super) async fn until_asleep(&self, held: &mut Option<Held>) {
-        let (mut meter, mut status, mut counted) = (None, self.status.subscribe(), Instant::now());
+    /// Returns after an attempt to sleep, which sets `held`. The attempt may have failed.
+    pub(super) async fn until_asleep(&self, held: &mut Option<HeldFrames>) {
+        let mut meter = None;
+        let mut status = self.status.subscribe();
+        let mut counted_until = Instant::now();
         loop {
             let owes_shutdown = self.status.borrow().owes_shutdown;
             if owes_shutdown && let Err(error) = self.driver.power_button(self.id).await {
@@ -130,69 +152,76 @@ impl Tended<'_> {
             }
             self.settle().await;
             let mut slot = self.driver.slot(self.id).await;
-            let passed = std::mem::replace(&mut counted, Instant::now()).elapsed();
+            let time_awake = std::mem::replace(&mut counted_until, Instant::now()).elapsed();
             if let Some(live) = slot.running().cloned() {
-                self.count_awake(passed);
-                if let Err(error) = self.look(&mut slot, &live, &mut meter, held).await {
+                self.count_awake(time_awake);
+                if let Err(error) = self.sleep_if_due(&mut slot, &live, &mut meter, held).await {
                     self.excuse_from_checks(false);
-                    self.status.send_modify(|it| {
-                        it.fail_to_sleep(format!("it did not fall asleep: {error:#}"))
+                    self.status.send_modify(|status| {
+                        status.fail_to_sleep(format!("it did not fall asleep: {error:#}"))
                     });
                     self.try_store(&slot).await;
                 }
             }
             drop(slot);
             if held.is_some() {
-                return meter.map_or((), |it| capture::close(it.sample));
+                return meter.map_or((), |meter| capture::close(meter.sample));
             }
             let orders = status.borrow().journal.orders.clone();
             tokio::select! {
                 () = sleep(TICK) => {}
-                _ = status.wait_for(|it| it.journal.orders != orders) => {}
+                _ = status.wait_for(|status| status.journal.orders != orders) => {}
             }
         }
     }
 
-    /// Sets `held` if it tries to sleep.
-    async fn look(
+    /// Puts the instance to sleep if it is idle or its owner requests that. An attempt sets `held`.
+    async fn sleep_if_due(
         &self,
         slot: &mut Slot,
         live: &Live,
         meter: &mut Option<Meter>,
-        held: &mut Option<Held>,
+        held: &mut Option<HeldFrames>,
     ) -> Result<()> {
         self.measure(meter, live).await?;
         if !self.status.borrow().should_sleep() {
             return Ok(());
         }
         let record = self.driver.record(self.id)?;
-        let is_new = self.status.borrow().known_since.elapsed() < ARRIVAL_MAX;
-        if is_new && is_vm(&record.spec) && self.driver.qemu.describe(&record, live).await.is_err()
+        let has_just_arrived = self.status.borrow().known_since.elapsed() < ARRIVAL_MAX;
+        if has_just_arrived
+            && is_vm(&record.spec)
+            && self.driver.qemu.describe(&record, live).await.is_err()
         {
             return Ok(());
         }
         let held = held.insert(self.hold_frames(&record.spec.port).await?);
-        // Again, so that each frame is seen by one of the two sockets.
+        // The second measurement makes sure that one of the two sockets sees each frame.
         self.measure(meter, live).await?;
-        if !self.status.send_if_modified(|it| {
-            it.is_away = it.should_sleep();
-            it.is_away
-        }) {
+        let is_still_due = self.status.send_if_modified(|status| {
+            status.is_suspended = status.should_sleep();
+            status.is_suspended
+        });
+        if !is_still_due {
             return Ok(());
         }
         self.excuse_from_checks(true);
         if is_vm(&record.spec) {
-            return self.put_away(slot, (&record, live), held).await;
+            return self.suspend_vm(slot, &record, live, held).await;
         }
-        self.status
-            .send_modify(|it| it.journal.answer(true, now_ms(), |it| it.is_asleep = true));
+        self.status.send_modify(|status| {
+            status
+                .journal
+                .answer(true, now_ms(), |entry| entry.is_asleep = true)
+        });
         self.driver.host.cgroups.set_frozen(&self.id.hex(), true)?;
-        // If this is lost, the next agent thaws it all the same.
+        // If this write is lost, the next agent thaws the container all the same.
         self.try_store(slot).await;
         Ok(())
     }
 
-    fn keep_key(&self) -> Result<[u8; 32]> {
+    /// Writes the key of the saved memory where a restarted agent finds it, and returns it.
+    fn store_key(&self) -> Result<[u8; 32]> {
         let key = self
             .status
             .borrow()
@@ -208,57 +237,65 @@ impl Tended<'_> {
         Ok(key)
     }
 
-    /// Returns what has interrupted it.
+    /// Awaits the save and journals the sleep. Returns the cause if one interrupts the save.
     async fn save(
         &self,
         slot: &Slot,
         saving: impl Future<Output = Result<save::Saved>>,
-        held: &mut Held,
+        held: &mut HeldFrames,
     ) -> Result<Option<Cause>> {
         let mut status = self.status.subscribe();
         // The owner's request is carried out even under steady traffic.
-        let is_asked = status.borrow().journal.request().is_some();
+        let is_requested = status.borrow().journal.request().is_some();
+        let is_interrupted = |status: &crate::sleep::Status| {
+            !is_requested && status.should_wake().is_some() || !status.journal.orders.runs
+        };
         let saved = tokio::select! {
             saved = saving => saved?,
-            cause = held.until_traffic(&self.status), if !is_asked => return Ok(Some(cause)),
-            it = status.wait_for(|it| !is_asked && it.should_wake().is_some() || !it.journal.orders.runs) => {
-                return Ok(it?.should_wake().or(Some(Cause::Owner("its shutdown"))));
+            cause = held.until_traffic(&self.status), if !is_requested => return Ok(Some(cause)),
+            changed = status.wait_for(is_interrupted) => {
+                return Ok(changed?.should_wake().or(Some(Cause::Owner("its shutdown"))));
             }
         };
         nube_failpoint::reach("sleep-saved");
         self.status.send_modify(|status| {
-            status.journal.answer(true, now_ms(), |it| {
-                (it.is_asleep, it.saved_mib, it.lacks_guest_agent) =
-                    (true, saved.bytes.div_ceil(1 << 20), !saved.has_guest_agent);
+            status.journal.answer(true, now_ms(), |entry| {
+                entry.is_asleep = true;
+                entry.saved_mib = saved.bytes.div_ceil(MIB);
+                entry.lacks_guest_agent = !saved.has_guest_agent;
             })
         });
         self.store(slot).await?;
         Ok(None)
     }
 
-    async fn put_away(
+    /// Saves the VM's memory and ends its QEMU. If the save is interrupted, the VM goes on.
+    async fn suspend_vm(
         &self,
         slot: &mut Slot,
-        (record, live): (&Record, &Live),
-        held: &mut Held,
+        record: &Record,
+        live: &Live,
+        held: &mut HeldFrames,
     ) -> Result<()> {
         let qemu = &self.driver.qemu;
+        let saved = qemu.describe(record, live).await?;
         // A tap that nobody has open loses its frames.
-        let (saved, taps) = (qemu.describe(record, live).await?, live.taps()?);
+        let taps = live.taps()?;
         if saved.has_guest_agent {
             qemu.flush(self.id).await?;
         }
         // Without a journal, the next agent would not look for a paused VM.
         self.store(slot).await?;
-        let saving = qemu.save(record, live, saved, self.keep_key()?);
+        let saving = qemu.save(record, live, saved, self.store_key()?);
         if let Some(interrupted) = self.save(slot, saving, held).await.transpose() {
             self.cancel_save(slot).await;
             held.replay();
-            return interrupted.map(|cause| self.come_back(cause));
+            return interrupted.map(|cause| self.end_suspension(cause));
         }
         nube_failpoint::reach("sleep-journaled");
         live.retire();
-        (slot.taps, slot.continues) = (taps, Some(live.reported.clone()));
+        slot.taps = taps;
+        slot.continues = Some(live.reported.clone());
         if let Err(error) = self
             .driver
             .end_processes(slot, self.id, Some(record.uid))
@@ -272,7 +309,7 @@ impl Tended<'_> {
 
     /// Lets the VM go on, if it has a process, and discards its saved memory.
     pub(super) async fn cancel_save(&self, slot: &Slot) {
-        // First, because the guest may need the space, and must never be followed by this memory.
+        // This comes first: the guest may need the space, and must never return to this memory.
         let mut result = self.void_memory().map_err(Into::into);
         if let Some(live) = slot.running() {
             result = save::cancel(live).await.and(result);
@@ -289,6 +326,6 @@ impl Tended<'_> {
             .write(true)
             .truncate(true)
             .open(path);
-        crate::host::unless_absent(file.and_then(|it| it.sync_all()))
+        crate::host::unless_absent(file.and_then(|file| file.sync_all()))
     }
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Held, RESTART, Tended, is_vm};
+use super::{HeldFrames, RESTART, SleepTask, is_vm};
 use crate::driver::local::Slot;
 use crate::host::{self, tap};
 use crate::runtime::qemu::save::{self, Saved};
@@ -18,15 +18,15 @@ use crate::sleep::{Cause, WAKE_MAX};
 use crate::volume::Disk;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// This often, a load that fails is taken for a passing fault of the host.
+/// Up to this many failed loads are taken for a passing fault of the host. Then the VM boots.
 const RETRIES_MAX: u32 = 5;
 /// The guest controls its agent, and must not keep its own traffic waiting for ever.
 const CLOCK_MAX: Duration = Duration::from_secs(5);
 const KEYS_MAX: Duration = Duration::from_secs(30);
 
-impl Tended<'_> {
-    /// For a VM that an earlier agent has put to sleep.
-    async fn guard_port(&self) -> Result<Held> {
+impl SleepTask<'_> {
+    /// Starts to hold the frames of a VM that an earlier agent has put to sleep.
+    async fn guard_port(&self) -> Result<HeldFrames> {
         let mut slot = self.driver.slot(self.id).await;
         let record = self.driver.record(self.id)?;
         if self.is_asleep() && slot.taps.is_empty() {
@@ -37,75 +37,88 @@ impl Tended<'_> {
         Ok(self.hold_frames(&record.spec.port).await?)
     }
 
-    pub(super) async fn until_awake(&self, held: &mut Option<Held>) {
+    pub(super) async fn until_awake(&self, held: &mut Option<HeldFrames>) {
         let mut status = self.status.subscribe();
         while self.is_asleep() {
             let Some(frames) = held else {
                 match self.guard_port().await {
-                    Ok(it) => *held = Some(it),
+                    Ok(frames) => *held = Some(frames),
                     Err(error) => self.fail(&error).await,
                 }
                 continue;
             };
             let (orders, mut cause) = {
-                let it = status.borrow();
-                (it.journal.orders.clone(), it.should_wake())
+                let current = status.borrow();
+                (current.journal.orders.clone(), current.should_wake())
             };
             if cause.is_none() {
                 self.settle().await;
+                let has_changed = |status: &crate::sleep::Status| {
+                    status.journal.orders != orders
+                        || !status.is_suspended
+                        || status.should_wake().is_some()
+                };
                 cause = tokio::select! {
                     cause = frames.until_traffic(&self.status) => Some(cause),
-                    _ = status.wait_for(|it| it.journal.orders != orders || !it.is_away || it.should_wake().is_some()) => None,
+                    _ = status.wait_for(has_changed) => None,
                 };
             }
-            let (begun, mut failed_loads) = (Instant::now(), 0);
-            while let Some(why) = &cause
-                && let Err(error) = self.wake(why, frames, &mut failed_loads).await
+            let begun = Instant::now();
+            let mut failed_loads = 0;
+            while let Some(reason) = &cause
+                && let Err(error) = self.wake(reason, frames, &mut failed_loads).await
             {
                 self.fail(&error).await;
-                let it = status.borrow();
-                let is_off = !it.journal.orders.runs
-                    || it.journal.request() == Some(true)
+                let current = status.borrow();
+                let should_give_up = !current.journal.orders.runs
+                    || current.journal.request() == Some(true)
                     || begun.elapsed() > WAKE_MAX;
-                cause.take_if(|_| is_off);
+                cause.take_if(|_| should_give_up);
             }
         }
     }
 
+    /// Reports a failed attempt to wake, and pauses before the next one.
     async fn fail(&self, error: &anyhow::Error) {
         self.status
-            .send_modify(|it| it.fail_to_wake(format!("it is waiting to wake: {error:#}")));
-        self.driver.sleepers.news.notify_one();
+            .send_modify(|status| status.fail_to_wake(format!("it is waiting to wake: {error:#}")));
+        self.driver.sleepers.journal_changed.notify_one();
         sleep(RETRY).await;
     }
 
     async fn open_disks(&self, saved: Option<&Saved>) -> Result<Vec<Disk>> {
-        let (driver, volumes) = (self.driver, &self.driver.host.volumes);
+        let driver = self.driver;
+        let volumes = &driver.host.volumes;
         let disks = Vec::from_iter(
             saved
                 .into_iter()
                 .flat_map(Saved::volumes)
-                .filter_map(|it| volumes.disk(&it)),
+                .filter_map(|volume| volumes.disk(&volume)),
         );
         // Ceph's daemons end with the host.
-        for disk in disks.iter().filter(|it| driver.needs_sync(&it.spec)) {
+        for disk in disks.iter().filter(|disk| driver.needs_sync(&disk.spec)) {
             let _turn = volumes.lock(disk.spec.id).await;
             driver.open_volume(&disk.spec, &disk.user).await?;
         }
         Ok(disks)
     }
 
-    /// Its kernel has queued the traffic.
+    /// No frames are replayed, because the kernel has queued the container's traffic.
     async fn wake_container(&self, slot: &Slot, cause: &Cause) -> Result<()> {
         self.thaw()?;
         self.journal_awake(cause, String::new());
-        self.come_back(cause.clone());
+        self.end_suspension(cause.clone());
         self.try_store(slot).await;
         Ok(())
     }
 
-    /// After an error it still sleeps.
-    async fn wake(&self, cause: &Cause, held: &mut Held, failed_loads: &mut u32) -> Result<()> {
+    /// Wakes the instance, or boots it if its memory is lost. After an error it still sleeps.
+    async fn wake(
+        &self,
+        cause: &Cause,
+        held: &mut HeldFrames,
+        failed_loads: &mut u32,
+    ) -> Result<()> {
         tracing::debug!(instance = %self.id, "wake: begun");
         let driver = self.driver;
         let saved = driver.qemu.saved(self.id);
@@ -126,7 +139,8 @@ impl Tended<'_> {
                 .await?;
         }
         driver.reserve(&record.spec)?;
-        let (lock, mut context) = (Arc::new(slot), driver.context(&record.spec));
+        let lock = Arc::new(slot);
+        let mut context = driver.context(&record.spec);
         context.continues.clone_from(&lock.continues);
 
         let loaded = async {
@@ -148,13 +162,9 @@ impl Tended<'_> {
         let mut slot = Arc::into_inner(lock).expect("a runtime keeps no lock after its start");
         match loaded {
             Ok(spawned) => {
-                self.go_on(
-                    slot,
-                    (&record, &disks),
-                    spawned.watch(context),
-                    (cause, held),
-                )
-                .await
+                let live = spawned.watch(context);
+                self.resume_loaded_vm(slot, (&record, &disks), live, cause, held)
+                    .await
             }
             Err(error) => {
                 driver
@@ -164,11 +174,11 @@ impl Tended<'_> {
                 *failed_loads += 1;
                 let is_lost = error
                     .downcast_ref::<io::Error>()
-                    .is_some_and(|it| it.kind() == io::ErrorKind::InvalidData);
+                    .is_some_and(|error| error.kind() == io::ErrorKind::InvalidData);
                 ensure!(is_lost || *failed_loads > RETRIES_MAX, error);
-                let is_known = |it: &Disk| driver.host.volumes.desired(it.spec.id).is_some();
+                let is_desired = |disk: &Disk| driver.host.volumes.desired(disk.spec.id).is_some();
                 ensure!(
-                    disks.iter().all(is_known),
+                    disks.iter().all(is_desired),
                     "it must boot, and needs the controllers for its volumes"
                 );
                 self.boot(slot, &record, cause, &error).await?;
@@ -183,8 +193,9 @@ impl Tended<'_> {
         }
     }
 
-    /// Resumes a VM that an earlier agent has left with outdated keys, and keeps its traffic blocked.
-    /// Returns whether it did. The VM's task does the rest, so that no guest delays the agent's start.
+    /// Resumes a VM that an earlier agent has left with outdated keys, and keeps its traffic
+    /// blocked. Returns whether it did. The VM's task does the rest, so that no guest delays the
+    /// agent's start.
     pub(super) async fn adopt_wake(&self, slot: &mut Slot, record: &Record) -> bool {
         let is_outdated = record.spec.login.version > self.status.borrow().journal.keys_version;
         let Some(live) = slot.running().filter(|_| is_outdated).cloned() else {
@@ -196,13 +207,14 @@ impl Tended<'_> {
             return false;
         };
         slot.taps = taps;
-        self.status.send_modify(|it| it.is_away = true);
+        self.status.send_modify(|status| status.is_suspended = true);
         true
     }
 
+    /// Finishes what [`Self::adopt_wake`] has begun, if anything.
     pub(super) async fn finish_adopted_wake(&self) {
-        let is_away = self.status.borrow().is_away;
-        if !is_away || self.is_asleep() {
+        let is_suspended = self.status.borrow().is_suspended;
+        if !is_suspended || self.is_asleep() {
             return;
         }
         self.excuse_from_checks(true);
@@ -213,24 +225,27 @@ impl Tended<'_> {
         self.release_traffic(&Cause::Work(RESTART), None).await;
     }
 
-    async fn go_on(
+    /// Journals the wake, runs the VM, updates its clock and keys, and releases its traffic.
+    async fn resume_loaded_vm(
         &self,
         mut slot: OwnedMutexGuard<Slot>,
         machine: (&Record, &[Disk]),
         live: Live,
-        (cause, held): (&Cause, &mut Held),
+        cause: &Cause,
+        held: &mut HeldFrames,
     ) {
         tracing::debug!(instance = %self.id, "wake: memory loaded");
         nube_failpoint::reach("wake-loaded");
         self.journal_awake(cause, String::new());
         if self.store(&slot).await.is_err() {
-            // That also frees space on a full disk.
+            // The stored journal says asleep, so the memory must go. That also frees disk space.
             self.warn(self.void_memory().map_err(Into::into));
             self.try_store(&slot).await;
         }
         nube_failpoint::reach("wake-journaled");
-        (slot.live, slot.continues) = (Some(live.clone()), None);
-        self.warn(self.driver.qemu.go_on(machine, &live).await);
+        slot.live = Some(live.clone());
+        slot.continues = None;
+        self.warn(self.driver.qemu.run_loaded(machine, &live).await);
         tracing::debug!(instance = %self.id, "wake: running");
         nube_failpoint::reach("wake-running");
         drop(slot);
@@ -238,9 +253,9 @@ impl Tended<'_> {
         self.release_traffic(cause, Some(held)).await;
     }
 
-    async fn release_traffic(&self, cause: &Cause, held: Option<&mut Held>) {
+    async fn release_traffic(&self, cause: &Cause, held: Option<&mut HeldFrames>) {
         let mut slot = self.driver.slot(self.id).await;
-        // There are none if it was cut off meanwhile.
+        // There are no taps if the instance was cut off meanwhile.
         if !slot.taps.is_empty() {
             self.warn(tap::set_blocked(&std::mem::take(&mut slot.taps), false).map_err(Into::into));
             if let Some(held) = held {
@@ -248,20 +263,18 @@ impl Tended<'_> {
             }
         }
         tracing::debug!(instance = %self.id, "wake: traffic released");
-        self.come_back(cause.clone());
+        self.end_suspension(cause.clone());
         drop(slot);
         self.warn(tokio::task::block_in_place(|| self.remove_memory()).map_err(Into::into));
     }
 
-    /// Sets its clock and its keys. Both are tried again later if they fail.
+    /// Sets the guest's clock and SSH keys. Both are tried again later if they fail.
     async fn update_guest(&self, live: &Live) -> Result<()> {
         if self.status.borrow().journal.last.lacks_guest_agent {
             return Ok(());
         }
-        if !matches!(
-            timeout(CLOCK_MAX, self.driver.qemu.set_clock(self.id, live)).await,
-            Ok(Ok(()))
-        ) {
+        let clock_result = timeout(CLOCK_MAX, self.driver.qemu.set_clock(self.id, live)).await;
+        if !matches!(clock_result, Ok(Ok(()))) {
             live.resumed.notify_one();
         }
         let spec = self.driver.record(self.id)?.spec;
@@ -273,18 +286,19 @@ impl Tended<'_> {
         Ok(())
     }
 
+    /// Boots a VM whose saved memory cannot be loaded. A failed boot is reported as a crash.
     async fn boot(
         &self,
         mut slot: OwnedMutexGuard<Slot>,
         record: &Record,
         cause: &Cause,
-        why: &anyhow::Error,
+        load_error: &anyhow::Error,
     ) -> Result<()> {
         self.void_memory()?;
         self.remove_memory()?;
         self.journal_awake(
             cause,
-            format!("it has booted, because its saved memory could not be used: {why:#}"),
+            format!("it has booted, because its saved memory could not be used: {load_error:#}"),
         );
         self.try_store(&slot).await;
         slot.taps.clear();
@@ -298,7 +312,7 @@ impl Tended<'_> {
             // Nobody listens only while the agent exits.
             drop(self.driver.ended.send(ended).await);
         }
-        self.come_back(Cause::Owner("its boot"));
+        self.end_suspension(Cause::Owner("its boot"));
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ async fn a_guest_resumes_from_a_boot_snapshot_or_boots() {
     let boosted = || {
         specs
             .each_ref()
-            .map(|it| driver.host.cgroups.is_boosted(&it.instance.hex()))
+            .map(|spec| driver.host.cgroups.is_boosted(&spec.instance.hex()))
     };
     banner(&driver, specs[1].instance).await;
     assert_eq!(

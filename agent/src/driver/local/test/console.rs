@@ -162,7 +162,9 @@ async fn a_stalled_agent_logs_each_byte_once() {
     tokio::time::timeout(LIMIT, reading).await.expect("read");
     driver.remove(spec.instance).await.expect("removed");
     let after_firmware = read.windows(2).skip_while(|pair| pair[0] != 0xff);
-    let steps: Vec<_> = after_firmware.map(|it| it[1].wrapping_sub(it[0])).collect();
+    let steps: Vec<_> = after_firmware
+        .map(|pair| pair[1].wrapping_sub(pair[0]))
+        .collect();
     assert!(steps.len() > 70_000, "{}", steps.len());
     assert_eq!(steps.iter().filter(|step| **step != 1).count(), 0);
 }

@@ -1,5 +1,5 @@
-//! Which guests may ask for outside names. A query reaches the name's own server, so it is a channel
-//! to the internet in both directions.
+//! Which guests may ask for outside names. A query reaches the name's own server, so it is a
+//! channel to the internet in both directions.
 
 use nube_types::InstanceId;
 use nube_types::net::is_public;

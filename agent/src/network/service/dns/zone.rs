@@ -101,7 +101,7 @@ impl Zone {
             zone.hosts.remove(&(port.name.to_string(), id));
             zone.pointers.remove(&IpAddr::from(port.address));
             port.address_v6
-                .map(|it| zone.pointers.remove(&IpAddr::from(it)));
+                .map(|address| zone.pointers.remove(&IpAddr::from(address)));
         }
         for (id, port) in changes().filter_map(|(id, _, new)| Some((id, new?))) {
             let label = port.name.to_string();
@@ -110,7 +110,7 @@ impl Zone {
                 addresses
                     .into_iter()
                     .flatten()
-                    .map(|it| (it, label.clone())),
+                    .map(|address| (address, label.clone())),
             );
             zone.hosts
                 .insert((label, id), (port.address, port.address_v6));

@@ -111,7 +111,7 @@ fn decide(request: &Request<()>, about: &About<'_>, tokens: &Tokens, now_ms: u64
             read(about, path)
         }
         // Without the run's age, the private host key is withheld.
-        None if port.is_some_and(|it| it.metadata_without_token) => read(
+        None if port.is_some_and(|port| port.metadata_without_token) => read(
             &About {
                 run_age_ms: None,
                 ..*about

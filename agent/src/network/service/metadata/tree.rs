@@ -107,18 +107,22 @@ fn leaves(about: &About<'_>) -> BTreeMap<String, String> {
 pub fn image_id(about: &About<'_>) -> String {
     let port = about.network.ports.get(&about.guest.instance);
     let digest = about.guest.image.disk_sha256.get(..16).unwrap_or("unknown");
-    let digits = port.and_then(|it| it.image).map(ImageId::hex);
+    let digits = port.and_then(|port| port.image).map(ImageId::hex);
     format!("ami-{}", digits.as_deref().unwrap_or(digest))
 }
 
-/// As the EC2 endpoint shows them.
+/// Returns the IDs that belong to the interface, as the EC2 endpoint shows them.
 fn interface_ids(about: &About<'_>) -> Vec<(&'static str, String)> {
-    let (network, guest) = (about.network, about.guest);
+    let network = about.network;
+    let guest = about.guest;
     let (Some(project), Some(port)) = (network.project, network.ports.get(&guest.instance)) else {
         return Vec::new();
     };
     let groups: Vec<_> = port.groups.iter().map(ToString::to_string).collect();
-    let subnet = network.subnets.iter().find(|it| it.range.has(port.address));
+    let subnet = network
+        .subnets
+        .iter()
+        .find(|subnet| subnet.range.has(port.address));
     let mut ids = vec![
         ("interface-id", format!("eni-{}", guest.instance.hex())),
         ("owner-id", project.account()),
@@ -127,7 +131,7 @@ fn interface_ids(about: &About<'_>) -> Vec<(&'static str, String)> {
     ];
     ids.extend(
         subnet
-            .and_then(|it| it.id)
+            .and_then(|subnet| subnet.id)
             .map(|id| ("subnet-id", id.to_string())),
     );
     ids
@@ -136,7 +140,7 @@ fn interface_ids(about: &About<'_>) -> Vec<(&'static str, String)> {
 /// The elastic address that points at the instance.
 pub fn public_address(network: &NetworkSpec, instance: InstanceId) -> Option<String> {
     let points = |target| target == ElasticTarget::Instance(instance);
-    let mut all = network.elastic.iter();
-    let (address, _) = all.find(|(_, elastic)| points(elastic.target))?;
+    let mut addresses = network.elastic.iter();
+    let (address, _) = addresses.find(|(_, elastic)| points(elastic.target))?;
     Some(address.to_string())
 }

@@ -50,7 +50,7 @@ impl Qemu {
             .host
             .volumes
             .disks_of(spec.instance)
-            .is_ok_and(|it| it.is_empty());
+            .is_ok_and(|disks| disks.is_empty());
         if has_booted || has_volumes || !self.snapshots.has_space_for(spec) {
             return;
         }

@@ -17,7 +17,7 @@ use crate::host::lock;
 const TIME_MAX: Duration = Duration::from_secs(20 * 60);
 const PERIOD: Duration = Duration::from_secs(3600);
 
-/// `None` for the host's own builds, which have no limit.
+/// The project of a build, or `None` for the host's own builds, which have no limit.
 type Owner = Option<ProjectId>;
 /// The build is cancelled when the last clone is dropped.
 pub type Need = Arc<DropGuard>;
@@ -27,11 +27,17 @@ pub struct Turns {
     queue: Queue<Owner>,
     current: watch::Sender<Option<(Owner, Key)>>,
     needs: Mutex<BTreeMap<Key, Weak<DropGuard>>>,
-    /// When each recent build ended, and how long it took.
-    used: Mutex<Vec<(Owner, Instant, Duration)>>,
+    recent_builds: Mutex<Vec<PastBuild>>,
 }
 
-/// The builder, until this is dropped.
+#[derive(Debug)]
+struct PastBuild {
+    owner: Owner,
+    ended: Instant,
+    duration: Duration,
+}
+
+/// Holds the builder until it is dropped.
 pub struct Building<'a> {
     turns: &'a Turns,
     owner: Owner,
@@ -45,7 +51,7 @@ impl Default for Turns {
             queue: Queue::new(1, 0),
             current: watch::Sender::default(),
             needs: Mutex::default(),
-            used: Mutex::default(),
+            recent_builds: Mutex::default(),
         }
     }
 }
@@ -64,18 +70,20 @@ impl Turns {
         (need, Some(unneeded))
     }
 
-    /// Called when a build has ended, so that the next need starts another.
+    /// Call this when a build has ended, so that the next need starts another.
     pub fn forget(&self, key: &Key) {
         lock(&self.needs).remove(key);
     }
 
-    /// `None` if the owner has used up its time.
+    /// Waits for the builder. Returns `None` if the owner has used up its time.
     pub async fn take(&self, owner: Owner, key: &Key) -> Option<Building<'_>> {
         let turn = self.queue.take(owner).await;
-        let mut used = lock(&self.used);
-        used.retain(|(_, ended, _)| ended.elapsed() < PERIOD);
-        let own = used.iter().filter(|it| owner.is_some() && it.0 == owner);
-        if own.map(|it| it.2).sum::<Duration>() >= TIME_MAX {
+        let mut recent_builds = lock(&self.recent_builds);
+        recent_builds.retain(|build| build.ended.elapsed() < PERIOD);
+        let own = recent_builds
+            .iter()
+            .filter(|build| owner.is_some() && build.owner == owner);
+        if own.map(|build| build.duration).sum::<Duration>() >= TIME_MAX {
             return None;
         }
         self.current.send_replace(Some((owner, key.clone())));
@@ -89,12 +97,14 @@ impl Turns {
 
     /// Returns once another project has the builder for another snapshot.
     pub async fn taken_by_another(&self, owner: Owner, key: &Key) {
-        let is_other = |it: &(Owner, Key)| it.0.is_some() && it.0 != owner && it.1 != *key;
+        let is_other = |(building_owner, building_key): &(Owner, Key)| {
+            building_owner.is_some() && *building_owner != owner && building_key != key
+        };
         let mut current = self.current.subscribe();
         // The sender lives as long as `self`.
         drop(
             current
-                .wait_for(|it| it.as_ref().is_some_and(is_other))
+                .wait_for(|current| current.as_ref().is_some_and(is_other))
                 .await,
         );
     }
@@ -103,7 +113,11 @@ impl Turns {
 impl Drop for Building<'_> {
     fn drop(&mut self) {
         self.turns.current.send_replace(None);
-        lock(&self.turns.used).push((self.owner, Instant::now(), self.since.elapsed()));
+        lock(&self.turns.recent_builds).push(PastBuild {
+            owner: self.owner,
+            ended: Instant::now(),
+            duration: self.since.elapsed(),
+        });
     }
 }
 

@@ -12,8 +12,8 @@
 //! | 18 | the balloon, which only reports free pages, from version 2 |
 //! | 19, 20 | the tablet and the controller of the CD drives, from version 2; see `peripherals` |
 //!
-//! In rescue, the rescue system's disk has slot 1, and the root disk 16. New devices take slots from
-//! 21 on, with a new version.
+//! In rescue, the rescue system's disk has slot 1, and the root disk 16. New devices take slots
+//! from 21 on, with a new version.
 
 use nube_types::hardware::{Devices, DiskBus, MachineType, NetworkCard, VERSION_DEVICES};
 use nube_types::limits::VOLUMES_PER_INSTANCE_MAX;
@@ -34,6 +34,7 @@ const IO_THREAD: &str = "io";
 /// The slots of the volumes are part of the layout above.
 const _: () = assert!(VOLUMES_PER_INSTANCE_MAX == 4);
 
+/// The place of a disk on its bus.
 #[derive(Clone, Copy)]
 enum Port {
     Root,
@@ -74,6 +75,7 @@ pub(super) fn pci(driver: &str, slot: u8) -> Value {
     json!({ "driver": driver, "addr": format!("{slot:x}") })
 }
 
+/// Adds the properties in `more` to a device.
 pub(super) fn with(mut device: Value, more: Value) -> Value {
     if let (Some(device), Value::Object(more)) = (device.as_object_mut(), more) {
         device.extend(more);
@@ -137,7 +139,8 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
 
 /// The serial number has exactly the 20 bytes that virtio and ATA allow.
 pub fn volume(spec: &GuestSpec, volume: &Disk) -> Value {
-    let (id, number) = (volume.spec.id, volume.user.slot.unwrap_or_default());
+    let id = volume.spec.id;
+    let number = volume.user.slot.unwrap_or_default();
     let names = json!({ "id": id, "drive": id, "serial": id });
     disk(spec, Port::Volume(number), names)
 }
@@ -146,39 +149,39 @@ fn disks(spec: &GuestSpec, descriptors: &Descriptors) -> Vec<Value> {
     let devices = spec.hardware.devices;
     let controller = match devices.disk_bus {
         DiskBus::Virtio | DiskBus::Ide => None,
-        // The chipset's own stays free for CD drives.
+        // The chipset's own controller stays free for CD drives.
         DiskBus::Sata => Some("ich9-ahci"),
         DiskBus::Pvscsi => Some("pvscsi"),
         DiskBus::LsiSas => Some("mptsas1068"),
     };
     let controller =
-        controller.map(|it| with(pci(it, disk_slot(devices)), json!({ "id": "disks" })));
-    let mut all = Vec::from_iter(controller);
+        controller.map(|driver| with(pci(driver, disk_slot(devices)), json!({ "id": "disks" })));
+    let mut entries = Vec::from_iter(controller);
     let root = json!({ "id": "disk0", "drive": "root", "serial": "root", "bootindex": 1 });
-    all.push(disk(spec, Port::Root, root));
+    entries.push(disk(spec, Port::Root, root));
     if spec.image.disk_format == DiskFormat::Cd && descriptors.own_disk.is_some() {
         let bus = match devices.machine {
             MachineType::Q35 => "ide.0",
-            // The port of a second IDE volume.
+            // This is the port that a second IDE volume would have.
             MachineType::I440fx => "ide.1",
         };
         // The disk is tried first, so the CD boots only until a system is installed.
-        all.push(json!({
+        entries.push(json!({
             "driver": "ide-cd", "id": "cd0", "drive": "base", "bus": bus, "unit": 0, "bootindex": 2,
         }));
     }
     let seed = json!({ "id": "disk1", "drive": "seed", "serial": "seed" });
     if !seed::is_cd(spec) {
-        all.extend(descriptors.cidata.map(|_| disk(spec, Port::Seed, seed)));
+        entries.extend(descriptors.cidata.map(|_| disk(spec, Port::Seed, seed)));
     }
     if descriptors.rescue.is_some() {
         let names = json!({ "drive": "rescue", "serial": "rescue" });
-        all.push(virtio(
+        entries.push(virtio(
             spec,
             with(pci("virtio-blk-pci", disk_slot(devices)), names),
         ));
     }
-    all
+    entries
 }
 
 fn network_card(spec: &GuestSpec) -> Value {
@@ -187,7 +190,7 @@ fn network_card(spec: &GuestSpec) -> Value {
         NetworkCard::Virtio => {
             let mut card = virtio(spec, pci("virtio-net-pci", slot));
             if let queues @ 2.. = network_queues(spec) {
-                // Two more for the control queue and for changes of the configuration.
+                // The control queue and changes of the configuration need two more vectors.
                 card = with(card, json!({ "mq": true, "vectors": 2 * queues + 2 }));
             }
             with(card, json!({ "host_mtu": spec.port.mtu }))
@@ -207,43 +210,45 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
     if has_io_thread(spec) {
         line.pair("-object", format!("iothread,id={IO_THREAD}"));
     }
-    let mut all = disks(spec, descriptors);
-    all.push(network_card(spec));
+    let mut entries = disks(spec, descriptors);
+    entries.push(network_card(spec));
     if spec.hardware.devices.machine == MachineType::Q35 {
-        all.extend((0..VOLUMES_PER_INSTANCE_MAX).map(|number| {
+        entries.extend((0..VOLUMES_PER_INSTANCE_MAX).map(|number| {
             let names =
                 json!({ "id": format!("spare{number}"), "bus": "pcie.0", "chassis": number + 1 });
             with(pci("pcie-root-port", volume_slot(spec, number)), names)
         }));
     }
     let is_plugged =
-        |it: &&Disk| it.user.slot.is_some() && !descriptors.unplugged.contains(&it.spec.id);
-    let volumes = descriptors.volumes.iter().map(|(it, _)| it);
-    all.extend(volumes.filter(is_plugged).map(|it| volume(spec, it)));
+        |disk: &&Disk| disk.user.slot.is_some() && !descriptors.unplugged.contains(&disk.spec.id);
+    let volumes = descriptors.volumes.iter().map(|(disk, _)| disk);
+    entries.extend(volumes.filter(is_plugged).map(|disk| volume(spec, disk)));
     let next = volume_slot(spec, VOLUMES_PER_INSTANCE_MAX);
     line.pair("-object", "rng-builtin,id=rng");
-    all.push(virtio(
+    entries.push(virtio(
         spec,
         with(pci("virtio-rng-pci", next), json!({ "rng": "rng" })),
     ));
     // Every port costs the guest memory, so there is only the one that the guest agent looks for.
     let ports = json!({ "id": "ports", "max_ports": 2 });
-    all.push(virtio(
+    entries.push(virtio(
         spec,
         with(pci("virtio-serial-pci", next + 1), ports),
     ));
-    all.push(json!({
+    entries.push(json!({
         "driver": "virtserialport", "chardev": GUEST_AGENT, "bus": "ports.0", "nr": 1,
         "name": "org.qemu.guest_agent.0",
     }));
     if spec.hardware.version >= VERSION_DEVICES {
-        all.push(pci("VGA", DISPLAY_SLOT));
+        entries.push(pci("VGA", DISPLAY_SLOT));
         // QEMU frees a page of a mapped file by punching a hole, and other VMs share that file.
         let reporting = json!({ "free-page-reporting": !descriptors.has_snapshot_memory });
-        all.push(virtio(
+        entries.push(virtio(
             spec,
             with(pci("virtio-balloon-pci", BALLOON_SLOT), reporting),
         ));
     }
-    all.iter().for_each(|it| line.device(it));
+    for device in &entries {
+        line.device(device);
+    }
 }

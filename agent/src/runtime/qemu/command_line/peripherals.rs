@@ -81,7 +81,7 @@ fn drives(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) {
     }
 }
 
-/// The drive after the owner's has the seed.
+/// Returns the device of a CD drive. The drive after the owner's drives has the seed.
 fn drive(devices: Devices, number: usize) -> Value {
     let (bus, unit) = match devices.machine {
         _ if !devices.are_emulated() => {

@@ -183,8 +183,9 @@ fn version_2_has_a_queue_for_each_vcpu_and_reports_no_shared_pages() {
         };
         let line = arguments(&spec, Accelerator::Kvm, &descriptors).expect("arguments");
         assert!(line.contains(&"tap,id=port0,fds=10:24,vhost=on,vhostfds=25:26".into()));
-        let reports = |it: &OsString| {
-            it.to_string_lossy()
+        let reports = |argument: &OsString| {
+            argument
+                .to_string_lossy()
                 .contains(r#""free-page-reporting":true"#)
         };
         assert_eq!(line.iter().any(reports), !has_snapshot_memory);

@@ -6,20 +6,31 @@ use serde_json::{Value, json};
 
 use super::{Error, GuestAgent};
 
-/// Bounds the requests that a guest can cause.
+/// This bounds the requests that a guest can cause.
 const FILE_SYSTEMS_MAX: usize = 256;
 
-/// `None` if no mounted file system is on the disk.
-pub async fn of_disk(agent: &GuestAgent, serial: &str) -> Result<Option<String>, Error> {
-    let all = agent.ask("guest-get-fsinfo", json!({})).await?;
-    for mounted in all.as_array().into_iter().flatten().take(FILE_SYSTEMS_MAX) {
+/// Returns `None` if no mounted file system is on the disk.
+pub async fn mount_point_of_disk(
+    agent: &GuestAgent,
+    serial: &str,
+) -> Result<Option<String>, Error> {
+    let file_systems = agent.ask("guest-get-fsinfo", json!({})).await?;
+    for mounted in file_systems
+        .as_array()
+        .into_iter()
+        .flatten()
+        .take(FILE_SYSTEMS_MAX)
+    {
         let disks = mounted["disk"].as_array().into_iter().flatten();
         // udev puts a disk's vendor and model before its serial number.
-        let mut serials: Vec<String> = disks.filter_map(|it| text(&it["serial"])).collect();
+        let mut serials: Vec<String> = disks.filter_map(|disk| text(&disk["serial"])).collect();
         if serials.is_empty() {
             serials.extend(from_sysfs(agent, &text(&mounted["name"]).unwrap_or_default()).await?);
         }
-        if serials.iter().any(|it| it.trim_end().ends_with(serial)) {
+        if serials
+            .iter()
+            .any(|candidate| candidate.trim_end().ends_with(serial))
+        {
             return Ok(text(&mounted["mountpoint"]));
         }
     }
@@ -30,12 +41,12 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-/// For a Linux guest without udev. `device` is a virtio disk or one of its partitions.
+/// Reads a serial number in a Linux guest without udev. `device` is a virtio disk or a partition.
 async fn from_sysfs(agent: &GuestAgent, device: &str) -> Result<Option<String>, Error> {
     if !device.starts_with("vd") {
         return Ok(None);
     }
-    let disk = device.trim_end_matches(|it: char| it.is_ascii_digit());
+    let disk = device.trim_end_matches(|character: char| character.is_ascii_digit());
     let file = json!({ "path": format!("/sys/block/{disk}/serial") });
     let handle = agent.ask("guest-file-open", file).await?;
     let read = json!({ "handle": handle, "count": 64 });

@@ -1,8 +1,8 @@
 //! The block jobs that copy a running VM's local disks to the target of a move.
 //!
 //! QEMU from 8.2 on can miss writes between a mirror's start and the end of its first scan (QEMU
-//! issue 3273). So a dirty bitmap of our own covers that time on every version, and its clusters are
-//! copied again once the guest is paused.
+//! issue 3273). So a dirty bitmap of our own covers that time on every version, and its clusters
+//! are copied again once the guest is paused.
 //!
 //! A mirror that fails or is cancelled during a guest's write corrupts QEMU's heap: the write still
 //! uses the job's freed bitmap. So an error only pauses the job, and it ends with the guest paused.
@@ -21,7 +21,7 @@ use crate::sandbox::qmp::{self, Qmp};
 const PREFIX: &str = "move-disk";
 const EARLY_WRITES: &str = "move-early-writes";
 
-/// Of a disk's mirror job, its target node and its socket.
+/// Returns the name of a disk's mirror job, its target node and its socket.
 pub fn name(number: usize) -> String {
     format!("{PREFIX}{number}")
 }
@@ -74,7 +74,7 @@ impl<'a> Mirrors<'a> {
         self.execute("blockdev-mirror", job).await
     }
 
-    /// Whether all are ready, and the bytes that they have copied and have to copy.
+    /// Returns whether all mirrors are ready, and the bytes that they have copied and have to copy.
     pub async fn poll(&mut self) -> Result<(bool, [u64; 2]), qmp::Error> {
         let jobs = self.check().await?;
         for number in self.scanning.clone() {
@@ -124,7 +124,7 @@ impl<'a> Mirrors<'a> {
         Ok(())
     }
 
-    /// Fails if a job has.
+    /// Returns the jobs, or an error if one of them has failed.
     async fn check(&self) -> Result<Vec<Value>, qmp::Error> {
         let jobs = jobs(self.control).await?;
         match jobs.iter().find_map(error) {
@@ -172,7 +172,8 @@ async fn jobs(control: &Qmp) -> Result<Vec<Value>, qmp::Error> {
     Ok(jobs.filter(is_ours).cloned().collect())
 }
 
-/// Takes each job one step towards its end, and may pause the guest. Returns whether there were none.
+/// Takes each job one step towards its end, and may pause the guest. Returns whether there were no
+/// jobs.
 pub async fn cancel(control: &Qmp) -> Result<bool, qmp::Error> {
     let jobs = jobs(control).await?;
     if jobs.iter().any(|job| job["status"] != "concluded") {
@@ -187,7 +188,7 @@ pub async fn cancel(control: &Qmp) -> Result<bool, qmp::Error> {
             .execute(command, json!({ "id": job["device"] }), None)
             .await
         {
-            // It has changed its state meanwhile, and the next round sees that.
+            // The job has changed its state meanwhile, and the next round sees that.
             Ok(_) | Err(qmp::Error::Refused { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -197,7 +198,7 @@ pub async fn cancel(control: &Qmp) -> Result<bool, qmp::Error> {
 
 /// Removes the targets, sockets and bitmaps, once the jobs are gone.
 pub async fn remove(control: &Qmp) -> Result<(), qmp::Error> {
-    // The volumes, the root disk and that of a rescue system.
+    // A VM has its volumes, its root disk and perhaps that of a rescue system.
     for name in (0..usize::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX) + 2).map(name) {
         volume::remove(control, "blockdev-del", json!({ "node-name": name })).await?;
         volume::remove(control, "closefd", json!({ "fdname": name })).await?;
@@ -206,7 +207,7 @@ pub async fn remove(control: &Qmp) -> Result<(), qmp::Error> {
     for node in nodes.await?.as_array().into_iter().flatten() {
         let mut bitmaps = node["dirty-bitmaps"].as_array().into_iter().flatten();
         if let Some(name) = node["node-name"].as_str()
-            && bitmaps.any(|it| it["name"] == EARLY_WRITES)
+            && bitmaps.any(|bitmap| bitmap["name"] == EARLY_WRITES)
         {
             volume::remove(control, "block-dirty-bitmap-remove", bitmap(name)).await?;
         }

@@ -30,7 +30,7 @@ use crate::sandbox::record::{Directory, Record};
 use crate::sandbox::watch::{Context, Live};
 use crate::volume::{Disk, User, VolumeSpec, read_json};
 
-/// Without any progress.
+/// A save or a load fails after this long without progress.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// How far decryption may run ahead of QEMU, so that neither waits for each chunk.
 const AHEAD_BYTES: usize = 2 << 20;
@@ -43,18 +43,19 @@ struct Volume {
     size_mib: u64,
     is_ceph: bool,
     user: Option<User>,
+    /// The operations and the MiB per second.
     limits: (u32, u32),
 }
 
 impl From<&VolumeSpec> for Volume {
-    fn from(it: &VolumeSpec) -> Self {
+    fn from(spec: &VolumeSpec) -> Self {
         Self {
-            id: it.id,
-            writer: it.writer,
-            size_mib: it.size_mib,
-            is_ceph: it.is_ceph,
-            user: it.user.clone(),
-            limits: (it.iops, it.mib_per_s),
+            id: spec.id,
+            writer: spec.writer,
+            size_mib: spec.size_mib,
+            is_ceph: spec.is_ceph,
+            user: spec.user.clone(),
+            limits: (spec.iops, spec.mib_per_s),
         }
     }
 }
@@ -71,12 +72,13 @@ pub struct Saved {
     pub bytes: u64,
 }
 
-/// It exists from before the VM is paused until after it has its traffic again.
+/// Returns the path of the saved memory. The file exists from before the VM is paused until after
+/// it has its traffic again.
 pub fn memory_file(directory: &Directory) -> PathBuf {
     directory.path().join("memory")
 }
 
-/// The memory's file goes last.
+/// Removes the saved memory and its description. The memory's file goes last.
 pub fn remove(directory: &Directory) -> io::Result<()> {
     let path = memory_file(directory);
     unless_absent(std::fs::remove_file(path.with_extension("json")))?;
@@ -88,30 +90,33 @@ impl Saved {
         read_json(&memory_file(directory).with_extension("json"))?.context("its file is missing")
     }
 
+    /// Returns whether the VM was saved with the volume exactly as this spec has it.
     pub fn has(&self, volume: &VolumeSpec) -> bool {
         self.volumes.contains(&volume.into())
     }
 
     pub fn volumes(&self) -> impl Iterator<Item = Arc<VolumeSpec>> {
-        self.volumes.iter().map(|it| {
+        self.volumes.iter().map(|volume| {
+            let (iops, mib_per_s) = volume.limits;
             Arc::new(VolumeSpec {
-                id: it.id,
+                id: volume.id,
                 generation: 0,
-                writer: it.writer,
-                size_mib: it.size_mib,
-                is_ceph: it.is_ceph,
+                writer: volume.writer,
+                size_mib: volume.size_mib,
+                is_ceph: volume.is_ceph,
                 content: VolumeContent::Block,
                 is_filled: true,
                 source: None,
-                user: it.user.clone(),
-                iops: it.limits.0,
-                mib_per_s: it.limits.1,
+                user: volume.user.clone(),
+                iops,
+                mib_per_s,
                 destroy: false,
             })
         })
     }
 }
 
+/// Gives QEMU a socket for the memory, and returns the blocking other end.
 async fn channel(control: &Qmp) -> Result<UnixStream> {
     let socket = socket_for(control, MEMORY).await?.into_std()?;
     socket.set_nonblocking(false)?;
@@ -120,7 +125,7 @@ async fn channel(control: &Qmp) -> Result<UnixStream> {
     Ok(socket)
 }
 
-/// Like [`cancel`], but its traffic stays blocked.
+/// Does the same as [`cancel`], but the VM's traffic stays blocked.
 pub async fn resume(live: &Live) -> Result<()> {
     anyhow::Ok(timeout(UNDO_MAX, undo(&*live.control().await?)).await??)
 }
@@ -133,9 +138,10 @@ pub async fn cancel(live: &Live) -> Result<()> {
     resumed
 }
 
-/// The VM is then paused. After an error, the process must be killed.
+/// Loads the saved memory and leaves the VM paused. After an error, the process must be killed.
 pub async fn load(spawned: &Spawned, directory: &Directory, key: [u8; 32]) -> Result<()> {
-    let (control, file) = (&spawned.connection.0, File::open(memory_file(directory))?);
+    let (control, _) = &spawned.connection;
+    let file = File::open(memory_file(directory))?;
     set_capabilities(control, &[("events", true)]).await?;
     let socket = channel(control).await?;
     rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, AHEAD_BYTES)?;
@@ -151,7 +157,7 @@ pub async fn load(spawned: &Spawned, directory: &Directory, key: [u8; 32]) -> Re
         }
         other => other,
     });
-    let (fed, told) = tokio::join!(
+    let (fed, started) = tokio::join!(
         feeding,
         control.execute(
             "migrate-incoming",
@@ -161,14 +167,16 @@ pub async fn load(spawned: &Spawned, directory: &Directory, key: [u8; 32]) -> Re
     );
     fed?;
     let loaded = timeout(STALL_MAX, await_loaded(control)).await?;
-    told.and(loaded)
+    started
+        .and(loaded)
         .context("QEMU did not accept it, and may have been upgraded")
 }
 
 impl Qemu {
     /// Checks that the VM can be saved, and changes nothing.
     pub(crate) async fn describe(&self, record: &Record, live: &Live) -> Result<Saved> {
-        let (host, id) = (&self.host, record.spec.instance);
+        let host = &self.host;
+        let id = record.spec.instance;
         let machine = Machine::read(&host.directory(id), &live.run)?
             .context("an older agent has started it; reboot it first")?;
         ensure!(record.spec.rescue().is_none(), "it is in rescue");
@@ -186,9 +194,9 @@ impl Qemu {
             let is_held = host
                 .volumes
                 .holder(volume)?
-                .is_some_and(|it| it.instance == id);
+                .is_some_and(|holder| holder.instance == id);
             ensure!(
-                !is_held || disks.iter().any(|it| it.spec.id == volume),
+                !is_held || disks.iter().any(|disk| disk.spec.id == volume),
                 "{volume} is detaching, or not confirmed by the controllers"
             );
         }
@@ -197,7 +205,7 @@ impl Qemu {
             machine,
             processor: fingerprint::processor_digest(),
             boot_id: host.boot_id.clone(),
-            volumes: disks.iter().map(|it| Volume::from(&*it.spec)).collect(),
+            volumes: disks.iter().map(|disk| Volume::from(&*disk.spec)).collect(),
             unplugged: volume::unplugged(&control, &disks).await?,
             has_guest_agent: guest_agent::is_there(&control, Duration::ZERO)
                 .await
@@ -246,7 +254,8 @@ impl Qemu {
         tap::set_blocked(&live.taps()?, true)?;
         control.ask("stop").await?;
         nube_failpoint::reach("sleep-paused");
-        let (socket, host) = (channel(&control).await?, Arc::clone(&self.host));
+        let socket = channel(&control).await?;
+        let host = Arc::clone(&self.host);
         // The process is not trusted to end the stream.
         let socket = io::Read::take(socket, (2 * record.spec.memory_mib + 256) << 20);
         control
@@ -274,7 +283,7 @@ impl Qemu {
         let last = read_json::<Machine>(&self.host.directory(id).path().join("machine.json"))
             .unwrap_or_default();
         ensure!(
-            last.is_none_or(|it| it.knows_sleep || it.run_id == saved.machine.run_id),
+            last.is_none_or(|machine| machine.knows_sleep || machine.run_id == saved.machine.run_id),
             "an older agent has booted it meanwhile"
         );
         let has_kvm = self.host.config.accelerator() == Accelerator::Kvm;
@@ -309,7 +318,7 @@ impl Qemu {
     }
 
     /// Lets a loaded VM run. Its traffic is still blocked.
-    pub(crate) async fn go_on(
+    pub(crate) async fn run_loaded(
         &self,
         (record, disks): (&Record, &[Disk]),
         live: &Live,
@@ -320,7 +329,7 @@ impl Qemu {
             .await;
         let control = live.control().await?;
         if let Err(error) = control.ask("cont").await {
-            // It is then reported as crashed, instead of staying paused and billed.
+            // The VM is then reported as crashed, instead of staying paused and billed.
             live.power_cut().await?;
             bail!(error);
         }

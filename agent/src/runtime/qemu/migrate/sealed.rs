@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-/// Small enough to stay in the processor's cache.
+/// A chunk is small enough to stay in the processor's cache.
 const CHUNK_BYTES: u32 = 256 << 10;
 
 fn damaged<E>(_: E) -> io::Error {
@@ -29,7 +29,7 @@ fn nonces() -> impl Iterator<Item = Nonce> {
     })
 }
 
-/// `check` runs before each write.
+/// Encrypts a stream. `check` runs before each chunk is written.
 pub fn seal(
     key: &[u8; 32],
     mut from: impl Read,
@@ -37,7 +37,8 @@ pub fn seal(
     check: impl Fn() -> io::Result<()>,
 ) -> io::Result<()> {
     let salt = rand::random();
-    let (cipher, mut chunk) = (cipher(key, &salt)?, Vec::new());
+    let cipher = cipher(key, &salt)?;
+    let mut chunk = Vec::new();
     to.write_all(&salt)?;
     for nonce in nonces() {
         chunk.clear();
@@ -58,17 +59,17 @@ pub fn seal(
     Ok(())
 }
 
+/// Decrypts a stream. A damaged or truncated one fails with `InvalidData`.
 pub fn open(key: &[u8; 32], mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut read = |bytes: &mut [u8]| match from.read_exact(bytes) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged(error)),
         other => other,
     };
-    let (mut salt, mut length) = ([0; 32], [0; 4]);
+    let mut salt = [0; 32];
+    let mut length = [0; 4];
     read(&mut salt)?;
-    let (cipher, mut buffer) = (
-        cipher(key, &salt)?,
-        vec![0; CHUNK_BYTES as usize + MAX_TAG_LEN],
-    );
+    let cipher = cipher(key, &salt)?;
+    let mut buffer = vec![0; CHUNK_BYTES as usize + MAX_TAG_LEN];
     for nonce in nonces() {
         read(&mut length)?;
         let chunk = buffer
@@ -94,12 +95,12 @@ mod test {
     fn only_the_whole_file_opens_and_only_with_its_key() {
         let (memory, mut file) = (b"a secret".repeat(70_000), Vec::new());
         seal(&[1; 32], &memory[..], &mut file, || Ok(())).expect("sealed");
-        assert!(!file.windows(8).any(|it| it == b"a secret"));
+        assert!(!file.windows(8).any(|window| window == b"a secret"));
         let opens = |key, file: &[u8]| {
             let mut plain = Vec::new();
             let result = open(&[key; 32], file, &mut plain);
             assert!(memory.starts_with(&plain));
-            result.map(|()| plain.len()).map_err(|it| it.kind())
+            result.map(|()| plain.len()).map_err(|error| error.kind())
         };
         let refused = Err(io::ErrorKind::InvalidData);
         assert_eq!(opens(1, &file), Ok(memory.len()));

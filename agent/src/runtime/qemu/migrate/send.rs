@@ -65,11 +65,11 @@ impl Convergence {
     }
 }
 
-/// Of the process, which keeps its version when the package is upgraded.
+/// Returns the version of the process, which does not change when the package is upgraded.
 pub(super) async fn version(control: &Qmp) -> Result<String, qmp::Error> {
     let version = &control.ask("query-version").await?["qemu"];
     let [major, minor, micro] =
-        ["major", "minor", "micro"].map(|it| version[it].as_u64().unwrap_or(0));
+        ["major", "minor", "micro"].map(|part| version[part].as_u64().unwrap_or(0));
     Ok(format!("QEMU {major}.{minor}.{micro}"))
 }
 
@@ -167,8 +167,8 @@ impl Qemu {
             .then(|| directory.overlay(record.spec.epoch));
         let local = disks
             .iter()
-            .filter(|it| !it.spec.is_ceph)
-            .map(|it| it.file.clone());
+            .filter(|disk| !disk.spec.is_ceph)
+            .map(|disk| disk.file.clone());
         let sizes = own
             .into_iter()
             .chain(local)
@@ -180,7 +180,7 @@ impl Qemu {
                 true => String::new(),
                 false => fingerprint::processor_digest(),
             },
-            cpu: Some(Cpu::of(&control).await.map_err(fault)?),
+            cpu: Some(Cpu::query(&control).await.map_err(fault)?),
             machine,
             unplugged,
             is_in_rescue: record.spec.rescue().is_some(),
@@ -202,7 +202,7 @@ impl Qemu {
         let machine = Machine::read(&self.host.directory(record.spec.instance), &live.run);
         if machine
             .map_err(fault)?
-            .is_none_or(|it| it.moving != Some(id))
+            .is_none_or(|machine| machine.moving != Some(id))
         {
             return Ok(());
         }

@@ -87,8 +87,8 @@ async fn no_write_is_lost(qemu: &str) {
     for cluster in 1.. {
         let write = format!("qemu-io guest \"write -q -P 7 {}k 4k\"", cluster * 64);
         let write = json!({ "command-line": write });
-        let said = control.execute("human-monitor-command", write, None).await;
-        assert_eq!(said.expect("write"), "");
+        let output = control.execute("human-monitor-command", write, None).await;
+        assert_eq!(output.expect("write"), "");
         if mirrors.poll().await.expect("poll").0 {
             assert!(cluster > 1, "no write fell into the scan");
             break;
