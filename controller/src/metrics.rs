@@ -1,4 +1,4 @@
-//! Metrics that are updated as events happen. `server::collector` adds those computed at scrape time.
+//! Metrics that are updated as events happen. `server::collector` adds those computed at a scrape.
 //!
 //! A process runs one controller, so the counters are global and need no handle.
 

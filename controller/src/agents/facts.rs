@@ -259,7 +259,7 @@ pub fn uefi_variables<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8]
     storable(state, sent, nube_types::limits::UEFI_VARIABLES_BYTES_MAX)
 }
 
-/// Likewise the state of a TPM.
+/// Returns the TPM state that a host has sent, or nothing if the cluster cannot store it.
 pub fn tpm_state<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
     storable(state, sent, nube_types::limits::TPM_STATE_BYTES_MAX)
 }

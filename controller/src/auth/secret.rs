@@ -103,8 +103,8 @@ impl Secret {
         self.derive("sleep", &instance.0.to_be_bytes())
     }
 
-    /// A Windows VM's first password, with 90 bits. Each group has the kinds of characters that Windows
-    /// demands, and none that look alike or that common keyboard layouts swap.
+    /// Returns a Windows VM's first password, with 90 bits. Each group has the kinds of characters
+    /// that Windows demands, and none that look alike or that common keyboard layouts swap.
     pub fn password(&self, instance: InstanceId) -> String {
         const LOWER: &[u8] = b"bcdefghjknprstux";
         const GROUP: [&[u8]; 4] = [b"BCDEFGHJKNPRSTUX", LOWER, LOWER, b"23456789"];
@@ -136,8 +136,8 @@ impl Secret {
         base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// The secret with which AWS clients sign as this key. Signature V4 needs the secret itself, and
-    /// the key's own is stored only as a hash.
+    /// Returns the secret with which AWS clients sign as this key. Signature V4 needs the secret
+    /// itself, and the key's own is stored only as a hash.
     pub fn signing_secret(&self, key: &nube_state::AccessKey) -> String {
         let context = [&key.id.0.to_be_bytes()[..], &key.secret_hash].concat();
         hex::encode(&self.derive("aws-signing", &context)[..20])

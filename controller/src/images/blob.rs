@@ -268,7 +268,7 @@ impl Blobs {
             .collect())
     }
 
-    /// Those of `files` that are absent or have the wrong size.
+    /// Returns the `files` that are absent or have the wrong size.
     pub async fn missing(&self, mut files: Vec<Blob>) -> Result<Vec<Blob>, BlobError> {
         let here = self.list().await?;
         let here: BTreeMap<_, _> = here

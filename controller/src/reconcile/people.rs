@@ -69,7 +69,7 @@ impl Queue for Checks {
             Err(error) => {
                 context.report_refused_login(None, error.to_string()).await;
                 if identity.refresh_sealed != before {
-                    // The command is proposed here and not returned, so that the next attempt waits.
+                    // The command is not returned, because the next attempt must wait.
                     let change = ChangePerson::Rotated {
                         since,
                         refresh_sealed: identity.refresh_sealed,

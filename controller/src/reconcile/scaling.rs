@@ -247,7 +247,8 @@ pub async fn run(context: SharedContext) {
     }
 }
 
-/// `None` unless most healthy members were measured. A new member's use is not representative.
+/// Returns the group's CPU load, or `None` unless most healthy members were measured. New members
+/// are left out, because their use is not representative.
 async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<Load> {
     let healthy = members(state, group.id).filter(|member| member.phase == Phase::Healthy);
     let healthy: Vec<_> = healthy

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::status::invalid;
 
-/// `None` for an empty text.
+/// Parses a text with `read`, or returns `None` if it is empty.
 pub fn optional<T>(
     text: &str,
     read: impl FnOnce(&str) -> Result<T, Status>,
@@ -86,7 +86,7 @@ pub fn type_or_alias(state: &nube_state::State, text: &str) -> String {
     nube_state::instance_type::unalias(state, instance_type(text))
 }
 
-/// `None` for an empty text. Keeps an oversized one out of the log; `apply` checks the rest.
+/// Returns `None` for an empty text. Keeps an oversized one out of the log; `apply` checks more.
 pub fn description(field: &str, text: &str) -> Result<Option<String>, Status> {
     if text.chars().nth(DESCRIPTION_CHARS_MAX).is_some() {
         return Err(invalid(
@@ -133,7 +133,7 @@ pub fn port(field: &str, number: u32) -> Result<u16, Status> {
         .ok_or_else(|| invalid(field, format!("{number} is not a port, 1 to 65535")))
 }
 
-/// `None` for an empty text.
+/// Parses a day, or returns `None` for an empty text.
 pub fn day(field: &str, text: &str) -> Result<Option<UtcDay>, Status> {
     let day = (!text.is_empty()).then(|| text.parse::<UtcDay>());
     day.transpose()

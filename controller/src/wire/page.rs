@@ -31,7 +31,7 @@ pub fn cut<'a, T: 'a, K: FromStr + Ord + ToString>(
     Ok((page, next))
 }
 
-/// Answers a list request from `items`, in key order. The page ends early if its messages are large.
+/// Answers a list request from `items`, in key order. Large messages end the page early.
 pub fn list<'a, R: Paged<Item: prost::Message>, T: 'a, K: FromStr + Ord + ToString>(
     request: &R,
     state: &State,

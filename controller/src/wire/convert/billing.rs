@@ -59,7 +59,7 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
     }
 }
 
-/// With the fields that only the feed has, because a bill must fit one message.
+/// Converts a line with the fields that only the feed has, because a bill must fit one message.
 pub fn feed_line(ledger: Ledger<'_>, history: &History<'_>, rated: &RatedLine) -> v1::BillLine {
     let labels = history
         .shares(rated)
@@ -150,7 +150,7 @@ pub(super) fn unit(resource: &str) -> v1::PriceUnit {
     }
 }
 
-/// With the discount of `only`, or else with those of all existing projects.
+/// Converts a version with the discount of `only`, or else with those of all existing projects.
 pub fn price_version(
     state: &State,
     version: &PriceVersion,
