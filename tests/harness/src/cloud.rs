@@ -21,6 +21,9 @@ use crate::{Cloudctl, TestDir, lab, shell};
 
 /// Fits a dozen micro guests, but not an n1.large.
 const NODE_MEMORY_MIB: &str = "3072";
+/// By default a node offers a share of the free space, so a launch would fit on one machine and not
+/// on another. Disks are thin, and the tests fill little of them.
+const NODE_DISK_OPTION: &str = "--disk-mib-per-node=65536";
 
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
@@ -301,6 +304,13 @@ impl Cloud {
             command.args(["--project", project]);
         }
         command.args(args);
+        let makes_nodes = matches!(args, ["up", ..] | ["cluster", "restore", ..]);
+        let has_disk_size = args
+            .iter()
+            .any(|arg| arg.starts_with("--disk-mib-per-node"));
+        if makes_nodes && !has_disk_size {
+            command.arg(NODE_DISK_OPTION);
+        }
         Ok(command)
     }
 

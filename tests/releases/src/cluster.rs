@@ -128,10 +128,16 @@ impl Cluster {
     /// The arguments of `up` and `cluster restore` for a new cluster.
     pub fn sizes(&self, controllers: u32, nodes: u32) -> Result<String> {
         let (subnet, _) = self.subnet.as_ref().context("it has no subnet")?;
-        Ok(format!(
+        let mut sizes = format!(
             "--controllers {controllers} --nodes {nodes} --subnet-index {subnet} \
              --memory-mib-per-node 2048 --vcpus-per-node 8"
-        ))
+        );
+        // Without this, what fits depends on the machine's free space. The first release, which
+        // has no containers either, lacks the option.
+        if self.programs.has_containers()? {
+            sizes.push_str(" --disk-mib-per-node 65536");
+        }
+        Ok(sizes)
     }
 
     /// Imports an image of the cluster's version.

@@ -18,13 +18,11 @@ const SIZE: Size = Size {
     nodes: 1,
 };
 /// Capacity for the guests of four tests at once, whatever this machine has.
-const CAPACITY: [&str; 6] = [
+const CAPACITY: [&str; 4] = [
     "--memory-mib-per-node",
     NODE_MEMORY_MIB,
     "--vcpus-per-node",
     "8",
-    "--disk-mib-per-node",
-    "65536",
 ];
 
 impl Cloud {
