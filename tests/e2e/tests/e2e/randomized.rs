@@ -115,7 +115,7 @@ const ONCE: [Once; 17] = [
     ("revoke_lan", options::revoke_lan),
     ("power_off", options::power_off),
     ("grow_group", aws::grow_group),
-    ("keep_flows_open", flows::keep_open),
+    ("disturb_flows", flows::disturb),
 ];
 const STEPS_BETWEEN_ONCE: usize = 3;
 const EXTRA_STEPS_MAX: usize = 120;
@@ -128,6 +128,7 @@ fn steps(world: &mut World, count: usize, mut once: Vec<Once>) -> Result<()> {
             guests::repair(world).with_context(|| format!("before step {step}"))?;
         }
         any_action(world).with_context(|| format!("step {step}"))?;
+        flows::check(world).with_context(|| format!("the flows after step {step}"))?;
         if step % STEPS_BETWEEN_ONCE == 0
             && let Some((name, action)) = once.pop()
         {
@@ -147,6 +148,7 @@ fn new_history(world: &mut World) -> Result<()> {
     let mut once = ONCE.to_vec();
     once.shuffle(&mut world.random);
     people::join(world)?;
+    flows::open(world)?;
     steps(world, 60, once)?;
     networks::disconnect(world)
 }
@@ -175,6 +177,7 @@ fn play_the_rest(world: &mut World) -> Result<()> {
         if action(world)?.is_none() {
             any_action(world)?;
         }
+        flows::check(world)?;
     }
     check::everything(world)
 }
@@ -218,15 +221,19 @@ fn a_short_history_of_containers_matches_the_model() -> Result<()> {
 #[test]
 #[ignore = "suite simulation"]
 fn a_longer_history_of_containers_matches_the_model() -> Result<()> {
-    play(1, 0, false, |world| steps(world, 30, Vec::new())).map(drop)
+    let history = |world: &mut World| {
+        flows::open(world)?;
+        steps(world, 30, Vec::new())
+    };
+    play(1, 0, false, history).map(drop)
 }
 
 #[test]
 #[ignore = "suite network"]
 fn open_flows_pass_where_they_are_explained() -> Result<()> {
     let history = |world: &mut World| {
-        flows::keep_open(world)?;
-        check::nothing_is_left(world)
+        flows::open(world)?;
+        flows::disturb(world)
     };
     play(1, 0, false, history).map(drop)
 }
@@ -237,6 +244,7 @@ fn open_flows_pass_where_they_are_explained() -> Result<()> {
 fn single_actions_outlast_the_leader_and_a_restore() -> Result<()> {
     let history = |world: &mut World| {
         people::join(world)?;
+        flows::open(world)?;
         guests::launch_from(world, "default/micro-container", model::Guest::default())?;
         let mut failures = Vec::new();
         for (name, action) in ONCE {
@@ -248,6 +256,7 @@ fn single_actions_outlast_the_leader_and_a_restore() -> Result<()> {
         let leader = format!("controller-{}", world.cloud.leader()?);
         hosts::restart(world, &leader)?;
         hosts::restore_cluster(world)?.context("no guest")?;
+        flows::check(world)?;
         check::nothing_is_left(world)?;
         networks::disconnect(world)
     };

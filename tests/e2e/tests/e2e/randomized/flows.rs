@@ -1,10 +1,10 @@
-//! Steady UDP flows and an idle TCP connection stay open through random operations. After each,
-//! they get through exactly where `explain-path` says. Their two servers are beside the history's
-//! guests, which could not sleep under steady traffic.
+//! Steady UDP flows and an idle TCP connection stay open through a whole history. After each step,
+//! they get through exactly where `explain-path` says. Their two servers are in a project of their
+//! own, because the history's guests could not sleep under steady traffic.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,21 +13,26 @@ use nube_harness::storage::text;
 use rand::seq::SliceRandom;
 
 use super::check::{self, until};
-use super::options::{expose, ssh};
-use super::world::{HOSTS, World};
+use super::options::ssh;
+use super::world::{HOSTS, TENANT, World};
 
+const PROJECT: &str = "neighbor";
 const SERVERS: [&str; 2] = ["echo-1", "echo-2"];
 const SEND_EVERY: Duration = Duration::from_millis(200);
 const SILENCE: Duration = Duration::from_millis(1_500);
 /// TCP repeats a segment that was dropped before a new rule arrived.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-struct Flows {
+pub struct Flows {
     /// To the first server's port, and to the balancer's.
     udp: [UdpSocket; 2],
     tcp_address: SocketAddr,
     /// `None` once the first server has restarted, or a rule has cut it.
     tcp: Option<TcpStream>,
+    /// The host on which each server's program was started.
+    hosts: [String; 2],
+    /// The sending thread ends when this is dropped.
+    _sending: Sender<()>,
 }
 
 type Operation = fn(&mut World, &mut Flows) -> Result<()>;
@@ -41,43 +46,62 @@ const OPERATIONS: [(&str, Operation); 6] = [
     ("change_mtu", change_mtu),
 ];
 
-pub fn keep_open(world: &mut World) -> Result<()> {
-    let mut flows = open(world)?;
-    let senders = [flows.udp[0].try_clone()?, flows.udp[1].try_clone()?];
-    let (_sending, ended) = mpsc::channel::<()>();
-    std::thread::spawn(move || {
-        while ended.recv_timeout(SEND_EVERY) == Err(RecvTimeoutError::Timeout) {
-            // A refusal of the previous datagram is reported here, and the checks see the silence.
-            senders.iter().for_each(|socket| drop(socket.send(b"x")));
-        }
-    });
-    flows.check(world)?;
-    let mut operations = OPERATIONS;
-    operations.shuffle(&mut world.random);
-    for (name, operation) in operations {
-        operation(world, &mut flows)
-            .and_then(|()| flows.check(world))
-            .context(name)?;
-    }
-    world.ok("load-balancer delete echo")?;
-    for server in SERVERS {
-        world.ok(&format!("delete {server} --wait --wait-timeout 150"))?;
-    }
-    world.ok("security-group delete echo").map(drop)
+/// Runs `action` with the commands of `world` in the flows' project.
+fn as_neighbor<T>(world: &mut World, action: impl FnOnce(&mut World) -> Result<T>) -> Result<T> {
+    world.project = PROJECT;
+    let result = action(world);
+    world.project = TENANT;
+    result
 }
 
-fn open(world: &mut World) -> Result<Flows> {
+/// Runs `action` if the history has flows.
+fn with_flows(
+    world: &mut World,
+    action: impl FnOnce(&mut World, &mut Flows) -> Result<()>,
+) -> Result<()> {
+    let Some(mut flows) = world.flows.take() else {
+        return Ok(());
+    };
+    as_neighbor(world, |world| action(world, &mut flows))?;
+    world.flows = Some(flows);
+    Ok(())
+}
+
+pub fn open(world: &mut World) -> Result<()> {
+    world.admin(&format!("project create {PROJECT}"))?;
+    world.admin(&format!("image share micro-container --with {PROJECT}"))?;
+    world.flows = Some(as_neighbor(world, launch_servers)?);
+    check(world)
+}
+
+pub fn check(world: &mut World) -> Result<()> {
+    with_flows(world, |world, flows| flows.check(world))
+}
+
+/// Plays each operation that changes the flows' own paths, in a random order.
+pub fn disturb(world: &mut World) -> Result<()> {
+    ensure!(world.flows.is_some(), "the history has no flows");
+    with_flows(world, |world, flows| {
+        let mut operations = OPERATIONS;
+        operations.shuffle(&mut world.random);
+        for (name, operation) in operations {
+            operation(world, flows).context(name)?;
+            flows.check(world).context(name)?;
+        }
+        Ok(())
+    })
+}
+
+fn launch_servers(world: &mut World) -> Result<Flows> {
     let probe = Probe::build(&world.cloud)?.path().display().to_string();
+    let key = world.file("first");
+    world.ok(&format!("ssh-key import first {key}.pub"))?;
     world.ok("security-group create echo")?;
     admit(world)?;
     let launch = "launch default/micro-container --ssh-key first --security-group echo";
     for server in SERVERS {
         world.ok(&format!("{launch} --name {server} --label app=echo"))?;
-        world.bill(&format!("show {server}"))?;
-        world.ok(&format!(
-            "scp -i {} {probe} {server}:probe",
-            world.file("first")
-        ))?;
+        world.ok(&format!("scp -i {key} {probe} {server}:probe"))?;
         serve(world, server)?;
     }
     world.ok("load-balancer create echo --listener udp:7:7 --target-label app=echo")?;
@@ -85,12 +109,30 @@ fn open(world: &mut World) -> Result<Flows> {
     for (socket, target) in udp.iter().zip([SERVERS[0], "echo"]) {
         socket.connect(expose(world, target, "7/udp")?)?;
     }
-    let tcp_address = expose(world, SERVERS[0], "7")?;
     Ok(Flows {
+        _sending: keep_sending([udp[0].try_clone()?, udp[1].try_clone()?]),
         udp,
-        tcp_address,
+        tcp_address: expose(world, SERVERS[0], "7")?,
         tcp: None,
+        hosts: [host_of(world, SERVERS[0])?, host_of(world, SERVERS[1])?],
     })
+}
+
+fn expose(world: &World, target: &str, port: &str) -> Result<SocketAddr> {
+    let line = format!("expose {target} {port}");
+    world.ok(&line)?;
+    Ok(check::public(&world.json(&line)?)?.parse()?)
+}
+
+fn keep_sending(sockets: [UdpSocket; 2]) -> Sender<()> {
+    let (sending, ended) = mpsc::channel();
+    std::thread::spawn(move || {
+        while ended.recv_timeout(SEND_EVERY) == Err(RecvTimeoutError::Timeout) {
+            // A refusal of the previous datagram is reported here, and the checks see the silence.
+            sockets.iter().for_each(|socket| drop(socket.send(b"x")));
+        }
+    });
+    sending
 }
 
 fn admit(world: &World) -> Result<()> {
@@ -128,7 +170,24 @@ fn echo(stream: &mut TcpStream, within: Duration) -> std::io::Result<()> {
 }
 
 impl Flows {
+    /// A container restarts when it moves, which ends its program and its connections.
+    fn follow_moves(&mut self, world: &World) -> Result<()> {
+        for (server, known_host) in SERVERS.into_iter().zip(&mut self.hosts) {
+            let host = host_of(world, server)?;
+            if host == *known_host {
+                continue;
+            }
+            *known_host = host;
+            serve(world, server)?;
+            if server == SERVERS[0] {
+                self.tcp = None;
+            }
+        }
+        Ok(())
+    }
+
     fn check(&mut self, world: &World) -> Result<()> {
+        self.follow_moves(world)?;
         for socket in &self.udp {
             let to = socket.peer_addr()?;
             until(&format!("the flow to {to} is explained"), || {
@@ -201,23 +260,20 @@ fn stop(world: &mut World, flows: &mut Flows) -> Result<()> {
     Ok(())
 }
 
-fn host_of_first_server(world: &World) -> Result<String> {
-    world.field(&format!("show {}", SERVERS[0]), "node_name")
+fn host_of(world: &World, server: &str) -> Result<String> {
+    world.field(&format!("show {server}"), "node_name")
 }
 
-/// A container restarts when it moves.
-fn relocate(world: &mut World, flows: &mut Flows) -> Result<()> {
-    let from = host_of_first_server(world)?;
+fn relocate(world: &mut World, _: &mut Flows) -> Result<()> {
+    let from = host_of(world, SERVERS[0])?;
     let to = world.any(HOSTS.into_iter().filter(|host| *host != from));
     let to = to.context("another host")?;
     world.ok(&format!("move {} --to {to} --wait-timeout 300", SERVERS[0]))?;
-    flows.tcp = None;
-    check::hosts_are_clean(world)?;
-    serve(world, SERVERS[0])
+    check::hosts_are_clean(world)
 }
 
 fn kill_agent(world: &mut World, _: &mut Flows) -> Result<()> {
-    let host = host_of_first_server(world)?;
+    let host = host_of(world, SERVERS[0])?;
     world.comment(&format!(
         "kill -9 $(cut -d' ' -f1 $dir/{host}/pid); cloudctl up"
     ));

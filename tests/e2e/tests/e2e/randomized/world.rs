@@ -13,6 +13,7 @@ use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
 
+use super::flows::Flows;
 use super::model::{Guest, KEYS, Model};
 use super::people::Person;
 use crate::site::mailbox::Mailbox;
@@ -21,6 +22,7 @@ use crate::site::mailbox::Mailbox;
 pub type Played = Option<()>;
 
 pub const HOSTS: [&str; 3] = ["node-1", "node-2", "node-3"];
+pub const TENANT: &str = "tenant";
 const GUESTS_MAX: usize = 7;
 /// Any host has room for all guests, whatever this machine has free.
 const HOST_SIZE: [&str; 3] = [
@@ -45,6 +47,9 @@ pub struct World {
     pub model: Model,
     pub random: StdRng,
     pub vms_max: usize,
+    /// The project of the tenant's commands.
+    pub project: &'static str,
+    pub flows: Option<Flows>,
     /// The UTC day on which the history began.
     first_day: String,
     /// The names of the methods in the controllers' logs.
@@ -68,6 +73,8 @@ impl World {
             model: Model::default(),
             random: StdRng::seed_from_u64(seed),
             vms_max,
+            project: TENANT,
+            flows: None,
             first_day: today.trim().to_owned(),
             methods: BTreeSet::new(),
             person: None,
@@ -118,7 +125,7 @@ impl World {
 
     /// Runs a command of the tenant without adding it to the script. The line is quoted as in a shell.
     pub fn look(&self, line: &str) -> Result<Finished> {
-        self.run(&format!("--project tenant {line}"))
+        self.run(&format!("--project {} {line}", self.project))
     }
 
     fn run(&self, line: &str) -> Result<Finished> {
@@ -146,7 +153,7 @@ impl World {
 
     /// A command of the tenant, which must succeed.
     pub fn ok(&self, line: &str) -> Result<String> {
-        self.admin(&format!("--project tenant {line}"))
+        self.admin(&format!("--project {} {line}", self.project))
     }
 
     /// A command of the tenant, which must fail, mention `cause`, and leave no event.
