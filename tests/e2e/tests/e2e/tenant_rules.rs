@@ -1,6 +1,8 @@
 //! Rules that protect a tenant from surprises, and the operator from free use. One small cluster
 //! serves them all.
 
+mod quotes;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};

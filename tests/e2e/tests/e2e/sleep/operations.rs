@@ -7,6 +7,7 @@ use nube_e2e::keys::Key;
 use nube_e2e::{ctl, refuses};
 use nube_harness::storage::{device, host_of};
 use nube_harness::{Cloud, Cloudctl, Leftovers, Size};
+use serde_json::Value;
 
 use super::{Server, cluster, now_ms, prepare};
 
@@ -130,4 +131,31 @@ fn a_vm_whose_memory_was_sold_waits_to_wake() -> Result<()> {
     vm.await_report("it wakes by itself", |it| it["asleep"] == false)?;
     vm.counts_on()?;
     vm.is_billed_once()
+}
+
+#[test]
+#[ignore = "suite compute"]
+fn a_container_sleeps_again_after_a_move_and_a_restart_of_its_host() -> Result<()> {
+    let cloud = &cluster(2)?;
+    let container = Server::launch(cloud, "box", "micro-container --node node-1")?;
+    container.ctl("sleep --until-woken")?;
+    let sleeps_again = |earlier: &Value| -> Result<Value> {
+        let report = container.await_report("it sleeps again", |sleep| {
+            sleep["asleep"] == true && sleep["changed_at_ms"] != earlier["changed_at_ms"]
+        })?;
+        cloud.until("its run is not billed", || {
+            let runs = container.intervals("i-")?;
+            ensure!(runs.iter().all(|(_, end)| *end != 0), "{runs:?}");
+            Ok(())
+        })?;
+        Ok(report)
+    };
+    let first_sleep = container.await_asleep()?;
+    ctl(cloud, "move box --to node-2")?;
+    let second_sleep = sleeps_again(&first_sleep)?;
+    ctl(cloud, "down")?;
+    cloud.start()?;
+    sleeps_again(&second_sleep)?;
+    container.ctl("wake")?;
+    container.serve()
 }
