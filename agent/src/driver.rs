@@ -321,7 +321,7 @@ pub trait Driver: Send + Sync + 'static {
     }
 
     /// Puts instances to sleep and wakes them, for ever. Those awake share this much memory.
-    fn tend_sleepers(self: Arc<Self>, _memory_mib: u64) -> impl Future<Output = ()> + Send {
+    fn run_sleepers(self: Arc<Self>, _memory_mib: u64) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 

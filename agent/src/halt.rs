@@ -54,7 +54,7 @@ pub async fn halt(
             }
         }
     }
-    let all = running.clone();
+    let instances = running.clone();
     let deadline = Instant::now() + grace;
     while !running.is_empty() {
         match timeout_at(deadline, ended.recv()).await {
@@ -69,7 +69,7 @@ pub async fn halt(
         ),
         false => format!("{id} is off"),
     };
-    let said = all.iter().map(line).collect();
+    let lines = instances.iter().map(line).collect();
     for instance in running {
         driver
             .power_cut(instance)
@@ -83,5 +83,5 @@ pub async fn halt(
     let networks = driver.networks();
     let removed = networks.wireguard().remove();
     removed.context("cannot remove the WireGuard device")?;
-    Ok(said)
+    Ok(lines)
 }

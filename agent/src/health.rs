@@ -57,7 +57,8 @@ impl Health {
             Some(model) => self.prober().probe(model).await?.0,
             None => host.clone(),
         };
-        let (host, guest) = (host.features(), guest.features());
+        let host = host.features();
+        let guest = guest.features();
         tracing::info!(features = host.len(), "QEMU has described this host's CPU");
         hello.send_modify(|hello| {
             hello.guest_cpu_features = Vec::from_iter(&guest & &host).join(" ");
@@ -102,15 +103,16 @@ impl Health {
     }
 
     async fn watch(&self, hello: &watch::Sender<Hello>) {
-        let (mut changes, mut starts) = (Changes::here(), self.starts.subscribe());
+        let mut changes = Changes::here();
+        let mut starts = self.starts.subscribe();
         let mut of_host = self.check_host().await;
         loop {
-            let found = of_host
+            let problems = of_host
                 .iter()
                 .cloned()
                 .chain(check::forwarding().await)
                 .chain(conntrack_table::problem());
-            let problems: Vec<HostProblem> = found
+            let problems: Vec<HostProblem> = problems
                 .map(Into::into)
                 .chain(self.starts.problems())
                 .collect();

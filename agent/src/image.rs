@@ -217,7 +217,8 @@ impl<S: BlobSource> Cache<S> {
             .filter(|(.., name)| others(name) && is_pinned(name));
         let used = used.saturating_sub(reserved.map(|(_, size, _)| size).sum());
         if !is_pinned(sha256) && used.saturating_add(wanted_bytes) > self.limit_bytes {
-            let (wanted_mib, limit_mib) = (wanted_bytes.div_ceil(1 << 20), self.limit_bytes >> 20);
+            let wanted_mib = wanted_bytes.div_ceil(1 << 20);
+            let limit_mib = self.limit_bytes >> 20;
             return Err(Error::Full {
                 wanted_mib,
                 limit_mib,

@@ -100,17 +100,15 @@ impl Events {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let name = "nube_agent_verbs";
         registry.register(name, "Finished steps of instances", self.verbs.clone());
-        let (name, help) = ("nube_agent_verb_duration_seconds", "How long steps took");
+        let name = "nube_agent_verb_duration_seconds";
+        let help = "How long steps took";
         registry.register(name, help, self.verb_seconds.clone());
-        let (name, help) = (
-            "nube_agent_session_open",
-            "1 for each controller that has an open session with this agent",
-        );
+        let name = "nube_agent_session_open";
+        let help = "1 for each controller that has an open session with this agent";
         registry.register(name, help, self.sessions.clone());
-        let (name, help) = (
-            "nube_agent_network_changes",
-            "Addresses, routes, neighbours, rules of networks that were changed on this host",
-        );
+        let name = "nube_agent_network_changes";
+        let help =
+            "Addresses, routes, neighbours, rules of networks that were changed on this host";
         registry.register(name, help, self.network_changes.clone());
         for (name, help, gauge) in [
             (

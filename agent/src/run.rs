@@ -162,7 +162,8 @@ impl TenantNetworks {
     ) -> Task {
         // A resolver on loopback, such as systemd-resolved, exists only in the outer host's
         // namespace.
-        let (host, resolvers) = (Namespace::outer(), "/etc/resolv.conf".into());
+        let host = Namespace::outer();
+        let resolvers = "/etc/resolv.conf".into();
         Task::new(Parts {
             networks: self.networks,
             guests: self.guests,
@@ -219,7 +220,8 @@ async fn serve<D: Driver + Storage>(
     let tls = Tls::load(&config).context("cannot load this node's certificate and key")?;
     let journal = Journal::open(&config.data_dir)?.join(&tls.cluster())?;
     let (agent_epoch, obeyed_term) = (journal.next_agent_epoch()?, journal.leader_term()?);
-    let (driver, controllers) = (Arc::new(driver), Controllers::new());
+    let driver = Arc::new(driver);
+    let controllers = Controllers::new();
     let images = image_cache(&config, facts, &controllers)?;
     let (clock, cache) = (Clock::BootTime, Arc::clone(&images));
     let recovery = Reconciler::recover(driver.clone(), cache, journal.clone(), deadline, clock);
@@ -257,7 +259,7 @@ async fn serve<D: Driver + Storage>(
     tracing::info!(node = %config.node_id, agent_epoch, driver = driver.name(), "agent starts");
     let known = (facts, answer);
     let hello = watch::Sender::new(hello(&config, known, driver.name(), agent_epoch, overlay));
-    tasks.spawn(driver.clone().tend_sleepers(hello.borrow().memory_mib));
+    tasks.spawn(driver.clone().run_sleepers(hello.borrow().memory_mib));
     let shared = Arc::new(link::Shared {
         hello: hello.subscribe(),
         keys,
@@ -277,7 +279,7 @@ async fn serve<D: Driver + Storage>(
     until_asked(tasks).await
 }
 
-/// Starts the work on volumes and moves, the reports on sleep, and the preparation of boot snapshots.
+/// Starts the work on volumes and moves, the reports on sleep, and the builds of boot snapshots.
 fn storage_tasks<D: Driver + Storage>(
     config: &Config,
     (driver, images): (&Arc<D>, &Arc<Cache<Controllers>>),
@@ -368,7 +370,7 @@ fn lock(config: &Config) -> anyhow::Result<File> {
     }
 }
 
-/// `None` if the configuration chooses emulation.
+/// Returns `None` if the configuration chooses emulation.
 fn probe(config: &Config, facts: &Fingerprint) -> anyhow::Result<Option<Probe>> {
     let probe = Probe {
         agent: std::env::current_exe().context("cannot find this program")?,
@@ -483,9 +485,9 @@ fn capabilities() -> Vec<String> {
     use rustix::thread::{CapabilitySet, capabilities};
     let may_grow =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE));
-    let all = CAPABILITIES
+    let names = CAPABILITIES
         .into_iter()
         .chain(may_grow.then_some(GROWS_MOUNTED))
         .chain(crate::sandbox::convert::is_possible().then_some(CONVERTS));
-    all.map(str::to_owned).collect()
+    names.map(str::to_owned).collect()
 }

@@ -57,7 +57,7 @@ impl Host {
     }
 
     pub fn directory(&self, instance: InstanceId) -> Directory {
-        Directory::of(&self.config.instances_dir, instance)
+        Directory::for_instance(&self.config.instances_dir, instance)
     }
 }
 

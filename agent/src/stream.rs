@@ -1,7 +1,7 @@
 //! Serves the byte streams that a controller requests: a tunnel to a guest's TCP port, its serial
-//! console or log (`serial`), a command (`exec`), usage (`metrics`), or a disk copy or image prefetch (`disk`). The
-//! agent calls back with `Attach`. The first message reports whether the stream could be opened.
-//! Bytes then flow both ways, and either side may close its half first.
+//! console or log (`serial`), a command (`exec`), usage (`metrics`), or a disk copy or image
+//! prefetch (`disk`). The agent calls back with `Attach`. The first message reports whether the
+//! stream could be opened. Bytes then flow both ways, and either side may close its half first.
 
 mod backup;
 mod disk;
@@ -320,14 +320,14 @@ enum Target {
 }
 
 impl Target {
-    fn backup(id: InstanceId, asked: &BackupTarget) -> Result<Self, String> {
-        let all = std::iter::once(asked).chain(&asked.others);
-        let disks = all.map(|asked| {
-            let disk = match asked.volume_id.as_str() {
-                "" => DiskId::Own(id, PlacementEpoch(asked.placement_epoch)),
+    fn backup(id: InstanceId, request: &BackupTarget) -> Result<Self, String> {
+        let requests = std::iter::once(request).chain(&request.others);
+        let disks = requests.map(|request| {
+            let disk = match request.volume_id.as_str() {
+                "" => DiskId::Own(id, PlacementEpoch(request.placement_epoch)),
                 volume => DiskId::Volume(volume.parse().map_err(|e| format!("{e}"))?),
             };
-            Ok((disk, asked.clone()))
+            Ok((disk, request.clone()))
         });
         disks.collect::<Result<_, _>>().map(Self::Backup)
     }
@@ -357,7 +357,7 @@ async fn send_log(
     // Returning now would cancel the call and lose data in flight. The reader closes its half when
     // it has everything.
     drop(up);
-    while down.next().await.is_some_and(|said| said.is_ok()) {}
+    while down.next().await.is_some_and(|message| message.is_ok()) {}
     Ok(())
 }
 

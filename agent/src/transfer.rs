@@ -51,7 +51,8 @@ impl Progress {
 }
 
 fn tune(tcp: &TcpStream) -> io::Result<()> {
-    let (socket, second) = (SockRef::from(tcp), Duration::from_secs(1));
+    let socket = SockRef::from(tcp);
+    let second = Duration::from_secs(1);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second))?;
     socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
     tcp.set_nodelay(true)

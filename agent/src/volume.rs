@@ -373,7 +373,7 @@ fn is_for(entry: &Entry, instance: InstanceId) -> bool {
         .is_some_and(|user| user.instance == instance)
 }
 
-/// `None` if the file does not exist.
+/// Returns `None` if the file does not exist.
 pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -98,11 +98,12 @@ pub async fn clean(target: &Target) -> io::Result<Vec<String>> {
 
 /// Removes rules and links from the host namespace, if it still exists.
 async fn clean_host(target: &Target) -> io::Result<()> {
-    let host = Namespace::of(target.host_namespace.as_deref());
+    let host = Namespace::named_or_own(target.host_namespace.as_deref());
     if !host.exists() {
         return Ok(());
     }
-    let (table, device) = (host_table(target.node), wireguard::device_name(target.node));
+    let table = host_table(target.node);
+    let device = wireguard::device_name(target.node);
     host.run_async(move || async move {
         // Their routes lead into networks that no longer exist.
         elastic::withdraw(&elastic::Announced::default()).await?;
@@ -137,7 +138,8 @@ mod test {
             std::fs::create_dir_all(&path).expect("made");
             local_id(node, &path)
         };
-        let (original, restored) = (own("original"), own("restored"));
+        let original = own("original");
+        let restored = own("restored");
         assert_eq!(original, own("original"), "also after a restart");
         assert_ne!(namespace_prefix(original), namespace_prefix(restored));
         assert_ne!(host_table(original), host_table(restored));

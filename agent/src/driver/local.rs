@@ -223,7 +223,7 @@ impl LocalDriver {
     }
 
     fn port(&self, instance: InstanceId) -> Arc<Port> {
-        let open = || Arc::new(Port::of(self.host.directory(instance).path()));
+        let open = || Arc::new(Port::in_directory(self.host.directory(instance).path()));
         Arc::clone(lock(&self.ports).entry(instance).or_insert_with(open))
     }
 
@@ -469,7 +469,7 @@ impl Driver for LocalDriver {
         Arc::clone(&self.sleepers)
     }
 
-    async fn tend_sleepers(self: Arc<Self>, memory_mib: u64) {
+    async fn run_sleepers(self: Arc<Self>, memory_mib: u64) {
         self.run_sleep_tasks(memory_mib).await;
     }
 

@@ -49,7 +49,8 @@ impl Starts {
     }
 
     pub fn succeeded(&self, (check, _): StartCheck) {
-        self.0.send_if_modified(|all| all.remove(check).is_some());
+        self.0
+            .send_if_modified(|failures| failures.remove(check).is_some());
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<&'static str, Failures>> {
@@ -68,8 +69,8 @@ impl Starts {
                     .into()
             }
         };
-        let all = self.0.borrow();
-        let repeated = all
+        let failures = self.0.borrow();
+        let repeated = failures
             .iter()
             .filter(|(_, failures)| failures.instances.len() >= INSTANCES_MIN);
         repeated.map(problem).collect()
@@ -84,10 +85,8 @@ mod test {
 
     #[tokio::test(start_paused = true)]
     async fn two_instances_must_fail_and_a_success_clears_it() {
-        let (starts, error) = (
-            Starts::default(),
-            DriverError::host("create cgroup", "denied"),
-        );
+        let starts = Starts::default();
+        let error = DriverError::host("create cgroup", "denied");
         for _ in 0..5 {
             starts.failed(VMS, InstanceId(1), &error);
         }

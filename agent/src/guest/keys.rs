@@ -1,5 +1,5 @@
-//! Builds the shell script that brings a guest's `authorized_keys` files up to date. cloud-init runs
-//! it at each boot, and the agent runs it in a running guest.
+//! Builds the shell script that brings a guest's `authorized_keys` files up to date. cloud-init
+//! runs it at each boot, and the agent runs it in a running guest.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ pub const UNFINISHED: &str = "nube: cloud-init has not finished";
 /// What the script prints when it has succeeded; at boot, on the console. The console's log
 /// outlives a replaced disk, so the text names the placement.
 pub fn confirmation(spec: &GuestSpec) -> String {
-    let (version, disk) = (spec.login.version, spec.epoch.0);
+    let version = spec.login.version;
+    let disk = spec.epoch.0;
     format!("nube: keys {version} installed on disk {disk}.")
 }
 

@@ -119,7 +119,8 @@ pub fn has_volume(spec: &GuestSpec) -> bool {
 
 /// Whether the seed volume is a CD, which cannot take the name of one of the guest's disks. Windows
 /// always has one, because cloudbase-init needs further programs to read FAT. A directly booted
-/// kernel on virtio keeps its disk: it may have no CD driver, and its root is always the first disk.
+/// kernel on virtio keeps its disk: it may have no CD driver, and its root is always the first
+/// disk.
 pub fn is_cd(spec: &GuestSpec) -> bool {
     let is_direct_on_virtio =
         spec.image.boot.is_some() && spec.hardware.devices.disk_bus == DiskBus::Virtio;

@@ -34,8 +34,8 @@ pub async fn host(qemu: &Path, has_kvm: bool) -> Vec<Problem> {
                 "vhost_net",
             )
         });
-    let all = [cgroups, network().await, self::qemu(qemu).await, vhost];
-    all.into_iter().flatten().collect()
+    let problems = [cgroups, network().await, self::qemu(qemu).await, vhost];
+    problems.into_iter().flatten().collect()
 }
 
 /// Whether another firewall in this namespace drops the guests' packets.
@@ -58,9 +58,9 @@ async fn cgroups() -> io::Result<()> {
         vcpus: 1,
         tasks: 16,
     };
-    let made = cgroups.ensure("guest", &limits);
+    let created = cgroups.ensure("guest", &limits);
     let removed = cgroups.remove("guest").await;
-    made.and(removed).and(cgroups.remove_node())
+    created.and(removed).and(cgroups.remove_node())
 }
 
 async fn network() -> Option<Problem> {

@@ -274,10 +274,8 @@ mod test {
     async fn the_probe_is_repeated_until_kvm_works() {
         let directory = tempfile::tempdir().expect("directory");
         let program = |name: &str, script: String| {
-            let (path, text) = (
-                directory.path().join(name),
-                format!("#!/bin/sh\n{script}\n"),
-            );
+            let path = directory.path().join(name);
+            let text = format!("#!/bin/sh\n{script}\n");
             durable::replace(&path, text.as_bytes(), 0o755).expect("written");
             path
         };

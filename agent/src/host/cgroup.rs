@@ -294,16 +294,16 @@ fn lists_no_processes(error: &io::Error) -> bool {
 
 /// A cgroup and all below it, parents first.
 fn with_descendants(top: PathBuf) -> Vec<PathBuf> {
-    let mut all = vec![top];
+    let mut directories = vec![top];
     let mut next = 0;
-    while let Some(directory) = all.get(next) {
+    while let Some(directory) = directories.get(next) {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
         let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
         let below: Vec<PathBuf> = below.map(|entry| entry.path()).collect();
-        all.extend(below);
+        directories.extend(below);
         next += 1;
     }
-    all
+    directories
 }
 
 /// Retries, because the kernel allows the removal only shortly after the last process has exited.

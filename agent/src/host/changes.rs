@@ -19,7 +19,7 @@ impl Changes {
         Self::new(subscribe())
     }
 
-    pub async fn of(host: &Namespace) -> Self {
+    pub async fn watch(host: &Namespace) -> Self {
         let runtime = tokio::runtime::Handle::current();
         let subscribed = host.run(move || {
             let _entered = runtime.enter();

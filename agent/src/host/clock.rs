@@ -53,7 +53,8 @@ mod test {
             .next()
             .and_then(|text| text.parse().ok())
             .expect("number");
-        let (first, second) = (boot_time_ms(), boot_time_ms());
+        let first = boot_time_ms();
+        let second = boot_time_ms();
         assert!(first <= second && first / 1_000 >= seconds as u64);
     }
 }

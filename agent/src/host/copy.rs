@@ -26,7 +26,8 @@ pub fn copy(from: &File, to: &File, is_over: impl Fn() -> bool) -> io::Result<()
     let length = from.metadata()?.len();
     let is_first = to.metadata()?.len() == 0;
     to.set_len(length)?;
-    let (mut new, mut old) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+    let mut new = vec![0; CHUNK_BYTES];
+    let mut old = vec![0; CHUNK_BYTES];
     let next = |kind| match seek(from, kind) {
         Err(Errno::NXIO) => Ok(length),
         found => found.map(|at| at.min(length)),
@@ -68,10 +69,8 @@ mod test {
 
     #[test]
     fn a_second_copy_follows_what_has_changed() {
-        let (from, to) = (
-            tempfile::tempfile().expect("file"),
-            tempfile::tempfile().expect("file"),
-        );
+        let from = tempfile::tempfile().expect("file");
+        let to = tempfile::tempfile().expect("file");
         from.set_len(64 << 20).expect("long");
         let write = |at: u64, text: &[u8]| from.write_all_at(text, at).expect("written");
         write(3 << 20, &[7; 100_000]);

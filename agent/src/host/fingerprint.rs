@@ -80,10 +80,10 @@ pub(super) fn memory_mib(meminfo: &str) -> Option<u64> {
 /// What a guest on KVM sees of the host's processor.
 pub fn processor(cpuinfo: &str) -> String {
     let first = cpuinfo.split("\n\n").next().unwrap_or_default();
-    let told = ["vendor_id", "cpu family", "model", "stepping", "flags"];
+    let fields = ["vendor_id", "cpu family", "model", "stepping", "flags"];
     let lines = first.lines().filter(|line| {
         let name = line.split(':').next().unwrap_or_default();
-        told.contains(&name.trim())
+        fields.contains(&name.trim())
     });
     lines.collect::<Vec<_>>().join(";")
 }

@@ -79,8 +79,8 @@ impl Links {
 
     /// Index of a link that must exist.
     pub async fn require(&self, name: &str) -> io::Result<u32> {
-        let found = self.index(name).await?;
-        found.ok_or_else(|| io::Error::other(format!("link {name} is missing")))
+        let index = self.index(name).await?;
+        index.ok_or_else(|| io::Error::other(format!("link {name} is missing")))
     }
 
     /// Names of all links, by index.
@@ -105,14 +105,12 @@ impl Links {
     }
 
     pub async fn devices(&self) -> io::Result<Vec<Device>> {
-        let (mut all, mut links) = (
-            BTreeMap::<u32, Device>::new(),
-            self.handle.link().get().execute(),
-        );
+        let mut devices = BTreeMap::<u32, Device>::new();
+        let mut links = self.handle.link().get().execute();
         while let Some(link) = links.try_next().await.map_err(fault)? {
-            let device = all.entry(link.header.index).or_default();
-            (device.index, device.is_up) =
-                (link.header.index, link.header.flags.contains(LinkFlags::Up));
+            let device = devices.entry(link.header.index).or_default();
+            device.index = link.header.index;
+            device.is_up = link.header.flags.contains(LinkFlags::Up);
             for attribute in link.attributes {
                 match attribute {
                     LinkAttribute::IfName(name) => device.name = name,
@@ -134,10 +132,11 @@ impl Links {
                     }
                     _ => None,
                 });
-            all.entry(message.header.index)
+            devices
+                .entry(message.header.index)
                 .and_modify(|device| device.addresses.extend(own));
         }
-        Ok(all.into_values().collect())
+        Ok(devices.into_values().collect())
     }
 
     /// Creates the peer directly in another namespace, so that a crash leaves both ends or none.

@@ -35,8 +35,8 @@ impl Namespace {
         }
     }
 
-    /// The agent's own when there is no name.
-    pub fn of(name: Option<&str>) -> Self {
+    /// Returns the agent's own namespace when there is no name.
+    pub fn named_or_own(name: Option<&str>) -> Self {
         Self {
             name: name.map(str::to_owned),
         }
@@ -154,7 +154,7 @@ pub fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
 /// Moves the calling thread, and threads it starts later, into a named
 /// namespace: call it first in `main`, before the runtime has threads.
 pub fn enter(name: &str) -> io::Result<()> {
-    let outer = Namespace::of(None).open()?;
+    let outer = Namespace::named_or_own(None).open()?;
     OUTER.get_or_init(|| outer);
     move_into(&Namespace::named(name).open()?)
 }

@@ -148,8 +148,8 @@ pub struct Family {
 }
 
 impl Family {
-    /// `None` when the process has ended.
-    pub fn of(pid: u32) -> Option<Self> {
+    /// Returns `None` when the process has ended.
+    pub fn read(pid: u32) -> Option<Self> {
         let stat = read(pid, "stat")?;
         Self::parse(&stat)
     }
@@ -164,7 +164,7 @@ impl Family {
 
 /// Signals every process whose family satisfies `is_meant`. Returns their number.
 pub fn signal_families(is_meant: impl Fn(Family) -> bool, signal: Signal) -> io::Result<usize> {
-    let is_meant = |pid| Family::of(pid).is_some_and(&is_meant);
+    let is_meant = |pid| Family::read(pid).is_some_and(&is_meant);
     let mut reached = 0;
     for pid in pids()?.filter(|pid| is_meant(*pid)) {
         let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
@@ -187,17 +187,17 @@ fn pids() -> io::Result<impl Iterator<Item = u32>> {
 
 /// Living processes whose real uid lies in the range, by uid.
 pub fn by_uid(uids: &Range<u32>) -> io::Result<BTreeMap<u32, Vec<u32>>> {
-    let mut found: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    let mut pids_by_uid: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     for pid in pids()? {
         // A process may end between listing and reading: then it is not there.
         let Some(uid) = real_uid(pid) else {
             continue;
         };
         if uids.contains(&uid) && start_ticks(pid).is_some() {
-            found.entry(uid).or_default().push(pid);
+            pids_by_uid.entry(uid).or_default().push(pid);
         }
     }
-    Ok(found)
+    Ok(pids_by_uid)
 }
 
 fn real_uid(pid: u32) -> Option<u32> {
@@ -213,7 +213,7 @@ pub struct Watched {
 }
 
 impl Watched {
-    /// `None` if the process has exited. Call inside an async runtime.
+    /// Returns `None` if the process has exited. Call inside an async runtime.
     pub fn open(run: &Run, host_boot_id: &str) -> io::Result<Option<Self>> {
         let Some(pid) = i32::try_from(run.pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
@@ -280,7 +280,7 @@ mod test {
                 .get()
                 .cast_unsigned();
             assert!(run_of(pid, "boot").is_some());
-            assert!(Family::of(pid).is_some() && real_uid(pid).is_some());
+            assert!(Family::read(pid).is_some() && real_uid(pid).is_some());
         });
         named.join().expect("found");
     }
@@ -289,7 +289,8 @@ mod test {
     fn fields_are_read_past_a_hostile_command_name() {
         let stat = "42 (a) Z (b) S 1 42 41 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 9876 11 12";
         assert_eq!(parse_start_ticks(stat), Some(9876));
-        let (parent, session) = (1, 41);
+        let parent = 1;
+        let session = 41;
         assert_eq!(Family::parse(stat), Some(Family { parent, session }));
     }
 

@@ -91,7 +91,8 @@ fn set_persistent(file: &File) -> io::Result<()> {
 /// The setting outlives the descriptors.
 pub fn set_blocked(queues: &[OwnedFd], is_blocked: bool) -> io::Result<()> {
     let queue = queues.first().ok_or(io::ErrorKind::NotFound)?;
-    // A `struct tun_filter`: flags, a count, and that many addresses that pass. Nobody has this one.
+    // This is a `struct tun_filter`: flags, a count, and that many addresses that pass. Nobody has
+    // this address.
     let filter: [u16; 5] = [0, is_blocked.into(), 0, 0, 0];
     // SAFETY: reads the 10 bytes of `filter` at most.
     match unsafe { libc::ioctl(queue.as_raw_fd(), TUNSETTXFILTER, filter.as_ptr()) } {

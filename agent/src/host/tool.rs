@@ -35,9 +35,9 @@ pub fn run(path: &str, arguments: &[impl AsRef<OsStr>], input: &str) -> io::Resu
     };
     let output = tool.wait_with_output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let said = said.trim();
-        return Err(explain(format!("ended with {}: {said}", output.status)));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let stderr = stderr.trim();
+        return Err(explain(format!("ended with {}: {stderr}", output.status)));
     }
     written?;
     String::from_utf8(output.stdout).map_err(io::Error::other)

@@ -25,7 +25,8 @@ impl<S: BlobSource> Cache<S> {
         let part = self.part(wanted.sha256);
         self.allocate(wanted.sha256, wanted.size_bytes)?;
         let mut last = String::new();
-        let (mut attempt, mut length) = (0, 0);
+        let mut attempt = 0;
+        let mut length = 0;
         while attempt < ATTEMPTS_MAX {
             if attempt > 0 {
                 tokio::time::sleep(PAUSE * attempt).await;
@@ -312,14 +313,16 @@ mod test {
     async fn only_unused_files_are_evicted() {
         let source = fake(b"hello world", &[]);
         let (_dir, cache) = cache(&source, 30);
-        let (pinned, unused) = ("1".repeat(64), "2".repeat(64));
+        let pinned = "1".repeat(64);
+        let unused = "2".repeat(64);
         fs::write(cache.path(&pinned), [0; 15]).expect("file");
         fs::write(cache.path(&unused), [0; 15]).expect("file");
         cache.pin(BTreeSet::from([pinned.clone()]));
         cache.ensure(&raw(b"hello world")).await.expect("files");
         assert!(cache.path(&pinned).exists() && !cache.path(&unused).exists());
         cache.pin(BTreeSet::from([pinned, raw(b"hello world").disk_sha256]));
-        let (large, name) = (31, "3".repeat(64));
+        let large = 31;
+        let name = "3".repeat(64);
         assert!(
             cache.allocate(&name, 30).is_ok(),
             "G6: pinned files block nothing"

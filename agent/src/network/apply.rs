@@ -1,5 +1,6 @@
-//! Applies a network's plan and policy on this host: the VXLAN device, routes and rules. It compares
-//! all of them with the kernel's state, and changes the differences. `update` is the short way.
+//! Applies a network's plan and policy on this host: the VXLAN device, routes and rules. It
+//! compares all of them with the kernel's state, and changes the differences. `update` is the short
+//! way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,18 +16,46 @@ use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo
 use super::edge;
 use super::flows::Translations;
 use super::kernel::{self, Changes};
-use super::plan::plan;
+use super::plan::{Plan, plan};
 use super::rules::limit::Limits;
 use super::rules::{self, OVERLAY, Policy};
 use super::spec::NetworkSpec;
+use super::spec::outside::Ways;
 use super::update::Installed;
 use crate::guest::PortSpec;
 use crate::host::link::{Links, fault};
+use crate::host::namespace::Namespace;
 use crate::host::nft::{self, Standing, Table};
 use crate::network::firewall::{Closed, OVERLAY_PORT, guard_rules};
 use crate::network::port::Networks;
 use crate::network::tenant::tap_name;
 use crate::network::wireguard::key::{PrivateKey, PublicKeys};
+
+/// Returns the guests whose device is in the namespace.
+async fn plugged_guests(
+    namespace: &Namespace,
+    guests: &BTreeMap<InstanceId, PortSpec>,
+) -> io::Result<BTreeMap<InstanceId, PortSpec>> {
+    let devices = namespace.run_async(kernel::devices).await?;
+    let mut guests = guests.clone();
+    guests.retain(|instance, _| devices.contains(&tap_name(*instance)));
+    Ok(guests)
+}
+
+/// Applies the plan, and then the routes to the network's edges.
+async fn apply_routes(
+    namespace: &Namespace,
+    number: u32,
+    plan: Plan,
+    ways: Ways,
+    overlay: Option<Ipv4Addr>,
+) -> io::Result<Changes> {
+    let applied = namespace.run_async(move || async move { kernel::apply(&plan).await });
+    let mut changes = applied.await?;
+    let routed = namespace.run_async(move || edge::route(number, ways, overlay));
+    changes.extend(counted("routing", routed.await?));
+    Ok(changes)
+}
 
 impl Networks {
     /// Configures a network according to `spec`; without one, nothing is forwarded. A missing
@@ -48,9 +77,7 @@ impl Networks {
         // Rules may name devices that do not exist yet, so they are ready when a container starts.
         // Routes need the device, and a container's veth disappears when it exits.
         let present: BTreeSet<InstanceId> = guests.keys().copied().collect();
-        let devices = namespace.run_async(kernel::devices).await?;
-        let mut guests = guests.clone();
-        guests.retain(|instance, _| devices.contains(&tap_name(*instance)));
+        let guests = plugged_guests(&namespace, guests).await?;
         let plan = plan(spec, overlay, &guests, uplink);
         let mut tables = vec![rules::closed()];
         let mut device = None;
@@ -66,7 +93,8 @@ impl Networks {
                 guests: &present,
             };
             let (new, rules, sources) = Installed::new(&policy, uplink);
-            (installed, tables) = (Some(new), vec![guard_rules(closed, &ways), rules]);
+            installed = Some(new);
+            tables = vec![guard_rules(closed, &ways), rules];
             limits = Some(Limits::for_network(&policy));
             device = sources.zip(overlay).map(|(table, own)| Overlay {
                 number,
@@ -75,21 +103,18 @@ impl Networks {
                 table,
             });
         }
-        let made = async {
+        // The error is returned later: a revoked rule must go even if a device or route fails.
+        let configured = async {
             let mut changes = Changes::new();
             if let Some(device) = device {
                 let table = device.table.clone();
                 changes.extend(self.ensure_overlay(device).await?);
                 tables.push(table);
             }
-            let made = namespace.run_async(move || async move { kernel::apply(&plan).await });
-            changes.extend(made.await?);
-            let routed = namespace.run_async(move || edge::route(number, ways, overlay));
-            changes.extend(counted("routing", routed.await?));
+            changes.extend(apply_routes(&namespace, number, plan, ways, overlay).await?);
             io::Result::Ok(changes)
         };
-        // Return the error later: a revoked rule must go even if a device or route fails.
-        let made = made.await;
+        let configured = configured.await;
         // Replacing rules is the slowest part, and only this task changes those of an existing
         // network. Release the lock so that starting guests do not wait for it.
         drop(turn);
@@ -107,21 +132,22 @@ impl Networks {
             let translations = Translations::for_network(spec, overlay);
             translations.forget_stale_flows(&namespace).await?;
         }
-        let mut changes = made?;
+        let mut changes = configured?;
         changes.extend(counted("rules", replaced));
         Ok((changes, installed))
     }
 
     async fn ensure_overlay(&self, device: Overlay) -> io::Result<Changes> {
-        let (number, own) = (device.number, device.own);
+        let number = device.number;
+        let own = device.own;
         let namespace = self.namespace(number);
         let is_there = self.has_overlay(number, own).await?;
         if !is_there {
             let inside = namespace.open()?;
             let outside = self.wireguard().namespace();
             outside.create()?;
-            let made = move || async move { make(number, own, inside.as_fd()).await };
-            outside.run_async(made).await?;
+            let create = move || async move { make(number, own, inside.as_fd()).await };
+            outside.run_async(create).await?;
         }
         namespace.run_async(move || device.switch_on()).await?;
         Ok(counted("device", u64::from(!is_there)))
@@ -194,8 +220,8 @@ impl Overlay {
 
 async fn is_on(links: &Links, index: u32, own: Ipv4Addr, mtu: u16) -> io::Result<bool> {
     let get = links.handle().link().get().match_index(index).execute();
-    let all: Vec<_> = get.try_collect().await.map_err(fault)?;
-    Ok(all.iter().any(|link| {
+    let messages: Vec<_> = get.try_collect().await.map_err(fault)?;
+    Ok(messages.iter().any(|link| {
         let attributes = &link.attributes;
         let mac = LinkAttribute::Address(transit_mac(own).to_vec());
         let up = link
@@ -212,13 +238,14 @@ async fn found(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
         return Ok(None);
     };
     let get = links.handle().link().get().match_index(index).execute();
-    let all: Vec<_> = get.try_collect().await.map_err(fault)?;
-    let infos = all.into_iter().flat_map(|link| link.attributes);
+    let messages: Vec<_> = get.try_collect().await.map_err(fault)?;
+    let infos = messages.into_iter().flat_map(|link| link.attributes);
     let infos = infos.filter_map(|attribute| match attribute {
         LinkAttribute::LinkInfo(infos) => Some(infos),
         _ => None,
     });
-    let (mut vni, mut own) = (None, None);
+    let mut vni = None;
+    let mut own = None;
     for info in infos.flatten() {
         if let LinkInfo::Data(InfoData::Vxlan(parts)) = info {
             for part in parts {

@@ -76,14 +76,14 @@ impl Guests {
     /// Records that a guest's port was created or changed.
     pub fn insert(&self, guest: &GuestSpec) {
         self.present.send_if_modified(|present| {
-            let known = present.get(&guest.instance);
-            if known.is_some_and(|known| *known.spec == *guest) {
+            let previous = present.get(&guest.instance);
+            if previous.is_some_and(|previous| *previous.spec == *guest) {
                 return false;
             }
-            let started_ms = known.and_then(|known| known.started_ms);
+            let started_ms = previous.and_then(|previous| previous.started_ms);
             let spec = Arc::new(guest.clone());
-            let asked = known
-                .map(|known| Arc::clone(&known.asked))
+            let asked = previous
+                .map(|previous| Arc::clone(&previous.asked))
                 .unwrap_or_default();
             present.insert(
                 guest.instance,
@@ -104,9 +104,9 @@ impl Guests {
             let Some(guest) = present.get_mut(&instance) else {
                 return false;
             };
-            let news = guest.started_ms != started_ms;
+            let has_changed = guest.started_ms != started_ms;
             guest.started_ms = started_ms;
-            news
+            has_changed
         });
     }
 

@@ -166,14 +166,14 @@ impl Health {
 
     /// All verdicts; `None` if there are none and the last report was empty too.
     pub fn report(&mut self) -> Option<HealthReport> {
-        let told = |((balancer, instance), target): (&Key, &Target)| TargetHealth {
+        let message = |((balancer, instance), target): (&Key, &Target)| TargetHealth {
             load_balancer_id: balancer.to_string(),
             instance_id: instance.to_string(),
             placement_epoch: target.check.epoch.0,
             healthy: target.verdict.healthy,
             reason: target.verdict.reason.clone(),
         };
-        let targets: Vec<_> = self.targets.iter().map(told).collect();
+        let targets: Vec<_> = self.targets.iter().map(message).collect();
         let due = self.told || !targets.is_empty();
         self.told = !targets.is_empty();
         due.then_some(HealthReport { targets })

@@ -127,7 +127,7 @@ impl Hosts {
 
     fn handshake(&self) {
         let keys = Some(self.keys.public());
-        let replace = |told: &mut Option<PublicKeys>| std::mem::replace(told, keys) != keys;
+        let replace = |current: &mut Option<PublicKeys>| std::mem::replace(current, keys) != keys;
         self.handshake.send_if_modified(replace);
     }
 }

@@ -37,41 +37,41 @@ struct Found {
 /// Applies the plan to the calling thread's namespace.
 pub async fn apply(plan: &Plan) -> io::Result<Changes> {
     let links = Links::open()?;
-    let found = Found::read(&links).await?;
+    let installed = Found::read(&links).await?;
     let mut changes = Changes::new();
     let mut count = |kind: &'static str| *changes.entry(kind).or_default() += 1;
-    found.add_addresses(plan, &links, &mut count).await?;
-    found.add_neighbours(plan, &links, &mut count).await?;
-    found.add_routes(plan, &links, &mut count).await?;
-    found.remove(plan, &links, &mut count).await?;
+    installed.add_addresses(plan, &links, &mut count).await?;
+    installed.add_neighbours(plan, &links, &mut count).await?;
+    installed.add_routes(plan, &links, &mut count).await?;
+    installed.remove(plan, &links, &mut count).await?;
     Ok(changes)
 }
 
 /// Writes `added` and deletes what only `before` has, without reading the namespace.
 pub async fn change(before: &Plan, after: &Plan, added: &Plan) -> io::Result<Changes> {
-    let (links, mut found) = (Links::open()?, Found::default());
+    let links = Links::open()?;
+    let mut installed = Found::default();
     for device in BTreeSet::from_iter(before.devices().chain(added.devices())) {
         let index = links.index(device).await?;
-        found
+        installed
             .links
             .extend(index.map(|index| (device.to_owned(), index)));
     }
     let mut changes = Changes::new();
     let mut count = |kind: &'static str| *changes.entry(kind).or_default() += 1;
-    found.add_addresses(added, &links, &mut count).await?;
-    found.add_neighbours(added, &links, &mut count).await?;
-    found.add_routes(added, &links, &mut count).await?;
-    found.assume(before, &links);
-    found.remove(after, &links, &mut count).await?;
+    installed.add_addresses(added, &links, &mut count).await?;
+    installed.add_neighbours(added, &links, &mut count).await?;
+    installed.add_routes(added, &links, &mut count).await?;
+    installed.assume(before, &links);
+    installed.remove(after, &links, &mut count).await?;
     Ok(changes)
 }
 
 impl Found {
     /// Takes a plan as written. The entries of a device are gone with it.
     fn assume(&mut self, plan: &Plan, links: &Links) {
-        let (handle, index) = (links.handle(), |device: &str| {
-            self.links.get(device).copied()
-        });
+        let handle = links.handle();
+        let index = |device: &str| self.links.get(device).copied();
         for key @ (device, address, length) in &plan.addresses {
             if let Some(index) = index(device) {
                 let mut add = handle.address().add(index, *address, *length);
@@ -102,7 +102,7 @@ impl Found {
 
     async fn read(links: &Links) -> io::Result<Self> {
         let by_index = links.names().await?;
-        let mut found = Self {
+        let mut installed = Self {
             links: by_index
                 .iter()
                 .map(|(index, name)| (name.clone(), *index))
@@ -119,7 +119,7 @@ impl Found {
             .map_err(fault)?;
         for message in messages {
             if let Some(key) = address_of(&message, &by_index) {
-                found.addresses.insert(key, message);
+                installed.addresses.insert(key, message);
             }
         }
         for empty in [
@@ -130,7 +130,7 @@ impl Found {
             let messages: Vec<_> = get.try_collect().await.map_err(fault)?;
             for message in messages {
                 if let Some((range, way)) = route_of(&message, &by_index) {
-                    found.routes.insert(range, (way, message));
+                    installed.routes.insert(range, (way, message));
                 }
             }
         }
@@ -139,22 +139,22 @@ impl Found {
             let messages: Vec<_> = get.try_collect().await.map_err(fault)?;
             for message in messages {
                 if let Some((key, mac)) = neighbour_of(&message, &by_index) {
-                    found.neighbours.insert(key, (mac, message));
+                    installed.neighbours.insert(key, (mac, message));
                 }
             }
         }
         let mut get = handle.neighbours().get();
         get.message_mut().header.family = AddressFamily::Bridge;
         let messages: Vec<_> = get.execute().try_collect().await.map_err(fault)?;
-        let overlay = found.links.get(OVERLAY).copied();
+        let overlay = installed.links.get(OVERLAY).copied();
         for message in messages {
             if Some(message.header.ifindex) == overlay
                 && let Some(key) = forward_of(&message)
             {
-                found.forwards.insert(key, message);
+                installed.forwards.insert(key, message);
             }
         }
-        Ok(found)
+        Ok(installed)
     }
 
     fn index(&self, device: &str) -> io::Result<u32> {
@@ -318,7 +318,9 @@ fn route_of(message: &RouteMessage, names: &BTreeMap<u32, String>) -> Option<((I
         AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
         _ => return None,
     };
-    let (mut to, mut via, mut device) = (unspecified, None, None);
+    let mut to = unspecified;
+    let mut via = None;
+    let mut device = None;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => to = address_in(address)?,
@@ -369,7 +371,8 @@ fn neighbour_of(
         return None;
     }
     let device = names.get(&message.header.ifindex)?.clone();
-    let (mut address, mut mac) = (None, None);
+    let mut address = None;
+    let mut mac = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(to)) => {
@@ -386,7 +389,8 @@ fn neighbour_of(
 }
 
 fn forward_of(message: &NeighbourMessage) -> Option<([u8; 6], Ipv4Addr)> {
-    let (mut host, mut mac) = (None, None);
+    let mut host = None;
+    let mut mac = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {

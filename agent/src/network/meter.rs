@@ -64,7 +64,8 @@ impl Book {
         let entry = &mut self.entries[at];
         if entry.life != life {
             life.clone_into(&mut entry.life);
-            (entry.read_out, entry.read_in) = (0, 0);
+            entry.read_out = 0;
+            entry.read_in = 0;
         }
         // A counter that decreased was reset.
         let grown = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
@@ -79,8 +80,8 @@ impl Book {
     /// Finds or creates the entry of this placement. A new entry marks an earlier placement of the
     /// instance as left, and counts from that one's last reading.
     fn position(&mut self, instance: InstanceId, epoch: PlacementEpoch) -> usize {
-        let of = |entry: &Entry| entry.instance == instance && entry.epoch == epoch;
-        if let Some(at) = self.entries.iter().position(of) {
+        let is_same_placement = |entry: &Entry| entry.instance == instance && entry.epoch == epoch;
+        if let Some(at) = self.entries.iter().position(is_same_placement) {
             return at;
         }
         let mut entry = Entry {
@@ -97,7 +98,8 @@ impl Book {
             if before.left.is_none() {
                 before.left = Some(REPORTS_AFTER_LEAVING);
                 before.life.clone_into(&mut entry.life);
-                (entry.read_out, entry.read_in) = (before.read_out, before.read_in);
+                entry.read_out = before.read_out;
+                entry.read_in = before.read_in;
             }
         }
         if self.entries.len() >= ENTRIES_MAX
@@ -112,7 +114,8 @@ impl Book {
     /// Notes that the guest's counters were deleted and will restart at zero.
     fn reset(&mut self, instance: InstanceId) {
         for entry in self.entries.iter_mut().filter(|e| e.instance == instance) {
-            (entry.read_out, entry.read_in) = (0, 0);
+            entry.read_out = 0;
+            entry.read_in = 0;
         }
     }
 
@@ -124,13 +127,13 @@ impl Book {
 
     /// All totals. Those of departed instances are included a few more times.
     fn report(&mut self) -> TrafficReport {
-        let told = |entry: &Entry| InstanceTraffic {
+        let message = |entry: &Entry| InstanceTraffic {
             instance_id: entry.instance.to_string(),
             placement_epoch: entry.epoch.0,
             bytes_out: entry.bytes_out,
             bytes_in: entry.bytes_in,
         };
-        let instances = self.entries.iter().map(told).collect();
+        let instances = self.entries.iter().map(message).collect();
         for entry in &mut self.entries {
             entry.left = entry.left.map(|reports| reports.saturating_sub(1));
         }

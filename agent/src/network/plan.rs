@@ -172,7 +172,8 @@ impl Plan {
 
     /// Adds the way to another host that has ports of the network.
     pub fn add_host(&mut self, host: Ipv4Addr) {
-        let (v4, v6) = (transit_address(host).into(), transit_v6(host).into());
+        let v4 = transit_address(host).into();
+        let v6 = transit_v6(host).into();
         let mac = transit_mac(host);
         // Load balancer targets reply to the translating host's transit address.
         self.routes

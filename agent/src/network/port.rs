@@ -9,8 +9,8 @@
 //!
 //! There is no bridge and no MAC learning. A guest's frames end at its tap, so tenants share no
 //! broadcast domain and networks may use the same addresses. All names derive from ids and numbers,
-//! so every step can be repeated after a crash. The namespace is removed with its last tap, unless this
-//! host is one of its edges.
+//! so every step can be repeated after a crash. The namespace is removed with its last tap, unless
+//! this host is one of its edges.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -64,7 +64,7 @@ impl Networks {
         closed: Vec<IpPrefix>,
         meter: Meter,
     ) -> Self {
-        let host = Namespace::of(host_namespace);
+        let host = Namespace::named_or_own(host_namespace);
         Self {
             node,
             wireguard: Wireguard::new(node, host.clone()),
@@ -110,7 +110,7 @@ impl Networks {
             .map(|(address, length)| IpPrefix::around(*address, *length))
             .collect();
         let machine = Namespace::outer();
-        if machine != Namespace::of(None) {
+        if machine != Namespace::named_or_own(None) {
             // This host is emulated, so close the outer host's addresses too.
             own.extend(machine.run_async(own_addresses).await?);
         }
@@ -277,7 +277,8 @@ impl Networks {
             opened => return opened,
         }
         // Whether a tap can have several queues is fixed when it is made.
-        let (_turn, port) = (self.turn().await, port.clone());
+        let _turn = self.turn().await;
+        let port = port.clone();
         let replace = move || async move {
             super::tenant::unplug(&Links::open()?, &tap_name(instance)).await?;
             let opened = open()?;

@@ -85,8 +85,8 @@ impl<'a> Policy<'a> {
     pub(super) fn elastic(&self) -> impl Iterator<Item = (Ipv4Addr, Ipv4Addr, bool)> + 'a {
         let spec = self.spec;
         let open = spec.internet_gateway;
-        let all = spec.elastic.iter().filter(move |_| open);
-        all.filter_map(|(public, elastic)| match elastic.target {
+        let addresses = spec.elastic.iter().filter(move |_| open);
+        addresses.filter_map(|(public, elastic)| match elastic.target {
             ElasticTarget::Instance(instance) => {
                 let port = spec.ports.get(&instance)?;
                 Some((*public, port.address, elastic.announced))

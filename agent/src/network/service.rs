@@ -72,9 +72,9 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    fn of(site: Site, before: Option<&Self>) -> Arc<Self> {
+    fn new(site: Site, before: Option<&Self>) -> Arc<Self> {
         let names = before.map_or_else(
-            || Zone::of(&site.spec),
+            || Zone::for_network(&site.spec),
             |before| before.names.updated(&site.spec),
         );
         Arc::new(Self { site, names })
@@ -143,7 +143,7 @@ impl Services {
         let before = running
             .get(&number)
             .map(|services| Arc::clone(&services.current.borrow()));
-        let current = Current::of(site, before.as_deref());
+        let current = Current::new(site, before.as_deref());
         if let Some(found) = running.get(&number) {
             if found.current.borrow().site.namespace == current.site.namespace {
                 found.current.send_replace(current);

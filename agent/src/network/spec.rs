@@ -45,7 +45,10 @@ pub fn changed_ports<'a>(
 ) -> impl Iterator<Item = PortChange<'a>> {
     before.diff(after).map(|item| match item {
         DiffItem::Add(id, new) => (*id, None, Some(new)),
-        DiffItem::Update { old, new } => (*new.0, Some(old.1), Some(new.1)),
+        DiffItem::Update {
+            old: (_, old),
+            new: (id, new),
+        } => (*id, Some(old), Some(new)),
         DiffItem::Remove(id, old) => (*id, Some(old), None),
     })
 }
@@ -213,8 +216,10 @@ pub fn network(
         .map(|balancer| balancer::check(balancer, &ports))
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let mut public = base.map(|base| base.elastic.clone()).unwrap_or_default();
-    public
-        .retain(|_, elastic| matches!(elastic.target, ElasticTarget::Instance(id) if !changed.contains(&id)));
+    public.retain(|_, elastic| match elastic.target {
+        ElasticTarget::Instance(id) => !changed.contains(&id),
+        ElasticTarget::LoadBalancer(_) => false,
+    });
     for address in &wire.addresses {
         public.extend([elastic(address, &ports, &load_balancers)?]);
     }
@@ -303,9 +308,10 @@ fn groups(wire: &DesiredNetwork) -> Result<BTreeMap<SecurityGroupId, Vec<RuleSpe
         let rules: Vec<RuleSpec> = group.rules.iter().map(rule).collect::<Result<_, _>>()?;
         groups.insert(id("security_group_id", &group.security_group_id)?, rules);
     }
-    let known: BTreeSet<_> = groups.keys().copied().collect();
+    let group_ids: BTreeSet<_> = groups.keys().copied().collect();
     for rules in groups.values() {
-        let strange = |rule: &&RuleSpec| matches!(rule.peer, Peer::Group(g) if !known.contains(&g));
+        let strange =
+            |rule: &&RuleSpec| matches!(rule.peer, Peer::Group(g) if !group_ids.contains(&g));
         if let Some(rule) = rules.iter().find(strange) {
             return Err(format!("rule {}: names a group that is not here", rule.id));
         }

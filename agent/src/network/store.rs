@@ -1,6 +1,6 @@
-//! Stores the networks on disk, so that an agent can restore them when it starts without a reachable
-//! controller. The file is a snapshot and the changes after it. It is rewritten when the changes
-//! have outgrown the snapshot.
+//! Stores the networks on disk, so that an agent can restore them when it starts without a
+//! reachable controller. The file is a snapshot and the changes after it. It is rewritten when the
+//! changes have outgrown the snapshot.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -157,7 +157,8 @@ mod test {
     fn the_last_overlay_address_is_remembered() {
         let dir = tempfile::tempdir().expect("dir");
         let store = Store::open(dir.path()).expect("open");
-        let (one, two) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
+        let one = Ipv4Addr::new(192, 0, 2, 1);
+        let two = Ipv4Addr::new(192, 0, 2, 2);
         assert_eq!(store.overlay(None).expect("none"), None);
         for (found, used) in [(Some(one), one), (None, one), (Some(two), two), (None, two)] {
             assert_eq!(store.overlay(found).expect("kept"), Some(used));

@@ -121,7 +121,7 @@ impl Task {
         let mut traffic = every(self.parts.traffic_report);
         let mut health = every(HEALTH);
         let counted = self.parts.networks.meter().clone();
-        let mut changes = host::changes::Changes::of(self.parts.networks.host()).await;
+        let mut changes = host::changes::Changes::watch(self.parts.networks.host()).await;
         let mut is_complete = self.settle().await;
         let mut rested = Instant::now();
         loop {
@@ -148,7 +148,9 @@ impl Task {
                     self.host = None;
                     is_complete = self.settle().await;
                 }
-                () = tokio::time::sleep(RETRY), if !is_complete => is_complete = self.settle().await,
+                () = tokio::time::sleep(RETRY), if !is_complete => {
+                    is_complete = self.settle().await;
+                }
                 _ = repair.tick() => is_complete = self.repair(clock::unix_now_s()).await,
                 _ = meter.tick() => self.read_meters().await,
                 _ = traffic.tick() => {

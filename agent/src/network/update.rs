@@ -62,9 +62,9 @@ impl Installed {
             {
                 *hosts.entry(host).or_default() += 1;
             }
-            let port_elements = ports().flat_map(|port| overlay::of_port(own, port));
+            let port_elements = ports().flat_map(|port| overlay::port_sources(own, port));
             let elements: Vec<_> = port_elements
-                .chain(hosts.keys().copied().map(overlay::of_host))
+                .chain(hosts.keys().copied().map(overlay::host_source))
                 .collect();
             let (filled, whole) = Filled::new(overlay::table(edges()), &elements);
             ((own, filled), whole)
@@ -149,9 +149,10 @@ impl Installed {
         let replaces_rules = !commands.is_empty();
         commands.extend(self.rules.edit(&removed, &added));
         if let Some((own, sources)) = &mut self.sources {
-            let (mut removed, mut added) = elements(ports, |port| overlay::of_port(*own, port));
-            removed.extend(gone.iter().copied().map(overlay::of_host));
-            added.extend(new.iter().copied().map(overlay::of_host));
+            let (mut removed, mut added) =
+                elements(ports, |port| overlay::port_sources(*own, port));
+            removed.extend(gone.iter().copied().map(overlay::host_source));
+            added.extend(new.iter().copied().map(overlay::host_source));
             commands.extend(sources.edit(&removed, &added));
         }
         Some((commands, replaces_rules))
@@ -179,7 +180,8 @@ fn elements(
     ports: &[PortChange<'_>],
     elements_of_port: impl Fn(&NetworkPortSpec) -> Vec<Element>,
 ) -> (Vec<Element>, Vec<Element>) {
-    let (mut removed, mut added) = (Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut added = Vec::new();
     for (_, old, new) in ports {
         let [old, new] = [old, new].map(|port| port.map(&elements_of_port).unwrap_or_default());
         removed.extend(old.iter().filter(|element| !new.contains(element)).cloned());

@@ -54,21 +54,22 @@ impl Networks {
         });
         let policy = self.turn().await;
         let number = port.network_number;
-        let of_network = |one: &mut Unplugged| one.port.network_number == number;
-        let all: Vec<_> = lock(&self.unplugged).extract_if(.., of_network).collect();
+        let of_network = |request: &mut Unplugged| request.port.network_number == number;
+        let requests: Vec<_> = lock(&self.unplugged).extract_if(.., of_network).collect();
         // Skip starts that were cancelled.
-        let all: Vec<_> = all
+        let requests: Vec<_> = requests
             .into_iter()
-            .filter(|one| !one.answer.is_closed())
+            .filter(|request| !request.answer.is_closed())
             .collect();
-        if self.plug_all(&all, &policy).await.is_ok() {
-            all.into_iter()
-                .for_each(|one| drop(one.answer.send(Ok(()))));
+        if self.plug_all(&requests, &policy).await.is_ok() {
+            requests
+                .into_iter()
+                .for_each(|request| drop(request.answer.send(Ok(()))));
         } else {
             // Retry one by one, so that one failure does not fail the others.
-            for one in all {
-                let made = self.plug_all(std::slice::from_ref(&one), &policy).await;
-                drop(one.answer.send(made));
+            for one in requests {
+                let result = self.plug_all(std::slice::from_ref(&one), &policy).await;
+                drop(one.answer.send(result));
             }
         }
         drop(policy);
@@ -82,16 +83,16 @@ impl Networks {
     /// The network's side of these ports, all of one network.
     async fn plug_all(
         &self,
-        all: &[Unplugged],
+        requests: &[Unplugged],
         policy: &Option<HostPolicy>,
     ) -> Result<(), DriverError> {
-        let Some(first) = all.first() else {
+        let Some(first) = requests.first() else {
             return Ok(());
         };
         self.make_home(&first.port, policy).await?;
-        let peers = all.iter().map(|one| {
-            let peer = one.inside.try_clone()?;
-            Ok((one.instance, one.port.clone(), peer))
+        let peers = requests.iter().map(|request| {
+            let peer = request.inside.try_clone()?;
+            Ok((request.instance, request.port.clone(), peer))
         });
         let peers: Vec<_> = peers.collect::<io::Result<_>>().map_err(fault)?;
         let make = move || async move {

@@ -91,11 +91,11 @@ impl Wireguard {
         hosts: BTreeMap<Ipv4Addr, PublicKeys>,
     ) -> io::Result<u64> {
         self.inside.create()?;
-        let known = hosts.keys().copied().collect();
+        let addresses = hosts.keys().copied().collect();
         let guard = move || {
             // Never forward for other hosts.
             set_sysctl("ipv4/ip_forward", "0")?;
-            let rules = firewall::overlay_rules(&known);
+            let rules = firewall::overlay_rules(&addresses);
             nft::replace(&nft::Standing::read()?, &[rules])
         };
         let mut changes = self.inside.run(guard).await?;
@@ -129,7 +129,8 @@ impl Wireguard {
         if self.inside.run_async(look).await? {
             return Ok(false);
         }
-        let (device, inside) = (self.device.clone(), self.inside.open()?);
+        let device = self.device.clone();
+        let inside = self.inside.open()?;
         let make = move || async move { make(&device, inside.as_fd()).await };
         self.host.run_async(make).await?;
         let device = self.device.clone();
@@ -201,16 +202,16 @@ fn configure(
     key: &PrivateKey,
     hosts: &BTreeMap<Ipv4Addr, PublicKeys>,
 ) -> io::Result<u64> {
-    let found = Found::parse(&tool::run(WG, &["show", device, "dump"], "")?)?;
+    let installed = Found::parse(&tool::run(WG, &["show", device, "dump"], "")?)?;
     let set = |words: &[String], input: &str| {
         let begin = ["set", device].map(str::to_owned);
         tool::run(WG, &[&begin[..], words].concat(), input)
     };
-    let own = found.own(key);
+    let own = installed.own(key);
     if !own.is_empty() {
         set(&own, &key.text())?;
     }
-    let others = found.others(hosts, unix_now_s());
+    let others = installed.others(hosts, unix_now_s());
     for some in others.chunks(PEERS_AT_ONCE) {
         set(&some.concat(), "")?;
     }

@@ -78,7 +78,7 @@ impl Core {
     ) -> Self {
         let mut slots = Slots::default();
         for found in found {
-            let (spec, found) = Found::of(found);
+            let (spec, found) = Found::from_recovered(found);
             let id = spec.instance;
             slots.insert(
                 id,
@@ -315,7 +315,8 @@ impl Core {
 
     /// Plans one step and notes it in memory. The record and the action follow.
     fn take_step(&mut self, id: InstanceId) -> Turn {
-        let (now_ms, listed) = (self.now_ms, self.listed);
+        let now_ms = self.now_ms;
+        let listed = self.listed;
         let permit = self.slots.get(&id).map(|slot| self.permit(slot));
         let (Some(slot), Some(permit)) = (self.slots.get_mut(&id), permit) else {
             return Turn::Rest;

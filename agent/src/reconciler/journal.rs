@@ -41,11 +41,11 @@ impl Journal {
     /// Opens or makes the directory, for this user only.
     pub fn open(data_dir: &Path) -> Result<Self, Error> {
         let dir = data_dir.join("journal");
-        let made = fs::DirBuilder::new()
+        let created = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&dir);
-        made.map_err(|e| io_error("create", &dir, e))?;
+        created.map_err(|e| io_error("create", &dir, e))?;
         let journal = Self { dir };
         for path in journal.files()? {
             if path
@@ -98,7 +98,8 @@ impl Journal {
     /// Replaces a record, and keeps the old file for the next one. Creating and freeing a file for
     /// each step would cost more than the write. One task writes all records.
     fn exchange(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let (spare, mut options) = (self.spare(), fs::OpenOptions::new());
+        let spare = self.spare();
+        let mut options = fs::OpenOptions::new();
         let mut file = options
             .write(true)
             .create(true)

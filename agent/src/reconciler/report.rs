@@ -100,7 +100,8 @@ impl Outbox {
         if full {
             self.acked = View::default();
         }
-        let (mut instances, mut told) = (Vec::new(), view.clone());
+        let mut instances = Vec::new();
+        let mut told = view.clone();
         for item in self.acked.instances.diff(&view.instances) {
             let is_left_out = !full && instances.len() == INSTANCES_PER_REPORT_MAX;
             match item {

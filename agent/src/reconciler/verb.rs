@@ -54,7 +54,8 @@ pub async fn run<D: Driver, I: Images>(
     desired: DesiredInstance,
     unwanted: CancellationToken,
 ) -> Done {
-    let (word, instance) = (label(verb), desired.instance);
+    let word = label(verb);
+    let instance = desired.instance;
     let span = tracing::info_span!("verb", verb = word, %instance, result = tracing::field::Empty);
     let begun = Instant::now();
     nube_failpoint::reach("verb-begin");

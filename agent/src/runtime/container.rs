@@ -122,14 +122,16 @@ impl Runtime for Containers {
     async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]> {
         let mounted = freeze::disk_of(&live.run, &self.host.boot_id).ok()?;
         let device = rustix::fs::fstat(mounted).ok()?.st_dev;
-        let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+        let major = rustix::fs::major(device);
+        let minor = rustix::fs::minor(device);
         let text = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
         let bytes = |at| Some(text.split_whitespace().nth(at)?.parse::<u64>().ok()? * 512);
         Some([bytes(2)?, bytes(6)?])
     }
 
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
-        let (path, mib) = (self.disk_file(&record.spec), record.spec.disk_mib);
+        let path = self.disk_file(&record.spec);
+        let mib = record.spec.disk_mib;
         let blanks = self.host.config.instances_dir.with_file_name("blank-disks");
         match record.layer.clone() {
             Some(layer) => {
@@ -150,7 +152,8 @@ impl Runtime for Containers {
     }
 
     async fn grow_stopped_disk(&self, record: &Record) -> Result<(), DriverError> {
-        let (path, mib) = (self.disk_file(&record.spec), record.spec.disk_mib);
+        let path = self.disk_file(&record.spec);
+        let mib = record.spec.disk_mib;
         blocking("grow disk", move || grow::resting(&path, mib)).await
     }
 
@@ -175,10 +178,8 @@ impl Runtime for Containers {
         lock: Lock,
     ) -> Result<Live, DriverError> {
         let (launch, unconnected) = start::assemble(&self.host, record).await?;
-        let (port, boot_id) = (
-            unconnected.connect(&self.host, &record.spec),
-            &self.host.boot_id,
-        );
+        let port = unconnected.connect(&self.host, &record.spec);
+        let boot_id = &self.host.boot_id;
         let spawning = Spawned::start(launch, fork_server::start, &context, boot_id, lock, port);
         Ok(spawning.await?.watch(context))
     }

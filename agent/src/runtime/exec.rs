@@ -50,16 +50,17 @@ impl Failed {
 
 impl From<DriverError> for Failed {
     fn from(error: DriverError) -> Self {
-        let (code, reason) = (CANNOT_START, error.to_string());
+        let code = CANNOT_START;
+        let reason = error.to_string();
         Self { code, reason }
     }
 }
 
 /// Keeps only the last of all variables (`NAME=VALUE`) with the same name.
 pub fn merged<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<String> {
-    let mut known = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut env: Vec<&str> = lines.collect();
     env.reverse();
-    env.retain(|line| known.insert(line.split('=').next()));
+    env.retain(|line| seen.insert(line.split('=').next()));
     env.into_iter().rev().map(str::to_owned).collect()
 }

@@ -83,7 +83,7 @@ impl Qemu {
 
     fn attach_guest_agent(&self, instance: InstanceId, live: &Live) -> Arc<GuestAgent> {
         let directory = self.host.directory(instance);
-        let agent = Arc::new(GuestAgent::of(directory.path().to_owned()));
+        let agent = Arc::new(GuestAgent::in_directory(directory.path().to_owned()));
         let mut agents = lock(&self.guest_agents);
         agents.retain(|_, agent| agent.strong_count() > 0);
         agents.insert(instance, Arc::downgrade(&agent));
@@ -263,10 +263,8 @@ impl Runtime for Qemu {
             }
             pause::adopt(&context, control).await;
         }
-        let (instance, mark) = (
-            context.instance,
-            guest_agent::freeze::mark_of(&context.directory),
-        );
+        let instance = context.instance;
+        let mark = guest_agent::freeze::mark_of(&context.directory);
         let live = process.adopt(context, connection);
         // The earlier agent may have died while the guest's file systems were frozen.
         let agent = self.attach_guest_agent(instance, &live);

@@ -79,15 +79,18 @@ pub struct Jail {
 
 impl Jail {
     /// Finds the files that the program needs on this host.
-    pub fn of(program: &Path, view: View) -> io::Result<Self> {
+    pub fn for_program(program: &Path, view: View) -> io::Result<Self> {
         let program = program.canonicalize()?;
         let installed = program.parent().and_then(Path::parent);
         let installed = installed.unwrap_or(Path::new("/usr"));
         let mut shown = BTreeSet::from([program.clone()]);
         for top in [Path::new("/"), Path::new("/usr"), installed] {
-            let all = top.join("lib");
-            let own = all.join(ARCHITECTURE);
-            shown.extend([top.join("lib64"), if own.exists() { own } else { all }]);
+            let libraries = top.join("lib");
+            let own = libraries.join(ARCHITECTURE);
+            shown.extend([
+                top.join("lib64"),
+                if own.exists() { own } else { libraries },
+            ]);
         }
         shown.extend(FIRMWARE.map(|part| installed.join(part)));
         shown.extend(DEVICES.map(PathBuf::from));
@@ -195,7 +198,8 @@ impl Jail {
         }
         // QEMU reopens some inherited files through `/proc/self/fd`. `subset=pid` hides the host's
         // settings and statistics.
-        let (flags, own) = (INERT | libc::MS_RDONLY, c"subset=pid");
+        let flags = INERT | libc::MS_RDONLY;
+        let own = c"subset=pid";
         mount(Some(c"proc"), c"proc", Some(c"proc"), flags, Some(own))?;
         make_read_only(c".", INERT)
     }
@@ -238,7 +242,9 @@ fn mount(
     options: Option<&CStr>,
 ) -> io::Result<()> {
     let text = |text: Option<&CStr>| text.map_or(null(), CStr::as_ptr);
-    let (source, kind, options) = (text(source), text(kind), text(options));
+    let source = text(source);
+    let kind = text(kind);
+    let options = text(options);
     // SAFETY: each string is NUL-terminated and outlives the call.
     check(unsafe { libc::mount(source, target.as_ptr(), kind, flags, options.cast()) })
 }
@@ -255,7 +261,7 @@ mod test {
     #[test]
     fn a_program_sees_its_libraries_and_nothing_of_the_host() {
         // Through a link on most hosts: the jail has the real path.
-        let jail = Jail::of(Path::new("/bin/sleep"), View::Program).expect("it is there");
+        let jail = Jail::for_program(Path::new("/bin/sleep"), View::Program).expect("it is there");
         assert_eq!(
             jail.program,
             Path::new("/bin/sleep").canonicalize().expect("there")
@@ -280,7 +286,8 @@ mod test {
 
     #[test]
     fn without_the_program_there_is_no_jail() {
-        let error = Jail::of(Path::new("/nonexistent/qemu"), View::Program).expect_err("missing");
+        let error =
+            Jail::for_program(Path::new("/nonexistent/qemu"), View::Program).expect_err("missing");
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }
 }

@@ -102,7 +102,8 @@ pub fn set(context: &Context, is_paused: bool) {
     });
 }
 
-/// Returns the state that it found. A VM counts as resumed only when the next check finds it running.
+/// Returns the state that it found. A VM counts as resumed only when the next check finds it
+/// running.
 async fn try_resume(context: &Context, channel: &Channel) -> Result<RunState, qmp::Error> {
     let control = channel.open().await?;
     let state = RunState::query(&control).await?;

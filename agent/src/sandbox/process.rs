@@ -75,13 +75,14 @@ impl Spawned {
 
     pub fn watch(self, context: Context) -> Live {
         let Process { run, watched } = self.process;
-        let (connection, stderr) = (Some(self.connection), Some(self.stderr));
+        let connection = Some(self.connection);
+        let stderr = Some(self.stderr);
         Live::begin(context, run, watched, connection, stderr, Some(self.buffer))
     }
 }
 
 impl Process {
-    /// `None` if it has exited.
+    /// Returns `None` if it has exited.
     pub fn open(pid: u32, boot_id: &str) -> Result<Option<Self>, DriverError> {
         let Some(run) = process::run_of(pid, boot_id) else {
             return Ok(None);

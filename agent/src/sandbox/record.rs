@@ -70,7 +70,7 @@ impl Record {
 }
 
 impl Directory {
-    pub fn of(instances: &Path, instance: InstanceId) -> Self {
+    pub fn for_instance(instances: &Path, instance: InstanceId) -> Self {
         Self {
             path: instances.join(instance.hex()),
         }
@@ -160,7 +160,7 @@ impl Directory {
         durable::replace(&self.record(), &serde_json::to_vec(&record)?, 0o600)
     }
 
-    /// `None` if there is no record, in which case no other resource was created either.
+    /// Returns `None` if there is no record, in which case no other resource was created either.
     pub fn read(&self) -> io::Result<Option<Record>> {
         let bytes = match std::fs::read(self.record()) {
             Ok(bytes) => bytes,
@@ -220,17 +220,17 @@ impl Directory {
 
 /// Returns the instances that have a directory, and all other entries' names.
 pub fn list(instances: &Path) -> io::Result<(Vec<InstanceId>, Vec<String>)> {
-    let mut found = Vec::new();
+    let mut ids = Vec::new();
     let mut foreign = Vec::new();
     for entry in std::fs::read_dir(instances)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
         match format!("{}{text}", InstanceId::PREFIX).parse() {
-            Ok(instance) => found.push(instance),
+            Ok(instance) => ids.push(instance),
             Err(_) => foreign.push(text.into_owned()),
         }
     }
-    found.sort();
+    ids.sort();
     foreign.sort();
-    Ok((found, foreign))
+    Ok((ids, foreign))
 }

@@ -83,7 +83,7 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     let stderr_writer = OwnedFd::from(stderr_writer);
     rustix::fs::fcntl_setfl(&stderr_writer, rustix::fs::OFlags::NONBLOCK)?;
 
-    let mut orders = Orders::of(&launch)?;
+    let mut orders = Orders::for_launch(&launch)?;
     orders.pid_number = pid_writer.as_raw_fd();
     orders.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
     spawner(&launch, orders, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
@@ -122,7 +122,7 @@ pub fn exec(launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> 
 /// belongs to no instance. The returned descriptors must stay open until it has started. That
 /// thread must have a new pid namespace for its children.
 pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
-    let orders = Orders::of(&launch)?;
+    let orders = Orders::for_launch(&launch)?;
     let mut command = Command::new(orders.program(&launch));
     command
         .args(&launch.arguments)
@@ -187,10 +187,13 @@ pub struct Orders {
 
 impl Orders {
     /// For a process without a fencer, whose pid is not reported.
-    fn of(launch: &Launch) -> io::Result<Self> {
+    fn for_launch(launch: &Launch) -> io::Result<Self> {
         let jail = match launch.view {
             View::Host => None,
-            view => Some(Jail::of(&launch.program, view)?.with_sockets(launch.sockets.as_deref())?),
+            view => Some(
+                Jail::for_program(&launch.program, view)?
+                    .with_sockets(launch.sockets.as_deref())?,
+            ),
         };
         let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
         Ok(Self {
@@ -274,8 +277,8 @@ impl Orders {
     fn write_pid(&self, pid: libc::pid_t) -> bool {
         let bytes = pid.to_ne_bytes();
         // SAFETY: reads a buffer on this stack.
-        let told = unsafe { libc::write(self.pid_number, bytes.as_ptr().cast(), bytes.len()) };
-        told == bytes.len().cast_signed()
+        let written = unsafe { libc::write(self.pid_number, bytes.as_ptr().cast(), bytes.len()) };
+        written == bytes.len().cast_signed()
     }
 
     /// Cgroup, limits, descriptors, jail, user.
@@ -285,8 +288,8 @@ impl Orders {
         unsafe {
             for procs in &self.cgroups {
                 // `0` means the writing process.
-                let told = libc::write(*procs, c"0".as_ptr().cast(), 1);
-                if told != 1 {
+                let written = libc::write(*procs, c"0".as_ptr().cast(), 1);
+                if written != 1 {
                     return Err(io::Error::last_os_error());
                 }
             }

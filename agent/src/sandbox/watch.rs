@@ -167,13 +167,15 @@ impl Live {
             is_vm: context.is_vm,
             failing: false,
         };
-        let (directory, stop) = (context.directory.clone(), context.stop.clone());
+        let directory = context.directory.clone();
+        let stop = context.stop.clone();
         let until = live.gone.clone();
         tokio::spawn(async move { pump.run(&directory, until, stop).await });
         // Check once at the start, because the VM may have paused before it was watched.
         let stopped = Arc::new(Notify::new());
         stopped.notify_one();
-        let (channel, resumed) = (live.channel(), Arc::clone(&live.resumed));
+        let channel = live.channel();
+        let resumed = Arc::clone(&live.resumed);
         let resuming = pause::watch(context.clone(), channel, Arc::clone(&stopped), resumed);
         let watch = RunWatch {
             stopped,
@@ -206,7 +208,8 @@ impl Live {
 
     /// Runs a task until the process exits or the driver is dropped.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (mut gone, stop) = (self.gone.clone(), self.stop.clone());
+        let mut gone = self.gone.clone();
+        let stop = self.stop.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = task => {}

@@ -95,8 +95,8 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Link {
-    /// The latest complete list from this controller. Held until the link becomes the leader, which may
-    /// happen after the list arrives.
+    /// The latest complete list from this controller. Held until the link becomes the leader, which
+    /// may happen after the list arrives.
     desired: Option<Desired>,
     /// The same for networks.
     networks: Option<DesiredNetworks>,
@@ -305,7 +305,8 @@ impl Hub {
         let Some(waiting) = self.links.get_mut(&link) else {
             return;
         };
-        let (desired, networks) = (waiting.desired.take(), waiting.networks.take());
+        let desired = waiting.desired.take();
+        let networks = waiting.networks.take();
         if let Some(networks) = networks {
             self.obey_networks(mirror::from_complete(networks));
         }
@@ -358,13 +359,13 @@ impl Hub {
     /// Updates the roster from the leader's list of controllers.
     fn follow(&mut self, now_ms: u64) {
         let leader = self.leader.and_then(|link| self.links.get(&link));
-        let said = leader.map(|link| link.controllers.as_slice());
+        let from_leader = leader.map(|link| link.controllers.as_slice());
         let others: Vec<&[String]> = self
             .links
             .values()
             .map(|link| link.controllers.as_slice())
             .collect();
-        if let Some(list) = self.roster.follow(said, &others, now_ms) {
+        if let Some(list) = self.roster.follow(from_leader, &others, now_ms) {
             self.outputs.push(HubOutput::NoteControllers(list));
         }
     }

@@ -131,7 +131,8 @@ async fn exchange<D: Driver>(
     let transfers = shared.tls.for_transfers(controller);
     let transfers = transfers.map_err(Ended::Connect)?;
     let (up, queue) = mpsc::channel(QUEUE_MAX);
-    let (mut keys, mut hello) = (shared.keys.clone(), shared.hello.clone());
+    let mut keys = shared.keys.clone();
+    let mut hello = shared.hello.clone();
     handshake(shared, &up, &mut keys).await?;
     let opened = tokio::time::timeout(OPEN_TIMEOUT, client.session(ReceiverStream::new(queue)));
     let mut down = opened.await.map_err(|_| Ended::Timeout)??.into_inner();

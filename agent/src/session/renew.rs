@@ -80,7 +80,8 @@ async fn renew(identity: &Arc<Identity>, channel: Channel) -> Result<(), String>
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.renew_certificate(message)).await;
     let answer = answer.map_err(|_| "no answer in time")?;
     let answer = answer.map_err(|status| status.message().escape_debug().to_string())?;
-    let (identity, certificate) = (Arc::clone(identity), answer.into_inner().certificate);
+    let identity = Arc::clone(identity);
+    let certificate = answer.into_inner().certificate;
     // It calls fsync, so keep it off the async workers.
     let replace = move || identity.replace(&certificate, &request.key_pem);
     let replaced = tokio::task::spawn_blocking(replace).await;

@@ -186,7 +186,8 @@ mod test {
         let (mut roster, wanted) = Roster::new(list("a:1 b:1"), Vec::new());
         let said = list("a:1 b:1");
         roster.follow(Some(&said), &[], 1_000);
-        let (stale, fresh) = (list("a:1 b:1"), list("b:1 c:1"));
+        let stale = list("a:1 b:1");
+        let fresh = list("b:1 c:1");
         let others = [stale.as_slice(), fresh.as_slice()];
         roster.follow(None, &others, 1_000 + STRAY_MS - 1);
         assert_eq!(*wanted.borrow(), said, "an election is no reason");

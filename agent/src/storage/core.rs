@@ -67,7 +67,10 @@ impl Job {
     }
 
     fn is_transfer(&self) -> bool {
-        matches!(self, Self::Move(move_spec) if matches!(move_spec.step, MoveStep::Send | MoveStep::Receive))
+        match self {
+            Self::Move(move_spec) => matches!(move_spec.step, MoveStep::Send | MoveStep::Receive),
+            Self::Volume(_) => false,
+        }
     }
 }
 

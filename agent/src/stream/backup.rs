@@ -48,15 +48,15 @@ impl Copies {
         last(up, down).await
     }
 
-    async fn reusable(&self, asked: &BackupTarget) -> io::Result<Vec<BackupPack>> {
-        let Some(index) = &asked.previous_index else {
+    async fn reusable(&self, request: &BackupTarget) -> io::Result<Vec<BackupPack>> {
+        let Some(index) = &request.previous_index else {
             return Ok(Vec::new());
         };
         let mut sound = packs::read_index(&*self.copies, index).await?.packs;
         sound.retain(|pack| {
             pack.file
                 .as_ref()
-                .is_some_and(|file| asked.sound_packs.contains(file))
+                .is_some_and(|file| request.sound_packs.contains(file))
         });
         Ok(sound)
     }
@@ -91,7 +91,7 @@ impl Copies {
             let new = plan.index.packs.split_off(plan.first_new);
             let files =
                 |packs: &[BackupPack]| packs.iter().filter_map(|pack| pack.file.clone()).collect();
-            let made = BackupMade {
+            let backup = BackupMade {
                 index: Some(packs::describe(&index)),
                 new_packs: files(&new),
                 reused_packs: files(&plan.index.packs),
@@ -100,7 +100,7 @@ impl Copies {
                 uefi_variables: variables.into(),
                 tpm_state: tpm.into(),
             };
-            send_message(up, stream_up::Message::Backup(Box::new(made))).await?;
+            send_message(up, stream_up::Message::Backup(Box::new(backup))).await?;
             planned.push((file, index, new));
         }
         for (file, index, new) in planned {

@@ -124,8 +124,8 @@ impl Sampler {
         }
     }
 
-    pub async fn report(&self, driver: &impl Driver, asked: &MetricsTarget) -> MetricsReport {
-        let ids: Vec<InstanceId> = asked
+    pub async fn report(&self, driver: &impl Driver, request: &MetricsTarget) -> MetricsReport {
+        let ids: Vec<InstanceId> = request
             .instance_ids
             .iter()
             .filter_map(|id| id.parse().ok())
@@ -141,8 +141,8 @@ impl Sampler {
             tokio::time::sleep_until(at + PAUSE_MIN).await;
             samples = self.0.lock().await;
         }
-        let of = |id: &InstanceId| {
-            let history = samples.history.get(id).filter(|_| asked.with_history);
+        let metrics_of = |id: &InstanceId| {
+            let history = samples.history.get(id).filter(|_| request.with_history);
             InstanceMetrics {
                 instance_id: id.to_string(),
                 current: samples.current.get(id).copied(),
@@ -151,7 +151,7 @@ impl Sampler {
             }
         };
         MetricsReport {
-            instances: ids.iter().map(of).collect(),
+            instances: ids.iter().map(metrics_of).collect(),
         }
     }
 }
@@ -198,7 +198,8 @@ mod test {
 
     #[test]
     fn history_covers_one_hour() {
-        let (start, mut samples) = (Instant::now(), Samples::default());
+        let start = Instant::now();
+        let mut samples = Samples::default();
         for second in (0..7200).step_by(10) {
             samples.record(
                 &measurement(start, second + 10, 0),

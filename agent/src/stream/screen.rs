@@ -95,7 +95,8 @@ mod test {
             ..StreamDown::default()
         };
         let mut flood = futures::stream::repeat(Ok(keys));
-        let (begun, mut received) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut received = Vec::new();
         let (end, _) = tokio::join!(copy(ours, &up, &mut flood), qemu.read_to_end(&mut received));
         assert_eq!(end, Err("the viewer does not read".to_owned()));
         let allowed = 50_000 * (begun.elapsed().as_secs() as usize + 3);

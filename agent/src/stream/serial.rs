@@ -136,7 +136,7 @@ pub(super) async fn last(
 }
 
 pub(super) async fn left(down: &mut (impl Stream<Item = Result<StreamDown, Status>> + Unpin)) {
-    while down.next().await.is_some_and(|said| said.is_ok()) {}
+    while down.next().await.is_some_and(|message| message.is_ok()) {}
 }
 
 #[cfg(test)]

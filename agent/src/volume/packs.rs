@@ -118,7 +118,9 @@ fn pack(
     group: &[(Bytes, Vec<u32>)],
     is_over: &dyn Fn() -> bool,
 ) -> io::Result<BackupPack> {
-    let (mut hasher, mut size_bytes, mut chunks) = (Sha256::new(), 0, Vec::new());
+    let mut hasher = Sha256::new();
+    let mut size_bytes = 0;
+    let mut chunks = Vec::new();
     for (sha256, positions) in group.iter().cloned() {
         if is_over() {
             return Err(io::Error::other("the backup was cancelled"));
@@ -153,10 +155,8 @@ pub async fn unpack_layer(
     to: Arc<File>,
     bytes_max: u64,
 ) -> io::Result<()> {
-    let (reader, runtime) = (
-        open(sources, layer).await?,
-        tokio::runtime::Handle::current(),
-    );
+    let reader = open(sources, layer).await?;
+    let runtime = tokio::runtime::Handle::current();
     let unpacking = cancellable(move |is_over| {
         let mut hasher = Sha256::new();
         let reader = InspectReader::new(reader, |bytes| hasher.update(bytes));

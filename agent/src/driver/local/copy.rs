@@ -82,7 +82,9 @@ impl LocalDriver {
     }
 
     async fn copy_together(&self, ids: &[DiskId]) -> Result<(Vec<File>, DiskUse), DriverError> {
-        let (mut disks, mut users, mut turns) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut disks = Vec::new();
+        let mut users = BTreeSet::new();
+        let mut turns = Vec::new();
         // A volume is in one backup at a time, so the order of these locks does not matter.
         for id in ids {
             let id = match *id {
@@ -117,7 +119,8 @@ impl LocalDriver {
     }
 
     async fn copy_detached(&self, spec: &VolumeSpec) -> Result<(Vec<File>, DiskUse), DriverError> {
-        let (volumes, id) = (&self.host.volumes, spec.id);
+        let volumes = &self.host.volumes;
+        let id = spec.id;
         // The storage task closes the image again, because it finds a daemon without a user.
         if spec.is_ceph
             && !self
@@ -131,7 +134,8 @@ impl LocalDriver {
         }
         let local = (!spec.is_ceph).then(|| volumes.file(id));
         volumes.check_space_for(local).map_err(fault(STEP))?;
-        let (path, to) = (volumes.file(id), volumes.scratch().map_err(fault(STEP))?);
+        let path = volumes.file(id);
+        let to = volumes.scratch().map_err(fault(STEP))?;
         let copying = host::cancellable(move |is_over| {
             copy(&File::open(path)?, &to, is_over)?;
             Ok((vec![to], DiskUse::Off))

@@ -54,16 +54,16 @@ impl LocalDriver {
             };
             Some((spec.instance, counters))
         };
-        let all = futures::future::join_all(
+        let measurements = futures::future::join_all(
             present
                 .values()
                 .map(|guest| measure(guest))
                 .collect::<Vec<_>>(),
         );
-        all.await.into_iter().flatten().collect()
+        measurements.await.into_iter().flatten().collect()
     }
 
-    /// `None` unless the instance is running and unlocked.
+    /// Returns `None` unless the instance is running and unlocked.
     async fn measure_one(&self, spec: &GuestSpec) -> io::Result<Option<Counters>> {
         let slot = lock(&self.slots).get(&spec.instance).map(Arc::clone);
         let slot = slot.and_then(|slot| slot.try_lock_owned().ok());

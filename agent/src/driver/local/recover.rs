@@ -21,7 +21,15 @@ use crate::volume::ceph;
 
 pub(super) fn held_uids(instances: &std::path::Path) -> io::Result<BTreeMap<InstanceId, u32>> {
     // A record that cannot be read is reported by `recover`.
-    let uid = |id| Some((id, record::Directory::of(instances, id).read().ok()??.uid));
+    let uid = |id| {
+        Some((
+            id,
+            record::Directory::for_instance(instances, id)
+                .read()
+                .ok()??
+                .uid,
+        ))
+    };
     Ok(record::list(instances)?
         .0
         .into_iter()
@@ -45,9 +53,9 @@ impl LocalDriver {
             .collect();
         let mut records = Vec::new();
         // Includes instances with an unreadable record, whose cgroups are not orphans.
-        let mut known = BTreeSet::from([boot_snapshot::CGROUP.to_owned()]);
+        let mut owned_cgroups = BTreeSet::from([boot_snapshot::CGROUP.to_owned()]);
         for instance in instances {
-            known.insert(instance.hex());
+            owned_cgroups.insert(instance.hex());
             match self.read_or_finish(instance).await {
                 Ok(Some(record)) => records.push(record),
                 Ok(None) => {}
@@ -73,7 +81,7 @@ impl LocalDriver {
             unexplained.push(format!("processes {pids:?} of uid {uid}"));
         }
         for name in self.host.cgroups.list() {
-            if !known.contains(&name) && !name.starts_with(ceph::CGROUP_PREFIX) {
+            if !owned_cgroups.contains(&name) && !name.starts_with(ceph::CGROUP_PREFIX) {
                 unexplained.push(format!("cgroup {name}"));
             }
         }

@@ -253,7 +253,7 @@ impl LocalDriver {
         })
     }
 
-    /// Runs one task for each instance that can sleep. `memory_mib` is the host's memory for guests.
+    /// Runs one task for each instance that can sleep. `memory_mib` is the memory for guests.
     pub(super) async fn run_sleep_tasks(self: Arc<Self>, memory_mib: u64) {
         self.memory_mib.store(memory_mib, Ordering::Relaxed);
         let mut tasks: BTreeMap<InstanceId, (Sleeper, AbortOnDropHandle<()>)> = BTreeMap::new();

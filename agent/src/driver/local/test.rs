@@ -92,7 +92,7 @@ impl Bench {
         found.extend(cgroups.list());
         let entries = std::fs::read_dir(&self.config.instances_dir).expect("directory");
         found.extend(entries.map(|entry| format!("{:?}", entry.expect("entry").path())));
-        let host = namespace::Namespace::of(self.config.host_namespace.as_deref());
+        let host = namespace::Namespace::named_or_own(self.config.host_namespace.as_deref());
         let links = host
             .run_async(|| async { crate::host::link::Links::open()?.names().await })
             .await
@@ -353,7 +353,7 @@ fn a_version_1_disk_serves_both_releases_until_the_placement_changes() {
     let home = tempfile::tempdir().expect("a directory");
     let (image, files) = empty_image(home.path());
     let mut spec = spec(1, image);
-    let directory = Directory::of(home.path(), spec.instance);
+    let directory = Directory::for_instance(home.path(), spec.instance);
     let record = Record::new(7, &spec, &files);
     let (path, old_disk) = (
         directory.path().join("record.json"),
@@ -387,7 +387,7 @@ async fn a_crash_at_any_step_leaves_what_recovery_finds() {
     let bench = Bench::new(2);
     let (image, files) = empty_image(bench.directory.path());
     let spec = spec(1, image);
-    let directory = Directory::of(&bench.config.instances_dir, spec.instance);
+    let directory = Directory::for_instance(&bench.config.instances_dir, spec.instance);
 
     // After the directory, before the record: nothing else can exist.
     let driver = bench.driver();

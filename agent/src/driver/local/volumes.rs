@@ -208,11 +208,9 @@ impl LocalDriver {
         spec: &Arc<VolumeSpec>,
         sources: &dyn Sources,
     ) -> Result<(), DriverError> {
-        let (volumes, ceph, path) = (
-            &self.host.volumes,
-            self.host.ceph(),
-            self.host.volumes.file(spec.id),
-        );
+        let volumes = &self.host.volumes;
+        let ceph = self.host.ceph();
+        let path = self.host.volumes.file(spec.id);
         let file = if spec.is_ceph {
             ceph.create(spec).await.map_err(fault(STEP))?;
             File::options().read(true).write(true).open(path)
@@ -240,7 +238,8 @@ impl LocalDriver {
         sources: &dyn Sources,
         file: &Arc<File>,
     ) -> Result<(), DriverError> {
-        let (to, bytes_max) = (Arc::clone(file), spec.size_mib << 20);
+        let to = Arc::clone(file);
+        let bytes_max = spec.size_mib << 20;
         let filled = match &spec.source {
             None if spec.content == VolumeContent::Block => Ok(()),
             None => host::blocking(move || disk::format(&to, &[])).await,
@@ -274,7 +273,8 @@ impl LocalDriver {
             (Some(live), Some(_)) => {
                 let runtime = self.runtime(&self.record(holder.instance)?.spec);
                 if let Err(error) = runtime.detach_volume(&live, id, holder).await {
-                    // A guest that exits meanwhile breaks the control channel, and frees the volume.
+                    // A guest that exits meanwhile breaks the control channel, and frees the
+                    // volume.
                     timeout(EXIT_MAX, live.noticed()).await.map_err(|_| error)?;
                 }
             }

@@ -56,12 +56,12 @@ impl Cgroups {
             Some(self.directory(tree.1, instance))
         };
         let is_unified = matches!(self.layout, Layout::Unified(_));
-        let of = |controller| find(if is_unified { "" } else { controller });
+        let directory_of = |controller| find(if is_unified { "" } else { controller });
         Some(Gauges {
             is_unified,
-            memory: of("memory")?,
-            time: of("cpuacct")?,
-            tasks: of("pids")?,
+            memory: directory_of("memory")?,
+            time: directory_of("cpuacct")?,
+            tasks: directory_of("pids")?,
         })
     }
 }
@@ -89,7 +89,7 @@ impl Gauges {
         let parts = fs::read_to_string(self.memory.join("memory.stat"))?;
         Ok(Usage {
             memory_bytes: used,
-            memory: Memory::of(&parts, self.is_unified),
+            memory: Memory::parse(&parts, self.is_unified),
             user,
             system,
             tasks: number(self.tasks.join("pids.current"))?,
@@ -98,7 +98,7 @@ impl Gauges {
 }
 
 impl Memory {
-    fn of(text: &str, is_unified: bool) -> Self {
+    fn parse(text: &str, is_unified: bool) -> Self {
         // In version 1, only the `total_` fields include descendants.
         let part = |second: &str, first: &str| match is_unified {
             true => field(text, second),
@@ -124,8 +124,8 @@ impl Memory {
 /// Parses lines such as `name 42`. A missing field is 0.
 fn field(text: &str, name: &str) -> u64 {
     let mut lines = text.lines().filter_map(|line| line.split_once(' '));
-    let found = lines.find(|(known, _)| *known == name);
-    found.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
+    let line = lines.find(|(key, _)| *key == name);
+    line.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -136,8 +136,8 @@ mod test {
     fn both_versions_report_the_same() {
         let first = "cache 1\ntotal_cache 4096\ntotal_rss 8192\ntotal_mapped_file 7\n";
         let second = "anon 8192\nfile 4096\nfile_mapped 7\n";
-        let memory = Memory::of(first, false);
-        assert_eq!(memory, Memory::of(second, true));
+        let memory = Memory::parse(first, false);
+        assert_eq!(memory, Memory::parse(second, true));
         assert_eq!(
             (memory.cached, memory.anonymous, memory.mapped),
             (4096, 8192, 7)

@@ -50,7 +50,7 @@ impl Standing {
         ))
     }
 
-    /// `None` when the list changed meanwhile: parts of it may be missing.
+    /// Returns `None` when the list changed meanwhile: parts of it may be missing.
     fn try_read() -> io::Result<Option<Self>> {
         let mut request = [0; 16 + FAMILY_BYTES];
         let length = request.len();
@@ -84,7 +84,9 @@ impl Standing {
     fn note(&mut self, chain: &[u8]) -> io::Result<()> {
         let family = chain.first().copied().unwrap_or_default();
         let family = FAMILIES.iter().find(|(number, _)| *number == family);
-        let (mut table, mut name, mut is_empty) = (None, None, false);
+        let mut table = None;
+        let mut name = None;
+        let mut is_empty = false;
         for attribute in NlasIterator::new(chain.get(FAMILY_BYTES..).unwrap_or_default()) {
             let attribute = attribute.map_err(io::Error::other)?;
             let text = || {
@@ -113,8 +115,11 @@ impl Standing {
 
     /// Names of the tables of a family.
     pub fn names<'a>(&'a self, family: &'a str) -> impl Iterator<Item = &'a str> {
-        let of = move |(of, _): &&(String, String)| of == family;
-        self.0.keys().filter(of).map(|(_, name)| name.as_str())
+        let is_in_family = move |(table_family, _): &&(String, String)| table_family == family;
+        self.0
+            .keys()
+            .filter(is_in_family)
+            .map(|(_, name)| name.as_str())
     }
 
     /// Names of the chains of a table.

@@ -229,7 +229,7 @@ impl World {
         let inside = namespace.open().expect("world");
         let link = format!("nw{}", std::process::id());
         let name = link.clone();
-        Namespace::of(None)
+        Namespace::named_or_own(None)
             .run_async(move || async move {
                 let links = Links::open()?;
                 links.add_veth(&name, "eth0", inside.as_fd()).await?;

@@ -101,8 +101,8 @@ pub(super) fn answer(rules: &mut Rules, mark: &Value) {
     rules.chain(chain);
     let flow = flow("saddr", "sport");
     rules.rule(chain, vec![differs(flow, json!("@balanced")), back()]);
-    let asked = json!({ "vmap": { "key": meta("oifname"), "data": "@left" } });
-    rules.rule(chain, vec![to_link(TAP_PATTERN), asked]);
+    let lookup_tap = json!({ "vmap": { "key": meta("oifname"), "data": "@left" } });
+    rules.rule(chain, vec![to_link(TAP_PATTERN), lookup_tap]);
     rules.rule(chain, vec![mark.clone(), accept()]);
 }
 

@@ -58,8 +58,8 @@ pub fn input(rules: &mut Rules) {
         json!("echo-request"),
     )]);
     // Echo request, router solicitation and neighbour discovery.
-    let asked = any_of([128, 133, 135, 136].map(|kind: u8| json!(kind)).to_vec());
-    guests(vec![matches(payload("icmpv6", "type"), asked)]);
+    let allowed_types = any_of([128, 133, 135, 136].map(|kind: u8| json!(kind)).to_vec());
+    guests(vec![matches(payload("icmpv6", "type"), allowed_types)]);
     guests(vec![port("udp", 67)]);
     guests(vec![port("udp", 547)]);
     guests(vec![to("ip", METADATA.into()), port("tcp", 80)]);
@@ -115,14 +115,14 @@ fn private_subnets(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
 /// Everything that passes through the network's namespace.
 pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     let local = policy.local();
-    let mut known: Vec<Value> = local.keys().map(|tap| json!(tap)).collect();
+    let mut known_links: Vec<Value> = local.keys().map(|tap| json!(tap)).collect();
     if policy.overlay.is_some() {
-        known.push(json!(OVERLAY));
+        known_links.push(json!(OVERLAY));
     }
     if policy.spec.internet_gateway {
-        known.push(json!(UPLINK));
+        known_links.push(json!(UPLINK));
     }
-    rules.set("known", &["ifname"], known);
+    rules.set("known", &["ifname"], known_links);
     for group in named(policy.spec) {
         rules.filled_set(&set_name(group, 4), &["ipv4_addr"]);
         rules.filled_set(&set_name(group, 6), &["ipv6_addr"]);

@@ -43,7 +43,7 @@ pub fn table(edges: impl Iterator<Item = Ipv4Addr>) -> Table {
 }
 
 /// The sources that a port adds on the host with the overlay address `own`.
-pub fn of_port(own: Ipv4Addr, port: &NetworkPortSpec) -> Vec<Element> {
+pub fn port_sources(own: Ipv4Addr, port: &NetworkPortSpec) -> Vec<Element> {
     let Some(host) = port.remote_host(own) else {
         return Vec::new();
     };
@@ -55,7 +55,7 @@ pub fn of_port(own: Ipv4Addr, port: &NetworkPortSpec) -> Vec<Element> {
 }
 
 /// The source that a host has for itself.
-pub fn of_host(host: Ipv4Addr) -> Element {
+pub fn host_source(host: Ipv4Addr) -> Element {
     source(host, transit_address(host).into())
 }
 

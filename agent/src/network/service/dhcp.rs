@@ -146,18 +146,20 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     // Replies and renewals use the gateway's address. Guests without an address broadcast.
     let (all, own) = context
         .make(move || {
-            let all = SocketAddr::new(IpAddr::V4(socket::ANY_V4), SERVER);
+            let wildcard = SocketAddr::new(IpAddr::V4(socket::ANY_V4), SERVER);
             let own = SocketAddr::new(gateway.into(), SERVER);
             let own = socket::udp_on(&device, own)?;
             socket::omit_checksums(&own)?;
-            Ok((socket::udp_on(&device, all)?, own))
+            Ok((socket::udp_on(&device, wildcard)?, own))
         })
         .await?;
-    let (all, own) = (UdpSocket::from_std(all)?, UdpSocket::from_std(own)?);
-    let (mut first, mut second) = ([0; DATAGRAM_BYTES_MAX], [0; DATAGRAM_BYTES_MAX]);
+    let wildcard = UdpSocket::from_std(all)?;
+    let own = UdpSocket::from_std(own)?;
+    let mut first = [0; DATAGRAM_BYTES_MAX];
+    let mut second = [0; DATAGRAM_BYTES_MAX];
     loop {
         let datagram = tokio::select! {
-            read = all.recv(&mut first) => &first[..read?],
+            read = wildcard.recv(&mut first) => &first[..read?],
             read = own.recv(&mut second) => &second[..read?],
         };
         let current = context.now();

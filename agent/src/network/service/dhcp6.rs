@@ -158,21 +158,21 @@ fn associate(request: &Message, address: Ipv6Addr, options: &mut DhcpOptions) {
         .map(|association| association.id)
         .min();
     for association in associations(request) {
-        let mut of = DhcpOptions::new();
+        let mut association_options = DhcpOptions::new();
         if Some(association.id) == chosen {
-            of.insert(DhcpOption::IAAddr(leased(address, LEASE_SECONDS)));
+            association_options.insert(DhcpOption::IAAddr(leased(address, LEASE_SECONDS)));
             // Expire any other address that the guest lists.
             for other in addresses(association).filter(|other| *other != address) {
-                of.insert(DhcpOption::IAAddr(leased(other, 0)));
+                association_options.insert(DhcpOption::IAAddr(leased(other, 0)));
             }
         } else {
-            of.insert(status(Status::NoAddrsAvail));
+            association_options.insert(status(Status::NoAddrsAvail));
         }
         options.insert(DhcpOption::IANA(IANA {
             id: association.id,
             t1: LEASE_SECONDS / 2,
             t2: LEASE_SECONDS / 5 * 4,
-            opts: of,
+            opts: association_options,
         }));
     }
 }
@@ -181,7 +181,7 @@ fn associate(request: &Message, address: Ipv6Addr, options: &mut DhcpOptions) {
 fn confirmed(request: &Message, address: Ipv6Addr) -> Option<bool> {
     let mut named = associations(request).flat_map(addresses).peekable();
     named.peek()?;
-    Some(named.all(|of| of == address))
+    Some(named.all(|other| other == address))
 }
 
 fn leased(addr: Ipv6Addr, seconds: u32) -> IAAddr {
@@ -200,7 +200,8 @@ fn status(status: Status) -> DhcpOption {
 
 /// Serves one tap until its socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
-    let (device, index) = (tap.name.clone(), tap.index);
+    let device = tap.name.clone();
+    let index = tap.index;
     let make = move || socket::udp_on_group(&device, index, SERVER, ALL_SERVERS);
     let socket = UdpSocket::from_std(context.make(make).await?)?;
     let mut buffer = [0; DATAGRAM_BYTES_MAX];

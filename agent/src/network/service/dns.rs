@@ -69,10 +69,15 @@ pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
             continue;
         };
         let network = current.site.spec.id;
-        let (of, socket) = (context.clone(), Arc::clone(&socket));
+        let task_context = context.clone();
+        let socket = Arc::clone(&socket);
         context.spawn(async move {
             let _place = place;
-            let bytes = of.shared.upstream.ask_udp(network, &question).await;
+            let bytes = task_context
+                .shared
+                .upstream
+                .ask_udp(network, &question)
+                .await;
             send(&socket, &bytes, peer).await;
         });
     }
@@ -109,11 +114,12 @@ pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
             continue;
         };
-        let of = context.clone();
+        let task_context = context.clone();
         context.spawn(async move {
             let _place = place;
             // Only the guest causes these errors, by closing its connection or leaving it idle.
-            let _ = tokio::time::timeout(CONNECTION, converse(&of, stream, instance)).await;
+            let _ =
+                tokio::time::timeout(CONNECTION, converse(&task_context, stream, instance)).await;
         });
     }
 }
@@ -131,7 +137,8 @@ async fn converse(
         let mut bytes = vec![0; length];
         stream.read_exact(&mut bytes).await?;
         let current = context.now();
-        let (network, verdict) = (current.site.spec.id, decide(&bytes, &current, instance));
+        let network = current.site.spec.id;
+        let verdict = decide(&bytes, &current, instance);
         let bytes = match verdict {
             Verdict::Answer(bytes) => bytes,
             Verdict::Silent => return Ok(()),

@@ -86,7 +86,7 @@ pub fn addresses(bytes: &[u8], guest: &GuestSpec) -> [Option<Vec<u8>>; 2] {
 
 /// Sends one DNS query. A query that would be forwarded gets SERVFAIL.
 pub fn names(bytes: &[u8], guest: &GuestSpec, internet_gateway: bool) -> Option<Vec<u8>> {
-    let zone = dns::Zone::of(&network(guest, internet_gateway));
+    let zone = dns::Zone::for_network(&network(guest, internet_gateway));
     match dns::answer(bytes, &zone) {
         dns::Verdict::Answer(bytes) => Some(bytes),
         dns::Verdict::Forward(question) => Some(question.failed()),

@@ -69,10 +69,10 @@ pub(crate) async fn serve(context: Context, address: SocketAddr) -> io::Result<(
         let Some(place) = places.take(*instance) else {
             continue;
         };
-        let of = context.clone();
+        let task_context = context.clone();
         context.spawn(async move {
             let _place = place;
-            let answering = |request: Request<()>| respond(&of, peer, &request);
+            let answering = |request: Request<()>| respond(&task_context, peer, &request);
             let _ = tokio::time::timeout(CONNECTION, converse(stream, answering)).await;
         });
     }

@@ -47,14 +47,16 @@ pub fn is_solicitation(message: &[u8], from: Ipv6Addr) -> bool {
 
 /// Serves one tap until a socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
-    let (device, index) = (tap.name.clone(), tap.index);
+    let device = tap.name.clone();
+    let index = tap.index;
     let (heard, spoken) = context
         .make(move || {
             let heard = socket::icmp6_on(&device, index, ALL_ROUTERS)?;
             Ok((heard, socket::icmp6_from(&device, index, GATEWAY_V6)?))
         })
         .await?;
-    let (heard, spoken) = (UdpSocket::from_std(heard)?, UdpSocket::from_std(spoken)?);
+    let heard = UdpSocket::from_std(heard)?;
+    let spoken = UdpSocket::from_std(spoken)?;
     let everybody = socket::on_link(ALL_NODES, 0, index);
     let mut buffer = [0; 1_500];
     let mut unasked = tokio::time::interval(EVERY);

@@ -65,7 +65,8 @@ pub fn udp_on(device: &str, address: SocketAddr) -> io::Result<UdpSocket> {
 /// device, vhost-net does not complete it, and DHCP clients that read raw frames drop those.
 pub fn omit_checksums(socket: &UdpSocket) -> io::Result<()> {
     let on: libc::c_int = 1;
-    let (value, bytes) = ((&raw const on).cast(), size_of_val(&on) as libc::socklen_t);
+    let value = (&raw const on).cast();
+    let bytes = size_of_val(&on) as libc::socklen_t;
     // SAFETY: reads one integer on this stack.
     match unsafe {
         libc::setsockopt(

@@ -42,15 +42,17 @@ pub(crate) async fn supervise(context: Context) -> io::Result<()> {
 fn begin(context: &Context, tap: &Tap) -> DropGuard {
     let child = context.child();
     let stop: CancellationToken = child.stop.clone();
-    let of = tap.clone();
-    child.keep("dhcp", move |context| dhcp::serve(context, of.clone()));
-    let of = tap.clone();
-    child.keep("router advertisement", move |context| {
-        ra::serve(context, of.clone())
+    let dhcp_tap = tap.clone();
+    child.keep("dhcp", move |context| {
+        dhcp::serve(context, dhcp_tap.clone())
     });
-    let of = tap.clone();
+    let advertised_tap = tap.clone();
+    child.keep("router advertisement", move |context| {
+        ra::serve(context, advertised_tap.clone())
+    });
+    let dhcp6_tap = tap.clone();
     child.keep("dhcp for ipv6", move |context| {
-        dhcp6::serve(context, of.clone())
+        dhcp6::serve(context, dhcp6_tap.clone())
     });
     stop.drop_guard()
 }
@@ -65,7 +67,7 @@ async fn devices(context: &Context) -> io::Result<BTreeMap<InstanceId, Tap>> {
         .map(|(instance, local)| (local.tap.clone(), *instance))
         .collect();
     let look = move || async move {
-        let mut found = BTreeMap::new();
+        let mut taps = BTreeMap::new();
         for (index, name) in Links::open()?.names().await? {
             if let Some(instance) = wanted.get(&name).copied() {
                 let tap = Tap {
@@ -73,10 +75,10 @@ async fn devices(context: &Context) -> io::Result<BTreeMap<InstanceId, Tap>> {
                     name,
                     index,
                 };
-                found.insert(instance, tap);
+                taps.insert(instance, tap);
             }
         }
-        Ok(found)
+        Ok(taps)
     };
     current.site.namespace.run_async(look).await
 }

@@ -166,7 +166,8 @@ mod test {
     #[test]
     fn only_differences_are_written() {
         let hosts = BTreeMap::from([(ONE, keys(1, None)), (TWO, keys(2, Some(3)))]);
-        let (one, two) = ("192.0.2.1/32".to_owned(), "192.0.2.2/32".to_owned());
+        let one = "192.0.2.1/32".to_owned();
+        let two = "192.0.2.2/32".to_owned();
         let changes = Found::default().others(&hosts, NOW_S);
         let none = String::new();
         let all = [(1, one), (2, two.clone()), (3, none)];
@@ -187,7 +188,8 @@ mod test {
         let before = device("", &[(2, "192.0.2.2/32", 100), (3, "", 0)]);
         assert!(before.others(&hosts, NOW_S).is_empty());
         let after = device("", &[(2, "192.0.2.2/32", 100), (3, "", 160)]);
-        let (old, new) = ((2, String::new()), (3, "192.0.2.2/32".to_owned()));
+        let old = (2, String::new());
+        let new = (3, "192.0.2.2/32".to_owned());
         assert_eq!(summarize(&after.others(&hosts, NOW_S)), [old, new]);
     }
 

@@ -39,7 +39,7 @@ impl Core {
     }
 
     pub(super) fn arrived(&mut self, recovered: Recovered, was_live: bool) {
-        let (spec, found) = Found::of(recovered);
+        let (spec, found) = Found::from_recovered(recovered);
         let id = spec.instance;
         // The step is repeated until the leader has committed its result.
         if self

@@ -55,10 +55,8 @@ impl Core {
 
     /// Publishes what the driver cannot explain, and instances that the leader does not list.
     pub(super) fn show_unknown(&mut self) {
-        let (mut unknown, ids) = (
-            self.unexplained.clone(),
-            self.slots.index().unlisted.clone(),
-        );
+        let mut unknown = self.unexplained.clone();
+        let ids = self.slots.index().unlisted.clone();
         let unlisted = |slot: &&Slot| {
             let is_arriving = self.incoming.contains_key(&slot.machine.id);
             !slot.is_being_dropped() && !is_arriving

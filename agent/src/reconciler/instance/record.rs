@@ -31,7 +31,9 @@ impl Record {
             epoch: self.epoch,
             generation: 0,
         };
-        (self.accepted, self.applied, self.reboots) = (first, first, None);
+        self.accepted = first;
+        self.applied = first;
+        self.reboots = None;
         match &mut self.step {
             Step::Starting(goal) => (goal.version, goal.reboot_count) = (first, 0),
             Step::Failed { version, .. } => *version = first,
@@ -94,7 +96,7 @@ pub enum Found {
 }
 
 impl Found {
-    pub fn of(recovered: Recovered) -> (Box<GuestSpec>, Self) {
+    pub fn from_recovered(recovered: Recovered) -> (Box<GuestSpec>, Self) {
         match recovered {
             Recovered::Prepared(spec) => {
                 let found = Self::Prepared(spec.epoch);
@@ -169,7 +171,8 @@ impl LocalInstance {
         match found {
             Found::Running(_, run) => machine.adopt(&record.step, run),
             Found::Prepared(_) => {
-                (machine.touched, machine.prepared) = (true, true);
+                machine.touched = true;
+                machine.prepared = true;
                 machine.phase = off(record.step);
             }
             Found::Absent => machine.phase = machine.without_traces(record.step),
@@ -197,8 +200,10 @@ impl LocalInstance {
         };
         machine.applied = machine.accepted;
         machine.reboots = None;
-        (machine.touched, machine.prepared) = (true, true);
-        (machine.run, machine.phase) = (run, phase);
+        machine.touched = true;
+        machine.prepared = true;
+        machine.run = run;
+        machine.phase = phase;
         machine
     }
 
@@ -212,14 +217,16 @@ impl LocalInstance {
         // If the run from before a reboot still exists, the plan repeats the reboot, because the
         // count was not raised. So it happens exactly once.
         self.rebooting &= *step == Step::Stopping && self.run.as_ref() == Some(&run);
-        (self.touched, self.prepared) = (true, true);
+        self.touched = true;
+        self.prepared = true;
         self.run = Some(run);
         self.phase = Phase::Running;
     }
 
     fn without_traces(&mut self, step: Step) -> Phase {
         if self.prepared && step != Step::Removing {
-            (self.prepared, self.touched) = (false, false);
+            self.prepared = false;
+            self.touched = false;
             return Phase::Failed(Failure {
                 verb: None,
                 reason: "its disk is gone from the host; `cloudctl start` boots it with a new \

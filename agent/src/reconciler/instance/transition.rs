@@ -137,7 +137,9 @@ impl LocalInstance {
             (Verb::PowerCut, Phase::Stopping { .. }) => self.went_down(),
             (Verb::PowerCut, Phase::Fencing { .. }) => self.was_fenced(),
             (Verb::Remove, Phase::Removing { .. }) => {
-                (self.touched, self.prepared, self.run) = (false, false, None);
+                self.touched = false;
+                self.prepared = false;
+                self.run = None;
                 self.settle();
                 self.phase = Phase::Removed;
             }

@@ -30,7 +30,8 @@ pub fn records(path: &Path) -> io::Result<Vec<(String, String)>> {
     if llistxattr_query(path)? == 0 {
         return Ok(Vec::new());
     }
-    let (mut names, mut value) = (vec![0; BYTES_MAX], vec![0; BYTES_MAX]);
+    let mut names = vec![0; BYTES_MAX];
+    let mut value = vec![0; BYTES_MAX];
     let length = llistxattr(path, &mut names[..])?;
     let names = names[..length].split(|byte| *byte == 0);
     let record = |name: &[u8]| {
@@ -44,14 +45,14 @@ pub fn records(path: &Path) -> io::Result<Vec<(String, String)>> {
 /// Names and values in the PAX records of a file, in either form.
 pub fn of_records(records: Vec<Record>) -> Vec<(Vec<u8>, Vec<u8>)> {
     // Malformed records are skipped like unknown ones.
-    let found = records.into_iter().filter_map(|(key, value)| {
+    let attributes = records.into_iter().filter_map(|(key, value)| {
         if let Some(name) = key.strip_prefix("SCHILY.xattr.") {
             return Some((name.into(), value));
         }
         let name = percent_decode(key.strip_prefix(KEY)?.as_bytes()).collect();
         Some((name, BASE64.decode(value).ok()?))
     });
-    found
+    attributes
         .filter(|(name, _): &(Vec<u8>, _)| is_kept(name))
         .collect()
 }

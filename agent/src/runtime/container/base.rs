@@ -60,8 +60,8 @@ const SMALL_BYTES_MAX: u64 = 512 << 20;
 /// Returns the path of an archive's file system, and creates it if it is missing. The work
 /// continues if the caller is cancelled, so that a later call finds it finished.
 pub async fn ensure(archive: PathBuf) -> io::Result<PathBuf> {
-    let made = tokio::spawn(async move { make(&archive).await });
-    made.await.map_err(io::Error::other)?
+    let task = tokio::spawn(async move { make(&archive).await });
+    task.await.map_err(io::Error::other)?
 }
 
 async fn make(archive: &Path) -> io::Result<PathBuf> {
@@ -123,12 +123,12 @@ pub(super) async fn run_apart(mut command: Command) -> io::Result<()> {
     match ended.status.success() {
         true => Ok(()),
         false => {
-            let said: String = String::from_utf8_lossy(&ended.stderr)
+            let stderr: String = String::from_utf8_lossy(&ended.stderr)
                 .chars()
                 .map(|c| if c.is_control() { ' ' } else { c })
                 .take(300)
                 .collect();
-            Err(io::Error::other(said.trim().to_owned()))
+            Err(io::Error::other(stderr.trim().to_owned()))
         }
     }
 }

@@ -26,7 +26,7 @@ struct Endpoint {
 impl Endpoint {
     /// # Safety
     /// The number must be that of an open socket that nothing else owns.
-    unsafe fn of(number: RawFd) -> io::Result<Self> {
+    unsafe fn from_raw_fd(number: RawFd) -> io::Result<Self> {
         // SAFETY: as the caller promises.
         let listener = unsafe { UnixListener::from_raw_fd(number) };
         listener.set_nonblocking(true)?;
@@ -112,13 +112,13 @@ pub struct Console {
 impl Console {
     /// # Safety
     /// The three descriptors must be open and owned by nothing else.
-    pub unsafe fn of(files: &Descriptors) -> io::Result<Self> {
+    pub unsafe fn from_descriptors(files: &Descriptors) -> io::Result<Self> {
         // SAFETY: as the caller promises.
         let (control, serial, log) = unsafe {
             let log = File::from_raw_fd(files.serial_log);
             (
-                Endpoint::of(files.control)?,
-                Endpoint::of(files.serial)?,
+                Endpoint::from_raw_fd(files.control)?,
+                Endpoint::from_raw_fd(files.serial)?,
                 log,
             )
         };

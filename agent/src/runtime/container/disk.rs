@@ -126,7 +126,7 @@ fn make(file: &File, mib: u64) -> io::Result<()> {
 
 /// Creates an empty file system that fills the file.
 pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
-    let made = Command::new(MAKER)
+    let output = Command::new(MAKER)
         .args(["-q", "-F", "-m", "0"])
         // A new file reads as zeros, so nothing has to be zeroed.
         .args(["-E", "assume_storage_prezeroed=1,nodiscard"])
@@ -134,11 +134,11 @@ pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
         .arg("/proc/self/fd/0")
         .stdin(file.try_clone()?)
         .output()?;
-    if made.status.success() {
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&made.stderr).trim().to_owned();
-    Err(io::Error::other(format!("mkfs.ext4: {said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    Err(io::Error::other(format!("mkfs.ext4: {stderr}")))
 }
 
 /// Attaches a file to a loop device. The returned path can be mounted while the returned file is

@@ -73,11 +73,11 @@ pub async fn run(
     host: &Host,
     record: &Record,
     live: Option<Live>,
-    asked: &ExecCommand,
+    request: &ExecCommand,
 ) -> Result<Running, Failed> {
     let shim = live.and_then(|live| Shim::open(&live.run, &host.boot_id).ok());
     let shim = shim.ok_or_else(|| DriverError::host(STEP, "the container does not run"))?;
-    let process = container::command::describe(&shim.config, asked).map_err(fault(STEP))?;
+    let process = container::command::describe(&shim.config, request).map_err(fault(STEP))?;
     let attended = spawn_helper(host, record, shim, &process);
     attended.map_err(fault(STEP))?.begun().await
 }
@@ -137,7 +137,9 @@ impl Helper {
     /// Waits until the helper reports that the command has started. Otherwise the command is
     /// killed.
     async fn begun(self) -> Result<Running, Failed> {
-        let (mut child, mut line, errors) = (self.child, self.line, self.errors);
+        let mut child = self.child;
+        let mut line = self.line;
+        let errors = self.errors;
         // A separate task reaps the helper even if the caller is cancelled.
         let ended = tokio::spawn(async move { child.wait().await });
         let word = timeout(BEGIN, line.read_u8()).await;
@@ -190,7 +192,8 @@ fn give(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
         let id = user[name].as_u64().and_then(|id| u32::try_from(id).ok());
         first_uid + id.filter(|id| *id < namespaces::UIDS).unwrap_or_default()
     };
-    let (uid, gid) = (Uid::from_raw(id("uid")), Gid::from_raw(id("gid")));
+    let uid = Uid::from_raw(id("uid"));
+    let gid = Gid::from_raw(id("gid"));
     fchown(&file, Some(uid), Some(gid))?;
     Ok(file)
 }
@@ -207,12 +210,12 @@ pub(super) fn keep_open(numbers: &[RawFd]) -> io::Result<()> {
 
 /// The error message of a crun that exited without starting the command.
 async fn words(errors: pipe::Receiver) -> String {
-    let said = match errors.into_nonblocking_fd() {
+    let last_error = match errors.into_nonblocking_fd() {
         Ok(errors) => stderr::last(errors).await,
         Err(error) => error.to_string(),
     };
-    match said.is_empty() {
+    match last_error.is_empty() {
         true => "the container cannot run a command now; try again".to_owned(),
-        false => said,
+        false => last_error,
     }
 }

@@ -216,7 +216,7 @@ fn session(runtime: &Child) -> Option<u32> {
     let id = runtime.id();
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok()?;
     let first = children.split(' ').next()?.parse().ok()?;
-    Some(Family::of(first)?.session)
+    Some(Family::read(first)?.session)
 }
 
 /// Waits until `something` is readable. False if the agent's socket closes first.

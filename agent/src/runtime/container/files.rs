@@ -25,18 +25,18 @@ pub fn copy(
     host: &Host,
     record: &Record,
     live: Option<Live>,
-    asked: &CopyFiles,
+    request: &CopyFiles,
 ) -> Result<Running, Failed> {
     let spaces = live.and_then(|live| open_spaces(&live.run, &host.boot_id).ok());
     let spaces = spaces.ok_or_else(|| DriverError::host(STEP, "the container does not run now"))?;
-    Ok(start_copy(host, record, spaces, asked).map_err(fault(STEP))?)
+    Ok(start_copy(host, record, spaces, request).map_err(fault(STEP))?)
 }
 
 fn start_copy(
     host: &Host,
     record: &Record,
     [mounts, users]: [File; 2],
-    asked: &CopyFiles,
+    request: &CopyFiles,
 ) -> io::Result<Running> {
     let mut inherited = Inherited::default();
     let procs_files = host.cgroups.open_procs(&record.spec.instance.hex())?;
@@ -47,8 +47,8 @@ fn start_copy(
             .into_iter()
             .map(|procs| inherited.add(procs))
             .collect(),
-        path: asked.path.clone(),
-        into: asked.into,
+        path: request.path.clone(),
+        into: request.into,
     };
     let order = inherited.add(in_memory(&serde_json::to_vec(&order)?)?);
     let (input, stdin) = pipe::pipe()?;
@@ -92,7 +92,7 @@ fn open_spaces(shim: &Run, boot_id: &str) -> io::Result<[File; 2]> {
     let open = |name: &str| File::open(format!("/proc/{first}/ns/{name}"));
     let spaces = [open("mnt")?, open("user")?];
     // Checked after opening, so that neither belongs to a process that reused a pid.
-    let is_child = |pid, parent| Family::of(pid).is_some_and(|family| family.parent == parent);
+    let is_child = |pid, parent| Family::read(pid).is_some_and(|family| family.parent == parent);
     let is_it =
         is_child(first, runtime) && is_child(runtime, shim.pid) && process::is_alive(shim, boot_id);
     match is_it {

@@ -67,7 +67,8 @@ fn enter(order: &Order) -> io::Result<()> {
         rustix::io::write(own(*procs), b"0")?;
     }
     base::limit_memory()?;
-    let (mounts, users) = (own(order.mounts), own(order.users));
+    let mounts = own(order.mounts);
+    let users = own(order.users);
     move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount))?;
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
     rustix::thread::set_thread_gid(Gid::ROOT)?;
@@ -85,8 +86,8 @@ fn give(path: &str, archive: File) -> io::Result<()> {
 
 /// Prints the file type of the path, then unpacks the incoming archive.
 fn take(path: &str, archive: File) -> io::Result<()> {
-    let found = std::fs::metadata(path);
-    let (to, word) = match &found {
+    let metadata = std::fs::metadata(path);
+    let (to, word) = match &metadata {
         Ok(found) if found.is_dir() => (path, b"d"),
         Ok(_) => (split(path).0, b"f"),
         Err(_) => (split(path).0, b"-"),

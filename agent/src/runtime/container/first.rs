@@ -80,7 +80,8 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
             return Err(io::Error::last_os_error());
         }
     }
-    let (mut first, mut ended) = (None, BTreeMap::new());
+    let mut first = None;
+    let mut ended = BTreeMap::new();
     loop {
         if let Some(code) = first.and_then(|first| ended.remove(&first)) {
             return Ok(code);

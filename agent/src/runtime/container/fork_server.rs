@@ -58,8 +58,11 @@ pub(super) fn start(_launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Re
         failure: tell.as_raw_fd(),
     };
     let mut fork_server = FORK_SERVER.lock().unwrap_or_else(PoisonError::into_inner);
-    let known = fork_server.as_ref().ok_or(ErrorKind::NotConnected.into());
-    if known.and_then(|known| request.send(&known.line)).is_err() {
+    let server = fork_server.as_ref().ok_or(ErrorKind::NotConnected.into());
+    if server
+        .and_then(|server| request.send(&server.line))
+        .is_err()
+    {
         // There was no fork server yet, or it was killed.
         request.send(&fork_server.insert(ForkServer::start()?).line)?;
     }
@@ -75,7 +78,8 @@ pub(super) fn start(_launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Re
 
 impl ForkServer {
     fn start() -> io::Result<Self> {
-        let (family, kind) = (AddressFamily::UNIX, SocketType::SEQPACKET);
+        let family = AddressFamily::UNIX;
+        let kind = SocketType::SEQPACKET;
         let (line, far) = socketpair(family, kind, SocketFlags::CLOEXEC, None)?;
         let process = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)

@@ -114,7 +114,8 @@ fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
 
 /// Runs the hidden subcommand: thaws when the agent has died, is done, or takes too long.
 pub fn run() -> ExitCode {
-    let (line, disk) = (io::stdin(), io::stdout());
+    let line = io::stdin();
+    let disk = io::stdout();
     let time = Timespec {
         tv_sec: FROZEN_S_MAX,
         tv_nsec: 0,

@@ -92,7 +92,7 @@ impl Files {
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let Some(question) = Question::of(&request[..length]) else {
+        let Some(question) = Question::parse(&request[..length]) else {
             return Ok(());
         };
         let (error, body) = match self.think(&question, make) {
@@ -125,8 +125,8 @@ impl Files {
             LOOK_UP => {
                 let name = question.body.split(|byte| *byte == 0).next();
                 let mut files = (ROOT + 1..).zip(&self.files);
-                let found = files.find(|(_, (known, _))| Some(known.as_bytes()) == name);
-                let Some((node, _)) = found else {
+                let file = files.find(|(_, (file_name, _))| Some(file_name.as_bytes()) == name);
+                let Some((node, _)) = file else {
                     return Answer::Refusal(libc::ENOENT);
                 };
                 let entry = Bytes::default().u64(node).u64(0);
@@ -188,7 +188,7 @@ impl AsFd for Files {
 }
 
 impl<'a> Question<'a> {
-    fn of(request: &'a [u8]) -> Option<Self> {
+    fn parse(request: &'a [u8]) -> Option<Self> {
         let body = request.get(HEADER_BYTES..)?;
         Some(Self {
             kind: short(request, 4),

@@ -78,9 +78,9 @@ fn tool(program: &str, options: &[&str], file: &File) -> io::Result<Output> {
 }
 
 fn complaint(program: &str, output: &Output) -> io::Error {
-    let said = [&output.stderr[..], &output.stdout].concat();
-    let said = String::from_utf8_lossy(&said);
-    io::Error::other(format!("{program}: {}", said.trim()))
+    let printed = [&output.stderr[..], &output.stdout].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    io::Error::other(format!("{program}: {}", printed.trim()))
 }
 
 /// Reads the file system's size from its superblock.

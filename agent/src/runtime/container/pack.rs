@@ -72,13 +72,13 @@ fn pack_here(image: &Path, first_uid: u32) -> io::Result<()> {
 pub(super) fn write(top: &Path, name: &Path, archive: impl Write) -> io::Result<()> {
     let mut builder = Builder::new(BufWriter::with_capacity(256 << 10, archive));
     builder.follow_symlinks(false);
-    let mut known = BTreeMap::new();
+    let mut hard_links = BTreeMap::new();
     let mut directories = vec![name.to_owned()];
     if !name.as_os_str().is_empty() {
         let from = top.join(name);
-        let found = fs::symlink_metadata(&from)?;
-        add(&mut builder, &from, name, &found, &mut known)?;
-        if !found.is_dir() {
+        let metadata = fs::symlink_metadata(&from)?;
+        add(&mut builder, &from, name, &metadata, &mut hard_links)?;
+        if !metadata.is_dir() {
             directories.clear();
         }
     }
@@ -95,9 +95,9 @@ pub(super) fn write(top: &Path, name: &Path, archive: impl Write) -> io::Result<
                 io::Error::new(error.kind(), text)
             };
             let from = top.join(&path);
-            let found = fs::symlink_metadata(&from).map_err(explain)?;
-            add(&mut builder, &from, &path, &found, &mut known).map_err(explain)?;
-            if found.is_dir() {
+            let metadata = fs::symlink_metadata(&from).map_err(explain)?;
+            add(&mut builder, &from, &path, &metadata, &mut hard_links).map_err(explain)?;
+            if metadata.is_dir() {
                 directories.push(path);
             }
         }
@@ -110,19 +110,19 @@ fn add(
     builder: &mut Builder<impl Write>,
     from: &Path,
     path: &Path,
-    found: &Metadata,
-    known: &mut BTreeMap<(u64, u64), PathBuf>,
+    metadata: &Metadata,
+    hard_links: &mut BTreeMap<(u64, u64), PathBuf>,
 ) -> io::Result<()> {
-    let kind = found.file_type();
+    let kind = metadata.file_type();
     // Sockets are useless without their listener, and each container gets the standard devices.
     if kind.is_socket() || kind.is_char_device() || kind.is_block_device() {
         return Ok(());
     }
     let mut header = Header::new_gnu();
-    header.set_metadata(found);
+    header.set_metadata(metadata);
     header.set_size(0);
-    if kind.is_file() && found.nlink() > 1 {
-        let first = known.entry((found.dev(), found.ino()));
+    if kind.is_file() && metadata.nlink() > 1 {
+        let first = hard_links.entry((metadata.dev(), metadata.ino()));
         let first = first.or_insert_with(|| path.to_owned());
         if first != path {
             header.set_entry_type(EntryType::Link);
@@ -198,7 +198,9 @@ mod test {
         assert_eq!(again.len(), archive.len());
 
         let of = |name: &str| fs::symlink_metadata(to.path().join(name)).expect(name);
-        let (twin, pipe, sparse) = (of("twin"), of("pipe"), of("sparse"));
+        let twin = of("twin");
+        let pipe = of("pipe");
+        let sparse = of("sparse");
         assert_eq!((twin.nlink(), twin.uid(), twin.gid()), (2, 1000, 65_533));
         assert_eq!(twin.mode() & 0o7777, 0o4751);
         assert!(pipe.file_type().is_fifo());

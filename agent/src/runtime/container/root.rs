@@ -93,7 +93,8 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
         "",
     )?;
     drop(device);
-    let (upper, work) = (format!("{DISK}/upper"), format!("{DISK}/work"));
+    let upper = format!("{DISK}/upper");
+    let work = format!("{DISK}/work");
     let stored = lay_out(DISK, layers.first_uid)?;
     if stored != layers.first_uid {
         let map = format!("{stored} {} {UIDS}\n0 0 1\n", layers.first_uid);
@@ -109,10 +110,11 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     }
 }
 
-/// Creates the overlay's directories on a new disk. Returns the first uid of its files: a disk keeps
-/// the uids of the container that first had it.
+/// Creates the overlay's directories on a new disk. Returns the first uid of its files: a disk
+/// keeps the uids of the container that first had it.
 fn lay_out(disk: &str, first_uid: u32) -> io::Result<u32> {
-    let (upper, work) = (format!("{disk}/upper"), format!("{disk}/work"));
+    let upper = format!("{disk}/upper");
+    let work = format!("{disk}/work");
     if !fs::exists(&work)? {
         fs::create_dir_all(&upper)?;
         std::os::unix::fs::chown(&upper, Some(first_uid), Some(first_uid))?;
@@ -195,8 +197,8 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
     let top = rustix::fs::open(ROOT, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let found = rustix::fs::openat2(&top, "etc/machine-id", flags, Mode::empty(), inside);
-    let file = match found {
+    let opened = rustix::fs::openat2(&top, "etc/machine-id", flags, Mode::empty(), inside);
+    let file = match opened {
         // What the owner has put there instead of a file, or a full disk, must not keep the
         // container from starting.
         Err(
@@ -217,9 +219,9 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
     if !metadata.is_file() || metadata.len() < own.len() as u64 {
         return Ok(());
     }
-    let mut known = vec![0; own.len()];
-    file.read_exact_at(&mut known, 0)?;
-    if known == own.as_bytes() {
+    let mut current = vec![0; own.len()];
+    file.read_exact_at(&mut current, 0)?;
+    if current == own.as_bytes() {
         return Ok(());
     }
     file.write_all_at(format!("{own}\n").as_bytes(), 0)?;

@@ -79,7 +79,7 @@ fn keep(order: RawFd) -> io::Result<()> {
     protect_runtime()?;
     root::set_machine_id(&order.machine_uuid)?;
     // SAFETY: given for this alone, as above.
-    let mut console = unsafe { Console::of(&order.files) }?;
+    let mut console = unsafe { Console::from_descriptors(&order.files) }?;
     let user_data = order.seed.iter().find(|(name, _)| name == "user-data");
     let user_data = user_data.map_or(&[][..], |(_, bytes)| bytes);
     let program = Program::of_image(user_data)?;
@@ -193,11 +193,13 @@ fn settle(order: &Order) -> io::Result<()> {
 /// Writes the files that crun and the container read, before each start.
 fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     const KEYS: &str = "authorized-keys";
-    let (top, owner) = (root::TOP, Some(order.first_uid));
+    let top = root::TOP;
+    let owner = Some(order.first_uid);
     let seed = format!("{top}/seed");
     // After a restart from inside, the keys may be newer than the order's. The container controls
     // this file, so it is only moved and never opened.
-    let (keys, kept) = (format!("{seed}/{KEYS}"), format!("{top}/{KEYS}"));
+    let keys = format!("{seed}/{KEYS}");
+    let kept = format!("{top}/{KEYS}");
     let has_keys = match fs::rename(&keys, &kept) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         moved => moved.map(|()| true)?,

@@ -59,8 +59,8 @@ fn has_version_1() -> io::Result<bool> {
 
 /// Version 1 keeps the limits of detached devices.
 fn free_unused() -> io::Result<()> {
-    let known = fs::read_to_string(Path::new(VERSION_1).join(WRITE_LIMITS))?;
-    let numbers = known.lines().filter_map(|line| line.split(' ').next());
+    let limits = fs::read_to_string(Path::new(VERSION_1).join(WRITE_LIMITS))?;
+    let numbers = limits.lines().filter_map(|line| line.split(' ').next());
     for number in numbers.filter(|number| number.starts_with("7:")) {
         if !Path::new(DEVICES).join(number).join("loop").exists() {
             write(number, 0, 0)?;

@@ -175,7 +175,9 @@ impl Times {
             let kept = (-since.as_secs_f64() / (minutes * MINUTE_S)).exp();
             *load = *load * kept + busy * (1.0 - kept);
         }
-        (self.passed, self.user, self.system) = (passed, user, system);
+        self.passed = passed;
+        self.user = user;
+        self.system = system;
     }
 
     /// `/proc/stat`. CPU time is divided evenly among the processors, and host-wide counters are 0.
@@ -185,7 +187,9 @@ impl Times {
         let mut text = String::new();
         let mut line = |name: &str, divisor: u32| {
             let ticks = |time: Duration| time.as_millis() * TICKS / 1000 / u128::from(divisor);
-            let (user, system, idle) = (ticks(self.user), ticks(self.system), ticks(self.idle));
+            let user = ticks(self.user);
+            let system = ticks(self.system);
+            let idle = ticks(self.idle);
             let _ = writeln!(
                 text,
                 "{name} {user:>10} 0 {system:>10} {idle:>12} 0 0 0 0 0 0"
@@ -268,7 +272,8 @@ mod test {
             memory_bytes: 96 << 20,
             ..Usage::default()
         };
-        (usage.memory.cached, usage.memory.inactive_file) = (64 << 20, 32 << 20);
+        usage.memory.cached = 64 << 20;
+        usage.memory.inactive_file = 32 << 20;
         let text = memory(128 << 20, &usage);
         let start = "\
 MemTotal:             131072 kB

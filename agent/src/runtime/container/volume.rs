@@ -46,16 +46,16 @@ pub fn mounted(prefix: &str) -> io::Result<Vec<(VolumeId, String)>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    let mut found = Vec::new();
+    let mut volumes = Vec::new();
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
         let digits = name.to_str().and_then(|name| name.strip_suffix(".path"));
         if let Some(id) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
-            found.push((VolumeId(id), fs::read_to_string(entry.path())?));
+            volumes.push((VolumeId(id), fs::read_to_string(entry.path())?));
         }
     }
-    Ok(found)
+    Ok(volumes)
 }
 
 /// In the shim, before the container starts.
@@ -79,11 +79,12 @@ pub fn mount_all(order: &Order, user: BorrowedFd<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// A volume that is still as it was formatted takes the owner and mode of the folder that it covers.
+/// A volume that is still as it was formatted takes the owner and mode of the folder it covers.
 fn take_owner(volume: impl AsFd, folder: impl AsFd, first_uid: u32) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let top = rustix::fs::openat(volume, ".", flags, Mode::empty())?;
-    let (own, folder) = (rustix::fs::fstat(&top)?, rustix::fs::fstat(folder)?);
+    let own = rustix::fs::fstat(&top)?;
+    let folder = rustix::fs::fstat(folder)?;
     let is_new = (own.st_uid, own.st_gid, own.st_mode & 0o7777) == (first_uid, first_uid, 0o755)
         && rustix::fs::Dir::read_from(&top)?.nth(2).is_none();
     let is_mapped = |id: u32| {
@@ -91,7 +92,8 @@ fn take_owner(volume: impl AsFd, folder: impl AsFd, first_uid: u32) -> io::Resul
             .is_some_and(|offset| offset < UIDS)
     };
     if is_new && is_mapped(folder.st_uid) && is_mapped(folder.st_gid) {
-        let (user, group) = (Uid::from_raw(folder.st_uid), Gid::from_raw(folder.st_gid));
+        let user = Uid::from_raw(folder.st_uid);
+        let group = Gid::from_raw(folder.st_gid);
         rustix::fs::fchown(&top, Some(user), Some(group))?;
         rustix::fs::fchmod(&top, Mode::from_raw_mode(folder.st_mode))?;
     }
@@ -229,9 +231,8 @@ impl Shim {
 
     /// Mounts the volume unless it is mounted, and applies its size and limits. Blocks.
     pub fn attach(&self, disk: &Disk, first_uid: u32, cgroup: Option<&Path>) -> io::Result<()> {
-        let (spec, open) = (&disk.spec, || {
-            File::options().read(true).write(true).open(&disk.file)
-        });
+        let spec = &disk.spec;
+        let open = || File::options().read(true).write(true).open(&disk.file);
         let mounted = match disk.user.slot {
             None => freeze::disk_of(&self.run, &self.boot_id)?,
             Some(_) => self.mount(disk, first_uid)?,
@@ -257,7 +258,8 @@ impl Shim {
     }
 
     fn mount(&self, disk: &Disk, first_uid: u32) -> io::Result<File> {
-        let (id, path) = (disk.spec.id, disk.user.path.as_str());
+        let id = disk.spec.id;
+        let path = disk.user.path.as_str();
         if self.find(id)?.is_none() {
             let user = Spaces::create(first_uid)?.user;
             inside(&self.namespace, || unmount(id))?;
@@ -344,12 +346,14 @@ fn open_directory(at: impl AsFd, path: &str, resolve: ResolveFlags) -> Result<Ow
 /// In the container's namespace.
 fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
     let top = open_directory(CWD, "/", ResolveFlags::empty())?;
-    let (mut parent, mut so_far) = (top.try_clone()?, String::new());
+    let mut parent = top.try_clone()?;
+    let mut so_far = String::new();
     for name in path.split('/').skip(1) {
         so_far = format!("{so_far}/{name}");
         match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
             Ok(()) => {
-                let (user, group) = (Uid::from_raw(first_uid), Gid::from_raw(first_uid));
+                let user = Uid::from_raw(first_uid);
+                let group = Gid::from_raw(first_uid);
                 rustix::fs::chownat(
                     &parent,
                     name,

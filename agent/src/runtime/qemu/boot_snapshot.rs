@@ -312,8 +312,9 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
     // The guest kernel has cached the size of its disk.
     let disk_mib = spec.disk_mib;
     let layer = image.layer.as_ref().map_or("", |(sha256, _)| sha256);
-    let all = format!("{FORMAT} {program:?} {processor} {files:?}{layer} {disk_mib} {arguments:?}");
-    Some(hex::encode(Sha256::digest(all)))
+    let inputs =
+        format!("{FORMAT} {program:?} {processor} {files:?}{layer} {disk_mib} {arguments:?}");
+    Some(hex::encode(Sha256::digest(inputs)))
 }
 
 /// A host's boot snapshots: stored on disk, with the most recently used ones in memory.

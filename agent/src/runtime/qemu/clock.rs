@@ -29,10 +29,8 @@ pub async fn keep(channel: Arc<Channel>, agent: Arc<GuestAgent>, resumed: Arc<No
 pub async fn try_set(channel: &Channel, agent: &GuestAgent) -> anyhow::Result<()> {
     guest_agent::is_there(&*channel.open().await?, GUEST_AGENT_WAIT).await?;
     for _ in 0..ATTEMPTS {
-        let (begun, now) = (
-            Instant::now(),
-            SystemTime::now().duration_since(UNIX_EPOCH)?,
-        );
+        let begun = Instant::now();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let time = json!({ "time": u64::try_from(now.as_nanos())? });
         agent.ask("guest-set-time", time).await?;
         if begun.elapsed() < ERROR_MAX {

@@ -3,9 +3,9 @@
 //!
 //! QEMU opens nothing by its path. The agent opens every disk, socket, tap and seed
 //! file, and the arguments refer to them by number, so QEMU needs no access to any
-//! directory but that of its Ceph volumes' sockets. No text from a user gets into the arguments, only numbers and ids. The
-//! one exception is the kernel command line, which the publisher of the image sets and
-//! which is a single argument.
+//! directory but that of its Ceph volumes' sockets. No text from a user gets into the arguments,
+//! only numbers and ids. The one exception is the kernel command line, which the publisher of the
+//! image sets and which is a single argument.
 
 mod devices;
 mod peripherals;
@@ -375,7 +375,8 @@ fn rescue_disk(line: &mut Line, chain: Chain) {
     let file = json!({ "driver": "file", "filename": "/dev/fdset/10", "read-only": true });
     let mut base = json!({ "driver": "raw", "file": file, "read-only": true });
     if chain.base_format == DiskFormat::Qcow2 {
-        (base["driver"], base["backing"]) = (json!("qcow2"), Value::Null);
+        base["driver"] = json!("qcow2");
+        base["backing"] = Value::Null;
     }
     let file = volume::file_node(11, chain.overlay.is_direct);
     line.blockdev(

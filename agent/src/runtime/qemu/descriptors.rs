@@ -101,7 +101,8 @@ impl Inherited {
         let Some(image) = record.spec.rescue() else {
             return Ok(None);
         };
-        let (base, format) = (record.cached(image), image.disk_format);
+        let base = record.cached(image);
+        let format = image.disk_format;
         overlay::ensure(overlay, RESCUE_DISK_BYTES_MAX >> 20, &base, format)
             .map_err(|error| DriverError::host(STEP, error))?;
         let overlay = volume::open_file(overlay, None).map_err(fault(STEP))?;

@@ -33,6 +33,6 @@ async fn resize(control: &Qmp, disk_mib: u64) -> Result<(), DriverError> {
         return Err(fault(overlay::Error::TooLarge(disk_mib)));
     }
     let size = json!({ "node-name": "root", "size": disk_mib << 20 });
-    let told = control.execute("block_resize", size, None).await;
-    told.map(drop).map_err(fault)
+    let result = control.execute("block_resize", size, None).await;
+    result.map(drop).map_err(fault)
 }

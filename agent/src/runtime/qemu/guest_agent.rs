@@ -105,7 +105,7 @@ pub struct GuestAgent {
 
 impl GuestAgent {
     /// For the VM in this directory. Does not connect yet.
-    pub fn of(directory: PathBuf) -> Self {
+    pub fn in_directory(directory: PathBuf) -> Self {
         Self {
             directory,
             line: Mutex::default(),
@@ -147,7 +147,7 @@ impl GuestAgent {
     pub async fn allows(&self, command: &str) -> Result<bool, Error> {
         let info = self.ask("guest-info", json!({})).await?;
         let mut commands = info["supported_commands"].as_array().into_iter().flatten();
-        Ok(commands.any(|known| known["name"] == command && known["enabled"] == true))
+        Ok(commands.any(|offered| offered["name"] == command && offered["enabled"] == true))
     }
 
     /// Sends a request and waits for its reply.
@@ -161,21 +161,23 @@ impl GuestAgent {
             };
             let question = json!({ "execute": command, "arguments": arguments });
             line.send(&question).await?;
-            let said = line.next().await?.ok_or(Error::TooLong(command))?;
+            let reply = line.next().await?.ok_or(Error::TooLong(command))?;
             *slot = Some(line);
-            answer(command, &said)
+            answer(command, &reply)
         };
         let answered = timeout(ANSWER_DEADLINE, asking).await;
         answered.unwrap_or(Err(Error::Deadline(command)))
     }
 }
 
-fn answer(command: &'static str, said: &[u8]) -> Result<Value, Error> {
-    let mut said: Value = serde_json::from_slice(said).map_err(io::Error::from)?;
-    if let Some(value) = said.get_mut("return") {
+fn answer(command: &'static str, reply: &[u8]) -> Result<Value, Error> {
+    let mut reply: Value = serde_json::from_slice(reply).map_err(io::Error::from)?;
+    if let Some(value) = reply.get_mut("return") {
         return Ok(value.take());
     }
-    let cause = said["error"]["desc"].as_str().unwrap_or("without a reason");
+    let cause = reply["error"]["desc"]
+        .as_str()
+        .unwrap_or("without a reason");
     let cause = cause.to_owned();
     Err(Error::Refused { command, cause })
 }
@@ -195,11 +197,14 @@ impl Line {
         line.send(&question).await?;
         loop {
             line.skip_mark().await?;
-            let said = line.next().await?.unwrap_or_default();
+            let reply = line.next().await?.unwrap_or_default();
             // Earlier connections may have left delimiters too.
-            let said = said.rsplit(|byte| *byte == MARK).next().unwrap_or_default();
-            let said: Value = serde_json::from_slice(said).unwrap_or_default();
-            if said["return"] == number {
+            let reply = reply
+                .rsplit(|byte| *byte == MARK)
+                .next()
+                .unwrap_or_default();
+            let reply: Value = serde_json::from_slice(reply).unwrap_or_default();
+            if reply["return"] == number {
                 return Ok(line);
             }
         }
@@ -212,9 +217,10 @@ impl Line {
     async fn skip_mark(&mut self) -> io::Result<()> {
         loop {
             let bytes = self.0.fill_buf().await?;
-            let (found, length) = (bytes.iter().position(|byte| *byte == MARK), bytes.len());
-            self.0.consume(found.map_or(length, |at| at + 1));
-            match (found, length) {
+            let mark_at = bytes.iter().position(|byte| *byte == MARK);
+            let length = bytes.len();
+            self.0.consume(mark_at.map_or(length, |at| at + 1));
+            match (mark_at, length) {
                 (Some(_), _) => return Ok(()),
                 (None, 0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 (None, _) => {}

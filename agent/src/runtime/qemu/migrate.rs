@@ -94,15 +94,13 @@ impl Machine {
     }
 
     pub(super) fn write(&self, directory: &Directory) -> io::Result<()> {
-        let (path, part) = (
-            directory.path().join("machine.json"),
-            directory.path().join("machine.part"),
-        );
+        let path = directory.path().join("machine.json");
+        let part = directory.path().join("machine.part");
         std::fs::write(&part, serde_json::to_vec(self)?)?;
         std::fs::rename(part, path)
     }
 
-    /// `None` if an older agent has started this run.
+    /// Returns `None` if an older agent has started this run.
     fn read(directory: &Directory, run: &Run) -> io::Result<Option<Self>> {
         let stored: Option<Self> = read_json(&directory.path().join("machine.json"))?;
         Ok(stored.filter(|machine| machine.run_id == run.id()))
@@ -166,14 +164,14 @@ pub(super) async fn socket_for(control: &Qmp, name: &str) -> Result<UnixStream, 
 }
 
 async fn set_capabilities(control: &Qmp, states: &[(&str, bool)]) -> Result<(), qmp::Error> {
-    let each = |(name, state): &(&str, bool)| json!({ "capability": name, "state": state });
-    let all: Vec<Value> = states.iter().map(each).collect();
-    let told = control.execute(
+    let capability = |(name, state): &(&str, bool)| json!({ "capability": name, "state": state });
+    let capabilities: Vec<Value> = states.iter().map(capability).collect();
+    let request = control.execute(
         "migrate-set-capabilities",
-        json!({ "capabilities": all }),
+        json!({ "capabilities": capabilities }),
         None,
     );
-    told.await.map(drop)
+    request.await.map(drop)
 }
 
 fn addresses(port: &PortSpec) -> Vec<IpAddr> {
@@ -205,8 +203,10 @@ impl Qemu {
         offer: &Offer,
         spec: &GuestSpec,
     ) -> Result<Option<String>, DriverError> {
-        let (config, machine) = (&self.host.config, &offer.machine);
-        let (qemu, accelerator) = (config.qemu.as_path(), config.accelerator());
+        let config = &self.host.config;
+        let machine = &offer.machine;
+        let qemu = config.qemu.as_path();
+        let accelerator = config.accelerator();
         let refuse = |why: &str| {
             fault(format!(
                 "it cannot move live, because {why}; move it with --cold"
@@ -246,7 +246,8 @@ impl Qemu {
         if !offer.tpm_state.is_empty() {
             tpm::write(&directory, &offer.tpm_state).map_err(fault)?;
         }
-        let (was_resumed, unplugged) = (offer.machine.was_resumed, &offer.unplugged[..]);
+        let was_resumed = offer.machine.was_resumed;
+        let unplugged = &offer.unplugged[..];
         let spawned = self.spawn(
             record,
             disks,
@@ -273,10 +274,8 @@ impl Qemu {
         mut link: Stream,
     ) -> Result<(), DriverError> {
         let control = live.control().await.map_err(fault)?;
-        let (directory, nodes) = (
-            self.host.directory(record.spec.instance),
-            mirrored(record, disks),
-        );
+        let directory = self.host.directory(record.spec.instance);
+        let nodes = mirrored(record, disks);
         let memory = listen(&control, &directory, &nodes).await.map_err(fault)?;
         nube_failpoint::reach("move-listening");
         transfer::send(&mut link, &()).await.map_err(fault)?;

@@ -49,7 +49,7 @@ impl Resuming<'_> {
         tokio::time::sleep(RESUME_QUIET).await;
         self.0
             .resuming
-            .send_if_modified(|all| all.insert(self.0.instance));
+            .send_if_modified(|instances| instances.insert(self.0.instance));
         tokio::time::sleep(RESUME_BOOSTED).await;
         self.end_boost();
         std::future::pending().await
@@ -60,7 +60,7 @@ impl Drop for Resuming<'_> {
     fn drop(&mut self) {
         self.0
             .resuming
-            .send_if_modified(|all| all.remove(&self.0.instance));
+            .send_if_modified(|instances| instances.remove(&self.0.instance));
         self.end_boost();
     }
 }
@@ -72,12 +72,16 @@ impl Qemu {
         context: Context,
         lock: Lock,
     ) -> Result<Live, DriverError> {
-        let (host, instance) = (&self.host, record.spec.instance);
+        let host = &self.host;
+        let instance = record.spec.instance;
         let directory = host.directory(instance);
         let disks = host.volumes.disks_of(instance)?;
         // A boot snapshot has no volumes.
         if disks.is_empty()
-            && let Some((key, snapshot)) = self.snapshots.of(&host.config, record, &directory).await
+            && let Some((key, snapshot)) = self
+                .snapshots
+                .find_for(&host.config, record, &directory)
+                .await
         {
             let resumed = self
                 .resume(record, &snapshot, &context, Arc::clone(&lock))
@@ -131,7 +135,8 @@ impl Qemu {
             .await?;
         // Normally read from its arguments, which the kernel may not show yet.
         spawned.process.run.resumed = true;
-        let (control, pid) = (&spawned.connection.0, spawned.process.run.pid);
+        let control = &spawned.connection.0;
+        let pid = spawned.process.run.pid;
         let entered = tokio::select! {
             entered = snapshot.enter(control, &spawned.buffer, pid, spec) => entered,
             never = resuming.linger() => match never {},
@@ -172,7 +177,8 @@ impl Qemu {
         context: &Context,
         lock: Lock,
     ) -> Result<Spawned, DriverError> {
-        let (host, spec) = (&self.host, &record.spec);
+        let host = &self.host;
+        let spec = &record.spec;
         let directory = host.directory(spec.instance);
         let place = (&directory, spec.instance.hex());
         let mut tpm = None;

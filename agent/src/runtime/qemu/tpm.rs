@@ -149,10 +149,8 @@ mod test {
     #[test]
     fn a_link_in_place_of_the_state_is_neither_read_nor_written_through() -> io::Result<()> {
         let top = tempfile::tempdir()?;
-        let (directory, other) = (
-            Directory::of(top.path(), nube_types::InstanceId(1)),
-            top.path().join("other"),
-        );
+        let directory = Directory::for_instance(top.path(), nube_types::InstanceId(1));
+        let other = top.path().join("other");
         assert_eq!(read(&directory)?, b"");
         fs::create_dir_all(directory.tpm())?;
         fs::write(&other, "the host's")?;

@@ -67,12 +67,12 @@ fn enrolled(own: &[u8]) -> io::Result<Vec<u8>> {
 
 fn set_secure_boot(path: &Path, is_on: bool) -> io::Result<()> {
     let own = nube_disk::uefi::read(&std::fs::read(path)?, usize::MAX).unwrap_or_default();
-    let all = if is_on { enrolled(&own)? } else { own.clone() };
-    let all = nube_disk::uefi::switch(&all, is_on);
-    if all == own {
+    let wanted = if is_on { enrolled(&own)? } else { own.clone() };
+    let wanted = nube_disk::uefi::switch(&wanted, is_on);
+    if wanted == own {
         return Ok(());
     }
-    let flash = nube_disk::uefi::write(std::fs::read(VARIABLES)?, &all);
+    let flash = nube_disk::uefi::write(std::fs::read(VARIABLES)?, &wanted);
     let flash =
         flash.ok_or_else(|| io::Error::other("they leave no room for Secure Boot's keys"))?;
     durable::replace(path, &flash, 0o600)
@@ -137,7 +137,8 @@ mod test {
             variables(&path, &packed, Some(is_secure)).expect("needs the package ovmf");
             std::fs::read(&path).expect("read")
         };
-        let (plain, secure) = (flash(false), flash(true));
+        let plain = flash(false);
+        let secure = flash(true);
         let has =
             |flash: &[u8], part: &[u8]| flash.windows(part.len()).any(|window| window == part);
         for subject in [

@@ -105,8 +105,13 @@ pub async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp:
             .as_str()
             .is_some_and(|path| path.contains(device))
     };
-    let all = control.ask("query-block").await?;
-    Ok(all.as_array().into_iter().flatten().find(is_meant).cloned())
+    let blocks = control.ask("query-block").await?;
+    Ok(blocks
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(is_meant)
+        .cloned())
 }
 
 /// Runs a command that removes something, if that exists.
@@ -142,16 +147,18 @@ pub async fn attach(guest: &GuestSpec, live: &Live, disk: &Disk) -> Result<bool,
 }
 
 async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, qmp::Error> {
-    let (spec, user) = (&disk.spec, &disk.user);
-    let found = match plugged(control, spec.id, user).await? {
-        Some(found) => found,
+    let spec = &disk.spec;
+    let user = &disk.user;
+    let block = match plugged(control, spec.id, user).await? {
+        Some(block) => block,
         None if guest.hardware.devices.disk_bus.can_hot_plug() => {
             plug(guest, control, disk).await?
         }
         None => return hold(guest, control, disk).await.map(|()| false),
     };
-    let (name, size) = (node_name(spec.id, user), spec.size_mib << 20);
-    if found["inserted"]["image"]["virtual-size"].as_u64() < Some(size) {
+    let name = node_name(spec.id, user);
+    let size = spec.size_mib << 20;
+    if block["inserted"]["image"]["virtual-size"].as_u64() < Some(size) {
         if spec.is_served() {
             // QEMU learns the size of an export when it connects, which it does for a request.
             let read = json!({ "command-line": format!("qemu-io {name} \"read -q 0 512\"") });
@@ -165,7 +172,7 @@ async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, q
             )
             .await?;
     }
-    throttle(control, &found, (spec.iops, spec.mib_per_s)).await?;
+    throttle(control, &block, (spec.iops, spec.mib_per_s)).await?;
     Ok(true)
 }
 
@@ -194,7 +201,8 @@ pub async fn limit_own_disk(guest: &GuestSpec, control: &Qmp) -> Result<(), qmp:
     throttle(control, &disk, limits).await
 }
 
-/// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using it.
+/// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using
+/// it.
 async fn hold(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
     let nodes = nodes.await?;
@@ -227,12 +235,13 @@ async fn add_node(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), q
 }
 
 async fn plug(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<Value, qmp::Error> {
-    let (id, user) = (disk.spec.id, &disk.user);
+    let id = disk.spec.id;
+    let user = &disk.user;
     add_node(guest, control, disk).await?;
     let device = command_line::volume_device(guest, disk);
     control.execute("device_add", device, None).await?;
-    let found = plugged(control, id, user).await?;
-    Ok(found.ok_or_else(|| io::Error::other("the device did not appear"))?)
+    let block = plugged(control, id, user).await?;
+    Ok(block.ok_or_else(|| io::Error::other("the device did not appear"))?)
 }
 
 pub async fn detach(live: &Live, id: VolumeId, user: &User) -> Result<(), DriverError> {

@@ -78,12 +78,12 @@ impl Buffer {
             };
             let flags = PidfdGetfdFlags::empty();
             let shared = rustix::process::pidfd_getfd(pidfd.as_fd(), number, flags)?;
-            return Self::of(shared).map(Some);
+            return Self::from_memfd(shared).map(Some);
         }
         Ok(None)
     }
 
-    fn of(shared: OwnedFd) -> io::Result<Self> {
+    fn from_memfd(shared: OwnedFd) -> io::Result<Self> {
         // Only memfds have seals, so this rejects a substituted pipe or device.
         rustix::fs::fcntl_get_seals(&shared)?;
         let file = File::from(reopen(shared.as_fd(), OFlags::RDWR)?);
@@ -286,7 +286,8 @@ mod test {
         let adopted = Buffer::adopt(pid, pidfd.expect("pidfd")).expect("adopted");
         // Other tests of this process have theirs: any one of them will do.
         assert!(adopted.is_some());
-        let mut next = Buffer::of(machine.try_clone().expect("clone").into()).expect("next");
+        let mut next =
+            Buffer::from_memfd(machine.try_clone().expect("clone").into()).expect("next");
         assert_eq!(all(&mut next), b"two");
     }
 

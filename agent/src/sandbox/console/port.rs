@@ -49,8 +49,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Port {
-    pub fn of(directory: &Path) -> Self {
-        let log = SerialLog::of(directory);
+    pub fn in_directory(directory: &Path) -> Self {
+        let log = SerialLog::in_directory(directory);
         // A ring that cannot be read now fails again, loudly, when it is used.
         let end = log.length().unwrap_or(0);
         Self {
@@ -83,7 +83,8 @@ impl Port {
     /// ring has overtaken gets a note and the oldest bytes that are left.
     fn read(&self, at: u64) -> io::Result<(Bytes, u64)> {
         let end = lock(&self.end);
-        let (behind, buffer) = (end.saturating_sub(at), self.log.length()?);
+        let behind = end.saturating_sub(at);
+        let buffer = self.log.length()?;
         let mut bytes = Vec::new();
         let back = behind.min(buffer);
         if behind > buffer {

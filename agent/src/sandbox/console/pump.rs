@@ -233,7 +233,7 @@ mod test {
 
     /// Also returns QEMU's ends of the socket and the buffer.
     fn connected(directory: &Path) -> (Pump, Connection, std::os::unix::net::UnixStream, File) {
-        let port = Arc::new(Port::of(directory));
+        let port = Arc::new(Port::in_directory(directory));
         let (buffer, log) = Buffer::create().expect("buffer");
         let pump = Pump {
             instance: "i-0000000000000001".parse().expect("id"),

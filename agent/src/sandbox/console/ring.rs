@@ -17,7 +17,7 @@ pub struct SerialLog {
 }
 
 impl SerialLog {
-    pub fn of(directory: &Path) -> Self {
+    pub fn in_directory(directory: &Path) -> Self {
         Self {
             newer: directory.join("serial.log"),
             older: directory.join("serial.log.1"),
@@ -93,7 +93,7 @@ mod test {
     #[test]
     fn the_ring_keeps_the_newest_and_stays_small() {
         let directory = tempfile::tempdir().expect("directory");
-        let log = SerialLog::of(directory.path());
+        let log = SerialLog::in_directory(directory.path());
         assert_eq!(log.read(100, 100).expect("empty"), b"");
         for number in 0..300_u32 {
             let line = [(number % 251) as u8; LINE_BYTES];
@@ -111,7 +111,7 @@ mod test {
     #[test]
     fn any_part_can_be_read_over_the_seam() {
         let directory = tempfile::tempdir().expect("directory");
-        let log = SerialLog::of(directory.path());
+        let log = SerialLog::in_directory(directory.path());
         let printed: Vec<u8> = (0..700_000_u32).map(|n| (n % 251) as u8).collect();
         for chunk in printed.chunks(5_000) {
             log.append(chunk).expect("appended");

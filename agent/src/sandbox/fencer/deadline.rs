@@ -27,9 +27,9 @@ impl Deadline {
         let name = format!("{PREFIX}{boot_id}");
         for entry in std::fs::read_dir(data_dir)? {
             let entry = entry?;
-            let found = entry.file_name();
-            let found = found.to_string_lossy();
-            if found.starts_with(PREFIX) && found != name {
+            let file_name = entry.file_name();
+            let file_name = file_name.to_string_lossy();
+            if file_name.starts_with(PREFIX) && file_name != name {
                 std::fs::remove_file(entry.path())?;
             }
         }

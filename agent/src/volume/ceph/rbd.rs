@@ -58,9 +58,9 @@ impl Rbd<'_> {
             return Ok(output.stdout);
         }
         // The earlier lines are log messages with the addresses of the operator's hosts.
-        let said = String::from_utf8_lossy(&output.stderr);
-        tracing::warn!(?arguments, said = %said.trim().escape_debug(), "a Ceph command failed");
-        let last = said.lines().next_back().unwrap_or_default();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        tracing::warn!(?arguments, said = %stderr.trim().escape_debug(), "a Ceph command failed");
+        let last = stderr.lines().next_back().unwrap_or_default();
         let kind = match output.status.code() {
             Some(libc::ENOENT) => io::ErrorKind::NotFound,
             _ => io::ErrorKind::Other,

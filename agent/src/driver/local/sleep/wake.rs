@@ -24,6 +24,13 @@ const RETRIES_MAX: u32 = 5;
 const CLOCK_MAX: Duration = Duration::from_secs(5);
 const KEYS_MAX: Duration = Duration::from_secs(30);
 
+/// Returns whether a load has failed because of the file, so that no retry can help.
+fn is_damaged(error: &anyhow::Error) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|error| error.kind() == io::ErrorKind::InvalidData)
+}
+
 impl SleepTask<'_> {
     /// Starts to hold the frames of a VM that an earlier agent has put to sleep.
     async fn guard_port(&self) -> Result<HeldFrames> {
@@ -172,10 +179,7 @@ impl SleepTask<'_> {
                     .await?;
                 host::lock(&driver.reserved_mib).remove(&self.id);
                 *failed_loads += 1;
-                let is_lost = error
-                    .downcast_ref::<io::Error>()
-                    .is_some_and(|error| error.kind() == io::ErrorKind::InvalidData);
-                ensure!(is_lost || *failed_loads > RETRIES_MAX, error);
+                ensure!(is_damaged(&error) || *failed_loads > RETRIES_MAX, error);
                 let is_desired = |disk: &Disk| driver.host.volumes.desired(disk.spec.id).is_some();
                 ensure!(
                     disks.iter().all(is_desired),

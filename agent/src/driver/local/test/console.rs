@@ -110,7 +110,7 @@ async fn the_console_and_the_log_outlive_the_agent_without_a_gap() {
     // Output printed without an agent appears in the next agent's log.
     let before = driver.serial_log(id, 1 << 20).await.expect("log");
     drop((driver, second, log));
-    let directory = Directory::of(&bench.config.instances_dir, id);
+    let directory = Directory::for_instance(&bench.config.instances_dir, id);
     echo_without_an_agent(&directory, b"<nobody is there>").await;
     let driver = bench.driver();
     let (found, _) = driver.recover().await.expect("recovered");

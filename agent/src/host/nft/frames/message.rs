@@ -120,7 +120,7 @@ pub fn rule(
     reason: Option<&str>,
 ) {
     nest(to, 4, |to| {
-        questions.into_iter().for_each(|asked| question(to, &asked));
+        questions.into_iter().for_each(|query| question(to, &query));
         if reason.is_some() {
             expression(to, "counter", |_| {});
         }
@@ -141,8 +141,8 @@ pub fn rule(
 }
 
 /// Loads a value and compares it.
-fn question(to: &mut Vec<u8>, asked: &Question) {
-    match asked.subject {
+fn question(to: &mut Vec<u8>, question: &Question) {
+    match question.subject {
         Subject::Meta(key) => expression(to, "meta", |to| {
             number(to, 1, VALUE_REGISTER);
             number(to, 2, key);
@@ -151,13 +151,17 @@ fn question(to: &mut Vec<u8>, asked: &Question) {
             number(to, 1, VALUE_REGISTER);
             number(to, 2, header as u32);
             number(to, 3, offset);
-            number(to, 4, u32::try_from(asked.value.len()).unwrap_or(u32::MAX));
+            number(
+                to,
+                4,
+                u32::try_from(question.value.len()).unwrap_or(u32::MAX),
+            );
         }),
     }
     expression(to, "cmp", |to| {
         number(to, 1, VALUE_REGISTER);
-        number(to, 2, asked.is_negated.into());
-        nest(to, 3, |to| attribute(to, 1, &asked.value));
+        number(to, 2, question.is_negated.into());
+        nest(to, 3, |to| attribute(to, 1, &question.value));
     });
 }
 

@@ -53,10 +53,12 @@ mod test {
 
     #[test]
     fn only_a_guest_that_may_reach_the_internet_resolves_outside_names() {
-        let (guest, group) = (guest(5), SecurityGroupId(1));
+        let guest = guest(5);
+        let group = SecurityGroupId(1);
         let forwards = |is_restricted, is_private, egress_to: Option<&str>| {
             let mut spec = fuzzing::network(&guest, true);
-            (spec.restrict_dns, spec.subnets[0].private) = (is_restricted, is_private);
+            spec.restrict_dns = is_restricted;
+            spec.subnets[0].private = is_private;
             spec.ports[&guest.instance].groups.push(group);
             let rule = egress_to.map(|range| RuleSpec {
                 id: SecurityRuleId(1),

@@ -76,7 +76,7 @@ fn name(text: &str) -> Name {
 
 impl Zone {
     /// Names of this network's ports, on all hosts.
-    pub fn of(spec: &NetworkSpec) -> Self {
+    pub fn for_network(spec: &NetworkSpec) -> Self {
         let empty = Self {
             internal: name("internal."),
             domain: Name::root(),
@@ -88,7 +88,7 @@ impl Zone {
         empty.updated(spec)
     }
 
-    /// The same as [`Zone::of`], from the differences to this zone's network.
+    /// The same as [`Zone::for_network`], from the differences to this zone's network.
     pub fn updated(&self, spec: &NetworkSpec) -> Self {
         let mut zone = Self {
             domain: name(&format!("{}.", domain_of(spec.name.as_str()))),
@@ -141,7 +141,7 @@ impl Zone {
     /// Records of a name in `.internal`; `None`: there is no such name.
     fn forward_records(&self, query: &Query) -> Option<Vec<Record>> {
         let kind = query.query_type();
-        let wants = |of: RecordType| kind == of || kind == RecordType::ANY;
+        let wants = |record_type: RecordType| kind == record_type || kind == RecordType::ANY;
         let mut records = Vec::new();
         let mut add = |data| {
             records.push(Record::from_rdata(query.name().clone(), TTL_SECONDS, data));

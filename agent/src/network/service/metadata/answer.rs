@@ -173,9 +173,9 @@ fn issue(headers: &HeaderMap, about: &About<'_>, tokens: &Tokens, now_ms: u64) -
         .filter(|ttl| (1..=TTL_SECONDS_MAX).contains(ttl))
         .ok_or(StatusCode::BAD_REQUEST)?;
     let guest = about.guest;
-    let mut found = text(tokens.issue(guest.instance, guest.epoch, now_ms, ttl));
-    found.ttl_seconds = Some(ttl);
-    Ok(found)
+    let mut response = text(tokens.issue(guest.instance, guest.epoch, now_ms, ttl));
+    response.ttl_seconds = Some(ttl);
+    Ok(response)
 }
 
 fn is_version(text: &str) -> bool {

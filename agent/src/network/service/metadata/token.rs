@@ -78,7 +78,8 @@ mod test {
     #[test]
     fn a_token_is_one_guests_for_its_time() {
         let tokens = Tokens::new(&[7; 32]);
-        let (instance, epoch) = (InstanceId(5), PlacementEpoch(2));
+        let instance = InstanceId(5);
+        let epoch = PlacementEpoch(2);
         let token = tokens.issue(instance, epoch, 1_000, 10);
         let valid =
             |instance, epoch, now_ms| tokens.is_valid(token.as_bytes(), instance, epoch, now_ms);
@@ -93,7 +94,8 @@ mod test {
     #[test]
     fn no_changed_byte_passes() {
         let tokens = Tokens::new(&[7; 32]);
-        let (instance, epoch) = (InstanceId(5), PlacementEpoch(2));
+        let instance = InstanceId(5);
+        let epoch = PlacementEpoch(2);
         let token = tokens.issue(instance, epoch, 1_000, 10);
         for at in 0..token.len() {
             let mut bytes = token.clone().into_bytes();

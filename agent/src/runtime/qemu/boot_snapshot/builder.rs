@@ -100,7 +100,9 @@ impl SnapshotBuilder {
         if !snapshots.has_space_for(&record.spec) || !snapshots.begin(&key) {
             return None;
         }
-        let (builder, snapshots, record) = (self.clone(), Arc::clone(snapshots), record.clone());
+        let builder = self.clone();
+        let snapshots = Arc::clone(snapshots);
+        let record = record.clone();
         tokio::spawn(async move {
             let turn = builder.turns.take(record.spec.project, &key);
             if let Some(_turn) = unneeded.run_until_cancelled(turn).await.flatten() {
@@ -141,12 +143,14 @@ impl SnapshotBuilder {
         limits: Limits,
     ) {
         // An earlier agent may have made it.
-        let (of, there) = (key.clone(), Arc::clone(snapshots));
-        let found = tokio::task::spawn_blocking(move || there.find(&of)).await;
-        if matches!(found, Ok(Some(_))) {
+        let wanted_key = key.clone();
+        let there = Arc::clone(snapshots);
+        let snapshot = tokio::task::spawn_blocking(move || there.find(&wanted_key)).await;
+        if matches!(snapshot, Ok(Some(_))) {
             return;
         }
-        let (begun, image) = (Instant::now(), &record.spec.image.disk_sha256);
+        let begun = Instant::now();
+        let image = &record.spec.image.disk_sha256;
         match self.make(snapshots, key, record, limits).await {
             Ok(()) => {
                 let seconds = begun.elapsed().as_secs_f32();
@@ -177,7 +181,7 @@ impl SnapshotBuilder {
             .mode(0o700)
             .create(&snapshots.directory)
             .map_err(fault)?;
-        let directory = Scratch(Directory::of(&snapshots.directory, spec.instance));
+        let directory = Scratch(Directory::for_instance(&snapshots.directory, spec.instance));
         let files = ImageFiles {
             disk: record.disk.clone(),
             boot: record.boot.clone(),
@@ -189,7 +193,8 @@ impl SnapshotBuilder {
             &files,
         );
         directory.0.write(&record).map_err(fault)?;
-        let (disk_mib, format) = (record.spec.disk_mib, record.spec.image.disk_format);
+        let disk_mib = record.spec.disk_mib;
+        let format = record.spec.image.disk_format;
         let disk = directory.0.overlay(spec.epoch);
         overlay::ensure(&disk, disk_mib, &record.disk, format).map_err(fault)?;
         let memory_mib = record.spec.memory_mib;
@@ -349,8 +354,8 @@ pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Err
 pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
     let capability = json!({ "capability": "x-ignore-shared", "state": true });
     let set = json!({ "capabilities": [capability] });
-    let told = control.execute("migrate-set-capabilities", set, None).await;
-    told.map(|_| ())
+    let result = control.execute("migrate-set-capabilities", set, None).await;
+    result.map(|_| ())
 }
 
 /// The builder VM's directory, which is removed on drop.

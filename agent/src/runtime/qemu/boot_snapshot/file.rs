@@ -85,10 +85,10 @@ pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
         }
         memory.write_all_at(&page, number * PAGE as u64)?;
     }
-    let found = reader.digest.finish();
-    let mut told = [0; digest::SHA256_OUTPUT_LEN];
-    reader.inner.read_exact(&mut told)?;
-    if found.as_ref() != told {
+    let computed = reader.digest.finish();
+    let mut stored = [0; digest::SHA256_OUTPUT_LEN];
+    reader.inner.read_exact(&mut stored)?;
+    if computed.as_ref() != stored {
         return Err(invalid("its checksum does not match"));
     }
     let memory = memory.into();

@@ -45,7 +45,7 @@ enum Form {
 impl Form {
     const ALL: [Self; 3] = [Self::Text, Self::Option, Self::Firmware];
 
-    fn of(self, uuid: Uuid) -> Vec<u8> {
+    fn encode(self, uuid: Uuid) -> Vec<u8> {
         match self {
             Self::Text => uuid.hyphenated().to_string().into_bytes(),
             Self::Option => [OPTION, uuid.simple().to_string().as_bytes()].concat(),
@@ -57,7 +57,7 @@ impl Form {
 /// Finds all occurrences of a UUID in a memory file. Blocks.
 pub fn find(memory: &File, uuid: Uuid) -> io::Result<Vec<Mark>> {
     let length = memory.metadata()?.len();
-    let forms = Form::ALL.map(|form| (form, form.of(uuid)));
+    let forms = Form::ALL.map(|form| (form, form.encode(uuid)));
     let mut marks = Vec::new();
     let mut piece = vec![0; PIECE_BYTES + FORM_BYTES_MAX - 1];
     let mut at = 0;
@@ -120,7 +120,7 @@ pub fn replace(pid: u32, marks: &[Mark], uuid: Uuid) -> io::Result<()> {
         .write(true)
         .open(format!("/proc/{pid}/mem"))?;
     for mark in marks {
-        memory.write_all_at(&mark.form.of(uuid), begin + mark.offset)?;
+        memory.write_all_at(&mark.form.encode(uuid), begin + mark.offset)?;
     }
     Ok(())
 }
@@ -148,7 +148,8 @@ mod test {
         let mut file = tempfile::tempfile().expect("file");
         let border = PIECE_BYTES as u64;
         let put = |offset: u64, form: Form| {
-            file.write_all_at(&form.of(UUID), offset).expect("written");
+            file.write_all_at(&form.encode(UUID), offset)
+                .expect("written");
             Mark { offset, form }
         };
         let expected = vec![

@@ -54,9 +54,10 @@ impl Qemu {
         if has_booted || has_volumes || !self.snapshots.has_space_for(spec) {
             return;
         }
-        let (snapshots, of) = (Arc::clone(&self.snapshots), key.clone());
-        let found = tokio::task::spawn_blocking(move || snapshots.find(&of)).await;
-        if matches!(found, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance).await {
+        let snapshots = Arc::clone(&self.snapshots);
+        let wanted_key = key.clone();
+        let snapshot = tokio::task::spawn_blocking(move || snapshots.find(&wanted_key)).await;
+        if matches!(snapshot, Ok(Some(_))) || self.snapshots.may_boot(&key, spec.instance).await {
             return;
         }
         let _need = self

@@ -44,7 +44,7 @@ fn fault(error: impl std::fmt::Display) -> DriverError {
 
 impl BootSnapshots {
     /// The snapshot that this guest can resume from. `None` if it has to boot.
-    pub async fn of(
+    pub async fn find_for(
         self: &Arc<Self>,
         config: &Settings,
         record: &Record,
@@ -54,9 +54,10 @@ impl BootSnapshots {
         if !is_disk_untouched(record, &directory.overlay(record.spec.epoch)) {
             return None;
         }
-        let (snapshots, of) = (Arc::clone(self), key.clone());
-        let found = tokio::task::spawn_blocking(move || snapshots.find(&of)).await;
-        Some((key, found.ok()??))
+        let snapshots = Arc::clone(self);
+        let wanted_key = key.clone();
+        let snapshot = tokio::task::spawn_blocking(move || snapshots.find(&wanted_key)).await;
+        Some((key, snapshot.ok()??))
     }
 
     /// Prepares the fallback to a boot by resetting the guest's disk. Discards the snapshot if no
@@ -73,7 +74,8 @@ impl BootSnapshots {
         }
         let path = disk.overlay(record.spec.epoch);
         std::fs::remove_file(&path).map_err(fault)?;
-        let (disk_mib, format) = (record.spec.disk_mib, record.spec.image.disk_format);
+        let disk_mib = record.spec.disk_mib;
+        let format = record.spec.image.disk_format;
         overlay::ensure(&path, disk_mib, &record.disk, format).map_err(fault)
     }
 }
@@ -88,7 +90,8 @@ impl BootSnapshot {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
-        let (source, path) = (disk.try_clone().map_err(fault)?, directory.overlay(epoch));
+        let source = disk.try_clone().map_err(fault)?;
+        let path = directory.overlay(epoch);
         let copy = move || {
             durable::write_with(&path, 0o600, |file| {
                 let mut source = File::open(format!("/proc/self/fd/{}", source.as_raw_fd()))?;

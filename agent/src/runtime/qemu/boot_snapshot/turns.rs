@@ -132,7 +132,8 @@ mod test {
 
     #[test]
     fn g7_a_build_is_cancelled_with_its_last_need() {
-        let (turns, key) = (Turns::default(), "image".to_owned());
+        let turns = Turns::default();
+        let key = "image".to_owned();
         let (first, unneeded) = turns.need(&key);
         let (second, again) = turns.need(&key);
         let unneeded = unneeded.expect("the first one builds");

@@ -48,19 +48,19 @@ pub struct Ended {
 }
 
 /// Starts the command once all input has arrived. Refuses a terminal or another user.
-pub fn run(agent: Arc<GuestAgent>, asked: &ExecCommand) -> Result<Running, Failed> {
+pub fn run(agent: Arc<GuestAgent>, request: &ExecCommand) -> Result<Running, Failed> {
     let refuse = |cause: &str| Err(Failed::from(DriverError::host(STEP, cause)));
-    if asked.terminal_size.is_some() {
+    if request.terminal_size.is_some() {
         return refuse("a virtual machine has no terminal for it; `cloudctl ssh` has one");
     }
-    if asked.user.is_some() {
+    if request.user.is_some() {
         return refuse("in a virtual machine it runs as root; `su` runs it as another user");
     }
     let env = ENVIRONMENT.into_iter();
-    let env = merged(env.chain(asked.env.iter().map(String::as_str)));
-    let mut words = asked.arguments.clone();
-    if !asked.working_dir.is_empty() {
-        let shell = ["sh", "-c", IN_DIRECTORY, &asked.working_dir].map(str::to_owned);
+    let env = merged(env.chain(request.env.iter().map(String::as_str)));
+    let mut words = request.arguments.clone();
+    if !request.working_dir.is_empty() {
+        let shell = ["sh", "-c", IN_DIRECTORY, &request.working_dir].map(str::to_owned);
         words.splice(0..0, shell);
     }
     let pipe = || pipe::pipe().map_err(fault(STEP));
@@ -140,7 +140,7 @@ fn ended(status: &Value) -> Ended {
     let signal = status["signal"].as_u64();
     let code = status["exitcode"].as_u64();
     let code = code.or(signal.map(|signal| signal.saturating_add(BY_SIGNAL)));
-    let said = |name: &str| {
+    let output_of = |name: &str| {
         let text = status[name].as_str().unwrap_or_default();
         BASE64.decode(text).unwrap_or_default()
     };
@@ -148,8 +148,8 @@ fn ended(status: &Value) -> Ended {
         code: code
             .and_then(|code| u8::try_from(code).ok())
             .unwrap_or(u8::MAX),
-        output: said("out-data"),
-        errors: said("err-data"),
+        output: output_of("out-data"),
+        errors: output_of("err-data"),
     }
 }
 
@@ -198,7 +198,7 @@ mod test {
 
     #[tokio::test]
     async fn what_only_a_login_can_is_refused() {
-        let agent = Arc::new(GuestAgent::of("/nowhere".into()));
+        let agent = Arc::new(GuestAgent::in_directory("/nowhere".into()));
         let terminal = ExecCommand {
             terminal_size: Some(TerminalSize::default()),
             ..ExecCommand::default()

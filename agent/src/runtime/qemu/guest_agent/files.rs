@@ -36,11 +36,12 @@ const PACK: &str = "[ -e \"$0/$1\" ] || [ -L \"$0/$1\" ] || \
 type Result<T> = std::result::Result<T, io::Error>;
 
 /// Copies through the pipes of what this returns.
-pub fn copy(agent: Arc<GuestAgent>, asked: &CopyFiles) -> Result<Running> {
+pub fn copy(agent: Arc<GuestAgent>, request: &CopyFiles) -> Result<Running> {
     let (input, archive) = pipe::pipe()?;
     let (mut says, output) = pipe::pipe()?;
     let (_, errors) = pipe::pipe()?;
-    let (path, into) = (asked.path.clone(), asked.into);
+    let path = request.path.clone();
+    let into = request.into;
     let ended = async move {
         let copied = match into {
             true => take(agent, &path, archive, &mut says).await,
@@ -68,9 +69,9 @@ async fn take(
     says: &mut pipe::Sender,
 ) -> Result<()> {
     let parent = split(path).0;
-    let said = script(&agent, POLL, [path, parent]).await?;
-    let (word, place) = said.split_once('\n').unwrap_or_default();
-    let mut scratch = Scratch::of(agent, place)?;
+    let output = script(&agent, POLL, [path, parent]).await?;
+    let (word, place) = output.split_once('\n').unwrap_or_default();
+    let mut scratch = Scratch::from_output(agent, place)?;
     let to = if word == "d" { path } else { parent };
     says.write_all(&word.as_bytes()[..1]).await?;
     scratch.open("w").await?;
@@ -92,7 +93,7 @@ async fn take(
 async fn give(agent: Arc<GuestAgent>, path: &str, says: &mut pipe::Sender) -> Result<()> {
     let (directory, name) = split(path);
     let place = script(&agent, PACK, [directory, name]).await?;
-    let mut scratch = Scratch::of(agent, &place)?;
+    let mut scratch = Scratch::from_output(agent, &place)?;
     scratch.open("r").await?;
     loop {
         let piece = scratch.read().await?;
@@ -134,8 +135,8 @@ struct Scratch {
 }
 
 impl Scratch {
-    fn of(agent: Arc<GuestAgent>, said: &str) -> Result<Self> {
-        let path = said.trim().to_owned();
+    fn from_output(agent: Arc<GuestAgent>, output: &str) -> Result<Self> {
+        let path = output.trim().to_owned();
         if !path.starts_with("/var/tmp/nube-") {
             return Err(io::Error::other(
                 "the guest did not create a temporary directory",
@@ -185,7 +186,8 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let (agent, handle) = (Arc::clone(&self.agent), self.handle.take());
+        let agent = Arc::clone(&self.agent);
+        let handle = self.handle.take();
         let remove = json!({ "path": "rm", "arg": ["-rf", self.path] });
         tokio::spawn(async move {
             if let Some(handle) = handle {

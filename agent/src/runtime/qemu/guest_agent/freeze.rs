@@ -129,7 +129,8 @@ pub fn mark_of(directory: &Path) -> PathBuf {
 
 /// Runs the hidden subcommand.
 pub fn run() -> ExitCode {
-    let (line, port) = (io::stdin(), io::stdout());
+    let line = io::stdin();
+    let port = io::stdout();
     let is_done = comes(&line, HELPER_S) && matches!(rustix::io::read(&line, &mut [0]), Ok(1));
     if is_done {
         return ExitCode::SUCCESS;

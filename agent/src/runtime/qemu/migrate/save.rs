@@ -282,8 +282,9 @@ impl Qemu {
         // That file need not survive a crash of the host.
         let last = read_json::<Machine>(&self.host.directory(id).path().join("machine.json"))
             .unwrap_or_default();
+        let is_current = |last: Machine| last.knows_sleep || last.run_id == saved.machine.run_id;
         ensure!(
-            last.is_none_or(|machine| machine.knows_sleep || machine.run_id == saved.machine.run_id),
+            last.is_none_or(is_current),
             "an older agent has booted it meanwhile"
         );
         let has_kvm = self.host.config.accelerator() == Accelerator::Kvm;

@@ -93,7 +93,8 @@ mod test {
 
     #[test]
     fn only_the_whole_file_opens_and_only_with_its_key() {
-        let (memory, mut file) = (b"a secret".repeat(70_000), Vec::new());
+        let memory = b"a secret".repeat(70_000);
+        let mut file = Vec::new();
         seal(&[1; 32], &memory[..], &mut file, || Ok(())).expect("sealed");
         assert!(!file.windows(8).any(|window| window == b"a secret"));
         let opens = |key, file: &[u8]| {

@@ -25,8 +25,8 @@ use crate::sandbox::watch::Live;
 use crate::transfer::{self, Progress, Target};
 use crate::volume::Disk;
 
-/// Passes over the memory in a row that leave no less than an earlier one. QEMU slows the guest down
-/// more with each, so few are needed.
+/// Passes over the memory in a row that leave no less than an earlier one. QEMU slows the guest
+/// down more with each, so few are needed.
 const FUTILE_PASSES_MAX: u64 = 100;
 /// QEMU's default of 128 MiB/s would leave most links idle.
 pub(super) const BYTES_PER_S_MAX: u64 = 10 << 30;
@@ -119,7 +119,8 @@ impl Qemu {
             return Err(explain(error));
         }
         nube_failpoint::reach("move-sent");
-        let (port, own) = (&record.spec.port, addresses(&record.spec.port));
+        let port = &record.spec.port;
+        let own = addresses(&record.spec.port);
         let flows = self
             .host
             .networks
@@ -192,7 +193,7 @@ impl Qemu {
         })
     }
 
-    /// Cancels what this move has begun in QEMU, and resumes the VM. Its connections must be closed.
+    /// Cancels what this move has begun in QEMU and resumes the VM. Its connections must be closed.
     pub(crate) async fn undo_departure(
         &self,
         record: &Record,
@@ -224,7 +225,8 @@ pub(super) async fn undo(control: &Qmp) -> Result<(), qmp::Error> {
             status["status"].as_str(),
             None | Some("completed" | "cancelled" | "failed")
         );
-        // The migration's thread sets the run state last, and could resume the guest under the jobs.
+        // The migration's thread sets the run state last, and could resume the guest under the
+        // jobs.
         if has_ended
             && control.ask("query-status").await?["status"] != "finish-migrate"
             && mirror::cancel(control).await?

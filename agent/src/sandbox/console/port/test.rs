@@ -13,7 +13,7 @@ use super::*;
 
 fn port() -> (tempfile::TempDir, Arc<Port>) {
     let directory = tempfile::tempdir().expect("directory");
-    let port = Arc::new(Port::of(directory.path()));
+    let port = Arc::new(Port::in_directory(directory.path()));
     (directory, port)
 }
 
@@ -50,7 +50,7 @@ async fn a_follower_gets_the_newest_and_then_each_line_once() {
         }
     }
     // The next agent starts its own count and finds the same log.
-    let port = Arc::new(Port::of(directory.path()));
+    let port = Arc::new(Port::in_directory(directory.path()));
     let mut after = port.follow(6);
     assert_eq!(next(&mut after).await, "onetwo");
     port.remove();

@@ -5,7 +5,7 @@ use crate::network::service::fuzzing;
 use crate::network::service::test::guest;
 
 fn zone(internet_gateway: bool) -> Zone {
-    Zone::of(&fuzzing::network(&guest(5), internet_gateway))
+    Zone::for_network(&fuzzing::network(&guest(5), internet_gateway))
 }
 
 fn question(text: &str, kind: RecordType) -> Message {
