@@ -105,7 +105,7 @@ pub struct Reconciler<D, I> {
     fetches: BTreeMap<InstanceId, AbortHandle>,
     /// The prepares and starts in progress, with the desired state that each serves.
     starts: BTreeMap<InstanceId, (Version, CancellationToken)>,
-    /// From the core's last `WakeAt`.
+    /// The time in the core's last `WakeAt`.
     wake_at_ms: Option<u64>,
     clock: Clock,
     deadline: Deadline,

@@ -30,7 +30,7 @@ pub struct Desired {
 }
 
 impl Desired {
-    /// For the reconciler's `Input::Incoming`.
+    /// Returns the instances that move here, for the reconciler's `Input::Incoming`.
     pub fn incoming(&self) -> BTreeMap<InstanceId, Option<Arc<GuestSpec>>> {
         let incoming = self
             .moves
@@ -41,7 +41,7 @@ impl Desired {
             .collect()
     }
 
-    /// For the reconciler's `Input::Departing`.
+    /// Returns the instances that move away, for the reconciler's `Input::Departing`.
     pub fn departing(&self) -> BTreeSet<InstanceId> {
         let sent = self
             .moves

@@ -56,7 +56,7 @@ const ATTEMPT_FIRST: Duration = Duration::from_millis(150);
 /// Each attempt may last longer than the one before, up to this: a guest on a
 /// busy host needs time to answer.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
-/// As in the public API.
+/// The public API has the same limit.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// Idle timeout of a stream, long enough for interactive sessions.
 const IDLE_MAX: Duration = Duration::from_secs(4 * 3600);

@@ -30,7 +30,7 @@ pub struct Device {
     pub mtu: u32,
     pub is_up: bool,
     mac: Option<[u8; 6]>,
-    /// With their prefix lengths.
+    /// The device's addresses, with their prefix lengths.
     pub addresses: Vec<(IpAddr, u8)>,
 }
 

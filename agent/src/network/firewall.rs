@@ -183,7 +183,7 @@ pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Tabl
     rules.set("elastic", &["ifname", "ipv4_addr"], pairs);
     rules.counter("foreign");
     rules.base_chain("forward", "filter", "forward", 0, "accept");
-    // First, so that established flows also stop using an address that has moved.
+    // This rule comes first, so that established flows also stop using an address that has moved.
     rules.rule(
         "forward",
         vec![

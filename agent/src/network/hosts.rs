@@ -19,7 +19,7 @@ pub struct Hosts {
     own: Option<Ipv4Addr>,
     keys: OwnKeys,
     handshake: watch::Sender<Option<PublicKeys>>,
-    /// From the leader's latest list; includes this host.
+    /// The hosts in the leader's latest list, including this one.
     known: BTreeMap<Ipv4Addr, PublicKeys>,
     guest_mtu: Option<u16>,
     /// The key and peers that WireGuard was last configured with.

@@ -41,7 +41,7 @@ pub enum Way {
 pub struct Plan {
     /// Device, address, prefix length.
     pub addresses: BTreeSet<(String, IpAddr, u8)>,
-    /// By range: first address and length.
+    /// The routes, by the first address and the length of their range.
     pub routes: BTreeMap<(IpAddr, u8), Way>,
     /// Device and address to MAC.
     pub neighbours: BTreeMap<(String, IpAddr), [u8; 6]>,

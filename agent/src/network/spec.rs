@@ -71,7 +71,7 @@ pub struct NetworkSpec {
     /// Elastic addresses that point into the network.
     pub elastic: BTreeMap<Ipv4Addr, ElasticSpec>,
     pub load_balancers: BTreeMap<LoadBalancerId, LoadBalancerSpec>,
-    /// For the metadata service. Older controllers do not send it.
+    /// The metadata service shows this. Older controllers do not send it.
     pub project: Option<ProjectId>,
     pub outside: outside::Outside,
     /// Outside names are resolved only for ports that may reach the internet.
@@ -85,7 +85,7 @@ pub struct SubnetSpec {
     pub gateway: Ipv4Addr,
     /// No traffic passes between it and the internet.
     pub private: bool,
-    /// For the metadata service. Older controllers do not send it.
+    /// The metadata service shows this. Older controllers do not send it.
     pub id: Option<SubnetId>,
 }
 
@@ -106,7 +106,7 @@ pub struct NetworkPortSpec {
     pub local: bool,
     /// Sorted; each is in `groups`.
     pub groups: Vec<SecurityGroupId>,
-    /// For the metadata service. Older controllers do not send it.
+    /// The metadata service shows this. Older controllers do not send it.
     pub image: Option<ImageId>,
     /// Per second, in each direction; 0 for no limit.
     pub bandwidth_mbit: u32,
@@ -147,7 +147,7 @@ pub enum Peer {
 /// An allow rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RuleSpec {
-    /// For explanations and counters.
+    /// The ID names the rule in explanations and counters.
     pub id: SecurityRuleId,
     /// To the guest; otherwise from it.
     pub ingress: bool,

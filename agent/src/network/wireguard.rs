@@ -187,7 +187,7 @@ async fn make(device: &str, inside: BorrowedFd<'_>) -> io::Result<()> {
     links.move_to(index, inside).await
 }
 
-/// In the inner namespace. The address is added last, and marks the device as complete.
+/// Runs in the inner namespace. The address is added last, and marks the device as complete.
 async fn switch_on(device: &str, own: Ipv4Addr) -> io::Result<()> {
     let links = Links::open()?;
     let index = links.require(device).await?;
@@ -196,7 +196,7 @@ async fn switch_on(device: &str, own: Ipv4Addr) -> io::Result<()> {
     links.address(index, own, 32).await
 }
 
-/// In the inner namespace.
+/// Runs in the inner namespace.
 fn configure(
     device: &str,
     key: &PrivateKey,

@@ -196,7 +196,7 @@ impl Ending {
 pub struct Failure {
     /// The verb that failed; none: the process crashed, or the disk is gone.
     pub verb: Option<Verb>,
-    /// For the owner: the cause and the next step.
+    /// The cause and the next step, for the owner.
     pub reason: String,
     /// `None` if it is retried only for a newer desired state.
     pub retry_at_ms: Option<u64>,

@@ -129,8 +129,8 @@ impl Journal {
         }
     }
 
-    /// Notes which cluster this host belongs to. A restored cluster is a new one, and counts on from
-    /// its backup, so the numbers of the previous cluster's orders are dropped.
+    /// Notes which cluster this host belongs to. A restored cluster is a new one, and counts on
+    /// from its backup, so the numbers of the previous cluster's orders are dropped.
     pub fn join(self, cluster: &str) -> Result<Self, Error> {
         let path = self.dir.join("cluster");
         match fs::read_to_string(&path) {

@@ -118,7 +118,7 @@ impl Runtime for Containers {
         }
     }
 
-    /// From the loop device, which counts in sectors of 512 bytes.
+    /// Reads the loop device, which counts in sectors of 512 bytes.
     async fn disk_traffic(&self, live: &Live) -> Option<[u64; 2]> {
         let mounted = freeze::disk_of(&live.run, &self.host.boot_id).ok()?;
         let device = rustix::fs::fstat(mounted).ok()?.st_dev;

@@ -38,7 +38,7 @@ pub struct Failed {
 }
 
 impl Failed {
-    /// From crun's error message.
+    /// Classifies a failure by crun's error message.
     pub fn from_message(reason: String) -> Self {
         let code = match reason.contains("not found in $PATH") {
             true => NOT_FOUND,

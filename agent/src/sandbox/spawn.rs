@@ -256,7 +256,7 @@ impl Orders {
             }
             check(libc::setsid())?;
             self.settle_in()?;
-            // Not earlier, because a uid change resets the parent death signal.
+            // This cannot come earlier, because a uid change resets the parent death signal.
             lifeline.bind()?;
             fencer.check()
         }

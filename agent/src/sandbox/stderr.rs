@@ -37,7 +37,7 @@ impl StderrTail {
         }
     }
 
-    /// As one printable line; empty when there were none.
+    /// Returns the output as one printable line, which is empty if there was none.
     pub fn text(&self) -> String {
         printable(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

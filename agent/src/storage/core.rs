@@ -98,7 +98,7 @@ pub enum Output {
     Begin { token: u64, job: Job },
     /// Stop the running job wherever it is, as a crash would.
     Abort(Key),
-    /// For the leader. It may be lost.
+    /// Send this to the leader. It may be lost.
     Report(StorageReport),
 }
 

@@ -62,7 +62,7 @@ impl LocalDriver {
                 Err(error) => unexplained.push(format!("instance {instance}: {error}")),
             }
         }
-        // After the removals, so that their processes are not listed.
+        // This comes after the removals, so that their processes are not listed.
         let mut by_uid = process::by_uid(&self.uids).map_err(fault)?;
         let mut recovered = Vec::new();
         let mut running: BTreeMap<u32, Vec<(InstanceId, PortSpec)>> = BTreeMap::new();

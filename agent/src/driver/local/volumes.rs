@@ -25,7 +25,7 @@ const STEP: &str = "prepare volume";
 pub(super) const CHANGE: Cause = Cause::Work("a change of its disks");
 /// A backup may arrive just before the desired state that lists its volume.
 const SYNC_MAX: Duration = Duration::from_secs(60);
-/// From the end of a process's control channel to its exit.
+/// The longest time from the end of a process's control channel to its exit.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn export(spec: &VolumeSpec, user: &User) -> Export {

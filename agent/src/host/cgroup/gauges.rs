@@ -23,7 +23,7 @@ pub struct Usage {
     /// Includes kernel memory.
     pub memory_bytes: u64,
     pub memory: Memory,
-    /// Since the cgroup was made.
+    /// The CPU time in user mode since the cgroup was created.
     pub user: Duration,
     pub system: Duration,
     /// Processes and threads.

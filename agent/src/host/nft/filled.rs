@@ -30,7 +30,7 @@ fn sum(elements: &[Element]) -> u64 {
 }
 
 impl Filled {
-    /// Also returns the whole table, which must be installed before any change.
+    /// The second result is the whole table, which must be installed before any change.
     pub fn new(rules: Table, elements: &[Element]) -> (Self, Table) {
         let mut whole = rules.clone();
         let filled = Self {

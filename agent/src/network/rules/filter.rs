@@ -22,7 +22,7 @@ use crate::host::nft::{Element, Rules};
 
 /// Conntrack entries per guest. The host's table holds 262,144 by default.
 const FLOWS_PER_GUEST_MAX: u32 = 16_384;
-/// For a network's guests on other hosts.
+/// The limit on the flows through a NAT gateway from a network's guests on other hosts.
 const FLOWS_PER_NAT_MAX: u32 = 65_536;
 
 /// Adds the drop counters, which are for debugging.
@@ -148,7 +148,7 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
 
     let chain = "to_forward";
     rules.base_chain(chain, "filter", "forward", 0, "drop");
-    // First, because every packet of a flow but the first matches here.
+    // This rule comes first, because every packet of a flow but the first matches here.
     let same = matches(marked(), json!(generation));
     rules.rule(chain, vec![same, established(), accept()]);
     for link in ["iifname", "oifname"] {

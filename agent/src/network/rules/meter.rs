@@ -35,7 +35,7 @@ pub fn create(life: u64) -> Value {
     for name in SETS {
         rules.counting_set(name, "ipv4_addr");
     }
-    // After the filter, so that dropped packets are not billed, and before SNAT.
+    // The chain runs after the filter, so that dropped packets are not billed, and before SNAT.
     rules.base_chain("to_forward", "filter", "forward", 10, "accept");
     let member = |field, set| matches(payload("ip", field), json!(set));
     rules.rule(

@@ -12,7 +12,7 @@ pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
     let chain = "to_prerouting";
     rules.base_chain(chain, "nat", "prerouting", -100, "accept");
     balance::translate(rules, chain, policy);
-    // Also for the network's own guests (hairpin NAT).
+    // The translation also applies to the network's own guests (hairpin NAT).
     let inward = policy
         .elastic()
         .map(|(public, private, _)| (public, private));

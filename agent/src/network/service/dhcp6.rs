@@ -16,7 +16,7 @@ use crate::network::tenant::GATEWAY_MAC;
 
 const ALL_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 1, 2);
 const SERVER: u16 = 547;
-/// As for IPv4; renewed after half of it.
+/// The lease is as long as for IPv4. A guest renews it after half of this time.
 const LEASE_SECONDS: u32 = 86_400;
 const DATAGRAM_BYTES_MAX: usize = 1_500;
 /// Longest identifier of a client (RFC 8415, 11.1).

@@ -39,7 +39,7 @@ impl PrivateKey {
         MontgomeryPoint::mul_base_clamped(self.0).to_bytes()
     }
 
-    /// For `wg`. Pass it through a pipe, never as an argument.
+    /// Returns the key as `wg` reads it. Pass it through a pipe, never as an argument.
     pub fn text(&self) -> String {
         BASE64_STANDARD.encode(self.0)
     }

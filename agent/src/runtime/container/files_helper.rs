@@ -32,7 +32,7 @@ pub struct Order {
     pub users: RawFd,
     /// See `Cgroups::open_procs`.
     pub cgroups: Vec<RawFd>,
-    /// In the container.
+    /// The path in the container.
     pub path: String,
     /// An archive comes on standard input. Otherwise one goes to standard output.
     pub into: bool,

@@ -30,7 +30,7 @@ pub struct Order {
     pub gauges: Gauges,
     /// Its cgroup of version 2, if the host has any.
     pub cgroup: Option<PathBuf>,
-    /// Data volumes, each with its open file, its mount point, and whether it is a container's root.
+    /// The data volumes: open file, mount point, and whether the volume is a container's root.
     pub volumes: Vec<(VolumeId, RawFd, String, bool)>,
 }
 

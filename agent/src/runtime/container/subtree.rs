@@ -62,7 +62,7 @@ impl Subtree {
         })
     }
 
-    /// For [`Subtree::join`].
+    /// Returns the descriptor that [`Subtree::join`] needs.
     pub fn procs(&self) -> RawFd {
         self.inside.as_raw_fd()
     }

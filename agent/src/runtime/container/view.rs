@@ -99,7 +99,7 @@ struct Times {
 }
 
 impl Texts {
-    /// For a container that starts now.
+    /// Creates the view of a container that starts now.
     fn new(share: Share, gauges: Gauges) -> io::Result<Self> {
         let lines = BufReader::new(File::open("/proc/cpuinfo")?).lines();
         let mut processor = String::new();

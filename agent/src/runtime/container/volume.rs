@@ -112,7 +112,7 @@ pub fn add_binds(config: &mut Value) -> io::Result<()> {
     Ok(())
 }
 
-/// In the shim's namespace. `is_root` says that the file is the root disk of some container.
+/// Runs in the shim's namespace. `is_root` means that the file is the root disk of some container.
 fn mount(
     id: VolumeId,
     (file, is_root): (&File, bool),
@@ -143,7 +143,7 @@ fn mount(
     fs::rename(format!("{at}.part"), note(id))
 }
 
-/// In the shim's namespace.
+/// Runs in the shim's namespace.
 fn unmount(id: VolumeId) -> io::Result<()> {
     unless_absent(fs::remove_file(note(id)))?;
     match rustix::mount::unmount(mount_point(id), UnmountFlags::empty()) {
@@ -343,7 +343,7 @@ fn open_directory(at: impl AsFd, path: &str, resolve: ResolveFlags) -> Result<Ow
     rustix::fs::openat2(at, path, flags, Mode::empty(), resolve)
 }
 
-/// In the container's namespace.
+/// Runs in the container's namespace.
 fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
     let top = open_directory(CWD, "/", ResolveFlags::empty())?;
     let mut parent = top.try_clone()?;
@@ -374,7 +374,8 @@ fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
     Ok(parent)
 }
 
-/// In the container's namespace, which could swap a directory for a link to another of its mounts.
+/// Runs in the container's namespace, which could swap a directory for a link to another of its
+/// mounts.
 fn unmount_in_container(place: &str, device: u64) -> io::Result<()> {
     let (parent, name) = place.rsplit_once('/').ok_or(io::ErrorKind::InvalidData)?;
     rustix::process::fchdir(open_directory(

@@ -123,7 +123,7 @@ impl<'a> StartMode<'a> {
         }
     }
 
-    /// Also after a move, because the guest keeps the devices that it has seen.
+    /// This holds also after a move, because the guest keeps the devices that it has seen.
     pub fn has_snapshot_memory(self) -> bool {
         !matches!(
             self,

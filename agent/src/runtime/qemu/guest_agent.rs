@@ -104,7 +104,7 @@ pub struct GuestAgent {
 }
 
 impl GuestAgent {
-    /// For the VM in this directory. Does not connect yet.
+    /// Returns the guest agent of the VM in this directory. It does not connect yet.
     pub fn in_directory(directory: PathBuf) -> Self {
         Self {
             directory,
@@ -113,7 +113,8 @@ impl GuestAgent {
         }
     }
 
-    /// For a paused guest. An agent that finds its port closed waits 100 ms before it reads again.
+    /// Connects while the guest is paused. An agent that finds its port closed waits 100 ms before
+    /// it reads again.
     pub async fn connect_early(&self) {
         // After an error, the first request connects and reports it.
         *self.unused.lock().await = socket::connect(&self.directory, socket::GUEST_AGENT)

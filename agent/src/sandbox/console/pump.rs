@@ -126,7 +126,7 @@ impl Pump {
         Connection { reader, source }
     }
 
-    /// Until the socket ends.
+    /// Copies until the socket ends.
     async fn copy(&mut self, connection: &mut Connection) {
         let mut patience = SECOND_CHECK;
         loop {

@@ -17,7 +17,7 @@ use crate::host::namespace::Namespace;
 
 /// Timeout per resolver. Guests retry after five seconds.
 const PATIENCE: Duration = Duration::from_millis(1_500);
-/// As many as the C library takes.
+/// The C library takes no more resolvers than this either.
 const RESOLVERS_MAX: usize = 3;
 /// For all networks of the host together, with a limit per network.
 const IN_FLIGHT_MAX: usize = 1_024;
