@@ -14,7 +14,7 @@ use super::fail;
 
 #[derive(Default)]
 pub struct Reports {
-    /// What each host has observed of an instance, starting with the observation that the state last
+    /// Each host's observations of an instance, starting with the one that the state last
     /// showed. An element is `None` while the host had nothing of the instance.
     history: BTreeMap<(NodeId, InstanceId), Vec<Option<ObservedInstance>>>,
     pub liars: BTreeSet<NodeId>,
@@ -57,7 +57,7 @@ impl Reports {
         }
     }
 
-    /// Checks each state that differs from the result of [`Self::before`] against its host's history.
+    /// Checks each state that has changed since [`Self::before`] against its host's history.
     pub fn after(&mut self, state: &State, before: Vec<(InstanceId, InstanceState)>) {
         let changed = |(id, old_state)| {
             state
