@@ -26,7 +26,8 @@ fn main() -> std::io::Result<()> {
         .write(true)
         .custom_flags(O_DIRECT)
         .open(device)?;
-    let (begun, count) = (Instant::now(), AtomicU64::new(0));
+    let begun = Instant::now();
+    let count = AtomicU64::new(0);
     let work = || {
         let mut space = vec![0x5a_u8; bytes + ALIGNMENT];
         let start = space.as_ptr().align_offset(ALIGNMENT);

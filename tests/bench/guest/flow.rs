@@ -52,7 +52,8 @@ fn take(mut client: TcpStream) -> io::Result<()> {
 fn give(mut stream: TcpStream, time: Duration) -> io::Result<()> {
     stream.set_write_timeout(Some(PATIENCE))?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    let (begun, block) = (Instant::now(), vec![0; BLOCK]);
+    let begun = Instant::now();
+    let block = vec![0; BLOCK];
     while begun.elapsed() < time {
         stream.write_all(&block)?;
     }

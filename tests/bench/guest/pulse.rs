@@ -28,7 +28,8 @@ fn main() -> std::io::Result<()> {
     socket.recv(&mut [0])?;
     println!("listening");
     let begun = Instant::now();
-    let (mut last, mut longest) = (begun, Duration::ZERO);
+    let mut last = begun;
+    let mut longest = Duration::ZERO;
     while begun.elapsed() < WINDOW {
         socket.recv(&mut [0])?;
         longest = longest.max(last.elapsed());

@@ -117,7 +117,8 @@ impl Recipe {
         let line = fs::read(process.join("cmdline"))?;
         let line = String::from_utf8(line)?;
         let all: Vec<&str> = line.trim_end_matches('\0').split('\0').collect();
-        let (mut arguments, mut boot) = (Vec::<String>::new(), Vec::new());
+        let mut arguments = Vec::<String>::new();
+        let mut boot = Vec::new();
         let mut rest = all.iter().skip(1);
         while let Some(&argument) = rest.next() {
             match (argument, arguments.last().map(String::as_str)) {
@@ -131,7 +132,9 @@ impl Recipe {
                 _ => arguments.push(argument.to_owned()),
             }
         }
-        let card = all.iter().find(|it| it.contains("virtio-net-pci"));
+        let card = all
+            .iter()
+            .find(|argument| argument.contains("virtio-net-pci"));
         let card: Value = serde_json::from_str(card.context("no network card")?)?;
         Ok(Self {
             program: fs::read_link(process.join("exe"))?,
@@ -198,7 +201,8 @@ impl Recipe {
         fs::copy(key.with_extension("pub"), dir.join("authorized-keys"))?;
         let id = rand::random::<u64>();
         let meta_data = format!("instance-id: i-{id:016x}\nlocal-hostname: by-hand\n");
-        let (mac, mtu) = (&self.mac, &self.mtu);
+        let mac = &self.mac;
+        let mtu = &self.mtu;
         let network = format!("address: 10.0.2.15/24\ngateway: 10.0.2.2\nmac: {mac}\nmtu: {mtu}\n");
         fs::write(dir.join("meta-data"), meta_data)?;
         fs::write(dir.join("network"), network)?;
@@ -225,7 +229,9 @@ impl Recipe {
                     format!("{name},file={}", files.join(file).display())
                 }
                 "-chardev" => {
-                    let id = argument.split(',').find_map(|it| it.strip_prefix("id="));
+                    let id = argument
+                        .split(',')
+                        .find_map(|option| option.strip_prefix("id="));
                     let id = id.unwrap_or_default();
                     let path = dir.join(format!("{id}.sock"));
                     format!("socket,id={id},path={},server=on,wait=off", path.display())
@@ -252,7 +258,8 @@ fn base_of(process: &Path, boot: &[PathBuf]) -> anyhow::Result<PathBuf> {
 fn wait_for_console_text(socket: &Path, text: &[u8]) -> anyhow::Result<()> {
     let mut console = eventually("a console", LIMIT, || Ok(UnixStream::connect(socket)?))?;
     console.set_read_timeout(Some(LIMIT))?;
-    let (mut seen, mut buffer) = (Vec::new(), [0; 4096]);
+    let mut seen = Vec::new();
+    let mut buffer = [0; 4096];
     while !seen.windows(text.len()).any(|window| window == text) {
         let len = console.read(&mut buffer)?;
         anyhow::ensure!(len > 0, "it ended: {}", String::from_utf8_lossy(&seen));

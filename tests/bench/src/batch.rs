@@ -24,13 +24,15 @@ pub async fn run(pair: &Pair, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(NODES)?;
     let endpoints = Endpoints::read(&cloud)?;
     let (rounds, launches) = if quick { (3, 16) } else { (3, 32) };
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..rounds {
         let addresses = endpoints.addresses(&cloud, true)?;
         ours.push(rate(&endpoints, &addresses, launches).await?);
         if let Some(etcd) = &pair.etcd {
             let length = Duration::from_secs(2);
-            let (target, addresses) = (Target::Etcd(etcd), etcd.addresses());
+            let target = Target::Etcd(etcd);
+            let addresses = etcd.addresses();
             theirs.push(load::run(&target, &addresses, CLIENTS, length).await?.rate);
         }
     }
@@ -72,7 +74,8 @@ async fn client(
     next: Arc<AtomicUsize>,
     launches: usize,
 ) -> anyhow::Result<usize> {
-    let (tenant, mut made) = (Tenant::default_on(channel), 0);
+    let tenant = Tenant::default_on(channel);
+    let mut made = 0;
     loop {
         let n = next.fetch_add(1, Ordering::Relaxed);
         if n >= launches {

@@ -29,7 +29,8 @@ pub fn last_month() -> anyhow::Result<UtcMonth> {
 }
 
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
-    let (python, month) = (duckdb::install()?, last_month()?);
+    let python = duckdb::install()?;
+    let month = last_month()?;
     let mut measurements = years::run(month, quick).await?;
     measurements.extend(serve::run(month, quick).await?);
     measurements.extend(close::run(month, &python, quick)?);

@@ -33,7 +33,9 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         let [small, large] = ["small", "large"].map(|size| format!("{size}.{ending}"));
         publish(dir, &small, small_mib, (tool, format))?;
         publish(dir, &large, 10 * small_mib, (tool, format))?;
-        let (mut ours, mut theirs, mut smaller) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
+        let mut smaller = Vec::new();
         for _ in 0..rounds {
             ours.push(import(dir, &large)?);
             theirs.push(by_hand(dir, &large, (tool, format))?);
@@ -41,14 +43,15 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         }
         let name = |what| format!("import of .{ending}, {} MiB in use, {what}", 10 * small_mib);
         let compare = |what, unit, (peer, costs): (&str, &[Cost]), of: fn(&Cost) -> f64| {
-            let [ours, theirs] = [&ours[..], costs].map(|it| it.iter().map(of).collect::<Vec<_>>());
+            let [ours, theirs] =
+                [&ours[..], costs].map(|runs| runs.iter().map(of).collect::<Vec<_>>());
             Measurement::beside(&name(what), unit, &ours, peer, &theirs)
         };
         let tenth = ("a tenth of the size", &smaller[..]);
         measurements.extend([
-            compare("time", "s", (PEER, &theirs), |it| it.wall_seconds)?.aim(Aim::AtMost(1.2)),
-            compare("CPU", "s", (PEER, &theirs), |it| it.cpu_seconds)?,
-            compare("memory", "MiB", tenth, |it| it.peak_mib)?.aim(Aim::AtMost(1.1)),
+            compare("time", "s", (PEER, &theirs), |cost| cost.wall_seconds)?.aim(Aim::AtMost(1.2)),
+            compare("CPU", "s", (PEER, &theirs), |cost| cost.cpu_seconds)?,
+            compare("memory", "MiB", tenth, |cost| cost.peak_mib)?.aim(Aim::AtMost(1.1)),
         ]);
     }
     Ok(measurements)

@@ -75,7 +75,8 @@ pub async fn run(quick: bool) -> Result<Vec<Measurement>> {
     let first = format!("127.0.0.1:{}", cloud.base_port());
     let channel = Endpoints::read(&cloud)?.connect(&first).await?;
     let (large, rounds) = if quick { (4_000, 21) } else { (10_000, 41) };
-    let (mut made, mut measurements) = (0, vec![assets(&session)?]);
+    let mut made = 0;
+    let mut measurements = vec![assets(&session)?];
     for size in [1_000, large] {
         Tenant::default_on(channel.clone())
             .fill(size - made, "", "")
@@ -118,7 +119,8 @@ async fn list(channel: &Channel, search: &str, token: &str) -> Result<ListInstan
 
 /// A search reaches it only after all others.
 async fn last_instance(channel: &Channel) -> Result<Instance> {
-    let (mut token, mut last) = (String::new(), None);
+    let mut token = String::new();
+    let mut last = None;
     loop {
         let mut page = list(channel, "", &token).await?;
         (token, last) = (page.next_page_token, page.instances.pop().or(last));
@@ -135,7 +137,8 @@ async fn list_page(
     search: &str,
     rounds: usize,
 ) -> Result<Measurement> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..rounds {
         let begun = Instant::now();
         let page = session.get(&format!("/instances?search={search}"))?;

@@ -46,7 +46,8 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
 
 /// Starts one container at a time, alternating between Nube and the baseline.
 fn in_turns(cloud: &Cloud, hand: &Hand, pairs: u32, title: &str) -> anyhow::Result<Measurement> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for pair in 1..=pairs {
         let name = format!("bench-{pair}");
         // The second start benefits from the page cache, so alternate the order.

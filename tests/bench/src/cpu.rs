@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Context;
 use nube_harness::Cloud;
 
-/// Milliseconds that these members have used, with the programs that they have run.
+/// Returns the CPU time in milliseconds of these members and of the programs that they have run.
 pub fn used_ms(cloud: &Cloud, members: &[String]) -> anyhow::Result<f64> {
     let mut sum = 0.0;
     for member in members {
@@ -15,9 +15,11 @@ pub fn used_ms(cloud: &Cloud, members: &[String]) -> anyhow::Result<f64> {
     Ok(sum)
 }
 
-/// `/proc` has this only in ticks, and an idle agent uses less than one.
+/// Reads the process's CPU clock, because `/proc` counts in ticks and an idle agent uses less than
+/// one.
 fn own_ms(pid: u32) -> anyhow::Result<f64> {
-    let (pid, mut clock) = (pid.try_into()?, 0);
+    let pid = pid.try_into()?;
+    let mut clock = 0;
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,

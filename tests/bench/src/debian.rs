@@ -42,7 +42,9 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         anyhow::ensure!(stage == "INSTANCE_STAGE_CONTINUED", "{stage}");
         Ok(())
     })?;
-    let (mut instant, mut cold, mut hand) = (Vec::new(), Vec::new(), Vec::new());
+    let mut instant = Vec::new();
+    let mut cold = Vec::new();
+    let mut hand = Vec::new();
     for _ in 0..rounds {
         for (more, times) in [(&[][..], &mut instant), (&["--cold"], &mut cold)] {
             times.push(login(&cloud, "timed", more)?);

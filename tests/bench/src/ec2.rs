@@ -76,7 +76,7 @@ impl Client {
 
     fn post(&self, url: &str, body: &str) -> Result<Vec<u8>> {
         let mut request = self.agent.post(url).header("accept-encoding", "identity");
-        for (name, value) in self.headers.iter().filter(|it| it.0 != "host") {
+        for (name, value) in self.headers.iter().filter(|(name, _)| *name != "host") {
             request = request.header(name.as_str(), value.as_str());
         }
         let mut reply = request.send(body)?;
@@ -109,7 +109,8 @@ pub async fn run(quick: bool) -> Result<Vec<Measurement>> {
     nube_harness::run(Command::new(install).arg("--moto"))?.ok()?;
     let cloud = simulated::up(HOSTS)?;
     let aws = Aws::new(&cloud)?;
-    let (moto, client) = (Moto::start(&aws)?, Client::new(&aws)?);
+    let moto = Moto::start(&aws)?;
+    let client = Client::new(&aws)?;
     eventually("moto answers", LIMIT, || client.post(&moto.url, DESCRIBE))?;
     let first = format!("127.0.0.1:{}", cloud.base_port());
     let channel = Endpoints::read(&cloud)?.connect(&first).await?;
@@ -126,8 +127,10 @@ pub async fn run(quick: bool) -> Result<Vec<Measurement>> {
 
     // The first round warms both servers up.
     let nube = &aws.settings["AWS_ENDPOINT_URL"];
-    let (our_kb, their_kb) = (client.describe(nube)?.1, client.describe(&moto.url)?.1);
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let our_kb = client.describe(nube)?.1;
+    let their_kb = client.describe(&moto.url)?.1;
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..if quick { 5 } else { 21 } {
         ours.push(client.describe(nube)?.0);
         theirs.push(client.describe(&moto.url)?.0);

@@ -118,7 +118,8 @@ impl Etcd {
     }
 
     async fn leader(&self) -> anyhow::Result<usize> {
-        let (mut own, mut leaders) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut leaders = Vec::new();
         for address in self.addresses() {
             let mut client = MaintenanceClient::new(self.connect(&address).await?);
             let status = client.status(StatusRequest {}).await?.into_inner();

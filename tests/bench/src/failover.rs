@@ -25,7 +25,8 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let mut pair = Pair::up().await?;
     let peer = pair.peer().await?;
     let kills = if quick { 3 } else { 7 };
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..kills {
         ours.push(kill_ours(&pair).await?);
         if pair.etcd.is_some() {

@@ -21,11 +21,11 @@ use crate::measurement::{Aim, Measurement};
 use crate::tenant::{Tenant, launch_of};
 
 const NETWORKS_PER_PROJECT: u32 = 50;
-/// They launch a hundred instances at a time, each as soon as its last call has returned.
+/// Each filler launches a hundred instances at a time, as soon as its last call has returned.
 const FILLERS: usize = 2;
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 const PROBES_AFTERWARDS: usize = 300;
-/// The probe's, so that the large one stays within the limit of ports.
+/// The probe has its own network, so that the large one stays within the limit of ports.
 const PROBE_NETWORK: &str = "probe";
 
 /// The latencies of the calls that succeeded, and the errors of the others.
@@ -108,10 +108,8 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (tenants, work) = plan(&cloud, &channels, projects, large).await?;
     let unreachable = count_unreachable(channels[0].clone()).await?;
 
-    let (begun, total) = (
-        Instant::now(),
-        work.len() as f64 * f64::from(INSTANCES_PER_LAUNCH_MAX),
-    );
+    let begun = Instant::now();
+    let total = work.len() as f64 * f64::from(INSTANCES_PER_LAUNCH_MAX);
     let filling = fill(&own, work).await?;
     for tenant in tenants.iter().chain([&own]) {
         tenant.settle().await?;
@@ -156,7 +154,8 @@ async fn plan(
     projects: u32,
     large: u32,
 ) -> anyhow::Result<(Vec<Tenant>, Vec<Work>)> {
-    let (mut tenants, mut work) = (Vec::new(), Vec::new());
+    let mut tenants = Vec::new();
+    let mut work = Vec::new();
     for (number, channel) in (0..projects).zip(channels.iter().cycle()) {
         let tenant = Tenant {
             channel: channel.clone(),
@@ -167,7 +166,7 @@ async fn plan(
             create.extend([quota, "unlimited"]);
         }
         cloud.ctl(&create)?;
-        for network in (0..NETWORKS_PER_PROJECT).map(|it| format!("net-{it}")) {
+        for network in (0..NETWORKS_PER_PROJECT).map(|number| format!("net-{number}")) {
             tenant.create_network(&network).await?;
             work.push((tenant.clone(), network));
         }
@@ -178,12 +177,14 @@ async fn plan(
     Ok((tenants, work))
 }
 
-/// The latencies are those of the fillers and of the probe together.
+/// Runs the launches, and returns the latencies of the fillers and of the probe together.
 async fn fill(own: &Tenant, work: Vec<Work>) -> anyhow::Result<Calls> {
-    let (work, next) = (Arc::new(work), Arc::new(AtomicU32::new(0)));
+    let work = Arc::new(work);
+    let next = Arc::new(AtomicU32::new(0));
     let mut fillers = JoinSet::new();
     for _ in 0..FILLERS {
-        let (work, next) = (Arc::clone(&work), Arc::clone(&next));
+        let work = Arc::clone(&work);
+        let next = Arc::clone(&next);
         fillers.spawn(async move {
             let mut calls = Calls::default();
             while let Some((tenant, network)) =
@@ -196,7 +197,8 @@ async fn fill(own: &Tenant, work: Vec<Work>) -> anyhow::Result<Calls> {
             calls
         });
     }
-    let (mut calls, mut shown) = (Calls::default(), Instant::now());
+    let mut calls = Calls::default();
+    let mut shown = Instant::now();
     while !fillers.is_empty() {
         calls.probe(own, PROBE_NETWORK).await;
         while let Some(done) = fillers.try_join_next().transpose()? {
@@ -247,11 +249,12 @@ async fn failover(cloud: &Cloud, endpoints: &Endpoints) -> anyhow::Result<Vec<Me
         .connect(&endpoints.addresses(cloud, true)?[0])
         .await?;
     let unreachable = count_unreachable(survivor.clone()).await?;
-    let (tenant, launch) = (Tenant::default_on(survivor), launch_of(1, "", ZONE));
+    let tenant = Tenant::default_on(survivor);
+    let launch = launch_of(1, "", ZONE);
     let leader = cloud.process(&format!("controller-{}", cloud.leader()?))?;
     let begun = Instant::now();
     leader.kill()?;
-    // The request id makes it one launch.
+    // The request id keeps a retry from launching a second instance.
     while let Err(error) = tenant.run(launch.clone()).await {
         anyhow::ensure!(begun.elapsed() < LIMIT, error);
         sleep(Duration::from_millis(10)).await;

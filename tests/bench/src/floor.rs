@@ -17,7 +17,8 @@ impl Floor {
 
     /// The duration of each append and sync, in milliseconds.
     pub fn run(&mut self, length: Duration) -> anyhow::Result<Vec<f64>> {
-        let (begun, mut times) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut times = Vec::new();
         while begun.elapsed() < length {
             let one = Instant::now();
             self.0.write_all(&[7; 512])?;

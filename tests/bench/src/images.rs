@@ -48,7 +48,8 @@ fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
         .iter()
         .filter_map(|file| Some(copy.join(file.file_name()?)))
         .collect();
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..rounds {
         ours.push(seconds(|| {
             let path = image.to_str().context("a UTF-8 path")?;
@@ -73,7 +74,8 @@ fn imports(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
 /// Times a clone until its disk is stored and it has a host.
 fn clones(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
     let base = nube_harness::micro_image()?.join("disk.qcow2");
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 0..rounds {
         let name = format!("clone-{round}");
         ours.push(seconds(|| {
@@ -116,7 +118,8 @@ fn crowds(cloud: &Cloud, rounds: u32) -> anyhow::Result<Measurement> {
         anyhow::ensure!(stage == "INSTANCE_STAGE_CONTINUED", "{stage}");
         Ok(())
     })?;
-    let (mut instant, mut cold) = (Vec::new(), Vec::new());
+    let mut instant = Vec::new();
+    let mut cold = Vec::new();
     for round in 0..rounds {
         instant.push(launch(&format!("instant-{round}"), &[])?);
         cold.push(launch(&format!("cold-{round}"), &["--cold"])?);

@@ -135,7 +135,8 @@ fn through_cloud(cloud: &Cloud, name: &str) -> anyhow::Result<Vec<(String, f64)>
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
-    let (mut stages, mut told) = (Vec::new(), String::new());
+    let mut stages = Vec::new();
+    let mut told = String::new();
     for line in BufReader::new(child.stderr.take().context("stderr")?).lines() {
         let line = line?;
         let stage = line.split(": ").nth(1).unwrap_or_default();

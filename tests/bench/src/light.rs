@@ -33,12 +33,12 @@ use crate::endpoints::Endpoints;
 use crate::launch::LIMIT;
 
 pub const ZONE: &str = "light";
-/// On loopback, because a real host sends WireGuard's handshakes to its peers.
+/// The addresses are on loopback, because a real host sends WireGuard's handshakes to its peers.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 0);
 
-/// Dropping it ends the hosts.
+/// The running hosts, which end when this value is dropped.
 pub struct Hosts {
-    /// Their own, so that a measured call does not queue behind them.
+    /// The hosts have their own runtime, so that a measured call does not queue behind them.
     runtime: Option<Runtime>,
     counts: Arc<Counts>,
 }
@@ -58,16 +58,18 @@ pub fn raise_file_limit() -> anyhow::Result<()> {
 }
 
 impl Hosts {
-    /// Returns when all are ready.
+    /// Starts `count` hosts, and returns when all are ready.
     pub fn start(cloud: &Cloud, endpoints: &Endpoints, count: u32) -> anyhow::Result<Self> {
         let read = |name| fs::read_to_string(cloud.dir().join("controller-1").join(name));
         let issuer =
             Issuer::from_ca_cert_pem(&read("ca.pem")?, KeyPair::from_pem(&read("ca.key")?)?)?;
         let config: toml::Table = read("controller.toml")?.parse()?;
         let cluster = config["cluster_id"].as_str().context("a cluster id")?;
-        let (runtime, counts) = (Runtime::new()?, Arc::<Counts>::default());
+        let runtime = Runtime::new()?;
+        let counts = Arc::<Counts>::default();
         for number in 1..=count {
-            let (hello, key) = (hello(number), KeyPair::generate()?);
+            let hello = hello(number);
+            let key = KeyPair::generate()?;
             let mut params = CertificateParams::default();
             let uri = format!("nube://{cluster}/agent/{}", hello.node_id);
             params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
@@ -90,7 +92,7 @@ impl Hosts {
             let list = cloud.json(&["node", "list"])?;
             let nodes = list["nodes"].as_array().into_iter().flatten();
             let ready = nodes
-                .filter(|it| it["zone"] == ZONE && it["state"] == "NODE_STATE_READY")
+                .filter(|node| node["zone"] == ZONE && node["state"] == "NODE_STATE_READY")
                 .count();
             anyhow::ensure!(ready == count as usize, "{ready} are");
             Ok(())
@@ -98,7 +100,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// How often a host's view differed from the leader's digest.
+    /// Returns how often a host's view differed from the leader's digest.
     pub fn mismatches(&self) -> u64 {
         self.counts.mismatches.load(Ordering::Relaxed)
     }
@@ -228,7 +230,8 @@ impl Host {
         for output in self.hub.handle(now_ms, input) {
             match output {
                 HubOutput::Send(link, message) => {
-                    // As in the agent: the hub repeats what a full or closed queue loses.
+                    // The agent ignores this error too, because the hub repeats what a full or
+                    // closed queue loses.
                     let _ = self
                         .links
                         .get(&link)
@@ -284,7 +287,7 @@ async fn session(
         .await?
         .into_inner();
     events.send((link, LinkEvent::Up(up))).await?;
-    while let Some(message) = down.message().await?.and_then(|it| it.message) {
+    while let Some(message) = down.message().await?.and_then(|envelope| envelope.message) {
         events.send((link, LinkEvent::Received(message))).await?;
     }
     Ok(())

@@ -59,7 +59,8 @@ pub async fn run(
 
 /// Returns the latencies of writes completed between `begin` and `end`, and the error count.
 async fn client(mut writer: Writer, begin: Instant, end: Instant) -> (Vec<f64>, u64) {
-    let (mut times_ms, mut errors) = (Vec::new(), 0);
+    let mut times_ms = Vec::new();
+    let mut errors = 0;
     loop {
         let asked = Instant::now();
         let answer = writer.write().await;

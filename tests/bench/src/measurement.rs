@@ -20,7 +20,8 @@ impl Spread {
     pub fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
-        let (low, high) = (sorted.len().checked_sub(1)? / 2, sorted.len() / 2);
+        let low = sorted.len().checked_sub(1)? / 2;
+        let high = sorted.len() / 2;
         Some(Self {
             median: (sorted[low] + sorted[high]) / 2.0,
             min: sorted[0],
@@ -107,9 +108,9 @@ impl Measurement {
         let ratio = measurement
             .peer
             .as_ref()
-            .map(|it| measurement.ours.median / it.spread.median);
+            .map(|peer| measurement.ours.median / peer.spread.median);
         Ok(Self {
-            ratio: ratio.and_then(|it| Spread::of(&[it])),
+            ratio: ratio.and_then(|ratio| Spread::of(&[ratio])),
             ..measurement
         })
     }

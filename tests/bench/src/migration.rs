@@ -34,7 +34,8 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let recipe = Recipe::of(&cloud.json(&["show", "mover"])?)?;
     let peer = cloud.json(&["show", "peer"])?;
     let peer = peer["private_ip"].as_str().context("an address")?;
-    let (mut ours, mut bare) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut bare = Vec::new();
     for round in 0..if quick { 3 } else { 9 } {
         cloud.ssh("mover", &[&sender(peer, PORT)])?;
         let listener = cloud.command(&["ssh", "peer", "--", "./pulse", "listen", PORT])?;

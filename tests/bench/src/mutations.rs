@@ -103,7 +103,8 @@ impl Row {
             if ours {
                 self.ours(pair, clients, length).await?;
             } else if let Some(etcd) = &pair.etcd {
-                let (target, addresses) = (Target::Etcd(etcd), etcd.by_role(self.spread).await?);
+                let target = Target::Etcd(etcd);
+                let addresses = etcd.by_role(self.spread).await?;
                 let sum = load::run(&target, &addresses, clients, length).await?;
                 self.theirs.push(sum.rate);
                 self.p99_ms[1].push(sum.permille(990));
@@ -151,7 +152,9 @@ impl Row {
 /// The latency of one client on the leader, relative to `fdatasync` measured around it.
 async fn latency(pair: &Pair, rounds: usize, length: Duration) -> anyhow::Result<Vec<Measurement>> {
     let mut floor = Floor::open(pair.cloud.scratch())?;
-    let (mut ours, mut theirs, mut disk) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
+    let mut disk = Vec::new();
     for _ in 0..rounds {
         let mut sorted = floor.run(length / 4)?;
         let addresses = pair.endpoints.addresses(&pair.cloud, false)?;

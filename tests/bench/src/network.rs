@@ -47,7 +47,7 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     }
     let machines = if has_kvm { "use KVM" } else { "are emulated" };
     let note = format!("encrypted by {}; the machines {machines}", ways.encrypts()?);
-    Ok(rows.into_iter().map(|it| it.note(&note)).collect())
+    Ok(rows.into_iter().map(|row| row.note(&note)).collect())
 }
 
 /// Two guests on different hosts. The first sends and the second receives.
@@ -81,7 +81,8 @@ impl<'a> Guests<'a> {
         ways: &Ways,
         (pairs, flows): (u32, usize),
     ) -> anyhow::Result<Measurement> {
-        let (mut encrypted, mut clear) = (Vec::new(), Vec::new());
+        let mut encrypted = Vec::new();
+        let mut clear = Vec::new();
         for pair in 0..pairs {
             // Alternate which path goes first.
             let order = match pair % 2 {

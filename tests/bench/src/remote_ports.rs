@@ -37,7 +37,8 @@ struct Site {
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (many, rounds) = if quick { (3_000, 3) } else { (10_000, 9) };
     light::raise_file_limit()?;
-    let (mut small, mut large) = (Site::up(FEW).await?, Site::up(many).await?);
+    let mut small = Site::up(FEW).await?;
+    let mut large = Site::up(many).await?;
     for _ in 0..rounds {
         small.round().await?;
         large.round().await?;
@@ -47,8 +48,11 @@ pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         Measurement::beside(&name, "ms", of(&large), &format!("{FEW} ports"), of(&small))
     };
     Ok(vec![
-        row("launch until its port is reachable", |it| &it.reachable_ms)?.aim(Aim::AtMost(1.5)),
-        row("the agent's CPU per port", |it| &it.cpu_ms)?,
+        row("launch until its port is reachable", |samples| {
+            &samples.reachable_ms
+        })?
+        .aim(Aim::AtMost(1.5)),
+        row("the agent's CPU per port", |samples| &samples.cpu_ms)?,
     ])
 }
 
@@ -113,11 +117,11 @@ impl Site {
     }
 }
 
-/// Those of tenants' networks, of all agents on this machine.
+/// Returns the namespaces of tenants' networks, for all agents on this machine.
 fn network_namespaces() -> anyhow::Result<BTreeSet<String>> {
     let entries = std::fs::read_dir("/run/netns")?.flatten();
-    let names = entries.map(|it| it.file_name().to_string_lossy().into_owned());
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
     Ok(names
-        .filter(|it| it.starts_with("nb") && !it.ends_with("-hosts"))
+        .filter(|name| name.starts_with("nb") && !name.ends_with("-hosts"))
         .collect())
 }

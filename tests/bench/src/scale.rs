@@ -49,7 +49,8 @@ fn in_process(large: u64, rounds: usize) -> anyhow::Result<Vec<Measurement>> {
         cluster.launch_to(size)?;
         cluster.run_all()?;
     }
-    let (mut launches, mut lists) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let mut launches = [Vec::new(), Vec::new()];
+    let mut lists = [Vec::new(), Vec::new()];
     for _ in 0..rounds {
         for (place, cluster) in clusters.iter_mut().enumerate() {
             launches[place].push(launch_us(cluster)?);
@@ -111,7 +112,8 @@ async fn real(large: u32) -> anyhow::Result<Vec<Measurement>> {
     let small = u32::try_from(SMALL)?;
     tenant.fill(small - MEASURED, "", "").await?;
     let few = costs(&cloud, &tenant).await?;
-    let (begun, rest) = (Instant::now(), large - small - MEASURED);
+    let begun = Instant::now();
+    let rest = large - small - MEASURED;
     tenant.fill(rest, "", "").await?;
     let rate = f64::from(rest) / begun.elapsed().as_secs_f64();
     let many = costs(&cloud, &tenant).await?;
@@ -127,23 +129,26 @@ async fn real(large: u32) -> anyhow::Result<Vec<Measurement>> {
     };
     let filling = format!("filling to {large} running instances");
     Ok(vec![
-        row("CPU per launch", |it| &it.cpu_ms)?.aim(Aim::AtMost(1.5)),
-        row("CPU of a lone launch", |it| &it.lone_cpu_ms)?.aim(Aim::AtMost(1.5)),
-        row("launch until running", |it| &it.until_running_ms)?,
-        row("middle page", |it| &it.page_ms)?.aim(Aim::AtMost(RATIO_MAX)),
+        row("CPU per launch", |samples| &samples.cpu_ms)?.aim(Aim::AtMost(1.5)),
+        row("CPU of a lone launch", |samples| &samples.lone_cpu_ms)?.aim(Aim::AtMost(1.5)),
+        row("launch until running", |samples| &samples.until_running_ms)?,
+        row("middle page", |samples| &samples.page_ms)?.aim(Aim::AtMost(RATIO_MAX)),
         Measurement::alone(&filling, "1/s", &[rate])?.aim(Aim::AtLeast(1_000.0)),
     ])
 }
 
 async fn costs(cloud: &Cloud, tenant: &Tenant) -> anyhow::Result<Costs> {
-    let (mut costs, token) = (Costs::default(), tenant.settle().await?);
+    let mut costs = Costs::default();
+    let token = tenant.settle().await?;
     let used_ms = || cpu::used_ms(cloud, &cloud.members());
     for _ in 0..LONE_ROUNDS {
         sleep(SPREAD).await;
-        let (before, begun) = (used_ms()?, Instant::now());
+        let before = used_ms()?;
+        let begun = Instant::now();
         sleep(SPREAD * LONE).await;
         let idle_per_s = (used_ms()? - before) / begun.elapsed().as_secs_f64();
-        let (before, begun) = (used_ms()?, Instant::now());
+        let before = used_ms()?;
+        let begun = Instant::now();
         for _ in 0..LONE {
             tenant.run(launch_of(1, "", "")).await?;
             sleep(SPREAD).await;

@@ -21,7 +21,8 @@ const POLL: Duration = Duration::from_millis(50);
 
 pub async fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let cloud = simulated::up(HOSTS)?;
-    let (mut small, mut large) = (Vec::new(), Vec::new());
+    let mut small = Vec::new();
+    let mut large = Vec::new();
     for _ in 0..if quick { 1 } else { 3 } {
         for (size, times) in [(SMALL, &mut small), (LARGE, &mut large)] {
             let create = format!(

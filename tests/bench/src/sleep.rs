@@ -29,14 +29,10 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
     cloud.import("micro-container")?;
     let rule = "security-group add-rule default --protocol tcp --port 22 --from 0.0.0.0/0";
     cloud.ctl(&Vec::from_iter(rule.split(' ')))?;
-    let (vm, container) = (
-        launch(cloud, "micro", "vm")?,
-        launch(cloud, "micro-container", "box")?,
-    );
-    let (recipe, dir) = (
-        Recipe::of(&cloud.json(&["show", "vm"])?)?,
-        &cloud.scratch().join("bare"),
-    );
+    let vm = launch(cloud, "micro", "vm")?;
+    let container = launch(cloud, "micro-container", "box")?;
+    let recipe = Recipe::of(&cloud.json(&["show", "vm"])?)?;
+    let dir = &cloud.scratch().join("bare");
     sleep(cloud, "vm")?;
     recipe.prepare(dir)?;
     let machine = recipe.start(dir, dir, &[])?;
@@ -46,7 +42,9 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
         std::process::Stdio::null(),
     )?;
     save(machine, dir)?;
-    let (mut ours, mut bare, mut thawed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut bare = Vec::new();
+    let mut thawed = Vec::new();
     for _ in 0..if quick { 5 } else { 11 } {
         ours.push(first_byte_ms(vm, Instant::now())?);
         sleep(cloud, "vm")?;
@@ -66,7 +64,7 @@ pub fn run(quick: bool) -> Result<Vec<Measurement>> {
     ])
 }
 
-/// Returns the public address of its SSH server.
+/// Launches an instance, and returns the public address of its SSH server.
 fn launch(cloud: &Cloud, image: &str, name: &str) -> Result<SocketAddr> {
     cloud.ctl(&["launch", image, "--name", name, "--cold"])?;
     // With a guest agent, a wake includes setting the clock.
@@ -98,7 +96,7 @@ fn await_status(machine: &Machine, status: &str) -> Result<()> {
     let begun = Instant::now();
     loop {
         match machine.qmp("query-status", &json!({})) {
-            Ok(it) if it["status"] == status => return Ok(()),
+            Ok(reply) if reply["status"] == status => return Ok(()),
             other => ensure!(begun.elapsed() < LIMIT, "not {status}: {other:?}"),
         }
         // A longer pause would inflate the baseline.
@@ -106,7 +104,7 @@ fn await_status(machine: &Machine, status: &str) -> Result<()> {
     }
 }
 
-/// Through a socket, because QEMU's sandbox lets it start no program.
+/// Saves the VM through a socket, because QEMU's sandbox lets it start no program.
 fn save(machine: Machine, dir: &Path) -> Result<()> {
     let socket = dir.join("save.sock");
     let listener = UnixListener::bind(&socket)?;
@@ -123,9 +121,10 @@ fn save(machine: Machine, dir: &Path) -> Result<()> {
     Ok(std::fs::remove_file(socket)?)
 }
 
-/// Saves it again afterwards, so that the memory matches the disk.
+/// Times a restore. The VM is saved again afterwards, so that its memory matches its disk.
 fn restore_ms(recipe: &Recipe, dir: &Path) -> Result<f64> {
-    let (memory, begun) = (File::open(dir.join("memory"))?, Instant::now());
+    let memory = File::open(dir.join("memory"))?;
+    let begun = Instant::now();
     let machine = recipe.start_reading(memory.into(), (dir, dir), &["-incoming", "fd:0"])?;
     await_status(&machine, "paused")?;
     machine.qmp("cont", &json!({}))?;

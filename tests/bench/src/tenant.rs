@@ -121,7 +121,8 @@ impl Tenant {
 
     /// Waits until all instances are running, and returns the token of a page in the middle.
     pub async fn settle(&self) -> anyhow::Result<String> {
-        let (begun, mut tokens) = (Instant::now(), vec![String::new()]);
+        let begun = Instant::now();
+        let mut tokens = vec![String::new()];
         loop {
             let page = self
                 .page(&tokens[tokens.len() - 1], PAGE_SIZE_MAX / 2)
@@ -129,7 +130,7 @@ impl Tenant {
             if let Some(late) = page
                 .instances
                 .iter()
-                .find(|it| it.state() != InstanceState::Running)
+                .find(|instance| instance.state() != InstanceState::Running)
             {
                 anyhow::ensure!(begun.elapsed() < LIMIT, "not running: {late:?}");
                 tokio::time::sleep(Duration::from_millis(50)).await;

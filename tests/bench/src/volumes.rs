@@ -41,7 +41,8 @@ pub fn run(quick: bool) -> anyhow::Result<Vec<Measurement>> {
         lab.ctl(&["ssh-key", "generate", "me"])?;
         lab.ctl(&["launch", "micro", "--name", "vm", "--cold"])?;
         lab.ctl(&["scp", &text(&program)?, "vm:blocks"])?;
-        let (file, conf) = (lab.scratch().join("bare.raw"), ceph.client_conf());
+        let file = lab.scratch().join("bare.raw");
+        let conf = ceph.client_conf();
         std::fs::File::create(&file)?.set_len(64 << 20)?;
         let mut rbd = Command::new("rbd");
         rbd.args(["create", "bare", "--size", "64M", "--id", "nube", "--conf"]);
@@ -76,10 +77,8 @@ fn compare(
     eventually("the guest has the device", LIMIT, || {
         ours("test -b /dev/vdb")
     })?;
-    let (recipe, dir) = (
-        Recipe::of(&lab.json(&["show", "vm"])?)?,
-        lab.scratch().join(format!("bare-{backend}")),
-    );
+    let recipe = Recipe::of(&lab.json(&["show", "vm"])?)?;
+    let dir = lab.scratch().join(format!("bare-{backend}"));
     recipe.prepare(&dir)?;
     let node = json!({ "driver": "raw", "node-name": "data", "file": file }).to_string();
     // Without an address, it would take the root disk's slot.
@@ -90,7 +89,8 @@ fn compare(
     let mut measurements = Vec::new();
     for (name, pattern) in PATTERNS {
         let command = format!("./blocks /dev/vdb {pattern}");
-        let (mut rates, mut bare_rates) = (Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut bare_rates = Vec::new();
         for _ in 0..rounds {
             rates.push(ours(&command)?.trim().parse()?);
             bare_rates.push(bare.ssh(&command, Stdio::null())?.trim().parse()?);

@@ -27,10 +27,8 @@ fn answer(mut client: &TcpStream) -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    let (udp, tcp) = (
-        UdpSocket::bind("0.0.0.0:80")?,
-        TcpListener::bind("0.0.0.0:80")?,
-    );
+    let udp = UdpSocket::bind("0.0.0.0:80")?;
+    let tcp = TcpListener::bind("0.0.0.0:80")?;
     // With the default of 128, the guest itself would drop most of a burst.
     assert_eq!(listen(tcp.as_raw_fd(), 2048), 0);
     std::thread::spawn(move || {
@@ -38,6 +36,8 @@ fn main() -> Result<()> {
             drop(udp.send_to(next().to_string().as_bytes(), from));
         }
     });
-    tcp.incoming().flatten().for_each(|it| drop(answer(&it)));
+    tcp.incoming()
+        .flatten()
+        .for_each(|stream| drop(answer(&stream)));
     Ok(())
 }

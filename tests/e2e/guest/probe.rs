@@ -180,7 +180,9 @@ fn ticks(to: SocketAddr, time: Duration) {
     println!("connected");
     stream.set_nodelay(true).expect("nodelay");
     stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
-    let (begun, mut longest, mut count) = (Instant::now(), Duration::ZERO, 0);
+    let begun = Instant::now();
+    let mut longest = Duration::ZERO;
+    let mut count = 0;
     let mut byte = [b'.'];
     while begun.elapsed() < time {
         let sent = Instant::now();

@@ -46,10 +46,10 @@ const LENGTH: u32 = size_of::<LinkAddress>() as u32;
 
 fn open(link: &str) -> (c_int, LinkAddress) {
     let name = CString::new(link).expect("a name");
-    // SAFETY: a terminated string.
+    // SAFETY: the name ends with a zero byte.
     let index = unsafe { if_nametoindex(name.as_ptr()) };
     assert!(index > 0, "no link {link}");
-    // SAFETY: no pointers.
+    // SAFETY: the call takes no pointers.
     let socket = unsafe { socket(AF_PACKET, SOCK_RAW, ALL.to_be().into()) };
     assert!(socket >= 0, "{}", std::io::Error::last_os_error());
     let address = LinkAddress {
@@ -69,7 +69,8 @@ pub fn listen(link: &str, texts: &[&str]) {
     let (socket, _) = open(link);
     println!("listening");
     let input = std::thread::spawn(|| std::io::stdin().lines().count());
-    let (mut unheard, mut frame) = (texts.to_vec(), [0_u8; 2048]);
+    let mut unheard = texts.to_vec();
+    let mut frame = [0_u8; 2048];
     loop {
         // Read before the socket, so that every frame that came earlier is seen.
         let is_over = input.is_finished();
@@ -138,13 +139,8 @@ pub fn forge(link: &str, own_host: Ipv4Addr, host: Ipv4Addr, number: u32, victim
     transmit(link, &ether(GATEWAY_MAC, own.mac, 0x0800, &packet));
 }
 
-/// Like [`forge`], from a host's IP address and to the broadcast MAC address.
-pub fn pretend(
-    link: &str,
-    hosts: (Ipv4Addr, Ipv4Addr),
-    number: u32,
-    guests: (Ipv4Addr, Ipv4Addr),
-) {
+/// Sends a packet like [`forge`], but from a host's IP address and to the broadcast MAC address.
+pub fn pretend(link: &str, hosts: (Ipv4Addr, Ipv4Addr), number: u32, guests: (Ipv4Addr, Ipv4Addr)) {
     let packet = ipv4(hosts.0, hosts.1, &envelope(hosts, number, guests));
     transmit(link, &ether(BROADCAST, own(link).mac, 0x0800, &packet));
 }
@@ -203,7 +199,7 @@ fn frame(kind: &str, own: &Own, target: Ipv4Addr, marker: &[u8]) -> Vec<u8> {
             0x0800,
             &udp4(strange_ip, (4000, 4000)),
         ),
-        // An ARP reply that claims the target's address.
+        // This ARP reply claims the target's address.
         "arp" => {
             let mut arp = vec![0, 1, 8, 0, 6, 4, 0, 2];
             arp.extend(own.mac);
@@ -248,7 +244,7 @@ fn udp((from, to): (u16, u16), payload: &[u8]) -> Vec<u8> {
     let mut packet = from.to_be_bytes().to_vec();
     packet.extend(to.to_be_bytes());
     packet.extend((8 + payload.len() as u16).to_be_bytes());
-    // No checksum, which IPv4 allows.
+    // The checksum is left out, which IPv4 allows.
     packet.extend([0, 0]);
     packet.extend(payload);
     packet

@@ -77,7 +77,8 @@ fn trust(home: &Path, ca: &Path) -> Result<()> {
 /// Chromium fails its requests with `ERR_NETWORK_CHANGED` whenever netlink reports a new
 /// interface, and other tests create interfaces all the time.
 fn spawn_without_netlink(command: &mut Command) -> Result<Child> {
-    let (size, family) = (SeccompCmpArgLen::Dword, libc::AF_NETLINK.try_into()?);
+    let size = SeccompCmpArgLen::Dword;
+    let family = libc::AF_NETLINK.try_into()?;
     let is_netlink = SeccompCondition::new(0, size, SeccompCmpOp::Eq, family)?;
     let filter = SeccompFilter::new(
         [(libc::SYS_socket, vec![SeccompRule::new(vec![is_netlink])?])].into(),
@@ -108,7 +109,7 @@ fn start_driver(home: &Path) -> Result<(Driver, String)> {
     let port: u16 = eventually("chromedriver listens", PATIENCE, || {
         let said = fs::read_to_string(&out)?;
         let rest = said.split_once("successfully on port ");
-        let port = rest.and_then(|it| it.1.split_once('.'));
+        let port = rest.and_then(|(_, after)| after.split_once('.'));
         Ok(port.with_context(|| said.clone())?.0.parse()?)
     })?;
     Ok((driver, format!("http://127.0.0.1:{port}")))
@@ -288,8 +289,9 @@ impl Browser {
         self.click(selector)?;
         self.patiently("the download ends", || {
             let files = fs::read_dir(&self.downloads)?.flatten();
-            let mut files = files.map(|it| it.path());
-            let file = files.find(|it| it.extension().is_some_and(|it| it == extension));
+            let mut files = files.map(|entry| entry.path());
+            let file =
+                files.find(|path| path.extension().is_some_and(|suffix| suffix == extension));
             let file = file.context("no file")?;
             let bytes = fs::read(&file)?;
             ensure!(!bytes.is_empty(), "the file is empty");

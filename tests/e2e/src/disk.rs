@@ -14,7 +14,8 @@ const GRUB: &str = "/usr/lib/grub/i386-pc";
 
 /// Makes `disk.raw` in `scratch`.
 pub fn bootable(micro: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
-    let (system, disk) = (scratch.join("system.raw"), scratch.join("disk.raw"));
+    let system = scratch.join("system.raw");
+    let disk = scratch.join("disk.raw");
     let mut convert = Command::new("qemu-img");
     convert.args(["convert", "-f", "qcow2", "-O", "raw"]);
     run(convert.arg(micro.join("disk.qcow2")).arg(&system))?.ok()?;

@@ -129,7 +129,7 @@ impl<'a> Guest<'a> {
         unknown.next_boot()
     }
 
-    /// Like [`Self::booted`], for a boot after this one.
+    /// Waits like [`Self::booted`], but for a boot after this one.
     pub fn next_boot(self) -> anyhow::Result<Self> {
         let name = self.name;
         let log = || self.cloud.ctl(&["logs", name]);

@@ -93,7 +93,8 @@ impl<'a> Key<'a> {
 pub fn state_becomes(cloud: &Cloud, guest: &str, state: &str) -> anyhow::Result<String> {
     eventually(&format!("the keys of {guest} are {state}"), WITHIN, || {
         let shown = cloud.json(&["show", guest])?;
-        let (now, problem) = (&shown["ssh_key_state"], &shown["ssh_key_problem"]);
+        let now = &shown["ssh_key_state"];
+        let problem = &shown["ssh_key_problem"];
         if *now != format!("SSH_KEY_STATE_{state}") {
             // Each call takes processor time from the guest.
             std::thread::sleep(Duration::from_millis(300));
@@ -108,7 +109,8 @@ pub fn a_running_guest_follows(cloud: &Cloud, guest: &str) -> anyhow::Result<()>
     let own = Key::added_by_hand(cloud, guest)?;
     let lost = Key::attached(cloud, "lost", guest)?;
     // An unprivileged account has a copy.
-    let (public, file) = (lost.public()?, "/srv/other/.ssh/authorized_keys");
+    let public = lost.public()?;
+    let file = "/srv/other/.ssh/authorized_keys";
     let copy = format!(
         "echo other:x:4242:4242::/srv/other:/bin/sh >>/etc/passwd; [ ! -f /etc/shadow ] || \
          echo 'other:*:1::::::' >>/etc/shadow; umask 022; mkdir -p /srv/other/.ssh; \
@@ -124,7 +126,8 @@ pub fn a_running_guest_follows(cloud: &Cloud, guest: &str) -> anyhow::Result<()>
 /// Revokes a key while it is on a stopped guest's disk and in its snapshot. A clone, the guest and
 /// its restored snapshot must refuse their first connection. `before` runs before the snapshot.
 pub fn old_disks_refuse(cloud: &Cloud, guest: &str, before: &str) -> anyhow::Result<()> {
-    let (copy, snapshot) = (format!("{guest}-copy"), format!("{guest}-before"));
+    let copy = format!("{guest}-copy");
+    let snapshot = format!("{guest}-before");
     let stolen = Key::attached(cloud, "stolen", guest)?;
     let refuses = |name: &str, line: &str| -> anyhow::Result<()> {
         stolen.is_refused(name)?;

@@ -52,7 +52,8 @@ impl Layout {
             layer.append_data(&mut header, path, text.as_bytes())?;
         }
         layer.into_inner()?;
-        let (base, image) = (self.image(BASE), self.image(tag));
+        let base = self.image(BASE);
+        let image = self.image(tag);
         run(umoci(&["raw", "add-layer", "--image", &base, "--tag", tag]).arg(&file))?.ok()?;
         run(umoci(&["config", "--image", &image]).args(config))?.ok()?;
         Ok(format!("oci:{image}"))

@@ -161,7 +161,8 @@ pub fn ask(internet: &Internet, address: &str, port: u16) -> anyhow::Result<Stri
 pub fn configure_agent(cloud: &Cloud, node: &str, key: &str, path: &Path) -> anyhow::Result<()> {
     cloud.process(node)?.kill()?;
     let file = cloud.dir().join(node).join("agent.toml");
-    let (text, assignment) = (fs::read_to_string(&file)?, format!("{key} = "));
+    let text = fs::read_to_string(&file)?;
+    let assignment = format!("{key} = ");
     let others = text.lines().filter(|line| !line.starts_with(&assignment));
     let others = others.collect::<Vec<_>>().join("\n");
     let path = path.display();

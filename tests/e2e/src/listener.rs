@@ -15,7 +15,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// `command` runs the probe. Returns when it is listening on `eth0` for the `texts`.
+    /// Starts the probe with `command`, and returns when it is listening on `eth0` for the `texts`.
     pub fn start(mut command: Command, texts: &[&str]) -> Result<Self> {
         command.args(["listen", "eth0"]).args(texts);
         let mut child = command
@@ -28,7 +28,7 @@ impl Listener {
             output
                 .lines()
                 .map_while(Result::ok)
-                .try_for_each(|it| sender.send(it))
+                .try_for_each(|line| sender.send(line))
         });
         let first = lines.recv_timeout(PATIENCE).context("the probe starts")?;
         ensure!(first == "listening", "{first}");
@@ -41,7 +41,7 @@ impl Listener {
 
     /// Waits for the `control`, and returns the other texts that have arrived.
     pub fn others_than(mut self, control: &str) -> Result<Vec<String>> {
-        while !self.heard.iter().any(|it| it == control) {
+        while !self.heard.iter().any(|line| line == control) {
             let line = self.lines.recv_timeout(PATIENCE);
             self.heard
                 .push(line.with_context(|| format!("the control `{control}` arrives"))?);
@@ -49,7 +49,7 @@ impl Listener {
         drop(self.child.stdin.take());
         ensure!(self.child.wait()?.success(), "the probe has failed");
         self.heard.extend(self.lines.iter());
-        self.heard.retain(|it| it != control);
+        self.heard.retain(|line| line != control);
         Ok(self.heard)
     }
 }

@@ -73,7 +73,8 @@ impl OpenSsh {
 
     /// Pushes a commit to a guest that has `git`, and clones it again.
     pub fn git_reaches(&self, name: &str) -> anyhow::Result<()> {
-        let (host, url) = (format!("{name}.nube"), format!("{name}.nube:site.git"));
+        let host = format!("{name}.nube");
+        let url = format!("{name}.nube:site.git");
         let git = |line: &str| self.output("git", &line.split(' ').collect::<Vec<_>>());
         self.ssh(&host, "git init -q --bare -b main site.git")?;
         git("init -q -b main site")?;

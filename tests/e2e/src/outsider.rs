@@ -21,7 +21,8 @@ impl Outsider {
             name: format!("nube-outsider-{pid}"),
             link: format!("nst{pid}"),
         };
-        let (name, link) = (outsider.name.as_str(), outsider.link.as_str());
+        let name = outsider.name.as_str();
+        let link = outsider.link.as_str();
         let (subnet, _) = host.rsplit_once('.').context("an address")?;
         let machine = format!("{subnet}.1");
         let bridge = ip(&["-o", "-4", "addr", "show", "to", &machine])?;

@@ -54,7 +54,7 @@ impl Picture {
         Self::read(&png)
     }
 
-    /// Allows for the rounding of a screen with fewer bits per pixel.
+    /// The comparison allows for the rounding of a screen with fewer bits per pixel.
     pub fn is_mostly(&self, color: [u8; 3]) -> bool {
         let mut channels = self.background.into_iter().zip(color);
         channels.all(|(found, wanted)| found.abs_diff(wanted) <= 8)
@@ -86,7 +86,7 @@ impl Screen {
         })
     }
 
-    /// Its standard error so far.
+    /// Returns what the command has written to its standard error so far.
     pub fn messages(&self) -> Result<String> {
         Ok(fs::read_to_string(self.dir.join("err"))?)
     }
@@ -94,7 +94,8 @@ impl Screen {
     /// The port, and the password for the next login.
     pub fn credentials(&self) -> Result<(u16, String)> {
         let line: Value = eventually("it prints a password", PATIENCE, || {
-            let (out, messages) = (fs::read_to_string(self.dir.join("out"))?, self.messages()?);
+            let out = fs::read_to_string(self.dir.join("out"))?;
+            let messages = self.messages()?;
             let newest = out.lines().skip(self.logins).last();
             Ok(serde_json::from_str(newest.context(messages)?)?)
         })?;

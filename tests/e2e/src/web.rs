@@ -27,7 +27,8 @@ impl Login {
     /// `scope` is `--cluster`, `--project NAME`, or empty for the test's own project.
     pub fn create(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<Self> {
         let file = cloud.scratch().join(name).display().to_string();
-        let (token_file, config) = (format!("{file}.token"), format!("{file}.toml"));
+        let token_file = format!("{file}.token");
+        let config = format!("{file}.toml");
         cloud.ctl(&["principal", "create", name])?;
         cloud.ctl(&[&["principal", "role", name, role], scope].concat())?;
         let create = ["access-key", "create", "--principal", name, "--role", role];
@@ -98,12 +99,16 @@ pub struct Reply {
 impl Reply {
     /// Empty if absent.
     pub fn header(&self, name: &str) -> &str {
-        let value = self.headers.get(name).and_then(|it| it.to_str().ok());
+        let value = self
+            .headers
+            .get(name)
+            .and_then(|header| header.to_str().ok());
         value.unwrap_or_default()
     }
 
     pub fn with_status(self, status: u16) -> Result<Self> {
-        let (actual, body) = (self.status, &self.body);
+        let actual = self.status;
+        let body = &self.body;
         ensure!(actual == status, "{actual} instead of {status}: {body}");
         Ok(self)
     }
@@ -125,11 +130,11 @@ impl Form {
     /// The first form in the markup.
     pub fn parse(markup: &str) -> Result<Self> {
         let (markup, _) = markup.split_once("</form>").context("no form")?;
-        let action = html::tags(markup, "form").find_map(|it| it.get("action"));
+        let action = html::tags(markup, "form").find_map(|form| form.get("action"));
         let inputs = html::tags(markup, "input")
-            .filter_map(|it| Some((it.get("name")?, it.get("value").unwrap_or_default())));
+            .filter_map(|input| Some((input.get("name")?, input.get("value").unwrap_or_default())));
         let areas = html::tags(markup, "textarea")
-            .filter_map(|it| Some((it.get("name")?, it.text().trim().to_owned())));
+            .filter_map(|area| Some((area.get("name")?, area.text().trim().to_owned())));
         Ok(Self {
             action: action.context("no action")?,
             fields: inputs.chain(areas).collect(),

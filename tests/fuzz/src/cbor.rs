@@ -43,7 +43,8 @@ enum Item {
 fn items(mut bytes: &[u8]) -> Option<Vec<Item>> {
     let mut items = Vec::new();
     while let Some((head, rest)) = bytes.split_first() {
-        let (major, info) = (head >> 5, head & 31);
+        let major = head >> 5;
+        let info = head & 31;
         let (argument, rest) = match info {
             0..=23 => (u64::from(info), rest),
             24..=27 => {

@@ -81,7 +81,8 @@ pub fn apply(bytes: &[u8]) {
 }
 
 fn met(state: &mut State, envelope: &Envelope) {
-    let (before, time) = (codec::state_hash(state), state.time);
+    let before = codec::state_hash(state);
+    let time = state.time;
     let index = state.index + 1;
     let outcome = nube_state::apply(state, index, envelope);
     assert!(state.time >= time, "time went back");

@@ -62,7 +62,8 @@ fn replay(name: &str) {
     for round in 0..rounds {
         let mut rng = Xorshift::new(round + 1);
         let mut pick = || &corpus[rng.below(corpus.len() as u64) as usize].1;
-        let (seed, other) = (pick(), pick());
+        let seed = pick();
+        let other = pick();
         let whole = structured && round % 4 != 0;
         let cbor = whole.then(|| cbor::mutated(seed, &mut rng)).flatten();
         let bytes = cbor.unwrap_or_else(|| mutated(seed, other, &mut rng));

@@ -26,10 +26,8 @@ impl Ceph {
     /// Listens on `address` in the calling thread's network namespace.
     pub fn start(dir: &Path, address: &str) -> anyhow::Result<Self> {
         fs::create_dir(dir)?;
-        let (at, id) = (
-            dir.display(),
-            fs::read_to_string("/proc/sys/kernel/random/uuid")?,
-        );
+        let at = dir.display();
+        let id = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
         let common = format!("[global]\nfsid={id}mon_host=v2:{address}:3300\nrun_dir={at}\n");
         let server = format!(
             "{common}public_addr={address}\ncluster_addr={address}\nkeyring={at}/keyring\n\

@@ -195,8 +195,11 @@ impl Cloud {
 
     /// Writes a file for `--config` that uses the access key in `token`. Returns its path.
     pub fn config_with_token(&self, token: &Path) -> anyhow::Result<String> {
-        let (file, ca) = (token.with_extension("toml"), self.dir.join("pki/ca.pem"));
-        let (port, ca, token) = (self.base_port, ca.display(), token.display());
+        let file = token.with_extension("toml");
+        let ca = self.dir.join("pki/ca.pem");
+        let port = self.base_port;
+        let ca = ca.display();
+        let token = token.display();
         let endpoints = format!("endpoints = [\"127.0.0.1:{port}\"]");
         fs::write(
             &file,
@@ -224,10 +227,8 @@ impl Cloud {
 
     /// Like [`Self::start`], with other arguments for the host size.
     pub fn start_with(&self, more: &[&str]) -> anyhow::Result<String> {
-        let (controllers, nodes) = (
-            self.size.controllers.to_string(),
-            self.size.nodes.to_string(),
-        );
+        let controllers = self.size.controllers.to_string();
+        let nodes = self.size.nodes.to_string();
         let port = self.base_port.to_string();
         let up = ["up", "--controllers", &controllers, "--nodes", &nodes];
         self.ctl(&[&up[..], &["--base-port", &port], more].concat())
@@ -258,7 +259,10 @@ impl Cloud {
         let key = |line: &str| line.split(' ').next().map(str::to_owned);
         let keys: Vec<_> = settings.lines().map(key).collect();
         let text = fs::read_to_string(&file)?;
-        let others: Vec<_> = text.lines().filter(|it| !keys.contains(&key(it))).collect();
+        let others: Vec<_> = text
+            .lines()
+            .filter(|line| !keys.contains(&key(line)))
+            .collect();
         fs::write(file, settings + &others.join("\n"))?;
         self.start()?;
         self.until("the simulated host is ready", || {
@@ -271,7 +275,8 @@ impl Cloud {
 
     /// Runs `cloudctl up` with a failpoint, such as `disk-copied@1`, in the processes it starts.
     pub fn start_to_crash(&self, point: &str) -> anyhow::Result<()> {
-        let (controllers, nodes) = (self.size.controllers, self.size.nodes);
+        let controllers = self.size.controllers;
+        let nodes = self.size.nodes;
         let mut up = self.command(&["up", "--base-port", &self.base_port.to_string()])?;
         up.args(["--controllers", &controllers.to_string()]);
         up.args(["--nodes", &nodes.to_string()]);

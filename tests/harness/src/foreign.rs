@@ -55,7 +55,8 @@ pub fn debian_mirror() -> anyhow::Result<PathBuf> {
     cached(&["debian", "disk"], Some(&parts()?), &[])
 }
 
-/// The same with the traits of other vendors' images, which the script lists.
+/// Returns a mirror like [`debian_mirror`] with the traits of other vendors' images, which the
+/// script lists.
 pub fn mirror_with_vendor_traits() -> anyhow::Result<PathBuf> {
     cached(&["debian", "disk"], Some(&parts()?), &["traits"])
 }
@@ -78,7 +79,7 @@ fn scripts() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign")
 }
 
-/// The file itself, or all files below a directory.
+/// Returns the file itself, or all files below a directory.
 fn files(path: PathBuf) -> anyhow::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path]);
@@ -118,7 +119,7 @@ fn cached(sources: &[&str], parts: Option<&Path>, arguments: &[&str]) -> anyhow:
     script.args(parts).args(arguments).current_dir(&directory);
     let built = run(&mut script)?.ok();
     built.with_context(|| format!("`{name}` needs root, mmdebstrap and a Debian mirror"))?;
-    // Written last, so that an interrupted build is repeated.
+    // The stamp is written last, so that an interrupted build is repeated.
     fs::write(directory.join("stamp"), stamp)?;
     Ok(directory)
 }

@@ -64,7 +64,8 @@ impl Internet {
             name: format!("{NAMESPACE_PREFIX}{pid}"),
             link: format!("nin{pid}"),
         };
-        let (name, link) = (internet.name.as_str(), internet.link.as_str());
+        let name = internet.name.as_str();
+        let link = internet.link.as_str();
         ip(&["netns", "add", name])?;
         let veth = ["link", "add", link, "type", "veth", "peer", "name", "eth0"];
         ip(&[&veth[..], &["netns", name]].concat())?;

@@ -26,7 +26,7 @@ const CLUSTER_DEPTH_MAX: u32 = 3;
 #[derive(Debug)]
 pub struct TestDir {
     path: PathBuf,
-    /// `None` once it is abandoned.
+    /// The lock is `None` once the directory is abandoned.
     lock: Option<File>,
 }
 
@@ -115,7 +115,7 @@ fn remove_if_abandoned(path: &Path) -> Result<()> {
     let Some(directory) = open(path)? else {
         return Ok(());
     };
-    // Another user may have put anything there, and its own runs remove its own.
+    // Another user's directory may hold anything, and that user's own runs remove it.
     let owner = rustix::fs::fstat(&directory)?.st_uid;
     if owner != rustix::process::geteuid().as_raw() || path.is_symlink() {
         return Ok(());

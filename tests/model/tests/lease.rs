@@ -77,7 +77,9 @@ fn fine_time() -> Bounds {
 
 fn walk(name: &str, rules: Rules, bounds: Bounds) -> Explored {
     let explored = explore(&Model { rules, bounds });
-    let (states, steps, depth) = (explored.states, explored.steps, explored.depth);
+    let states = explored.states;
+    let steps = explored.steps;
+    let depth = explored.depth;
     println!("{name}: {states} states, {steps} steps, {depth} deep");
     if let Some((scenario, what)) = &explored.broken {
         println!("  {}\n  {what}", scenario.join(", "));

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use crate::fixture::files;
 use crate::interface::Facts;
 
-/// Relative to a source tree.
+/// The directory of the golden files, relative to a source tree.
 pub const GOLDEN: &str = "controller/state/tests/golden";
 
 /// `FILE DIGEST` for each command, outcome, snapshot and state hash. The logs in `history` are

@@ -74,7 +74,8 @@ pub fn tree_checksum(root: &Path) -> Result<String> {
 
 /// The regular files below `root`, relative to it and sorted.
 pub fn files(root: &Path) -> Result<Vec<PathBuf>> {
-    let (mut found, mut pending) = (Vec::new(), vec![root.to_owned()]);
+    let mut found = Vec::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let entry = entry?;

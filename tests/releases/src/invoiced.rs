@@ -31,8 +31,8 @@ const CORRECTIONS: &str = "
     invoice paid INV-000001
     invoice credit INV-000002 --amount 0.01 --reason outage";
 
-/// To the middle of the month before yesterday's. That month closes by itself, and enough of it
-/// remains for charges that do not round to zero.
+/// Returns the offset to the middle of the month before yesterday's. That month closes by itself,
+/// and enough of it remains for charges that do not round to zero.
 fn clock_offset() -> Result<String> {
     let day = run(Command::new("date").args(["-u", "-d", "yesterday", "+%d"]))?.ok()?;
     Ok(format!("-{}d", day.trim().parse::<u32>()? + 15))

@@ -120,7 +120,8 @@ pub fn period() -> Result<String> {
         let mut date = std::process::Command::new("date");
         nube_harness::run(date.args(["-u", "+%F", "-d", when]))?.ok()
     };
-    let (from, to) = (day("yesterday")?, day("now")?);
+    let from = day("yesterday")?;
+    let to = day("now")?;
     Ok(format!("--from {} --to {}", from.trim(), to.trim()))
 }
 
@@ -204,7 +205,8 @@ fn walk(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) 
         (Value::Object(fields), Value::Object(_)) => {
             let is_open = is_open(recorded);
             for (name, value) in fields {
-                let (name, now) = (name.as_str(), &current[name]);
+                let now = &current[name];
+                let name = name.as_str();
                 let has_grown =
                     GROWING.contains(&name) && number(now).ok() >= least(recorded, name);
                 if !(is_open && (has_grown || UNSETTLED.contains(&name))) {
@@ -273,7 +275,8 @@ fn walk_list(path: &str, recorded: &[Value], current: &[Value], found: &mut Vec<
     };
     let recorded: Vec<&Value> = recorded.iter().filter(is_expected).collect();
     if recorded.len() != current.len() {
-        let (before, now) = (recorded.len(), current.len());
+        let before = recorded.len();
+        let now = current.len();
         return found.push(format!("{path} had {before} items, has {now}"));
     }
     for (item, now) in recorded.into_iter().zip(current) {

@@ -7,8 +7,8 @@ use crate::cluster::Cluster;
 use crate::https::{self, Answer, ORIGIN};
 
 pub const EMAIL: &str = "frank@example.org";
-/// It has letters with more than one form in Unicode, and spaces at its ends. A release that
-/// starts to normalize passwords must still accept this one as it was typed.
+/// The password has letters with more than one form in Unicode, and spaces at its ends. A release
+/// that starts to normalize passwords must still accept this one as it was typed.
 const PASSWORD: &str = " cafe\u{301} \u{fb01}xture Łódź ";
 /// The console redirects after a login.
 const SEE_OTHER: u16 = 303;

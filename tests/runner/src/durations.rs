@@ -49,7 +49,8 @@ impl Durations {
         let mut text = HEADER.to_owned();
         println!("seconds  measured  never run  level");
         for (level, jobs) in levels {
-            let (mut sum, mut measured) = (0, 0);
+            let mut sum = 0;
+            let mut measured = 0;
             for (name, took) in &jobs {
                 let Some(took) = took else { continue };
                 writeln!(text, "{level}\t{}\t{name}", took.as_secs())?;

@@ -26,7 +26,8 @@ pub struct Job<'a> {
     pub program: &'a Program,
     pub level: Level,
     pub tests: Vec<String>,
-    /// False for a batch of which `--only` may have left tests out. Its result is not kept.
+    /// This is false for a batch of which `--only` may have left tests out. The result of such a
+    /// batch is not kept.
     pub is_whole: bool,
     is_batch: bool,
 }
@@ -148,7 +149,7 @@ impl<'a> Job<'a> {
     }
 }
 
-/// How many tests passed and failed. Each test that libtest does not report as passed has
+/// Returns how many tests passed and failed. Each test that libtest does not report as passed has
 /// failed, whatever the exit status says.
 fn count(output: &str, succeeded: bool, expected: usize) -> (usize, usize) {
     let reported = output.rsplit_once("test result: ").and_then(|(_, rest)| {

@@ -41,7 +41,7 @@ pub enum Marker<'a> {
     Helper,
     Test {
         level: Level,
-        /// Such as `/dev/kvm`. Without it, the test is reported as skipped.
+        /// What the test needs, such as `/dev/kvm`. Without it, the test is reported as skipped.
         needs: Option<&'a str>,
     },
 }

@@ -137,7 +137,8 @@ fn execute<'a>(
 fn report(outcomes: Vec<(&Job, Outcome)>, skipped: &[String]) -> Result<()> {
     let mut rows = Vec::new();
     let mut postponed = Vec::new();
-    let (mut all_passed, mut all_failed) = (0, 0);
+    let mut all_passed = 0;
+    let mut all_failed = 0;
     for (job, outcome) in outcomes {
         match outcome {
             Outcome::Finished {

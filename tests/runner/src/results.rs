@@ -17,7 +17,7 @@ pub struct Results {
     path: PathBuf,
     /// The commit that is tested now.
     commit: String,
-    /// The oldest comes first.
+    /// The recorded passes, with the oldest first.
     passes: Vec<Pass>,
 }
 

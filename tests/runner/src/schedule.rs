@@ -24,7 +24,7 @@ const UNKNOWN_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cost {
     duration: Duration,
-    /// In halves of a core.
+    /// The job's load, in halves of a core.
     load: usize,
     /// Jobs with the same lock never run at the same time.
     lock: Option<String>,
@@ -124,7 +124,8 @@ pub fn run<J: Send, T: Send>(
                 .position(|(cost, _)| fits(cost, &running, cores));
             if let Some((cost, job)) = next.map(|index| jobs.remove(index)) {
                 running.push(cost.clone());
-                let (sender, work) = (sender.clone(), &work);
+                let sender = sender.clone();
+                let work = &work;
                 // A panic is sent too, or this loop would wait for ever.
                 let work = AssertUnwindSafe(move || work(job));
                 scope.spawn(move || sender.send((cost, panic::catch_unwind(work))));

@@ -25,9 +25,9 @@ pub struct Limits {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending {
     Exited(ExitStatus),
-    /// It was ended at one of its [`Limits`].
+    /// The command was ended at one of its [`Limits`].
     TimedOut,
-    /// It was ended because the run is over.
+    /// The command was ended because the run is over.
     Stopped,
 }
 

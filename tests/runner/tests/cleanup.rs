@@ -31,7 +31,7 @@ fn child_runs_clusters_until_it_is_killed() -> Result<()> {
     cloud.start()?;
     cloud.import("micro-container")?;
     cloud.ctl(&["launch", "micro-container", "--name", "box"])?;
-    // The cluster's directory and its id.
+    // The first two marks are the cluster's directory and its id.
     let mut marks = cloud.marks()?[..2].to_vec();
     let instance = storage::text(&cloud.json(&["show", "box"])?, "id")?;
     marks.push(instance.trim_start_matches("i-").to_owned());

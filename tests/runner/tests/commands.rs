@@ -20,7 +20,7 @@ fn bare_root(option: &str) -> Result<()> {
     run(Command::new(workspace().join("tests/bare-root")).arg(option))
 }
 
-/// It uses the processor time in which the other tests wait.
+/// This test uses the processor time in which the other tests wait.
 #[test]
 #[ignore = "CI"]
 fn the_simulator_passes_its_archive_and_the_seeds_of_this_commit() -> Result<()> {

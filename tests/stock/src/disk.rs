@@ -100,7 +100,8 @@ fn packages() -> Result<String> {
     let needs = fs::read_to_string(nube_harness::workspace().join("deploy/needs.txt"))?;
     let needed = needs.lines().filter_map(|line| {
         let mut columns = line.split_whitespace();
-        let (purpose, package) = (columns.next()?, columns.next()?);
+        let purpose = columns.next()?;
+        let package = columns.next()?;
         RECOMMENDED.contains(&purpose).then_some(package)
     });
     let all: BTreeSet<&str> = needed.chain(SERVER_PACKAGES.split_whitespace()).collect();

@@ -53,13 +53,14 @@ impl Output {
 pub fn output(command: &mut Command) -> Result<Output> {
     let description = format!("{command:?}");
     // Not pipes: the shared SSH connection keeps those open after its client has timed out.
-    let (stdout, stderr) = (NamedTempFile::new()?, NamedTempFile::new()?);
+    let stdout = NamedTempFile::new()?;
+    let stderr = NamedTempFile::new()?;
     command
         .stdout(stdout.as_file().try_clone()?)
         .stderr(stderr.as_file().try_clone()?);
     let status = command.stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("start {description}"))?;
-    let text = |file| fs::read(file).map(|it| String::from_utf8_lossy(&it).into_owned());
+    let text = |file| fs::read(file).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     Ok(Output {
         command: description,
         code: status.code(),

@@ -26,7 +26,9 @@ impl Finding {
         what: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        let (file, what, advice) = (file.to_owned(), what.into(), advice.into());
+        let file = file.to_owned();
+        let what = what.into();
+        let advice = advice.into();
         Self {
             file,
             line,

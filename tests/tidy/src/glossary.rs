@@ -172,7 +172,8 @@ fn check_names(file: &TextFile) -> Vec<Finding> {
 
 fn rejected(line: &str) -> Vec<(String, &'static str)> {
     static TERMS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
-        let forms = |&(forms, term): &(&'static str, _)| forms.split(' ').map(move |it| (it, term));
+        let forms =
+            |&(forms, term): &(&'static str, _)| forms.split(' ').map(move |form| (form, term));
         REJECTED.iter().flat_map(forms).collect()
     });
     let find = |text: &str| -> Vec<_> {

@@ -85,7 +85,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
         for (at, _) in code
             .iter()
             .enumerate()
-            .filter(|it| it.1.contains("nube_ec2"))
+            .filter(|(_, line)| line.contains("nube_ec2"))
         {
             add(
                 at + 1,
@@ -103,15 +103,13 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
 }
 
 fn forbidden(path: &str, target: &[String]) -> Option<&'static str> {
-    let (own, target) = (
-        module(path),
-        target.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
+    let own = module(path);
+    let target = target.iter().map(String::as_str).collect::<Vec<_>>();
     let layers = |layers: &[&[&str]]| {
         let of = |module: &[&str]| {
             layers
                 .iter()
-                .position(|it| module.first().is_some_and(|name| it.contains(name)))
+                .position(|layer| module.first().is_some_and(|name| layer.contains(name)))
         };
         of(&own).zip(of(&target))
     };
@@ -172,7 +170,8 @@ fn expand(mut prefix: Vec<String>, mut text: &str) -> Vec<Vec<String>> {
     loop {
         text = text.trim_start();
         if let Some(group) = text.strip_prefix('{') {
-            let (mut depth, mut starts) = (0, vec![0]);
+            let mut depth = 0;
+            let mut starts = vec![0];
             for (at, c) in group.char_indices() {
                 match c {
                     '{' => depth += 1,
@@ -247,7 +246,8 @@ mod test {
             ),
             ("controller/src/server/a.rs", "use crate::api::A;", 0),
         ] {
-            let (path, text) = (path.to_owned(), text.to_owned());
+            let path = path.to_owned();
+            let text = text.to_owned();
             let file = TextFile { path, text };
             assert_eq!(check(&file).len(), count, "{file:?}");
         }

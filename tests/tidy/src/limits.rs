@@ -16,7 +16,7 @@ const LIMITS: &str = "proto/types/src/limits.rs";
 type Result<T> = std::result::Result<T, String>;
 type Operation = fn(u64, u64) -> Option<u64>;
 
-/// Each with its precedence in Rust.
+/// The operators, each with its precedence in Rust.
 const OPERATORS: &[(&str, u8, Operation)] = &[
     ("<<", 1, |a, b| {
         a.checked_mul(2u64.checked_pow(b.try_into().ok()?)?)
@@ -69,7 +69,9 @@ fn text_of<'a>(files: &'a [TextFile], path: &str) -> Result<&'a str> {
 
 fn fill(files: &[TextFile], placeholder: &str) -> Result<String> {
     let (source, unit) = placeholder.split_once('|').unwrap_or((placeholder, ""));
-    let in_file = source.split_once(' ').filter(|it| it.0.ends_with(".rs"));
+    let in_file = source
+        .split_once(' ')
+        .filter(|(path, _)| path.ends_with(".rs"));
     let (path, expression) = in_file.unwrap_or((LIMITS, source));
     let value = evaluate(files, path, expression)?;
     let (factor, units) = match unit {
@@ -123,8 +125,9 @@ impl Parser<'_> {
     /// Stops at the first operator whose precedence is not above `outer`.
     fn expression(&mut self, outer: u8) -> Result<u64> {
         let mut value = self.operand()?;
-        while let Some((sign, precedence, apply)) =
-            OPERATORS.iter().find(|it| it.1 > outer && self.eat(it.0))
+        while let Some((sign, precedence, apply)) = OPERATORS
+            .iter()
+            .find(|(sign, precedence, _)| *precedence > outer && self.eat(sign))
         {
             let right = self.expression(*precedence)?;
             value = apply(value, right).ok_or(format!("cannot evaluate {value} {sign} {right}"))?;

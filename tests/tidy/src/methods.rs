@@ -11,13 +11,14 @@ const LIST: &str = "tests/e2e/tests/e2e/randomized/methods.txt";
 const READS: &str =
     "Check Download Exec Explain Export Get List Open Preview Read Verify Watch Who";
 
-/// All other methods. A `request_id` does not identify them: logins and uploads have none.
+/// Returns the methods that [`READS`] does not cover. A `request_id` does not identify them: logins
+/// and uploads have none.
 fn mutations(protos: &str) -> BTreeSet<&str> {
     let methods = protos.lines().filter_map(|line| {
         let (name, _) = line.trim().strip_prefix("rpc ")?.split_once('(')?;
-        let mut rests = READS.split(' ').filter_map(|it| name.strip_prefix(it));
+        let mut rests = READS.split(' ').filter_map(|verb| name.strip_prefix(verb));
         rests
-            .all(|it| it.starts_with(char::is_lowercase))
+            .all(|rest| rest.starts_with(char::is_lowercase))
             .then_some(name)
     });
     methods.collect()
@@ -26,12 +27,12 @@ fn mutations(protos: &str) -> BTreeSet<&str> {
 pub fn check(files: &[TextFile]) -> Vec<Finding> {
     let protos = files
         .iter()
-        .filter(|it| it.path.starts_with("proto/nube/v1/"));
-    let protos: String = protos.map(|it| it.text.as_str()).collect();
-    let list = files.iter().filter(|it| it.path == LIST);
+        .filter(|file| file.path.starts_with("proto/nube/v1/"));
+    let protos: String = protos.map(|file| file.text.as_str()).collect();
+    let list = files.iter().filter(|file| file.path == LIST);
     let lines = list
-        .flat_map(|it| it.text.lines())
-        .filter(|it| !it.starts_with('#'));
+        .flat_map(|file| file.text.lines())
+        .filter(|line| !line.starts_with('#'));
     let names = lines.filter_map(|line| line.split_once(':'));
     let listed: BTreeSet<&str> = names
         .flat_map(|(_, names)| names.split_whitespace())

@@ -112,7 +112,9 @@ fn function_name(line: &str) -> Option<&str> {
 /// Lines with code from a declaration to the brace that closes its body; 0 for
 /// a declaration without a body.
 fn function_lines(lines: &[&str]) -> usize {
-    let (mut depth, mut nested, mut counted) = (0_usize, 0_usize, 0);
+    let mut depth = 0_usize;
+    let mut nested = 0_usize;
+    let mut counted = 0;
     for line in lines {
         counted += usize::from(!line.trim().is_empty());
         for c in line.chars() {

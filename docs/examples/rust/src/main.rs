@@ -85,7 +85,7 @@ impl Client {
                 }
                 _ => status
                     .get_details_retry_info()
-                    .and_then(|it| it.retry_delay),
+                    .and_then(|retry_info| retry_info.retry_delay),
             };
             let Some(delay) = delay else { break };
             tokio::time::sleep(delay).await;

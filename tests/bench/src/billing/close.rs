@@ -23,7 +23,8 @@ const ROUNDS: u64 = 3;
 const GROWTH_MAX: f64 = 1.2;
 
 pub fn run(month: UtcMonth, python: &Path, quick: bool) -> anyhow::Result<Vec<Measurement>> {
-    let (mut measurements, mut per_row) = (Vec::new(), Vec::new());
+    let mut measurements = Vec::new();
+    let mut per_row = Vec::new();
     for instances in if quick { [1, 10] } else { [10, 100] } {
         let mut history = History::new(month, PROJECTS)?;
         let rows = Rows {
@@ -45,7 +46,8 @@ pub fn run(month: UtcMonth, python: &Path, quick: bool) -> anyhow::Result<Vec<Me
         let left = state.usage.len() + state.transitions.len() + state.descriptions.len();
         anyhow::ensure!(left == 0, "{left} rows stay in memory");
 
-        let (invoices, files) = (state.invoices.len(), state.archives.len());
+        let invoices = state.invoices.len();
+        let files = state.archives.len();
         let note = format!("{invoices} invoices; {files} files encoded and hashed, not written");
         let name = format!("close a month, {count} rows, in process");
         measurements.push(Measurement::alone(&name, "s", &[seconds])?.note(note));
@@ -54,7 +56,8 @@ pub fn run(month: UtcMonth, python: &Path, quick: bool) -> anyhow::Result<Vec<Me
         measurements.push(longest.aim(Aim::AtMost(DELAY_MS_MAX)));
         per_row.push((count, seconds * 1e6 / count as f64));
     }
-    let ((small, small_us), (large, large_us)) = (per_row[0], per_row[1]);
+    let (small, small_us) = per_row[0];
+    let (large, large_us) = per_row[1];
     let name = format!("closing time per row, {large} rows");
     let peer = format!("{small} rows");
     let growth = Measurement::beside(&name, "us", &[large_us], &peer, &[small_us])?;
@@ -63,7 +66,8 @@ pub fn run(month: UtcMonth, python: &Path, quick: bool) -> anyhow::Result<Vec<Me
 }
 
 fn sums(state: &State, month: UtcMonth, python: &Path) -> anyhow::Result<Measurement> {
-    let (mut ours, mut found) = (Vec::new(), Sums::new());
+    let mut ours = Vec::new();
+    let mut found = Sums::new();
     for _ in 0..ROUNDS {
         let begun = Instant::now();
         let statements = closing::statements(state, month);

@@ -46,7 +46,8 @@ impl Controller {
             nodes: 0,
         })?;
         let path = |name: &str| cloud.scratch().join(name);
-        let (dir, log) = (path("restored"), path("log"));
+        let dir = path("restored");
+        let log = path("log");
         write_backup(state, &path("backup"))?;
         fs::write(path("secret"), hex::encode(SECRET))?;
         let program = std::env::current_exe()?.with_file_name("cloud-controller");
@@ -127,7 +128,11 @@ fn write_backup(state: &State, path: &Path) -> anyhow::Result<()> {
     if !state.archives.is_empty() {
         let length = (data.len() as u64).to_le_bytes();
         data = [&[WITH_ARCHIVE][..], &length[..], &data[..]].concat();
-        let files: u64 = state.archives.iter().map(|it| it.file.size_bytes).sum();
+        let files: u64 = state
+            .archives
+            .iter()
+            .map(|archive| archive.file.size_bytes)
+            .sum();
         data.resize(data.len() + usize::try_from(files)?, 0);
     }
     let header = BackupHeader {

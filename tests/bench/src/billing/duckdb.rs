@@ -46,12 +46,16 @@ pub fn sums(python: &Path, state: &State, month: UtcMonth, rounds: u64) -> anyho
     let file = tempfile::Builder::new().suffix(".csv").tempfile()?;
     let mut csv = BufWriter::new(file.as_file());
     for row in state.usage.iter() {
-        let (project, resource, size) = (row.project.0, &row.resource, row.size);
-        let (start, end) = (row.start.0, row.end.unwrap_or(state.time).0);
+        let project = row.project.0;
+        let resource = &row.resource;
+        let size = row.size;
+        let start = row.start.0;
+        let end = row.end.unwrap_or(state.time).0;
         writeln!(csv, "{project},{resource},{start},{end},{size}")?;
     }
     csv.flush()?;
-    let (first, end) = (month.start().seconds(), month.end().seconds());
+    let first = month.start().seconds();
+    let end = month.end().seconds();
     let numbers = [first, end, u64::from(MINIMUM_SECONDS_DEFAULT), rounds];
     let mut command = Command::new(python);
     command.args(["-c", SCRIPT]).arg(file.path());

@@ -40,7 +40,8 @@ pub async fn run(month: UtcMonth) -> anyhow::Result<Vec<Measurement>> {
         controller(month, 1_000).await?,
     ];
     let channels = [both[0].connect().await?, both[1].connect().await?];
-    let (mut budgets, mut pages) = ([vec![], vec![]], [vec![], vec![]]);
+    let mut budgets = [vec![], vec![]];
+    let mut pages = [vec![], vec![]];
     let mut tokens = [String::new(), String::new()];
     for round in 1..=ROUNDS {
         for (place, channel) in channels.iter().enumerate() {

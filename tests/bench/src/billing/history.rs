@@ -142,7 +142,12 @@ impl History {
 
     /// Launches `each` instances in every project, and has their hosts report them as running.
     pub fn launch(&mut self, each: u64) -> anyhow::Result<Vec<(ProjectId, InstanceId)>> {
-        let projects: Vec<_> = self.state.projects.iter().map(|it| it.id).collect();
+        let projects: Vec<_> = self
+            .state
+            .projects
+            .iter()
+            .map(|project| project.id)
+            .collect();
         let mut launched = Vec::new();
         for project in projects {
             let instances = (0..each).map(|_| self.new_instance());
@@ -193,7 +198,10 @@ impl History {
             failed_generation: None,
         };
         for node in (1..=self.state.nodes.len() as u64).map(NodeId) {
-            let changed = self.state.instances_on(node).filter(|it| it.state == from);
+            let changed = self
+                .state
+                .instances_on(node)
+                .filter(|instance| instance.state == from);
             let observed = changed.map(observe).collect();
             self.commit(Command::ReportInstances(ReportInstances {
                 node,

@@ -85,7 +85,8 @@ impl Rows {
     fn interval(&self, base: u64, number: u64, run: u32) -> UsageInterval {
         let slot_ms = self.month.end().since_ms(self.month.start()) / u64::from(self.runs);
         let drawn = u128::from_be_bytes(scattered(number * 1_000 + u64::from(run), 6));
-        let (offset, length) = ((drawn >> 64) as u64, drawn as u64);
+        let offset = (drawn >> 64) as u64;
+        let length = drawn as u64;
         let start = self.month.start().0 + u64::from(run) * slot_ms + offset % (slot_ms / 2);
         let length_max = if offset >> 60 == 0 {
             60_000

@@ -114,7 +114,8 @@ async fn bills(
     };
     let channels = [crowded.connect().await?, alone.connect().await?];
     let mut clients = channels.map(BillingServiceClient::new);
-    let (mut times, mut seen) = ([Vec::new(), Vec::new()], [(0, 0); 2]);
+    let mut times = [Vec::new(), Vec::new()];
+    let mut seen = [(0, 0); 2];
     for _ in 0..ROUNDS {
         for (place, client) in clients.iter_mut().enumerate() {
             let begun = Instant::now();

@@ -23,7 +23,8 @@ const RATIO_MAX: f64 = 1.2;
 
 pub async fn run(last: UtcMonth, quick: bool) -> anyhow::Result<Vec<Measurement>> {
     let (jobs, copies) = if quick { (10, 20_000) } else { (50, 50_000) };
-    let (young, old) = (steady(last, 2, jobs)?, steady(last, 24, jobs)?);
+    let young = steady(last, 2, jobs)?;
+    let old = steady(last, 24, jobs)?;
     let controllers = [
         Controller::restore(&young).await?,
         Controller::restore(&old).await?,
@@ -31,11 +32,15 @@ pub async fn run(last: UtcMonth, quick: bool) -> anyhow::Result<Vec<Measurement>
     ];
     // The last change is that the silent hosts become unreachable.
     tokio::time::sleep(Duration::from_millis(NODE_UNREACHABLE_MS + 2_000)).await;
-    let (mut young_mib, mut old_mib, mut per_invoice) = (Vec::new(), Vec::new(), Vec::new());
+    let mut young_mib = Vec::new();
+    let mut old_mib = Vec::new();
+    let mut per_invoice = Vec::new();
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let [young, old, copied] = controllers.each_ref().map(Controller::resident_bytes);
-        let (young, old, copied) = (young?, old?, copied?);
+        let young = young?;
+        let old = old?;
+        let copied = copied?;
         young_mib.push(young / MIB);
         old_mib.push(old / MIB);
         per_invoice.push((copied - old) / f64::from(copies));
@@ -73,7 +78,8 @@ fn steady(last: UtcMonth, months: u32, jobs: u64) -> anyhow::Result<State> {
         }
         history.close(month)?;
     }
-    let (instances, invoices) = (history.state.instances.len(), history.state.invoices.len());
+    let instances = history.state.instances.len();
+    let invoices = history.state.invoices.len();
     anyhow::ensure!(
         (instances as u64, invoices as u64) == (PROJECTS * RUNNING, PROJECTS * u64::from(months)),
         "{instances} instances and {invoices} invoices after {months} months"

@@ -49,7 +49,8 @@ impl Ways {
         let ways = Self([Host::add_clear(cloud, one)?, Host::add_clear(cloud, two)?]);
         for (host, other) in ways.each() {
             // Each host has its address in two namespaces, so ARP would be ambiguous.
-            let (to, mac) = (other.address.to_string(), mac(other.address));
+            let to = other.address.to_string();
+            let mac = mac(other.address);
             let neighbour = ["neigh", "replace", &to, "lladdr", &mac, "dev", CLEAR];
             host.ip(&[&neighbour[..], &["nud", "permanent"]].concat())?;
         }

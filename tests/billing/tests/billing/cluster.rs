@@ -31,7 +31,8 @@ impl Cluster {
             cloud,
             controllers: Vec::new(),
         };
-        let (file, secret) = (cluster.file("backup.nube"), cluster.file("cluster.secret"));
+        let file = cluster.file("backup.nube");
+        let secret = cluster.file("cluster.secret");
         backup(&file)?;
         fs::write(&secret, year.secret.text())?;
         let mut restore = Command::new(cluster.program()?);
@@ -106,7 +107,8 @@ impl Cluster {
 
     /// A browser for the first controller's console.
     pub fn browser(&self) -> Result<Browser> {
-        let (ca, origin) = (self.dir.join("pki/ca.pem"), listener(&self.cloud, 1));
+        let ca = self.dir.join("pki/ca.pem");
+        let origin = listener(&self.cloud, 1);
         Browser::start_in(self.cloud.scratch(), &ca, &origin)
     }
 

@@ -84,26 +84,39 @@ pub fn are_complete(all: &[Value], year: &Year) -> Result<()> {
         assert_eq!(pair[1]["previous_hash"], pair[0]["hash"]);
     }
     for tenant in TENANTS {
-        let own = all.iter().filter(|it| it["project_name"] == tenant.name);
-        let originals = own.filter(|it| it["corrects"] == "");
-        let months: Vec<_> = originals.map(|it| text(&it["month"])).collect();
+        let own = all
+            .iter()
+            .filter(|document| document["project_name"] == tenant.name);
+        let originals = own.filter(|document| document["corrects"] == "");
+        let months: Vec<_> = originals.map(|document| text(&document["month"])).collect();
         let last = if tenant.id == DEPARTED.id { 7 } else { MONTHS };
-        let expected: Vec<_> = (1..=last).map(|it| year.month(it).to_string()).collect();
+        let expected: Vec<_> = (1..=last)
+            .map(|number| year.month(number).to_string())
+            .collect();
         assert_eq!(months, expected, "{}", tenant.name);
     }
     let mut kinds = BTreeSet::new();
     for document in all {
-        kinds.extend(rows(document, "lines")?.iter().map(|it| text(&it["kind"])));
+        kinds.extend(
+            rows(document, "lines")?
+                .iter()
+                .map(|line| text(&line["kind"])),
+        );
     }
     assert_eq!(kinds.len(), 6, "{kinds:?}");
-    let categories: BTreeSet<_> = all.iter().map(|it| text(&it["vat_category"])).collect();
+    let categories: BTreeSet<_> = all
+        .iter()
+        .map(|document| text(&document["vat_category"]))
+        .collect();
     assert_eq!(categories.len(), 3, "{categories:?}");
     Ok(())
 }
 
 /// A client configuration with a viewer's access key for [`DOMESTIC`].
 fn tenant(cluster: &Cluster) -> Result<String> {
-    let (name, project, token) = ("accounting", DOMESTIC.name, cluster.file(TOKEN));
+    let name = "accounting";
+    let project = DOMESTIC.name;
+    let token = cluster.file(TOKEN);
     cluster.ctl(&["principal", "create", name])?;
     cluster.ctl(&["principal", "role", name, "viewer", "--project", project])?;
     let create = [
@@ -149,9 +162,10 @@ fn text_of_pdf(file: &str) -> Result<String> {
 }
 
 pub fn exports_are_recomputed(cluster: &Cluster, all: &[Value], python: &Python) -> Result<()> {
-    let (tenant, operator) = (tenant(cluster)?, cluster.operator());
+    let tenant = tenant(cluster)?;
+    let operator = cluster.operator();
     let mut files = Vec::new();
-    for invoice in all.iter().filter(|it| !is_credit_note(it)) {
+    for invoice in all.iter().filter(|document| !is_credit_note(document)) {
         let is_own = invoice["project_name"] == DOMESTIC.name;
         let config = if is_own { &tenant } else { &operator };
         files.push(cluster.download(config, text(&invoice["number"]), "usage")?);
@@ -162,14 +176,18 @@ pub fn exports_are_recomputed(cluster: &Cluster, all: &[Value], python: &Python)
     let first = files.first().context("no invoice")?;
     let mut export: Value = serde_json::from_slice(&fs::read(first)?)?;
     let intervals = export["intervals"].as_array_mut().context("no intervals")?;
-    let run = intervals.iter_mut().find(|it| it["resource"] == "n1.small");
+    let run = intervals
+        .iter_mut()
+        .find(|interval| interval["resource"] == "n1.small");
     let start = &mut run.context("no run")?["started_at_ms"];
     *start = (crate::cluster::number(start)? + 1000).to_string().into();
     let tampered = cluster.file("tampered.json");
     fs::write(&tampered, export.to_string())?;
     python.run(CHECKER, &[tampered])?.refused(1)?;
 
-    let foreign = all.iter().find(|it| it["project_name"] == POLISH.name);
+    let foreign = all
+        .iter()
+        .find(|document| document["project_name"] == POLISH.name);
     let number = text(&foreign.context("no invoice")?["number"]);
     let show = ["invoice", "show", number];
     let export = [
@@ -182,13 +200,17 @@ pub fn exports_are_recomputed(cluster: &Cluster, all: &[Value], python: &Python)
 /// For one invoice of each project, and for every correction.
 pub fn every_controller_renders_the_same(cluster: &Cluster, all: &[Value]) -> Result<()> {
     // The third month has all of the price rules.
-    let months: BTreeSet<_> = all.iter().map(|it| text(&it["month"])).collect();
+    let months: BTreeSet<_> = all
+        .iter()
+        .map(|document| text(&document["month"]))
+        .collect();
     let third = months.into_iter().nth(2).context("too few months")?;
     for document in all
         .iter()
-        .filter(|it| it["month"] == third || it["corrects"] != "")
+        .filter(|document| document["month"] == third || document["corrects"] != "")
     {
-        let (number, project) = (text(&document["number"]), text(&document["project_name"]));
+        let number = text(&document["number"]);
+        let project = text(&document["project_name"]);
         let first = rendered(cluster, &cluster.config(1, None)?, number)?;
         for controller in 2..=CONTROLLERS {
             let other = rendered(cluster, &cluster.config(controller, None)?, number)?;
@@ -219,7 +241,7 @@ pub fn every_controller_renders_the_same(cluster: &Cluster, all: &[Value]) -> Re
 
 pub fn ubl_is_valid(cluster: &Cluster, all: &[Value], python: &Python) -> Result<()> {
     let mut files = Vec::new();
-    for number in all.iter().map(|it| text(&it["number"])) {
+    for number in all.iter().map(|document| text(&document["number"])) {
         let file = cluster.download(&cluster.operator(), number, "ubl")?;
         keep(&format!("{number}.xml"), fs::read(&file)?)?;
         files.push(file);

@@ -118,7 +118,8 @@ fn the_leader_issues_an_invoice_and_a_tenant_downloads_it_in_the_console() -> Re
     let month = month.to_string();
     let invoice = eventually("the month is invoiced", PATIENCE, || {
         let mut all = documents::list(&cluster)?.into_iter();
-        let own = all.find(|it| it["project_name"] == DOMESTIC.name && it["month"] == month);
+        let own = all
+            .find(|invoice| invoice["project_name"] == DOMESTIC.name && invoice["month"] == month);
         own.context("no invoice")
     })?;
     assert_eq!(invoice["kind"], "INVOICE_KIND_INVOICE");
@@ -164,7 +165,8 @@ fn the_focus_validator_accepts_every_month() -> Result<()> {
     // The month after the last one has drafts.
     for month in year.first.through(year.last().next()) {
         let name = format!("focus-{month}.csv");
-        let (file, csv) = (cluster.file(&name), reports::focus(&cluster, month)?);
+        let file = cluster.file(&name);
+        let csv = reports::focus(&cluster, month)?;
         fs::write(&file, &csv)?;
         keep(&name, csv)?;
         let validated = python.run("tests/billing/validate/focus.py", &[file])?;

@@ -30,7 +30,8 @@ impl Model {
     pub fn ran(&mut self, project: ProjectId, size: &str, start_ms: u64, end_ms: u64) {
         let [first, last] = [start_ms, end_ms].map(|ms| UtcMonth::of(TimestampMs(ms)));
         for month in first.through(last) {
-            let (start, end) = (start_ms.max(month.start().0), end_ms.min(month.end().0));
+            let start = start_ms.max(month.start().0);
+            let end = end_ms.min(month.end().0);
             self.add(project, month, size, end / 1000 - start / 1000);
         }
     }
@@ -70,7 +71,8 @@ impl Model {
                 _ if is_compute(resource) => "seconds",
                 _ => continue,
             };
-            let (project, month) = (text(&line["project_id"]), month_of(line));
+            let project = text(&line["project_id"]);
+            let month = month_of(line);
             model.add(project, month, resource, number(&line[field])?.try_into()?);
         }
         Ok(model)

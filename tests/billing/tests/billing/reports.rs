@@ -14,7 +14,9 @@ use crate::year::{DEPARTED, DOMESTIC, FORMULA, Year};
 /// Reads the whole feed, each page from another controller. It ends with the closed months, because
 /// a silent host holds back the later days.
 pub fn feed(cluster: &Cluster) -> Result<Vec<Value>> {
-    let (mut lines, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
+    let mut lines = Vec::new();
+    let mut cursor = String::new();
+    let mut pages = 0;
     let read = |controller: u16, cursor: &str| -> Result<Value> {
         let args = ["bill", "feed", "--all-projects", "--cursor", cursor];
         let out = cluster.try_as(&cluster.config(controller, None)?, &args)?;
@@ -48,15 +50,17 @@ fn amounts<'a>(lines: impl IntoIterator<Item = &'a Value>) -> BTreeMap<&'a str, 
 /// A month's bill has the feed's lines, and adds up to the invoice before rounding and credit.
 pub fn bills_add_up(cluster: &Cluster, all: &[Value], feed: &[Value]) -> Result<()> {
     // A deleted project has no bill.
-    let has_bill = |it: &&Value| !is_credit_note(it) && it["project_name"] != DEPARTED.name;
+    let has_bill =
+        |document: &&Value| !is_credit_note(document) && document["project_name"] != DEPARTED.name;
     for invoice in all.iter().filter(has_bill) {
         let [name, project, month, from, to] =
-            ["number", "project_id", "month", "first_day", "last_day"].map(|it| text(&invoice[it]));
+            ["number", "project_id", "month", "first_day", "last_day"]
+                .map(|field| text(&invoice[field]));
         let bill = cluster.json(&["--project", project, "bill", "--from", from, "--to", to])?;
         let lines = rows(&bill, "lines")?;
         let fed = feed
             .iter()
-            .filter(|it| it["project_id"] == project && month_of(it) == month);
+            .filter(|record| record["project_id"] == project && month_of(record) == month);
         assert_eq!(amounts(lines), amounts(fed), "{name}");
         let total = number(&bill["total_nanos"])?;
         assert_eq!(sum(lines, "amount_nanos")?, total, "{name}");
@@ -68,11 +72,9 @@ pub fn bills_add_up(cluster: &Cluster, all: &[Value], feed: &[Value]) -> Result<
         );
         let charges = items
             .iter()
-            .filter(|it| it["kind"] != "INVOICE_LINE_KIND_GRANTED_CREDIT");
-        let (billed, invoiced) = (
-            total + number(&bill["adjustment_nanos"])?,
-            sum(charges, "exact_nanos")?,
-        );
+            .filter(|line| line["kind"] != "INVOICE_LINE_KIND_GRANTED_CREDIT");
+        let billed = total + number(&bill["adjustment_nanos"])?;
+        let invoiced = sum(charges, "exact_nanos")?;
         // Each line of a bill is rounded to a nano-unit.
         let is_equal = billed.abs_diff(invoiced) <= u64::try_from(lines.len())?;
         ensure!(is_equal, "{name} has {invoiced}, and its bill {billed}");
@@ -108,7 +110,8 @@ pub fn archived_months_are_readable(cluster: &Cluster, year: &Year, feed: &[Valu
     assert_eq!(sum(runs, "seconds")?, number(&line["seconds"])?);
 
     let events = ask(&["events", "--last", "100000"])?;
-    let is_launch = |it: &Value| it["action"] == "instance.launch" && it["resource_id"] == job;
+    let is_launch =
+        |event: &Value| event["action"] == "instance.launch" && event["resource_id"] == job;
     ensure!(
         rows(&events, "events")?.iter().any(is_launch),
         "no event of its launch"
@@ -117,7 +120,7 @@ pub fn archived_months_are_readable(cluster: &Cluster, year: &Year, feed: &[Valu
 }
 
 pub fn groupings_add_up(cluster: &Cluster, year: &Year, feed: &[Value]) -> Result<()> {
-    let [from, to] = [year.first.first_day(), year.last().last_day()].map(|it| it.to_string());
+    let [from, to] = [year.first.first_day(), year.last().last_day()].map(|day| day.to_string());
     let period = [
         "bill",
         "report",
@@ -173,7 +176,7 @@ pub fn groupings_add_up(cluster: &Cluster, year: &Year, feed: &[Value]) -> Resul
 
 fn column(table: &str, name: &str) -> Result<Vec<String>> {
     let mut reader = csv::Reader::from_reader(table.as_bytes());
-    let at = reader.headers()?.iter().position(|it| it == name);
+    let at = reader.headers()?.iter().position(|header| header == name);
     let at = at.with_context(|| format!("no column {name}"))?;
     reader
         .records()
@@ -207,7 +210,8 @@ pub fn focus_adds_up(cluster: &Cluster, year: &Year, all: &[Value]) -> Result<()
     }
     for month in year.first.through(year.last()) {
         let csv = focus(cluster, month)?;
-        let (numbers, costs) = (column(&csv, "InvoiceId")?, column(&csv, "BilledCost")?);
+        let numbers = column(&csv, "InvoiceId")?;
+        let costs = column(&csv, "BilledCost")?;
         for (number, cost) in numbers.into_iter().zip(costs) {
             *left.entry(number).or_default() -= nanos(&cost)?;
         }

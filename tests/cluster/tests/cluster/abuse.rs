@@ -111,12 +111,14 @@ fn a_hostile_network_costs_neither_memory_nor_leadership() -> anyhow::Result<()>
         controllers: 3,
         nodes: 1,
     };
-    let (cloud, quiet) = (Cloud::up_bare(size)?, Cloud::up_bare(size)?);
+    let cloud = Cloud::up_bare(size)?;
+    let quiet = Cloud::up_bare(size)?;
     let leader = u16::try_from(cloud.leader()?)?;
     let port = cloud.base_port() + leader - 1;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut watchdog = Watchdog::new(&cloud, &quiet)?;
-    let (cluster, handle) = (cloud.dir(), runtime.handle());
+    let cluster = cloud.dir();
+    let handle = runtime.handle();
     let anonymous = wire::tls(&cluster, false)?;
     let operator = wire::tls(&cluster, true)?;
 

@@ -565,7 +565,8 @@ async fn value_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::Res
     let api = world.api("cluster admin");
     let channel = api.connect(0).await?;
     let before = world.cloud.state_hash()?;
-    let (mut rows, mut wrong) = (0, Vec::new());
+    let mut rows = 0;
+    let mut wrong = Vec::new();
     for method in methods {
         let service = method.parent_service().full_name().to_owned();
         // The agent and peer protocols are tested separately.
@@ -646,7 +647,8 @@ async fn foreign_table(world: &World, methods: &[MethodDescriptor]) -> anyhow::R
     let api = world.api("project admin");
     let channel = api.connect(0).await?;
     let before = world.cloud.state_hash()?;
-    let (mut rows, mut wrong) = (0, Vec::new());
+    let mut rows = 0;
+    let mut wrong = Vec::new();
     for method in methods
         .iter()
         .filter(|m| m.parent_service().name() != "AgentService")

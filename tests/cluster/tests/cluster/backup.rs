@@ -79,7 +79,8 @@ fn a_backup_under_load_comes_back_as_another_cluster() -> anyhow::Result<()> {
     let file = old.scratch().join("backup.nube");
     let name = file.to_str().context("a UTF-8 path")?;
     // Keep writing while the backup is taken.
-    let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let stop = AtomicBool::new(false);
+    let written = AtomicUsize::new(0);
     let backup = std::thread::scope(|scope| {
         let load = scope.spawn(|| -> anyhow::Result<()> {
             while !stop.load(Ordering::Relaxed) {
@@ -215,7 +216,8 @@ fn a_lost_majority_is_survived_by_what_the_last_controller_has() -> anyhow::Resu
     let id = text(&instance, "id")?.to_owned();
     let guest = guest_of(&id)?;
     import(&cloud, "last-write")?;
-    let (secret, names) = (saved_secret(&cloud)?, key_names(&cloud)?);
+    let secret = saved_secret(&cloud)?;
+    let names = key_names(&cloud)?;
     let old = cloud.json(&["cluster", "status"])?;
     // The leader has every acknowledged write. Destroy the other controllers.
     let left = cloud.leader()?;

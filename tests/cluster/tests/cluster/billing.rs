@@ -82,7 +82,10 @@ fn apply(cloud: &Cloud, book: impl AsRef<[u8]>, flags: &str) -> Result<Finished>
 fn versions(cloud: &Cloud) -> Result<Vec<u64>> {
     let book = json(cloud, "price show")?;
     let all = book["versions"].as_array().context("versions")?;
-    Ok(all.iter().filter_map(|it| it["version"].as_u64()).collect())
+    Ok(all
+        .iter()
+        .filter_map(|version| version["version"].as_u64())
+        .collect())
 }
 
 /// Applies a book, and returns what `price show` prints once it is in effect.
@@ -167,7 +170,8 @@ fn a_dry_run_names_who_pays_more(cloud: &Cloud, book: &str) -> Result<()> {
 
 fn a_tenant_sees_only_its_own_discount(cloud: &Cloud, book: &str) -> Result<()> {
     // `[discounts]` is the last table.
-    let (own, other) = ("\nacme = \"12.5%\"", "\ndefault = \"5%\"");
+    let own = "\nacme = \"12.5%\"";
+    let other = "\ndefault = \"5%\"";
     let all = apply_now(cloud, format!("{book}{own}{other}\n"))?;
     assert!(all.contains(own) && all.contains(other), "{all}");
 

@@ -31,7 +31,7 @@ impl Drop for Mirror {
     }
 }
 
-/// Also writes a catalog that has it as every vendor's mirror.
+/// Serves `root`, and writes a catalog that names this server as every vendor's mirror.
 fn serve(root: &Path, catalog: &Path) -> Result<Mirror> {
     let mut python = Command::new("python3");
     python
@@ -47,7 +47,7 @@ fn serve(root: &Path, catalog: &Path) -> Result<Mirror> {
     BufReader::new(mirror.0.stdout.as_mut().context("its output")?).read_line(&mut line)?;
     let url = line.split(['(', ')']).nth(1).context("its address")?;
     let vendors = "almalinux alpine debian fedora freebsd rocky ubuntu".split(' ');
-    let lines = String::from_iter(vendors.map(|it| format!("{it} = \"{url}\"\n")));
+    let lines = String::from_iter(vendors.map(|vendor| format!("{vendor} = \"{url}\"\n")));
     fs::write(catalog, format!("[mirrors]\n{lines}"))?;
     Ok(mirror)
 }
@@ -86,10 +86,8 @@ const VENDORS: [(&str, &str, &str, &str); 6] = [
 #[ignore = "CI"]
 fn images_are_pulled_by_name_and_verified() -> Result<()> {
     let cloud = Cloud::up_bare(SIZE)?;
-    let (root, catalog) = (
-        cloud.scratch().join("mirror"),
-        cloud.scratch().join("catalog.toml"),
-    );
+    let root = cloud.scratch().join("mirror");
+    let catalog = cloud.scratch().join("catalog.toml");
     publish(&root, UBUNTU, &format!("disk {UBUNTU_FILE}"))?;
     let _mirror = serve(&root, &catalog)?;
     let catalog = catalog.to_str().context("a path")?;

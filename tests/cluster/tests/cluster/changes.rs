@@ -77,7 +77,7 @@ fn number(value: &Value) -> Result<i64> {
 /// One field of each entry of a list.
 pub fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
     let entries = list.as_array().into_iter().flatten();
-    entries.filter_map(|it| it[field].as_str()).collect()
+    entries.filter_map(|entry| entry[field].as_str()).collect()
 }
 
 #[test]

@@ -231,7 +231,8 @@ fn ends<T: Send + 'static>(task: tokio::task::JoinHandle<T>) -> impl Any + Send 
 async fn take_all(pool: &Pool, api: &Api) -> anyhow::Result<Vec<Box<dyn Any + Send>>> {
     // One connection has 1,024 streams.
     let channels = [api.connect(0).await?, api.connect(0).await?];
-    let (mut taken, mut under_way) = (Vec::new(), FuturesUnordered::new());
+    let mut taken = Vec::new();
+    let mut under_way = FuturesUnordered::new();
     let mut next = 0;
     let mut refused = 0;
     loop {
@@ -364,9 +365,9 @@ async fn hoard(cloud: &Cloud) -> anyhow::Result<()> {
 async fn everything_is_billed(cloud: &Cloud) -> anyhow::Result<()> {
     let count = |kind: &str, runs: &serde_json::Value| {
         let all = runs["intervals"].as_array().into_iter().flatten();
-        let open = all.filter(|it| it["ended_at_ms"] == "0");
-        open.filter(|it| {
-            it["resource_id"]
+        let open = all.filter(|interval| interval["ended_at_ms"] == "0");
+        open.filter(|interval| {
+            interval["resource_id"]
                 .as_str()
                 .is_some_and(|id| id.starts_with(kind))
         })
@@ -384,7 +385,7 @@ async fn everything_is_billed(cloud: &Cloud) -> anyhow::Result<()> {
 fn millis(times: &[Duration]) -> Vec<String> {
     times
         .iter()
-        .map(|it| format!("{} ms", it.as_millis()))
+        .map(|time| format!("{} ms", time.as_millis()))
         .collect()
 }
 
@@ -403,7 +404,8 @@ fn a_greedy_tenant_does_not_starve_others() -> anyhow::Result<()> {
     })?;
     cloud.start_with(&["--memory-mib-per-node", "6144", "--vcpus-per-node", "8"])?;
     cloud.ctl(&["node", "overcommit", "node-1", "--disk", "1000"])?;
-    let (greedy, quiet) = (tenant(&cloud, "greedy")?, tenant(&cloud, "quiet")?);
+    let greedy = tenant(&cloud, "greedy")?;
+    let quiet = tenant(&cloud, "quiet")?;
     let operator = Api::operator(&cloud)?;
     row("POOL", "SHARE", "GREEDY ONE GOT", &STEPS.map(str::to_owned));
     tokio::runtime::Runtime::new()?.block_on(async {

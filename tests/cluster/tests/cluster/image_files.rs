@@ -54,7 +54,8 @@ fn separate(cloud: &Cloud) -> anyhow::Result<Small> {
         cloud.process(&format!("controller-{number}"))?.kill()?;
         let path = home(cloud, number).join("controller.toml");
         let text = fs::read_to_string(&path)?;
-        let (shared, own) = ("image_dir = \"../images\"", "image_dir = \"images\"");
+        let shared = "image_dir = \"../images\"";
+        let own = "image_dir = \"images\"";
         anyhow::ensure!(text.contains(shared), "{text}");
         fs::write(&path, text.replace(shared, own))?;
     }

@@ -102,7 +102,7 @@ fn rules_take_port_lists_and_refuse_nobody() -> anyhow::Result<()> {
     let rules = group["rules"].as_array().into_iter().flatten();
     let ports = rules.filter(|rule| rule["protocol"] == "tcp");
     let mut ports: Vec<_> = ports
-        .map(|it| (it["port_min"].as_u64(), it["port_max"].as_u64()))
+        .map(|rule| (rule["port_min"].as_u64(), rule["port_max"].as_u64()))
         .collect();
     ports.sort_unstable();
     let expected = [(80, 80), (443, 443), (8000, 8100)];
@@ -136,7 +136,8 @@ fn labels_sizes_and_snapshot_names_are_taken_as_typed() -> anyhow::Result<()> {
 #[ignore = "CI"]
 fn a_client_s_files_work_as_windows_saves_them() -> anyhow::Result<()> {
     let cloud = Cloud::shared(&[])?;
-    let (home, who) = (cloud.scratch(), format!("Ann.{}", cloud.project()));
+    let home = cloud.scratch();
+    let who = format!("Ann.{}", cloud.project());
     cloud.ctl(&["principal", "create", &who])?;
     cloud.ctl(&["principal", "role", &who, "viewer"])?;
     let token = home.join("token").display().to_string();

@@ -23,7 +23,8 @@ fn public_key(cloud: &Cloud, number: usize) -> anyhow::Result<String> {
 fn import_with_a_crash(cloud: &Cloud, name: &str, file: &str) -> anyhow::Result<()> {
     cloud.process("controller-1")?.kill()?;
     cloud.start_to_crash("request-committed@1")?;
-    let (armed, first) = (cloud.process("controller-1")?, cloud.config_for(1, true)?);
+    let armed = cloud.process("controller-1")?;
+    let first = cloud.config_for(1, true)?;
     cloud.until("it leads", || {
         cloud.ctl(&["cluster", "transfer-leader", "1"])?;
         anyhow::ensure!(cloud.leader()? == 1, "another does");
@@ -52,7 +53,8 @@ fn acknowledged_writes_outlive_their_leaders() -> anyhow::Result<()> {
                 .process(&format!("controller-{}", cloud.leader()?))?
                 .kill()?;
         }
-        let (name, file) = (format!("key-{number}"), public_key(&cloud, number)?);
+        let name = format!("key-{number}");
+        let file = public_key(&cloud, number)?;
         if number == CRASH {
             import_with_a_crash(&cloud, &name, &file)?;
         } else {
@@ -82,7 +84,8 @@ fn a_repeated_request_has_one_effect_and_a_reused_id_is_refused() -> anyhow::Res
         controllers: 3,
         nodes: 1,
     })?;
-    let (one, two) = (public_key(&cloud, 1)?, public_key(&cloud, 2)?);
+    let one = public_key(&cloud, 1)?;
+    let two = public_key(&cloud, 2)?;
     let import = |name: &str, file: &str| {
         cloud.try_ctl(&[
             "ssh-key",

@@ -189,9 +189,11 @@ fn under_load(
     work: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     const CLIENTS: usize = 3;
-    let (over, done) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let over = AtomicBool::new(false);
+    let done = AtomicUsize::new(0);
     std::thread::scope(|scope| {
-        let (over, done) = (&over, &done);
+        let over = &over;
+        let done = &done;
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| scope.spawn(move || load(cluster, number, over, done)))
             .collect();
@@ -269,10 +271,8 @@ fn a_wiped_controller_comes_back_under_a_new_number_only() -> anyhow::Result<()>
     process.kill()?;
     cluster.ended(process, "a killed process ends")?;
     // Simulate a lost disk, and keep a copy to restore later.
-    let (data, kept) = (
-        cluster.home(3).join("data"),
-        cluster.cloud.scratch().join("kept"),
-    );
+    let data = cluster.home(3).join("data");
+    let kept = cluster.cloud.scratch().join("kept");
     std::fs::rename(&data, &kept)?;
     let mut child = cluster.start(3)?;
     anyhow::ensure!(
@@ -409,7 +409,7 @@ async fn a_dry_run_changes_neither_the_members_nor_the_leader() -> anyhow::Resul
     let staying = || {
         let cluster = cloud.json(&["cluster", "members"])?;
         let members = cluster["members"].as_array().context("members")?.iter();
-        anyhow::Ok(members.filter(|it| it["leaving"] == false).count())
+        anyhow::Ok(members.filter(|member| member["leaving"] == false).count())
     };
     assert_eq!((staying()?, cloud.leader()?), (3, leader));
     let mut client = ClusterServiceClient::new(api.connect(leader as usize - 1).await?);

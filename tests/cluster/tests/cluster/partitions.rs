@@ -56,14 +56,15 @@ fn number(name: &str, default: u64) -> anyhow::Result<u64> {
 fn a_cluster_keeps_its_promises_when_it_is_split() -> anyhow::Result<()> {
     let halves = faults::KINDS
         .iter()
-        .position(|it| *it == faults::Kind::Halves);
+        .position(|kind| *kind == faults::Kind::Halves);
     check(halves.context("such a round")?.try_into()?, 1, false, 0)
 }
 
 #[test]
 #[ignore = "suite cluster"]
 fn a_cluster_keeps_its_promises_under_every_kind_of_fault() -> anyhow::Result<()> {
-    let (seed, rounds) = (number("NUBE_SEED", 0)?, number("NUBE_ROUNDS", ROUNDS)?);
+    let seed = number("NUBE_SEED", 0)?;
+    let rounds = number("NUBE_ROUNDS", ROUNDS)?;
     let replaces = number("NUBE_REPLACE", 1)? > 0;
     check(seed, rounds, replaces, number("NUBE_KILLS", KILLS)?)
 }

@@ -43,7 +43,7 @@ fn refused<T, E: Into<anyhow::Error>>(answer: Result<T, E>, expected: &str) -> S
     };
     let error: anyhow::Error = error.into();
     let status: Status = error.downcast().expect("a status");
-    let reason = status.get_details_error_info().map(|it| it.reason);
+    let reason = status.get_details_error_info().map(|info| info.reason);
     let text = format!("{reason:?}: {}", status.message());
     assert!(text.contains(expected), "{text}");
     text
@@ -51,7 +51,7 @@ fn refused<T, E: Into<anyhow::Error>>(answer: Result<T, E>, expected: &str) -> S
 
 pub struct Site {
     anyone: Api,
-    /// Has no certificate, so only a request's token counts.
+    /// This channel has no certificate, so only a request's token counts.
     public: Channel,
     admin: Channel,
 }
@@ -144,7 +144,8 @@ impl Site {
             project: project.into(),
             role: role.into(),
         };
-        let (api, channel) = by.map_or((&self.anyone, &self.admin), |it| (it, &self.public));
+        let (api, channel) =
+            by.map_or((&self.anyone, &self.admin), |caller| (caller, &self.public));
         let mut principals = PrincipalServiceClient::new(channel.clone());
         principals.set_role(api.request(asked)?).await?;
         Ok(())
@@ -226,7 +227,8 @@ async fn access_follows_roles(site: &Site, link: &str) -> Result<()> {
 }
 
 async fn guessing_reveals_nothing(site: &Site) -> Result<()> {
-    let (known, unknown) = ("bob@example.com", "nobody@example.com");
+    let known = "bob@example.com";
+    let unknown = "nobody@example.com";
     let bob = site.join(known, "shop", AccessRole::Viewer).await?;
     let answer = refused(site.log_in(unknown, PASSWORD, "").await, "UNAUTHENTICATED");
     // Accepting the invitation was the first of ten attempts.
@@ -252,7 +254,8 @@ async fn guessing_reveals_nothing(site: &Site) -> Result<()> {
 }
 
 async fn codes_work_once_and_outlast_a_reset(site: &Site) -> Result<()> {
-    let (email, mut logins) = ("carol@example.com", site.logins());
+    let email = "carol@example.com";
+    let mut logins = site.logins();
     let old = site.join(email, "shop", AccessRole::Viewer).await?;
     let request = old.request(v1::GetLoginSettingsRequest {})?;
     let off = logins.get_login_settings(request).await?.into_inner();
@@ -334,7 +337,8 @@ async fn rotation_ends_the_old_key(site: &Site, login: &Api) -> Result<Api> {
 }
 
 async fn a_terminal_needs_approval(site: &Site, login: &Api, key: &Api) -> Result<()> {
-    let (secret, mut logins) = ("5a".repeat(32), site.logins());
+    let secret = "5a".repeat(32);
+    let mut logins = site.logins();
     let digest = shell(&format!("printf %s {secret} | sha256sum"))?;
     let poll = v1::LogInTerminalRequest { secret };
     refused(logins.log_in_terminal(poll.clone()).await, "NOT_APPROVED");

@@ -40,11 +40,13 @@ fn a_lost_host_is_fenced_and_its_instance_begins_again_elsewhere() -> anyhow::Re
     })?;
     let web = launch(&cloud, "web", "replace")?;
     let pet = launch(&cloud, "pet", "keep")?;
-    let (id, host) = (text(&web, "id")?, text(&web, "node_name")?);
+    let id = text(&web, "id")?;
+    let host = text(&web, "node_name")?;
     assert_eq!(text(&pet, "node_name")?, host, "packed");
 
     // With the agent paused, the leased guest is killed and the other one keeps running.
-    let (web_ran, pet_runs) = (guest_of(id)?, guest_of(text(&pet, "id")?)?);
+    let web_ran = guest_of(id)?;
+    let pet_runs = guest_of(text(&pet, "id")?)?;
     let agent = cloud.process(host)?;
     agent.pause()?;
     let placed = eventually("web is placed on another host", FAILOVER, || {

@@ -125,11 +125,11 @@ fn bad_sizes_and_foreign_groups(cloud: &Cloud, theirs: &str) -> Result<()> {
 fn bad_templates(cloud: &Cloud) -> Result<()> {
     type Edit = fn(&mut v1::LaunchInstancesRequest);
     let edits: [(&str, Edit); 4] = [
-        ("template.name", |it| it.name = "one".into()),
-        ("template.count", |it| it.count = 2),
-        ("template.node", |it| it.node = "node-1".into()),
-        ("template.delete_protection", |it| {
-            it.delete_protection = true
+        ("template.name", |template| template.name = "one".into()),
+        ("template.count", |template| template.count = 2),
+        ("template.node", |template| template.node = "node-1".into()),
+        ("template.delete_protection", |template| {
+            template.delete_protection = true
         }),
     ];
     let api = Api::operator(cloud)?;

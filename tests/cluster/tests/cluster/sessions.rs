@@ -55,7 +55,7 @@ async fn log_in_and_out(key: Api) -> anyhow::Result<()> {
         assert_eq!(me.actor, "user/carol");
         let nested = client.create_session(log_in(&session)?).await;
         assert_eq!(
-            nested.err().map(|it| it.code()),
+            nested.err().map(|status| status.code()),
             Some(Code::FailedPrecondition)
         );
     }
@@ -69,7 +69,7 @@ async fn log_in_and_out(key: Api) -> anyhow::Result<()> {
         let list = session.request(v1::ListAccessKeysRequest::default())?;
         let refused = client.list_access_keys(list).await;
         assert_eq!(
-            refused.err().map(|it| it.code()),
+            refused.err().map(|status| status.code()),
             Some(Code::Unauthenticated)
         );
         client.who_am_i(who(&key)?).await?;
@@ -79,6 +79,9 @@ async fn log_in_and_out(key: Api) -> anyhow::Result<()> {
         Ok::<_, tonic::Status>(())
     };
     let end = tokio::time::timeout(Duration::from_secs(60), end).await?;
-    assert_eq!(end.err().map(|it| it.code()), Some(Code::Unauthenticated));
+    assert_eq!(
+        end.err().map(|status| status.code()),
+        Some(Code::Unauthenticated)
+    );
     Ok(())
 }

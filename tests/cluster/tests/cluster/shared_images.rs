@@ -112,10 +112,14 @@ fn another_project_launches_what_is_offered_and_gets_nothing_else() -> anyhow::R
     let billed = |args: &[&str]| -> anyhow::Result<Vec<String>> {
         let runs = cloud.json(args)?["intervals"].take();
         let runs = runs.as_array().context("intervals")?.iter();
-        let open = runs.filter(|it| it["resource"] == "image" && it["ended_at_ms"] == "0");
-        Ok(open.map(|it| it["size_mib"].to_string()).collect())
+        let open = runs
+            .filter(|interval| interval["resource"] == "image" && interval["ended_at_ms"] == "0");
+        Ok(open
+            .map(|interval| interval["size_mib"].to_string())
+            .collect())
     };
-    let (owners, users) = (["bill", "usage"], bee(&["bill", "usage"]));
+    let owners = ["bill", "usage"];
+    let users = bee(&["bill", "usage"]);
     let before = [billed(&owners)?, billed(&users)?];
     cloud.ctl(&["image", "delete", "micro"])?;
     let after = [billed(&owners)?, billed(&users)?];

@@ -109,7 +109,8 @@ fn a_file_s_keys_are_taken_together_and_nothing_else_is_sent() -> anyhow::Result
         tool(&cloud, &format!("ssh-keygen -q -N '' {options}"))?;
     }
     tool(&cloud, "puttygen one -o one.ppk")?;
-    let (one, two) = (read("one.pub")?, read("two.pub")?);
+    let one = read("one.pub")?;
+    let two = read("two.pub")?;
     let file = cloud.scratch().join("keys").display().to_string();
     let import = |text: &str| {
         std::fs::write(&file, text)?;

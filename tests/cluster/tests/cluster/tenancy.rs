@@ -53,7 +53,8 @@ fn storm(cloud: &Cloud, kill_leader: bool) -> anyhow::Result<usize> {
     let leader = cloud.process(&format!("controller-{}", cloud.leader()?))?;
     runtime.block_on(async {
         let calls = (0..PARALLEL).map(|number| {
-            let (api, accepted) = (&api, &accepted);
+            let api = &api;
+            let accepted = &accepted;
             async move {
                 if kill_leader && number == PARALLEL / 2 {
                     leader.kill()?;

@@ -24,7 +24,7 @@ scsi0:0.present = "TRUE"
 scsi0:0.fileName = "vm.vmdk"
 ethernet0.virtualDev = "e1000"
 "#;
-/// With the empty CD drive on IDE that most VMs have.
+/// A VMX file with the empty CD drive on IDE that most VMs have.
 const VMX: &str = r#".encoding = "UTF-8"
 config.version = "8"
 virtualHW.version = "19"

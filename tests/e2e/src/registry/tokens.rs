@@ -34,7 +34,8 @@ struct Server {
 
 /// Starts the server and returns the part of the registry's configuration that refers to it.
 pub fn serve(directory: &Path) -> anyhow::Result<Value> {
-    let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+    let ca_key = KeyPair::generate()?;
+    let key = KeyPair::generate()?;
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "Test CA");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -117,7 +118,8 @@ impl Server {
             "iat": now, "nbf": now, "exp": now + LIFETIME_SECONDS,
         });
         let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
-        let (signed, random) = (signed.join("."), SystemRandom::new());
+        let signed = signed.join(".");
+        let random = SystemRandom::new();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &self.key, &random);
         let key = key.map_err(|error| anyhow!("the token key: {error}"))?;
         let signature = key.sign(&random, signed.as_bytes());

@@ -90,7 +90,7 @@ impl Viewer {
 
     /// Types a line that needs no Shift key.
     pub fn enter(&mut self, line: &str) -> Result<()> {
-        for [high, low] in line.bytes().map(|it| [0, it]).chain([ENTER]) {
+        for [high, low] in line.bytes().map(|byte| [0, byte]).chain([ENTER]) {
             for is_down in [1, 0] {
                 self.send(&[4, is_down, 0, 0, 0, 0, high, low])?;
             }
@@ -113,7 +113,8 @@ impl Viewer {
             ensure!(kind == 0, "a message of type {kind}");
             for _ in 0..self.number()? {
                 let _position = self.array::<4>()?;
-                let (width, height) = (self.number()?, self.number()?);
+                let width = self.number()?;
+                let height = self.number()?;
                 match i32::from_be_bytes(self.array()?) {
                     RAW => {
                         self.bytes(width * height * self.bytes_per_pixel)?;

@@ -39,7 +39,7 @@ pub fn commands(html: &str) -> impl Iterator<Item = String> {
     let blocks = html.split("<div class=\"command\">").skip(1);
     blocks.filter_map(|block| {
         let (line, _) = block.split_once("</code>")?;
-        let words: Vec<String> = tags(line, "span").map(|it| it.text()).collect();
+        let words: Vec<String> = tags(line, "span").map(|span| span.text()).collect();
         Some(words.join(" "))
     })
 }

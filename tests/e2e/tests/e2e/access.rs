@@ -22,7 +22,8 @@ impl Running {
     /// Returns after the first line of output, with that line.
     fn start(command: &mut Command) -> anyhow::Result<(Self, String)> {
         let command = command.stdin(Stdio::null()).stdout(Stdio::piped());
-        let (mut running, mut line) = (Self(command.spawn()?), String::new());
+        let mut running = Self(command.spawn()?);
+        let mut line = String::new();
         BufReader::new(running.0.stdout.as_mut().context("its output")?).read_line(&mut line)?;
         Ok((running, line))
     }
@@ -118,7 +119,8 @@ fn a_forward_carries_data(cloud: &Cloud, name: &str) -> anyhow::Result<()> {
     assert!(local.starts_with("127.0.0.1:"), "{line}");
     let expected: String = (1..=30_000).map(|at| format!("{at}\n")).collect();
     for _ in 0..2 {
-        let (mut stream, mut answer) = (TcpStream::connect(local)?, String::new());
+        let mut stream = TcpStream::connect(local)?;
+        let mut answer = String::new();
         stream.set_read_timeout(Some(WITHIN))?;
         stream.write_all(b"GET /data HTTP/1.0\r\n\r\n")?;
         stream.read_to_string(&mut answer)?;

@@ -24,21 +24,23 @@ fn number(value: &Value) -> Result<u64> {
 pub fn run_ends(json: impl Fn(&str) -> Result<Value>, id: &str) -> Result<Vec<u64>> {
     let usage = json("bill usage")?;
     let runs = usage["intervals"].as_array().context("intervals")?.iter();
-    let own = runs.filter(|it| it["resource_id"] == id);
-    own.map(|it| number(&it["ended_at_ms"])).collect()
+    let own = runs.filter(|run| run["resource_id"] == id);
+    own.map(|run| number(&run["ended_at_ms"])).collect()
 }
 
-/// The guest is billed for as long as its process is seen, and at most 30 s after the stop. Returns
-/// for how long it was seen.
+/// Checks that a guest is billed for as long as its process is seen, and for at most 30 s after the
+/// stop. Returns how long the process was seen.
 pub fn stop_is_billed(
     json: impl Fn(&str) -> Result<Value>,
     id: &str,
     stop: impl FnOnce() -> Result<String>,
 ) -> Result<Duration> {
     let cluster_time = || number(&json("budget show")?["as_of_ms"]);
-    let (before_ms, begun) = (cluster_time()?, Instant::now());
+    let before_ms = cluster_time()?;
+    let begun = Instant::now();
     stop()?;
-    let (after_ms, mut seen) = (cluster_time()?, Duration::ZERO);
+    let after_ms = cluster_time()?;
+    let mut seen = Duration::ZERO;
     eventually("the guest ends", PATIENCE, || {
         let now = begun.elapsed();
         if executes(id) {
@@ -50,7 +52,7 @@ pub fn stop_is_billed(
     let end_ms = eventually("its run ends", PATIENCE, || {
         run_ends(&json, id)?
             .pop()
-            .filter(|it| *it > 0)
+            .filter(|end_ms| *end_ms > 0)
             .context("it is open")
     })?;
     let least_ms = before_ms + u64::try_from(seen.as_millis())?.min(GRACE_MS);
@@ -117,7 +119,8 @@ fn a_backup_does_not_fill_its_hosts_disk() -> Result<()> {
             controllers: 1,
             nodes: 1,
         })?;
-        let (data, own) = (cloud.dir().join("node-1/data"), scratch.path());
+        let data = cloud.dir().join("node-1/data");
+        let own = scratch.path();
         shell(&format!("cp -a {} {}", data.display(), own.display()))?;
         nube_e2e::configure_agent(&cloud, "node-1", "data_dir", &own.join("data"))?;
         cloud.import("micro-container")?;

@@ -156,7 +156,9 @@ fn a_tenant_launches_watches_and_reads_the_bill() -> Result<()> {
     let steps = steps(&guide)?;
     let outputs = tenant.follow(&steps)?;
     let output_of = |command: &str| -> Result<&str> {
-        let at = steps.iter().position(|it| it.commands.contains(command));
+        let at = steps
+            .iter()
+            .position(|step| step.commands.contains(command));
         Ok(outputs[at.with_context(|| format!("the guide lacks {command}"))?].as_str())
     };
     let controllers = output_of("x-nube-controllers")?;

@@ -132,7 +132,8 @@ fn count(cloud: &Cloud, guest: &str, [first, second]: [&str; 2]) -> anyhow::Resu
 /// Checks that the files of [`count`] are from one instant.
 fn are_in_step(cloud: &Cloud, guest: &str, files: [&str; 2]) -> anyhow::Result<()> {
     let read = |file| anyhow::Ok(cloud.ssh(guest, &["head -c 9", file])?.trim().parse()?);
-    let (first, second): (u64, u64) = (read(files[0])?, read(files[1])?);
+    let first: u64 = read(files[0])?;
+    let second: u64 = read(files[1])?;
     assert!(
         second > 3 && (second..=second + 1).contains(&first),
         "{first}, {second}"
@@ -214,7 +215,8 @@ fn a_vms_disks_are_backed_up_at_one_instant() -> anyhow::Result<()> {
         ctl(cloud, line)?;
     }
     // Raw devices, which the guest agent's freeze does not hold still.
-    let (a, b) = (device(cloud, "db", "a")?, device(cloud, "db", "b")?);
+    let a = device(cloud, "db", "a")?;
+    let b = device(cloud, "db", "b")?;
     count(cloud, "db", [&a, &b])?;
     ctl(cloud, "backup create db --all-disks --name running")?;
     ctl(cloud, "stop db --wait")?;

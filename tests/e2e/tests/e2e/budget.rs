@@ -108,7 +108,10 @@ fn a_hard_limit_stops_guests_once_while_the_leader_is_killed() -> Result<()> {
         assert!(error.contains("has reached its budget"), "{error}");
     }
     eventually("the guests' processes exit", PATIENCE, || {
-        ensure!(!processes.iter().any(|it| it.is_alive()), "{processes:?}");
+        ensure!(
+            !processes.iter().any(|process| process.is_alive()),
+            "{processes:?}"
+        );
         Ok(())
     })?;
 

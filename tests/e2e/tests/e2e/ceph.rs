@@ -164,8 +164,10 @@ fn a_delete_finishes_after_an_interrupted_removal() -> anyhow::Result<()> {
             assert!(ceph.images()?.contains(&image), "the removal has ended");
             let steps = || {
                 let log = std::fs::read_to_string(lab.dir("host-1").join("log"))?;
-                let done = log.lines().filter(|it| it.contains("storage step done"));
-                anyhow::Ok(done.filter(|it| it.contains(&id)).count())
+                let done = log
+                    .lines()
+                    .filter(|line| line.contains("storage step done"));
+                anyhow::Ok(done.filter(|line| line.contains(&id)).count())
             };
             let before = steps()?;
             ctl(&format!("volume delete {volume} --yes"))?;

@@ -96,7 +96,7 @@ fn print_without_an_agent(cloud: &Cloud, guest: Process) -> anyhow::Result<Strin
     let before = guest.serial_buffer()?;
     let line = eventually("the guest prints", LIMIT, || {
         let now = guest.serial_buffer()?;
-        let is_new = |it: &&str| it.ends_with("-end") && !before.contains(*it);
+        let is_new = |marker: &&str| marker.ends_with("-end") && !before.contains(*marker);
         // The agent may have read a part of the first.
         let second = now.split_whitespace().filter(is_new).nth(1);
         second.map(str::to_owned).context("too few new lines")

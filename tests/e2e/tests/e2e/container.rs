@@ -167,7 +167,8 @@ fn a_container_lives_as_machines_do() -> anyhow::Result<()> {
         })
     };
     kept()?;
-    let (again, before) = (shim(&record)?, boot()?);
+    let again = shim(&record)?;
+    let before = boot()?;
     let _ = cloud.try_ctl(&["ssh", "box", "--", "reboot"])?;
     eventually("it restarts itself", PATIENCE, || {
         anyhow::ensure!(boot()? != before, "not yet");

@@ -106,7 +106,8 @@ fn a_container_grows_without_losing_anything() -> anyhow::Result<()> {
 fn a_container_goes_back_to_what_it_held() -> anyhow::Result<()> {
     let (cloud, id) = with_box(Cloud::shared(&["micro-container"])?)?;
     cloud.ssh("box", &[PLANT])?;
-    let (who, files) = (cloud.ssh("box", &[WHO])?, cloud.ssh("box", &[LOOK])?);
+    let who = cloud.ssh("box", &[WHO])?;
+    let files = cloud.ssh("box", &[LOOK])?;
     let shim = shim_of(&id)?;
     // In a consistent copy, `first` is as long as `second` or one byte longer.
     let write = "while :; do printf x >>/srv/first; printf x >>/srv/second; done";

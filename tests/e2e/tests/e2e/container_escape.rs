@@ -72,7 +72,9 @@ fn attempt(cloud: &Cloud, guest: &str) -> anyhow::Result<Vec<String>> {
     let host = nodes["nodes"][0]["overlay_address"].as_str();
     let host = host.context("an address")?;
     let _service = HostService::start(cloud, &[host, LINK_LOCAL])?;
-    let mut endpoints = [host, LINK_LOCAL].map(|it| format!("{it}:{PORT}")).to_vec();
+    let mut endpoints = [host, LINK_LOCAL]
+        .map(|address| format!("{address}:{PORT}"))
+        .to_vec();
     let bridge = format!("{}.1", host.rsplit_once('.').context("an address")?.0);
     let on_the_bridge = TcpListener::bind((bridge, 0))?;
     let api = format!("127.0.0.1:{}", cloud.base_port());

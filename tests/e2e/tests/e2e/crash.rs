@@ -83,7 +83,8 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
         nodes: 1,
     })?;
     let id = id_of(&cloud.launch("steady")?)?;
-    let (guest, boot) = (guest_of(&id)?, boot_id(&cloud, "steady")?);
+    let guest = guest_of(&id)?;
+    let boot = boot_id(&cloud, "steady")?;
     let before = usage(&cloud, &id)?;
     cloud.process("node-1")?.kill()?;
     cloud.start()?;
@@ -114,11 +115,10 @@ fn an_agent_dies_and_its_guests_do_not_notice() -> anyhow::Result<()> {
 #[ignore = "suite cluster"]
 fn everything_dies_at_once() -> anyhow::Result<()> {
     let cloud = Cloud::up(Size::default())?;
-    let (kept, lost) = (
-        id_of(&cloud.launch("kept")?)?,
-        id_of(&cloud.launch("lost")?)?,
-    );
-    let (guest, boot) = (guest_of(&kept)?, boot_id(&cloud, "kept")?);
+    let kept = id_of(&cloud.launch("kept")?)?;
+    let lost = id_of(&cloud.launch("lost")?)?;
+    let guest = guest_of(&kept)?;
+    let boot = boot_id(&cloud, "kept")?;
     let doomed = guest_of(&lost)?;
     let before = cloud.json(&["list"])?;
     for member in cloud.members() {

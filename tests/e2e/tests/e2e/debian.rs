@@ -19,7 +19,8 @@ const SMALL: Size = Size {
 /// Starts a cluster with an SSH key, the Debian image and a host of this capacity.
 pub fn cloud(memory_mib: u32, disk_mib: u32) -> anyhow::Result<Cloud> {
     let cloud = Cloud::empty(SMALL)?;
-    let (memory, disk) = (memory_mib.to_string(), disk_mib.to_string());
+    let memory = memory_mib.to_string();
+    let disk = disk_mib.to_string();
     let sizes = [
         "--memory-mib-per-node",
         &memory,
@@ -282,8 +283,10 @@ fn another_kernel(running: &str) -> anyhow::Result<String> {
     let series = running.split('-').next().context("a version")?;
     let prefix = format!("linux-image-{series}-");
     let names = run(Command::new("apt-cache").args(["pkgnames", &prefix]))?.ok()?;
-    let releases = names.lines().map(|it| it.replace("linux-image-", ""));
-    let others = releases.filter(|it| it.ends_with("-cloud-amd64") && it != running);
+    let releases = names
+        .lines()
+        .map(|package| package.replace("linux-image-", ""));
+    let others = releases.filter(|release| release.ends_with("-cloud-amd64") && release != running);
     let other = others.max();
     other.with_context(|| format!("apt offers no kernel like {running}: run `apt-get update`"))
 }

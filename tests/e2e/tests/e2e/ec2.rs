@@ -25,7 +25,10 @@ fn with_cluster(
             controllers: 1,
             nodes: u32::try_from(hosts.len())?,
         })?;
-        for (number, _) in (1..).zip(hosts).filter(|it| *it.1 == Host::Simulated) {
+        for (number, _) in (1..)
+            .zip(hosts)
+            .filter(|(_, host)| **host == Host::Simulated)
+        {
             cloud.simulate(&format!("node-{number}"))?;
         }
         cloud.import("micro")?;
@@ -89,7 +92,7 @@ fn cases(module: Option<&str>) -> Result<()> {
         python.env("NUBE_TEST_CLOUDCTL", cloud.command(&[])?.get_program());
         python.env("NUBE_TEST_CLUSTER", cloud.dir());
         python.args(["-m", "unittest", "--verbose"]).args(module);
-        python.envs(std::env::var("UPDATE_EXPECT").map(|it| ("UPDATE_EXPECT", it)));
+        python.envs(std::env::var("UPDATE_EXPECT").map(|setting| ("UPDATE_EXPECT", setting)));
         python.env(
             "NUBE_TEST_REPOSITORY",
             concat!(env!("CARGO_MANIFEST_DIR"), "/../.."),
@@ -141,7 +144,11 @@ fn the_aws_cli_launches_and_terminates() -> Result<()> {
         std::fs::create_dir_all(aws.home.join(".aws"))?;
         std::fs::write(aws.home.join(".aws/config"), profile)?;
         let mut command = aws.command("awscli", "aws")?;
-        for name in aws.settings.keys().filter(|it| !it.contains("METADATA")) {
+        for name in aws
+            .settings
+            .keys()
+            .filter(|name| !name.contains("METADATA"))
+        {
             command.env_remove(name);
         }
         command.args(["--profile", "nube", "sts", "get-caller-identity"]);
@@ -191,7 +198,7 @@ fn packer_builds_an_image_over_ssh() -> Result<()> {
         let manifest = std::fs::read(aws.home.join("packer-manifest.json"))?;
         let manifest: Value = serde_json::from_slice(&manifest)?;
         let artifact = manifest["builds"][0]["artifact_id"].as_str();
-        let digits = artifact.and_then(|it| it.strip_prefix("us-east-1:ami-"));
+        let digits = artifact.and_then(|artifact_id| artifact_id.strip_prefix("us-east-1:ami-"));
         let image = format!("img-{}", digits.with_context(|| manifest.to_string())?);
         cloud.ctl(&["ssh-key", "generate", "me"])?;
         cloud.ctl(&["launch", &image, "--name", "built"])?;

@@ -268,7 +268,8 @@ fn a_command_ends_with_its_client_its_key_and_its_agent() -> anyhow::Result<()> 
     }
 
     let by_key = ["--config", config];
-    let (mut silent, _unread) = (start(&by_key, deaf)?, start(&by_key, loud)?);
+    let mut silent = start(&by_key, deaf)?;
+    let _unread = start(&by_key, loud)?;
     cloud.ctl(&["access-key", "delete", &key])?;
     let deadline = Instant::now() + END;
     for mark in ["111111", "222222", "333333"] {

@@ -68,7 +68,7 @@ fn a_sata_disk_is_sda_in_ten_boots_and_no_sleep_state_is_offered() -> anyhow::Re
     Ok(())
 }
 
-/// Its GRUB also needs a display adapter.
+/// The guest's GRUB also needs a display adapter.
 #[test]
 #[ignore = "CI"]
 fn a_vmware_folder_with_sata_and_e1000e_boots() -> anyhow::Result<()> {

@@ -135,7 +135,8 @@ fn await_packets(cloud: &Cloud, counter: &str, least: u64) -> anyhow::Result<()>
 
 /// The guest keeps sending, and the node counts what arrives while its agent is paused.
 fn a_flush_opens_nothing(cloud: &Cloud) -> anyhow::Result<()> {
-    let (closed, open) = (closed_addresses(cloud)?.join(" "), Internet::ADDRESS);
+    let closed = closed_addresses(cloud)?.join(" ");
+    let open = Internet::ADDRESS;
     let round = format!("for to in {closed} {open}; do nc -w 1 $to {PORT} & done; sleep 0.3");
     let tries = format!("(while :; do {round}; done) </dev/null >/dev/null 2>&1 &");
     cloud.ssh("box", &[&tries])?;

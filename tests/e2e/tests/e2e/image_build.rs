@@ -18,8 +18,10 @@ fn a_built_image_boots_on_an_x86_64_v2_processor() -> anyhow::Result<()> {
         })?;
         // With the packages in its cache, the build needs no mirror.
         let cache = cloud.scratch().join("cache");
-        let (images, packages) = (cache.join("nube/images"), image("cache")?);
-        let (images, packages) = (images.display(), packages.display());
+        let images = cache.join("nube/images");
+        let packages = image("cache")?;
+        let images = images.display();
+        let packages = packages.display();
         shell(&format!(
             "mkdir -p '{images}'; cp -r '{packages}' '{images}'"
         ))?;

@@ -26,7 +26,8 @@ reboot -f
 /// Builds a cpio archive to append to the image's initrd. Later files override earlier ones.
 fn overlay(micro: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
     let raw = disk::bootable(micro, scratch)?;
-    let (top, packed) = (scratch.join("top"), scratch.join("top.cpio"));
+    let top = scratch.join("top");
+    let packed = scratch.join("top.cpio");
     fs::create_dir(&top)?;
     run(Command::new("gzip").args(["-1", "-k"]).arg(&raw))?.ok()?;
     fs::rename(scratch.join("disk.raw.gz"), top.join("system.gz"))?;
@@ -44,7 +45,8 @@ fn overlay(micro: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn disc(scratch: &Path) -> anyhow::Result<PathBuf> {
-    let (micro, tree) = (micro_image()?, scratch.join("tree"));
+    let micro = micro_image()?;
+    let tree = scratch.join("tree");
     fs::create_dir(&tree)?;
     fs::rename(overlay(&micro, scratch)?, tree.join("install"))?;
     for file in ["vmlinuz", "initrd.img"] {

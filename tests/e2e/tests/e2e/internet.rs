@@ -149,7 +149,8 @@ fn traffic_is_counted(cloud: &Cloud, internet: &Internet, probe: &Probe) -> anyh
             Ok(first)
         })
     };
-    let (before, counted_before) = (settled("it is quiet", 0)?, internet.counted()?.0);
+    let before = settled("it is quiet", 0)?;
+    let counted_before = internet.counted()?.0;
     let to: SocketAddr = format!("{address}:7001").parse()?;
     let received = internet.run(|| {
         let stream = eventually("the probe listens", PATIENCE, || {

@@ -24,7 +24,8 @@ struct Death<'a> {
 impl Death<'_> {
     /// Triggers the crash, restarts the process and retries the command.
     fn play(&self, cloud: &Cloud) -> anyhow::Result<()> {
-        let (member, point) = (self.member, self.point);
+        let member = self.member;
+        let point = self.point;
         println!("{member} dies at {point}: {}", self.command.join(" "));
         cloud.process(member)?.kill()?;
         cloud.start_to_crash(point)?;
@@ -84,13 +85,14 @@ fn nothing_is_left(cloud: &Cloud) -> anyhow::Result<()> {
     })?;
     let usage = cloud.json(&["bill", "usage"])?;
     let rows = usage["intervals"].as_array().context("intervals")?;
-    let begins = |text: &Value, with: &str| text.as_str().is_some_and(|it| it.starts_with(with));
+    let begins =
+        |text: &Value, with: &str| text.as_str().is_some_and(|text| text.starts_with(with));
     let open = rows.iter().filter(|row| row["ended_at_ms"] == "0");
     let (kept_files, open): (Vec<_>, Vec<_>) =
         open.partition(|row| begins(&row["resource_id"], "kept-"));
     let has_clone = instances(cloud)?
         .iter()
-        .any(|it| begins(&it["name"], "copy-"));
+        .any(|instance| begins(&instance["name"], "copy-"));
     assert_eq!(kept_files.len(), usize::from(has_clone), "{usage:#}");
     for (kind, list) in [("image", "images"), ("snapshot", "snapshots")] {
         let found = cloud.json(&[kind, "list"])?;

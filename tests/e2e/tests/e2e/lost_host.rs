@@ -43,7 +43,8 @@ impl Leased {
             let now = cloud.json(&["show", self.name])?;
             let moved = now["node_name"] != before["node_name"];
             anyhow::ensure!(moved, "it is where it was");
-            let (state, reason) = (&now["state"], &now["reason"]);
+            let state = &now["state"];
+            let reason = &now["reason"];
             anyhow::ensure!(state == "INSTANCE_STATE_RUNNING", "{state}: {reason}");
             Ok(now)
         })?;

@@ -53,7 +53,8 @@ pub fn is_apart_from(machine: Process, agent: Process) -> anyhow::Result<()> {
 
 fn sees_its_own_files(machine: Process) -> anyhow::Result<()> {
     let root = PathBuf::from(format!("/proc/{}/root", machine.pid));
-    let (mut ahead, mut files) = (vec![root.clone()], 0);
+    let mut ahead = vec![root.clone()];
+    let mut files = 0;
     while let Some(directory) = ahead.pop() {
         for entry in fs::read_dir(&directory)? {
             let path = entry?.path();
@@ -141,16 +142,18 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Files must be private although `up` ran with a default umask, which lets others read.
 fn is_closed_to_others(dir: &Path) -> anyhow::Result<()> {
-    let mode = |path: &Path| fs::symlink_metadata(path).map(|it| it.mode());
+    let mode = |path: &Path| fs::symlink_metadata(path).map(|metadata| metadata.mode());
     assert_eq!(mode(dir)? & 0o077, 0, "{dir:?}");
-    let (mut ahead, mut files) = (vec![dir.to_owned()], 0);
+    let mut ahead = vec![dir.to_owned()];
+    let mut files = 0;
     while let Some(directory) = ahead.pop() {
         let Some(entries) = unless_gone(fs::read_dir(&directory))? else {
             continue;
         };
         for entry in entries {
             let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
+            let path = entry.path();
+            let kind = entry.file_type()?;
             // Guest kernels must be readable by the guests' uids.
             if kind.is_dir() && !path.ends_with("node-1/data/images") {
                 ahead.push(path);

@@ -32,7 +32,8 @@ fn it_answers_who_may_ask_and_nobody_else() -> anyhow::Result<()> {
     for guest in ["one", "two"] {
         probe.put(&cloud, guest)?;
     }
-    let (path, token_path) = ("/latest/meta-data/instance-id", "/latest/api/token");
+    let path = "/latest/meta-data/instance-id";
+    let token_path = "/latest/api/token";
     let ask = |guest: &str, args: &[&str]| ask(&cloud, &probe, guest, args);
     for service in [SERVICE, SERVICE_V6] {
         let (status, token) = ask("one", &["PUT", service, "80", token_path, &quoted(TTL)])?;
@@ -71,7 +72,8 @@ fn quoted(text: &str) -> String {
 fn a_spoofed_source_gets_no_reply(cloud: &Cloud) -> anyhow::Result<()> {
     let two = cloud.json(&["show", "two"])?;
     let foreign = two["private_ip"].as_str().context("address")?;
-    let (spoofed, control) = ("S".repeat(16), "C".repeat(16));
+    let spoofed = "S".repeat(16);
+    let control = "C".repeat(16);
     let login = cloud.command(&["ssh", "two", "--", "./probe"])?;
     let listener = Listener::start(login, &[&spoofed, &control])?;
     let ping = |byte: u8, options: &str| format!("ping -c 1 -p {byte:x} {options} {SERVICE}");

@@ -243,7 +243,10 @@ fn a_vm_moves_with_the_cpu_and_the_qemu_that_it_was_started_with() -> anyhow::Re
     };
     let cpu = |id: &str| {
         let line = std::fs::read_to_string(format!("/proc/{}/cmdline", guest_of(id)?.pid))?;
-        let option = line.split('\0').skip_while(|it| *it != "-cpu").nth(1);
+        let option = line
+            .split('\0')
+            .skip_while(|argument| *argument != "-cpu")
+            .nth(1);
         anyhow::Ok(option.unwrap_or_default().to_owned())
     };
     configure("cpu_model = 'Nehalem,+avx512f'", "this host lacks avx512f")?;

@@ -143,7 +143,8 @@ fn two_projects<'a>(cloud: &'a Cloud, image: &'a str) -> anyhow::Result<[Tenant<
         project,
         image,
     };
-    let (red, blue) = (tenant("red"), tenant("blue"));
+    let red = tenant("red");
+    let blue = tenant("blue");
     for side in [&red, &blue] {
         side.settle()?;
         side.launch()?;
@@ -200,7 +201,8 @@ fn equal_ranges_of_two_projects_reach_their_own_and_never_meet() -> anyhow::Resu
 /// A peer on the underlay network can neither read guest traffic nor inject packets by spoofing a
 /// host's address.
 fn an_outsider_cannot_read_or_inject(red: &Tenant<'_>, probe: &Probe) -> anyhow::Result<()> {
-    let (own, host) = (red.host("one")?, red.host("two")?);
+    let own = red.host("one")?;
+    let host = red.host("two")?;
     let outsider = Outsider::beside(&host)?;
     let on_the_wire = Listener::start(outsider.probe(probe), &[HONEST, "in clear"])?;
     let guest = red.listen(&[HONEST])?;
@@ -276,14 +278,16 @@ fn each_address_leads_to_the_own_project(
 fn nothing_forged_arrives(red: &Tenant<'_>, blue: &Tenant<'_>) -> anyhow::Result<()> {
     let markers = FORBIDDEN.map(|kind| format!("nube-spoof-{kind}"));
     let texts = Vec::from_iter(markers.iter().map(String::as_str).chain([HONEST, BLUE.1]));
-    let (own, other) = (red.listen(&texts)?, blue.listen(&texts)?);
+    let own = red.listen(&texts)?;
+    let other = blue.listen(&texts)?;
     for kind in FORBIDDEN {
         if kind != "vxlan" {
             red.send(kind)?;
             continue;
         }
         // A VXLAN packet is addressed to the target's host.
-        let (own, host) = (red.host("one")?, red.host("two")?);
+        let own = red.host("one")?;
+        let host = red.host("two")?;
         let number = red.json(&["network", "show", "lab"])?["number"].to_string();
         let forge = ["./probe", "forge", "eth0", &own, &host, &number, VICTIM];
         assert_eq!(red.ssh("one", &forge)?, "sent 20");

@@ -29,7 +29,7 @@ type Action = fn(&mut World) -> Result<Played>;
 /// A named action that applies to any model.
 type Once = (&'static str, fn(&mut World) -> Result<()>);
 
-/// Each with its weight.
+/// The actions of a history, each with its weight in the random choice.
 const ACTIONS: [(u32, Action); 36] = [
     (10, guests::launch),
     (6, guests::write),
@@ -155,7 +155,7 @@ fn new_history(world: &mut World) -> Result<()> {
 
 fn any_action(world: &mut World) -> Result<()> {
     loop {
-        let (_, action) = *ACTIONS.choose_weighted(&mut world.random, |it| it.0)?;
+        let (_, action) = *ACTIONS.choose_weighted(&mut world.random, |(weight, _)| *weight)?;
         if action(world)?.is_some() {
             return Ok(());
         }
@@ -167,7 +167,11 @@ fn play_the_rest(world: &mut World) -> Result<()> {
     for _ in 0..EXTRA_STEPS_MAX {
         world.note_methods()?;
         let mut due = RARE.to_vec();
-        due.retain(|(methods, _)| methods.split(' ').any(|it| !world.methods.contains(it)));
+        due.retain(|(methods, _)| {
+            methods
+                .split(' ')
+                .any(|method| !world.methods.contains(method))
+        });
         let Some((_, action)) = world.any(due) else {
             break;
         };
@@ -189,7 +193,8 @@ fn play(
     awaits_collection: bool,
     history: fn(&mut World) -> Result<()>,
 ) -> Result<BTreeSet<String>> {
-    let (begun, mut world) = (Instant::now(), World::new(seed, vms)?);
+    let begun = Instant::now();
+    let mut world = World::new(seed, vms)?;
     let shared = check::stored(&world)?;
     let played = history(&mut world).and_then(|()| match awaits_collection {
         true => check::store_has_only(&world, &shared),
@@ -206,7 +211,7 @@ fn play(
 }
 
 fn setting(name: &str) -> Result<Option<u64>> {
-    let value = std::env::var(name).ok().map(|it| it.parse());
+    let value = std::env::var(name).ok().map(|digits| digits.parse());
     value
         .transpose()
         .context(format!("{name} must be a number"))
@@ -279,7 +284,8 @@ fn new_histories_match_the_model() -> Result<()> {
         return play(seed, true).map(drop);
     }
     let time = Duration::from_secs(60 * setting("NUBE_MINUTES")?.unwrap_or(25));
-    let (begun, mut served) = (Instant::now(), BTreeSet::new());
+    let begun = Instant::now();
+    let mut served = BTreeSet::new();
     while begun.elapsed() < time {
         // Some methods are only for VMs, so the first seed has them.
         let seed = u64::from(rand::random::<u32>()) * if served.is_empty() { 4 } else { 1 };
@@ -288,7 +294,7 @@ fn new_histories_match_the_model() -> Result<()> {
     let list = include_str!("randomized/methods.txt").lines();
     let claimed = list.filter_map(|line| line.strip_prefix("played:"));
     let claimed = claimed.flat_map(str::split_whitespace);
-    let unseen: Vec<&str> = claimed.filter(|it| !served.contains(*it)).collect();
+    let unseen: Vec<&str> = claimed.filter(|method| !served.contains(*method)).collect();
     ensure!(unseen.is_empty(), "no seed has played {unseen:?}");
     Ok(())
 }

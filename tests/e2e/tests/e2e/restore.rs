@@ -13,7 +13,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 fn ctl(cloud: &Cloud, lines: &str) -> Result<()> {
-    let mut lines = lines.lines().filter(|it| !it.trim().is_empty());
+    let mut lines = lines.lines().filter(|line| !line.trim().is_empty());
     lines.try_for_each(|line| cloud.ctl(&words(line)).map(drop))
 }
 
@@ -25,10 +25,8 @@ fn id(cloud: &Cloud, show: &str) -> Result<String> {
 #[ignore = "suite cluster"]
 fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<()> {
     let cloud = &containers(2)?;
-    let (file, secret) = (
-        cloud.scratch().join("backup"),
-        cloud.scratch().join("secret"),
-    );
+    let file = cloud.scratch().join("backup");
+    let secret = cloud.scratch().join("secret");
     let before = "
         launch micro-container --name moved
         launch micro-container --name deleted
@@ -58,7 +56,8 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
     for name in ["moved", "rebuilt", "new"] {
         cloud.ssh(name, &[&format!("echo {name} >/srv/data; sync")])?;
     }
-    let (unwanted, later) = (id(cloud, "show unwanted")?, id(cloud, "volume show later")?);
+    let unwanted = id(cloud, "show unwanted")?;
+    let later = id(cloud, "volume show later")?;
 
     cloud.restore(&file, &secret, true)?.ok()?;
     let report = cloud.start()?;
@@ -74,7 +73,7 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
     }
     for line in report
         .lines()
-        .filter(|it| it.starts_with("  cloudctl --dir "))
+        .filter(|line| line.starts_with("  cloudctl --dir "))
     {
         let line = words(line)[3..]
             .join(" ")
@@ -91,7 +90,7 @@ fn a_restore_reports_what_the_hosts_have_and_its_commands_settle_it() -> Result<
         || {
             let report = cloud.ctl(&["cluster", "differences"])?;
             ensure!(report.starts_with("The hosts have exactly"), "{report}");
-            let homes = ["node-1", "node-2"].map(|it| cloud.dir().join(it));
+            let homes = ["node-1", "node-2"].map(|node| cloud.dir().join(node));
             Leftovers::of(&unwanted[2..], &[&homes[0], &homes[1]]).none()
         },
     )?;

@@ -40,7 +40,10 @@ fn start_client(cloud: &Cloud, address: &str) -> Result<()> {
 fn answered(cloud: &Cloud, version: &str, count: usize) -> Result<()> {
     let text = eventually(&format!("{count} of {version} answer"), LIMIT, || {
         let text = cloud.ssh("client", &["cat /var/tmp/answers"])?;
-        let seen: BTreeSet<_> = text.lines().filter(|it| it.starts_with(version)).collect();
+        let seen: BTreeSet<_> = text
+            .lines()
+            .filter(|line| line.starts_with(version))
+            .collect();
         ensure!(seen.len() >= count, "{seen:?}");
         Ok(text)
     })?;
@@ -73,7 +76,7 @@ fn steady(cloud: &Cloud, what: &str, fits: fn(u64) -> bool) -> Result<Vec<String
 fn ids(list: &Value, field: &str) -> Result<Vec<String>> {
     let entries = list.as_array().context("a list")?.iter();
     Ok(entries
-        .filter_map(|it| Some(it[field].as_str()?.to_owned()))
+        .filter_map(|entry| Some(entry[field].as_str()?.to_owned()))
         .collect())
 }
 

@@ -50,7 +50,8 @@ fn guests_share_no_identity(cloud: &Cloud) -> anyhow::Result<()> {
         let record = cloud.json(&["show", name])?;
         let text = |field: &str| record[field].as_str().unwrap_or_default().to_owned();
         let inside = |command: &[&str]| cloud.ssh(name, command);
-        let (mac, host_key) = (text("mac_address"), text("ssh_host_public_key"));
+        let mac = text("mac_address");
+        let host_key = text("ssh_host_public_key");
         assert_eq!(inside(&["hostname"])?, name);
         assert_eq!(inside(&["cat", "/sys/class/net/eth0/address"])?, mac);
         assert_eq!(inside(&["cat", "/var/lib/nube/instance-id"])?, text("id"));
@@ -65,14 +66,16 @@ fn guests_share_no_identity(cloud: &Cloud) -> anyhow::Result<()> {
             name.to_owned(),
         ])
     };
-    let (one, two) = (facts("web-1")?, facts("web-2")?);
+    let one = facts("web-1")?;
+    let two = facts("web-2")?;
     let all: BTreeSet<&String> = one.iter().chain(&two).collect();
     assert_eq!(all.len(), one.len() + two.len(), "shared: {one:?} {two:?}");
     Ok(())
 }
 
 fn copies_go_both_ways(cloud: &Cloud) -> anyhow::Result<()> {
-    let (here, back) = (cloud.scratch().join("here"), cloud.scratch().join("back"));
+    let here = cloud.scratch().join("here");
+    let back = cloud.scratch().join("back");
     let bytes: Vec<u8> = (0..100_000u32).flat_map(u32::to_le_bytes).collect();
     std::fs::write(&here, &bytes)?;
     let path = |p: &std::path::Path| p.display().to_string();
@@ -89,7 +92,8 @@ fn copies_go_both_ways(cloud: &Cloud) -> anyhow::Result<()> {
 fn power_and_disk(cloud: &Cloud) -> anyhow::Result<()> {
     let boot_id = || cloud.ssh("web-1", &["cat", "/proc/sys/kernel/random/boot_id"]);
     let machine_id = || cloud.ssh("web-1", &["cat", "/etc/machine-id"]);
-    let (first_boot, identity) = (boot_id()?, machine_id()?);
+    let first_boot = boot_id()?;
+    let identity = machine_id()?;
     cloud.ctl(&["stop", "web-1"])?;
     cloud.wait_state("web-1", "INSTANCE_STATE_STOPPED")?;
     cloud.ctl(&["start", "web-1"])?;
@@ -171,7 +175,10 @@ fn the_guest_network_is_out_of_reach_and_ssh_works(cloud: &Cloud) -> anyhow::Res
     // Only the routing table is asked: the address may belong to somebody on this machine's LAN.
     let link_to = |address: &str| {
         let route = run(std::process::Command::new("ip").args(["route", "get", address]))?;
-        let mut words = route.out.split_whitespace().skip_while(|it| *it != "dev");
+        let mut words = route
+            .out
+            .split_whitespace()
+            .skip_while(|word| *word != "dev");
         anyhow::Ok(words.nth(1).map(str::to_owned))
     };
     let node = cloud.json(&["node", "show", "node-1"])?;

@@ -25,7 +25,7 @@ fn curl(ca: &Path) -> Command {
     curl
 }
 
-/// Returns the number of the controller.
+/// Returns the number of the controller that was killed.
 fn kill_leader(cloud: &Cloud) -> Result<u16> {
     let leader = u16::try_from(cloud.leader()?)?;
     cloud.process(&format!("controller-{leader}"))?.kill()?;

@@ -37,8 +37,13 @@ fn admit(cloud: &Cloud, protocol: &str, port: u16) -> Result<()> {
 }
 
 fn expose(cloud: &Cloud, target: &str, port: &str) -> Result<SocketAddr> {
-    let it = cloud.json(&["expose", target, port])?;
-    Ok(format!("{}:{}", text(&it, "public_address")?, it["public_port"]).parse()?)
+    let exposed = cloud.json(&["expose", target, port])?;
+    Ok(format!(
+        "{}:{}",
+        text(&exposed, "public_address")?,
+        exposed["public_port"]
+    )
+    .parse()?)
 }
 
 /// Never retries, so that a request that a wake loses fails the test.
@@ -70,17 +75,17 @@ impl<'a> Server<'a> {
         ctl(cloud, &format!("launch {what} --name {name}"))?;
         let program = cloud.scratch().join("counter").display().to_string();
         cloud.ctl(&["scp", &program, &format!("{name}:counter")])?;
-        let it = Self {
+        let server = Self {
             cloud,
             name,
             id: text(&cloud.json(&["show", name])?, "id")?,
             address: expose(cloud, name, "80")?,
             count: Cell::new(0),
         };
-        it.serve()?;
+        server.serve()?;
         // A sleep notes whether the guest agent has started.
         cloud.until("exec works", || as_root(cloud, name, "true"))?;
-        Ok(it)
+        Ok(server)
     }
 
     fn serve(&self) -> Result<()> {
@@ -126,8 +131,9 @@ impl<'a> Server<'a> {
     }
 
     fn await_text(&self, field: &str, part: &str) -> Result<()> {
-        let has_it = |it: &Value| text(it, field).is_ok_and(|it| it.contains(part));
-        self.await_report(&format!("{field} has `{part}`"), has_it)
+        let has_part =
+            |report: &Value| text(report, field).is_ok_and(|content| content.contains(part));
+        self.await_report(&format!("{field} has `{part}`"), has_part)
             .map(drop)
     }
 
@@ -141,7 +147,7 @@ impl<'a> Server<'a> {
 
     fn await_asleep(&self) -> Result<Value> {
         self.await_no_qemu()?;
-        self.await_report("it sleeps", |it| it["asleep"] == true)
+        self.await_report("it sleeps", |report| report["asleep"] == true)
     }
 
     fn sleep(&self) -> Result<Value> {
@@ -150,7 +156,8 @@ impl<'a> Server<'a> {
     }
 
     fn memory_file(&self) -> Result<PathBuf> {
-        let (dir, hex) = (self.cloud.dir(), self.id.trim_start_matches("i-"));
+        let dir = self.cloud.dir();
+        let hex = self.id.trim_start_matches("i-");
         let found = shell(&format!(
             "ls {}/node-*/data/instances/*{hex}/memory",
             dir.display()
@@ -160,16 +167,14 @@ impl<'a> Server<'a> {
 
     /// The start and end of each interval awake (`i-`) or asleep (`asleep-`). An open one ends at 0.
     fn intervals(&self, prefix: &str) -> Result<Vec<(u64, u64)>> {
-        let (usage, id) = (
-            self.cloud.json(&["bill", "usage"])?,
-            self.id.replacen("i-", prefix, 1),
-        );
+        let usage = self.cloud.json(&["bill", "usage"])?;
+        let id = self.id.replacen("i-", prefix, 1);
         let mut own = Vec::new();
-        for it in usage["intervals"].as_array().context("intervals")? {
-            if it["resource_id"] == id {
+        for interval in usage["intervals"].as_array().context("intervals")? {
+            if interval["resource_id"] == id {
                 own.push((
-                    text(it, "started_at_ms")?.parse()?,
-                    text(it, "ended_at_ms")?.parse()?,
+                    text(interval, "started_at_ms")?.parse()?,
+                    text(interval, "ended_at_ms")?.parse()?,
                 ));
             }
         }
@@ -177,14 +182,14 @@ impl<'a> Server<'a> {
         Ok(own)
     }
 
-    /// Every time since the launch is billed either as awake or as asleep.
+    /// Checks that all time since the launch is billed either as awake or as asleep.
     fn is_billed_once(&self) -> Result<()> {
         self.cloud.until("the intervals adjoin", || {
             let mut all = [self.intervals("i-")?, self.intervals("asleep-")?].concat();
-            all.sort_by_key(|it| (it.0, it.1 == 0, it.1));
+            all.sort_by_key(|&(start, end)| (start, end == 0, end));
             let is_open = all.len() > 1 && all[all.len() - 1].1 == 0;
             ensure!(
-                is_open && all.windows(2).all(|it| it[0].1 == it[1].0),
+                is_open && all.windows(2).all(|pair| pair[0].1 == pair[1].0),
                 "{all:?}"
             );
             Ok(())
@@ -198,24 +203,24 @@ impl<'a> Server<'a> {
 fn a_vm_and_a_container_wake_on_a_request_and_count_on() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {
-        let it = Server::launch(cloud, name, image)?;
+        let server = Server::launch(cloud, name, image)?;
         for _ in 0..3 {
-            assert_eq!(guest_of(&it.id).is_ok(), name == "vm");
-            it.sleep()?;
-            it.counts_on()?;
+            assert_eq!(guest_of(&server.id).is_ok(), name == "vm");
+            server.sleep()?;
+            server.counts_on()?;
         }
-        it.await_text("woken_by", "to port 80")?;
-        it.sleep()?;
+        server.await_text("woken_by", "to port 80")?;
+        server.sleep()?;
         if name == "vm" {
             let picture = cloud.scratch().join("screen.png").display().to_string();
             nube_e2e::refuses(cloud, &format!("screenshot vm {picture}"), "is asleep")?;
         }
-        assert_eq!(it.ssh("echo awake")?, "awake");
-        it.sleep()?;
+        assert_eq!(server.ssh("echo awake")?, "awake");
+        server.sleep()?;
         assert_eq!(as_root(cloud, name, "echo awake")?, "awake");
-        it.counts_on()?;
-        assert_eq!(it.intervals("asleep-")?.len(), 5);
-        it.is_billed_once()?;
+        server.counts_on()?;
+        assert_eq!(server.intervals("asleep-")?.len(), 5);
+        server.is_billed_once()?;
     }
     Ok(())
 }

@@ -42,7 +42,8 @@ fn relay(mut from: TcpStream, mut to: TcpStream, direction: Direction) {
 
 /// Sends the agent's next connections through a slow proxy. Returns up and down.
 fn throttle(cloud: &Cloud) -> anyhow::Result<[Direction; 2]> {
-    let (proxy, port) = (TcpListener::bind("0.0.0.0:0")?, cloud.base_port());
+    let proxy = TcpListener::bind("0.0.0.0:0")?;
+    let port = cloud.base_port();
     shell(&format!(
         "nft 'add table ip slow
               add chain ip slow arriving {{ type nat hook prerouting priority -100; }}

@@ -25,7 +25,8 @@ fn a_guest_goes_back_to_what_its_disk_held() -> anyhow::Result<()> {
         .context("an id")?
         .to_owned();
     cloud.ssh("web", &["echo written before > kept; sync"])?;
-    let (guest, who) = (guest_of(&id)?, cloud.ssh("web", &[WHO])?);
+    let guest = guest_of(&id)?;
+    let who = cloud.ssh("web", &[WHO])?;
     let made = cloud.json(&["snapshot", "create", "before", "--from", "web"])?;
     assert_eq!(made["instance_name"], "web");
     assert_eq!(guest_of(&id)?, guest, "the guest did not notice");

@@ -73,7 +73,7 @@ fn a_resize_costs_what_it_is_quoted(cloud: &Cloud) -> Result<()> {
     Ok(())
 }
 
-/// What the bill's open lines cost in an hour.
+/// Returns what the bill's open lines cost in an hour.
 fn hourly_bill(cloud: &Cloud) -> Result<u64> {
     let bill = json(cloud, "bill --by line")?;
     let lines = bill["lines"].as_array().context("lines")?;

@@ -22,7 +22,7 @@ fn json(cloud: &Cloud, line: &str) -> Result<Value> {
     cloud.json(&words(line))
 }
 
-/// The standard error of a command that succeeds.
+/// Returns the standard error of a command that must succeed.
 fn warnings(cloud: &Cloud, line: &str) -> Result<String> {
     let done = run(cloud, line)?;
     let said = done.err.clone();
@@ -32,7 +32,10 @@ fn warnings(cloud: &Cloud, line: &str) -> Result<String> {
 fn members(cloud: &Cloud) -> Result<Vec<String>> {
     let listed = json(cloud, "scaling-group members web")?;
     let members = listed["members"].as_array().context("members")?;
-    members.iter().map(|it| text(it, "instance_id")).collect()
+    members
+        .iter()
+        .map(|member| text(member, "instance_id"))
+        .collect()
 }
 
 #[test]
@@ -47,7 +50,7 @@ fn an_evacuation_keeps_a_groups_members_and_their_spread() -> Result<()> {
     let [from, taken] = [host_of(cloud, &before[0])?, host_of(cloud, &before[1])?];
     let mut hosts = ["node-1", "node-2", "node-3"].into_iter();
     let free = hosts
-        .find(|it| *it != from && *it != taken)
+        .find(|host| *host != from && *host != taken)
         .context("a host")?;
     // By load alone, the member would join the other one.
     json(
@@ -89,7 +92,7 @@ fn a_target_stays_healthy_through_a_live_move() -> Result<()> {
     std::thread::scope(|scope| {
         let moving = scope.spawn(|| {
             run(cloud, &format!("move web --to {to}"))?.ok()?;
-            // By then the new host has reported.
+            // After these five seconds, the new host has reported.
             cloud.ssh("web", &["sleep 5"])
         });
         while !moving.is_finished() {
@@ -106,10 +109,8 @@ fn instances_obey_after_a_restore_whatever_happened_since_the_backup() -> Result
     for name in ["resized", "rebuilt"] {
         json(cloud, &format!("launch micro-container --name {name}"))?;
     }
-    let (file, secret) = (
-        cloud.scratch().join("backup"),
-        cloud.scratch().join("secret"),
-    );
+    let file = cloud.scratch().join("backup");
+    let secret = cloud.scratch().join("secret");
     json(cloud, &format!("cluster backup {}", file.display()))?;
     std::fs::copy(cloud.dir().join("controller-1/cluster.secret"), &secret)?;
     for line in [

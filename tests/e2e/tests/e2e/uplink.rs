@@ -33,7 +33,7 @@ struct Site<'a> {
     lan: String,
 }
 
-/// Two hosts with IPv6 in 2001:db8:1::/64.
+/// Runs `test` on two hosts with IPv6 in 2001:db8:1::/64.
 fn site(test: impl FnOnce(&Site<'_>) -> Result<()> + Send) -> Result<()> {
     isolated(|internet| {
         let cloud = containers(2)?;
@@ -42,7 +42,8 @@ fn site(test: impl FnOnce(&Site<'_>) -> Result<()> + Send) -> Result<()> {
                 "ip -br link | grep -o '^{name}[0-9a-f]*' | tr -d '\n'"
             ))
         };
-        let (bridge, wan) = (link("nub")?, link("nin")?);
+        let bridge = link("nub")?;
+        let wan = link("nin")?;
         shell(&format!(
             "echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
              ip address add 2001:db8:1::1/64 dev {bridge} nodad
@@ -83,7 +84,8 @@ fn connect(to: SocketAddr) -> Result<TcpStream> {
 
 /// The web server must see the client's own address.
 fn visit(to: SocketAddr, guest: &str) -> Result<()> {
-    let (mut stream, mut page) = (connect(to)?, String::new());
+    let mut stream = connect(to)?;
+    let mut page = String::new();
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut page)?;
     let client = format!("Client: {}\r\n", stream.local_addr()?.ip());
@@ -133,8 +135,13 @@ impl Site<'_> {
     }
 
     fn expose(&self, target: &str, port: impl std::fmt::Display) -> Result<SocketAddr> {
-        let it = self.json(&format!("expose {target} {port}"))?;
-        Ok(format!("{}:{}", text(&it, "public_address")?, it["public_port"]).parse()?)
+        let exposed = self.json(&format!("expose {target} {port}"))?;
+        Ok(format!(
+            "{}:{}",
+            text(&exposed, "public_address")?,
+            exposed["public_port"]
+        )
+        .parse()?)
     }
 
     fn address(&self, guest: &str, field: &str, port: u16) -> Result<SocketAddr> {
@@ -151,17 +158,18 @@ impl Site<'_> {
         self.is_explained(to, true)
     }
 
-    /// A rule drops the packets.
+    /// Checks that a rule drops the packets.
     fn is_closed(&self, to: SocketAddr) -> Result<()> {
         self.fails_with(to, &[ErrorKind::TimedOut])
     }
 
-    /// The port is the host's own again, and nothing listens there.
+    /// Checks that the port is the host's own again, and that nothing listens there.
     fn is_unexposed(&self, to: SocketAddr) -> Result<()> {
         self.fails_with(to, &[ErrorKind::ConnectionRefused])
     }
 
-    /// No host announces the address. The error depends on the neighbor caches on the way.
+    /// Checks that no host announces the address. The error depends on the neighbor caches on the
+    /// way.
     fn is_withdrawn(&self, to: SocketAddr) -> Result<()> {
         self.fails_with(to, &[ErrorKind::TimedOut, ErrorKind::HostUnreachable])
     }
@@ -208,10 +216,10 @@ impl Site<'_> {
         })
     }
 
-    /// The machine answers the router, and not the guest.
+    /// Checks that the machine at `address` answers the router, and does not answer the guest.
     fn is_hidden(&self, guest: &str, address: &str) -> Result<()> {
         let to = SocketAddr::new(address.parse()?, 9);
-        let control = TcpStream::connect_timeout(&to, AT_ONCE).map_err(|it| it.kind());
+        let control = TcpStream::connect_timeout(&to, AT_ONCE).map_err(|error| error.kind());
         ensure!(control.err() == Some(ErrorKind::ConnectionRefused), "{to}");
         self.sees(guest, to, "silent")
     }
@@ -224,7 +232,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// The guest's downloads so far are on the bill, each once.
+    /// Checks that the guest's downloads so far are on the bill, each once.
     fn is_billed(&self, guest: &str, downloads: u64) -> Result<()> {
         let least = downloads * DOWNLOAD_BYTES;
         eventually("the traffic is billed", PATIENCE, || {

@@ -40,7 +40,8 @@ impl Cloud {
         turn.lock()?;
         cloud.dir = place.join("cell");
         // The port is recorded first, so that the next test can finish an interrupted start.
-        let (port, ready) = (place.join("port"), place.join("ready"));
+        let port = place.join("port");
+        let ready = place.join("ready");
         if port.exists() {
             cloud.base_port = fs::read_to_string(port)?.parse()?;
         } else {

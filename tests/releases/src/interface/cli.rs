@@ -35,7 +35,8 @@ pub fn is_accepted(programs: &Programs, fact: &str) -> Result<bool> {
 
 /// The facts on one page, and the subcommands.
 fn parse(command: &str, page: &str) -> (Facts, Vec<String>) {
-    let (mut facts, mut subcommands) = (Facts::new(), Vec::new());
+    let mut facts = Facts::new();
+    let mut subcommands = Vec::new();
     let mut arguments = 0;
     for (section, entry) in entries(page) {
         let first = entry.split(' ').next().unwrap_or_default();

@@ -31,7 +31,8 @@ pub fn facts(root: &Path) -> Result<Facts> {
     }
     for list in pool.all_enums() {
         for value in list.values() {
-            let (name, number) = (value.name(), value.number());
+            let name = value.name();
+            let number = value.number();
             facts.insert(format!("proto {}.{name} = {number}", list.full_name()));
         }
     }
@@ -69,7 +70,8 @@ fn field_fact(field: &FieldDescriptor) -> String {
         Kind::Enum(list) => list.full_name().to_owned(),
         scalar => format!("{scalar:?}"),
     };
-    let (name, number) = (field.full_name(), field.number());
+    let name = field.full_name();
+    let number = field.number();
     format!("proto {name} = {number} {label}{kind}")
 }
 

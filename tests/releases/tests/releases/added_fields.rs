@@ -52,10 +52,15 @@ fn sample(kind: Kind) -> Value {
         Kind::Uint64 => Value::U64(1),
         Kind::String => Value::String("x".into()),
         Kind::Bytes => Value::Bytes("x".into()),
-        Kind::Enum(it) => Value::EnumNumber(it.values().last().expect("a value").number()),
-        Kind::Message(it) => {
-            let mut message = DynamicMessage::new(it.clone());
-            for field in it.fields().filter(|it| it.kind().as_enum().is_some()) {
+        Kind::Enum(enumeration) => {
+            Value::EnumNumber(enumeration.values().last().expect("a value").number())
+        }
+        Kind::Message(descriptor) => {
+            let mut message = DynamicMessage::new(descriptor.clone());
+            for field in descriptor
+                .fields()
+                .filter(|field| field.kind().as_enum().is_some())
+            {
                 message.set_field(&field, sample(field.kind()));
             }
             Value::Message(message)
@@ -69,7 +74,7 @@ fn requests(facts: &Facts, message: &MessageDescriptor) -> Vec<(FieldDescriptor,
     let mut found = Vec::new();
     for field in message
         .fields()
-        .filter(|it| !MAY_BE_IGNORED.contains(&it.name()))
+        .filter(|field| !MAY_BE_IGNORED.contains(&field.name()))
     {
         if !is_released(facts, &format!("{} =", field.full_name())) {
             found.push((field.clone(), with(&field, sample(field.kind()))));
@@ -88,14 +93,17 @@ fn the_client_knows_each_field_that_was_added_to_a_released_request() -> Result<
     check_fields_added_after(VERSION_2).map(drop)
 }
 
-/// Returns how many there are.
+/// Checks the request fields that were added after `release`, and returns their number.
 fn check_fields_added_after(release: &str) -> Result<usize> {
     let facts = fixture::interface(release)?;
     let of_version_2 = fixture::interface(VERSION_2)?;
     let pool = protobuf::compile(&workspace().join("proto"))?;
-    let services = pool.services().filter(|it| it.package_name() == "nube.v1");
-    let (mut known, mut unknown) = (0, Vec::new());
-    for method in services.flat_map(|it| Vec::from_iter(it.methods())) {
+    let services = pool
+        .services()
+        .filter(|service| service.package_name() == "nube.v1");
+    let mut known = 0;
+    let mut unknown = Vec::new();
+    for method in services.flat_map(|service| Vec::from_iter(service.methods())) {
         if !is_released(&facts, &format!("{}(nube.", method.full_name())) {
             continue;
         }

@@ -37,7 +37,7 @@ fn a_busy_cluster_of_1214e685_is_upgraded_one_process_at_a_time() -> Result<()> 
         let issued = invoice_files(cluster)?;
         upgrade_while_running(cluster, &release)?;
 
-        // Before the sleep, which replaces a VM's process.
+        // This check comes before the sleep, which replaces a VM's process.
         networks::old_guests_use_new_features(cluster).context("networks")?;
         old_guests_sleep(cluster, &old).context("sleep")?;
         backups_are_restored(cluster).context("backups")?;
@@ -51,7 +51,7 @@ fn a_busy_cluster_of_1214e685_is_upgraded_one_process_at_a_time() -> Result<()> 
             cluster.programs = programs;
             listings::compare(cluster, &closed_month)?;
             for (now, before) in invoice_files(cluster)?.iter().zip(&issued) {
-                let [text, old_text] = [now, before].map(|it| String::from_utf8_lossy(it));
+                let [text, old_text] = [now, before].map(|bytes| String::from_utf8_lossy(bytes));
                 ensure!(now == before, "{old_text:.4000}\nis now\n{text:.4000}");
             }
             cluster.verify_bill()?;
@@ -101,9 +101,9 @@ fn read(cluster: &Cluster, name: &str, volume: &str) -> Result<String> {
 fn invoice_files(cluster: &Cluster) -> Result<Vec<Vec<u8>>> {
     let listed = cluster.json("invoice list --project shop")?;
     let invoices = listed["invoices"].as_array().context("invoices")?.iter();
-    let numbers = invoices.filter_map(|it| it["number"].as_str());
+    let numbers = invoices.filter_map(|invoice| invoice["number"].as_str());
     let number = numbers
-        .filter(|it| it.starts_with("INV-"))
+        .filter(|number| number.starts_with("INV-"))
         .min()
         .context("no invoice")?;
     let mut files = Vec::new();

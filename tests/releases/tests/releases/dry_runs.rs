@@ -31,7 +31,8 @@ pub fn call(cluster: &Cluster, controller: u32, method: &str, request: &Value) -
 #[test]
 #[ignore = "suite releases"]
 fn a_controller_of_1214e685_performs_no_dry_run() -> Result<()> {
-    let (old, new) = (Programs::release(VERSION_1)?, Programs::current()?);
+    let old = Programs::release(VERSION_1)?;
+    let new = Programs::current()?;
     let released = protobuf::compile(&old.source.join("proto"))?;
     let current = protobuf::compile(&new.source.join("proto"))?;
     let test = |cluster: &mut Cluster| {
@@ -45,12 +46,13 @@ fn a_controller_of_1214e685_performs_no_dry_run() -> Result<()> {
 
         let methods = released
             .services()
-            .flat_map(|it| Vec::from_iter(it.methods()));
-        let mutations = methods.filter(|it| it.input().get_field_by_name("request_id").is_some());
+            .flat_map(|service| Vec::from_iter(service.methods()));
+        let mutations =
+            methods.filter(|method| method.input().get_field_by_name("request_id").is_some());
         let mut refused = 0;
         // These change nothing: the first is a read, and the second only waits.
         for method in
-            mutations.filter(|it| !["PreviewLaunch", "PromoteMember"].contains(&it.name()))
+            mutations.filter(|method| !["PreviewLaunch", "PromoteMember"].contains(&method.name()))
         {
             for id in ["dry-run".to_owned(), format!("dry-run:{UUID}")] {
                 let name = method.full_name();

@@ -16,7 +16,7 @@ const VIRTIO_DISK: &str = "1af4:1042";
 const VIRTIO_SCSI: &str = "1af4:1048";
 const VIRTIO_TABLET: &str = "1af4:1052";
 
-/// `VENDOR:DEVICE` by PCI address.
+/// Maps each PCI address to the `VENDOR:DEVICE` of its device.
 type Devices = BTreeMap<String, String>;
 
 fn devices(cluster: &Cluster) -> Result<Devices> {
@@ -42,7 +42,8 @@ fn stop_and_start(cluster: &Cluster) -> Result<()> {
 
 fn move_live(cluster: &Cluster) -> Result<()> {
     let node = || anyhow::Ok(cluster.json("show vm")?["node_id"].take());
-    let (source, boot) = (node()?, boot_id(cluster)?);
+    let source = node()?;
+    let boot = boot_id(cluster)?;
     cluster.ctl("move vm --wait-timeout 300")?;
     ensure!(node()? != source, "the VM has not moved");
     ensure!(boot_id(cluster)? == boot, "the move has restarted the VM");
@@ -77,7 +78,9 @@ fn a_vm_of_1214e685_keeps_its_pci_devices() -> Result<()> {
         cluster.ctl("launch micro --name vm --volume data")?;
         let launched = devices(cluster)?;
         println!("{launched:#?}");
-        let mut behind_ports = launched.iter().filter(|it| !it.0.starts_with("0000:00:"));
+        let mut behind_ports = launched
+            .iter()
+            .filter(|(address, _)| !address.starts_with("0000:00:"));
         let has_volume = behind_ports.any(|(_, ids)| ids == VIRTIO_DISK);
         ensure!(has_volume, "the guest has not found the volume");
 
@@ -90,7 +93,7 @@ fn a_vm_of_1214e685_keeps_its_pci_devices() -> Result<()> {
         move_live(cluster).context("from a current QEMU process")?;
         assert_eq!(devices(cluster)?, launched, "after a start and a move");
 
-        // The control: the comparison does notice other hardware.
+        // As the control, the comparison must notice other hardware.
         cluster.ctl("stop vm --wait")?;
         cluster.ctl("update vm --hardware-version latest")?;
         cluster.ctl("start vm --wait")?;

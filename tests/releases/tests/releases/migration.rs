@@ -259,7 +259,8 @@ fn the_old_release_runs_again_after_a_kill_at_any_step() -> Result<()> {
 /// The steps in the manual: move back whatever the migration has moved aside.
 fn roll_back(data: &Path) -> Result<()> {
     for part in PARTS {
-        let (kept, used) = (data.join(KEPT).join(part), data.join(part));
+        let kept = data.join(KEPT).join(part);
+        let used = data.join(part);
         if kept.exists() {
             if used.exists() {
                 fs::remove_dir_all(&used)?;

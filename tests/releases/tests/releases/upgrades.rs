@@ -257,7 +257,8 @@ fn under_load(
 
 /// A new agent serves old controllers, and an old agent serves new ones.
 fn replace_all(cluster: &Cluster, release: &Release<'_>) -> Result<()> {
-    let (old, new) = (release.programs, &cluster.programs);
+    let old = release.programs;
+    let new = &cluster.programs;
     let replace = |member: &str, programs: &Programs| {
         cluster.stop(member)?;
         // It starts only what is not running, and waits until that is ready.

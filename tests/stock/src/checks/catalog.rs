@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::process::run;
 
 const PORT: u16 = 8080;
-/// A full Debian boot, nested in an emulated host.
+/// The limit allows for a full Debian boot, nested in an emulated host.
 const BOOT_LIMIT: Duration = Duration::from_secs(3600);
 
 /// Serves the mirror on the host's loopback interface, and writes `catalog.toml` for it.

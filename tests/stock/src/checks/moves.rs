@@ -68,13 +68,16 @@ pub fn start_workload(host: &Host) -> Result<Workload> {
 }
 
 pub fn vm_moves_live(host: &Host) -> Result<()> {
-    let (source, before) = (host_of(host, "writer")?, kvm_cgroup(host)?);
+    let source = host_of(host, "writer")?;
+    let before = kvm_cgroup(host)?;
     let id = Workload::begin_move(host)?;
     let started = Instant::now();
     let operation = eventually("the move ends", LONG_LIMIT, || {
         thread::sleep(MOVE_POLL);
         let now = Cloudctl::json(host, &["operation", "show", &id])?;
-        let (step, done, total) = (&now["step"], &now["done_bytes"], &now["total_bytes"]);
+        let step = &now["step"];
+        let done = &now["done_bytes"];
+        let total = &now["total_bytes"];
         let seconds = started.elapsed().as_secs();
         println!("{seconds:>5} s  {step}: {done} of {total} bytes");
         ensure!(text(&now, "state")? != "OPERATION_STATE_RUNNING", "{now:#}");

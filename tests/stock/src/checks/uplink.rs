@@ -31,7 +31,7 @@ pub fn client_reaches_guest_in_vlan(host: &mut Host) -> Result<()> {
          cloudctl launch micro-container --name desk --network office",
     )?;
     greets(host, &host.json("show desk")?["private_ip"], 22)?;
-    // Later checks need its share of the host.
+    // Later checks need this instance's share of the host.
     host.run("cloudctl delete desk --wait").map(drop)
 }
 

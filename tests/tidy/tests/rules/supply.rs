@@ -75,17 +75,18 @@ fn nube_features_depends_on_every_library() -> anyhow::Result<()> {
     let text = |path| {
         files
             .iter()
-            .find(|it| it.path == path)
-            .map_or("", |it| &it.text)
+            .find(|file| file.path == path)
+            .map_or("", |file| &file.text)
     };
     let own = text("tests/features/Cargo.toml");
     let lines = files
         .iter()
-        .filter(|it| it.path.ends_with("/Cargo.toml"))
-        .flat_map(|it| it.text.lines());
+        .filter(|file| file.path.ends_with("/Cargo.toml"))
+        .flat_map(|file| file.text.lines());
     let libraries =
-        lines.filter(|it| it.ends_with("{ workspace = true }") && !it.starts_with("nube-"));
-    let missing = Vec::from_iter(libraries.filter(|line| !own.lines().any(|it| it == *line)));
+        lines.filter(|line| line.ends_with("{ workspace = true }") && !line.starts_with("nube-"));
+    let missing =
+        Vec::from_iter(libraries.filter(|line| !own.lines().any(|own_line| own_line == *line)));
     assert!(
         missing.is_empty(),
         "add {missing:?} to tests/features/Cargo.toml"

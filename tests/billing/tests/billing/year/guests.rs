@@ -47,7 +47,8 @@ impl Year {
     /// Ends the guest's run in the model, if it has one.
     pub(super) fn end_run(&mut self, id: InstanceId, at: u64) -> Result<()> {
         let guest = self.guest(id)?;
-        let (project, size) = (guest.project, guest.size);
+        let project = guest.project;
+        let size = guest.size;
         if let Some(since) = guest.running_since.take() {
             self.model.ran(project, size, since, at);
         }
@@ -88,7 +89,8 @@ impl Year {
     }
 
     fn confirm(&mut self, id: InstanceId, state: InstanceState) -> Result<()> {
-        let (now, observed) = (self.now, self.observed(id, state)?);
+        let now = self.now;
+        let observed = self.observed(id, state)?;
         let guest = self.guest(id)?;
         if state == InstanceState::Running {
             guest.running_since = Some(now);
@@ -104,7 +106,7 @@ impl Year {
         host.is_live = true;
         let facts = facts(node, host.agent_epoch)?;
         self.apply(None, Command::RegisterNode(facts))?;
-        let dead = self.guests_where(|it| it.node == node && it.running_since.is_some());
+        let dead = self.guests_where(|guest| guest.node == node && guest.running_since.is_some());
         let mut observed = Vec::new();
         for &id in &dead {
             self.end_run(id, billed_until)?;
@@ -244,7 +246,8 @@ impl Year {
             bytes_out: guest.bytes_out,
             bytes_in: guest.bytes_out / 3,
         };
-        let (node, instances) = (guest.node, vec![totals]);
+        let node = guest.node;
+        let instances = vec![totals];
         self.apply(
             None,
             Command::ReportTraffic(ReportTraffic { node, instances }),

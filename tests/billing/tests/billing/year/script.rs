@@ -66,7 +66,7 @@ impl Year {
         if number.is_multiple_of(3) {
             self.add_credit(40, false)?;
         }
-        for id in self.guests_where(|it| it.node == STEADY && it.running_since.is_none()) {
+        for id in self.guests_where(|guest| guest.node == STEADY && guest.running_since.is_none()) {
             let project = self.guest(id)?.project;
             if budget::admit(&self.state, project).is_ok() {
                 self.power(id, PowerAction::Start)?;
@@ -122,7 +122,8 @@ impl Year {
         if with_host {
             self.silence(FAULTY)?;
             self.now += HOUR_MS;
-            let (node, force) = (FAULTY, false);
+            let node = FAULTY;
+            let force = false;
             self.apply(None, Command::RemoveNode(RemoveNode { node, force }))?;
         } else {
             self.now += HOUR_MS;
@@ -147,14 +148,17 @@ impl Year {
     /// The commands that remove a project's addresses, snapshots and additional images.
     fn removals(&self, project: ProjectId) -> Vec<Command> {
         let state = &self.state;
-        let addresses = state.addresses.iter().filter(|it| it.project == project);
-        let addresses = addresses.map(|it| Command::ReleaseAddress(project, it.id));
+        let addresses = state
+            .addresses
+            .iter()
+            .filter(|address| address.project == project);
+        let addresses = addresses.map(|address| Command::ReleaseAddress(project, address.id));
         let snapshots = snapshot::of_project(state, project);
-        let snapshots = snapshots.map(|it| Command::DeleteSnapshot(project, it.id));
+        let snapshots = snapshots.map(|snapshot| Command::DeleteSnapshot(project, snapshot.id));
         let images = nube_state::image::of_project(state, project);
-        let images =
-            images.filter(|it| it.spec.clones_of.is_none() && it.id != base_image(project));
-        let images = images.map(|it| Command::DeleteImage(project, it.id));
+        let images = images
+            .filter(|image| image.spec.clones_of.is_none() && image.id != base_image(project));
+        let images = images.map(|image| Command::DeleteImage(project, image.id));
         addresses.chain(snapshots).chain(images).collect()
     }
 
@@ -187,7 +191,8 @@ impl Year {
     }
 
     fn act(&mut self, project: ProjectId) -> Result<()> {
-        let (size, team) = (self.pick(&SIZES), self.pick(&["web", "data", FORMULA]));
+        let size = self.pick(&SIZES);
+        let team = self.pick(&["web", "data", FORMULA]);
         let own = self.guests_where(|guest| guest.project == project && guest.node == BUSY);
         let Some(&id) = own.first() else {
             return self.launch(project, BUSY, size, team).map(drop);
@@ -215,10 +220,8 @@ impl Year {
             return self.apply(project, removal);
         }
         let id = self.fresh_id();
-        let (name, image) = (
-            Name::new(&format!("extra-{id}"))?,
-            image(project, ImageId(id))?,
-        );
+        let name = Name::new(&format!("extra-{id}"))?;
+        let image = image(project, ImageId(id))?;
         let command = match self.random.random_range(0..3_u32) {
             0 => Command::RegisterImage(image),
             1 => Command::CreateSnapshot(CreateSnapshot {

@@ -567,7 +567,8 @@ async fn insist(
 ) -> Result<Vec<String>, Status> {
     let mut last = Status::unknown("not asked");
     for _ in 0..attempts {
-        let (path, bytes) = (raw::path(method), message.encode_to_vec().into());
+        let path = raw::path(method);
+        let bytes = message.encode_to_vec().into();
         match raw::call_within(PATIENCE, &key.channel, &key.api, &path, bytes).await {
             Ok(Some(bytes)) => {
                 let answer = DynamicMessage::decode(method.output(), bytes);
@@ -615,7 +616,8 @@ async fn rehearse(
     (method, message): (&MethodDescriptor, &DynamicMessage),
     attempts: usize,
 ) -> anyhow::Result<()> {
-    let (mut message, before) = (message.clone(), traces(cloud)?);
+    let mut message = message.clone();
+    let before = traces(cloud)?;
     message.set_field_by_name("request_id", Value::String(DRY_RUN_ID.to_owned()));
     match insist(admin, method, &message, attempts).await {
         Err(status) if is_dry_run(&status) || attempts == 1 => {}
@@ -630,11 +632,11 @@ async fn rehearse(
 
 /// An earlier call's backup stores its files in the background.
 fn backup_ran_since(cloud: &Cloud, events: &serde_json::Value) -> anyhow::Result<bool> {
-    let ms = |it: &serde_json::Value| it.as_str().and_then(|it| it.parse::<u64>().ok());
+    let ms = |time: &serde_json::Value| time.as_str().and_then(|digits| digits.parse::<u64>().ok());
     let since = ms(&events[0]["time_ms"]).context("an event")?;
     let all = cloud.json(&["operation", "list"])?;
     let mut all = all["operations"].as_array().context("operations")?.iter();
-    Ok(all.any(|it| ms(&it["ended_at_ms"]).is_some_and(|ms| ms == 0 || ms >= since)))
+    Ok(all.any(|interval| ms(&interval["ended_at_ms"]).is_some_and(|ms| ms == 0 || ms >= since)))
 }
 
 /// Adds [`LABEL`] to the fields that take labels for the result. Returns whether there is one.
@@ -643,7 +645,8 @@ fn label(message: &mut DynamicMessage) -> bool {
     let option = input
         .parent_pool()
         .get_extension_by_name("nube.v1.labels_of");
-    let is_marked = |it: &FieldDescriptor| option.iter().any(|of| it.options().has_extension(of));
+    let is_marked =
+        |field: &FieldDescriptor| option.iter().any(|of| field.options().has_extension(of));
     let fields: Vec<_> = input.fields().filter(is_marked).collect();
     for field in &fields {
         let entry = (
@@ -716,7 +719,7 @@ async fn follow_up(
     }
     // A task commits as its caller, which would look like the trace of a later dry run.
     if name.starts_with("TaskService/") {
-        let id = seen.iter().rfind(|it| it.starts_with("op-"));
+        let id = seen.iter().rfind(|text| text.starts_with("op-"));
         let id = id.context("an operation")?.as_str();
         if name == "TaskService/ImportImage" {
             cloud.ctl(&["operation", "cancel", id])?;
@@ -724,7 +727,7 @@ async fn follow_up(
         nube_harness::eventually("the task has ended", PATIENCE, || {
             let all = cloud.json(&["operation", "list"])?;
             let mut all = all["operations"].as_array().context("operations")?.iter();
-            let task = all.find(|it| it["id"] == id).context("the task")?;
+            let task = all.find(|task| task["id"] == id).context("the task")?;
             anyhow::ensure!(task["ended_at_ms"] != "0", "{task}");
             Ok(())
         })?;
@@ -786,7 +789,9 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
     };
     let mut changes: Vec<_> = changes.collect();
     changes.sort_by_key(place);
-    let (mut rows, mut wrong, mut seen) = (0, Vec::new(), Vec::new());
+    let mut rows = 0;
+    let mut wrong = Vec::new();
+    let mut seen = Vec::new();
     for method in changes {
         let name = short(method);
         let row = CALLS.iter().find(|(known, _)| *known == name);
@@ -807,7 +812,7 @@ pub async fn repeat_table(cloud: &Cloud, methods: &[MethodDescriptor]) -> anyhow
             cloud.certify_operator()?;
         }
         let secrets = match first {
-            Ok(answer) if is_labeled && !answer.iter().any(|it| it == LABEL) => {
+            Ok(answer) if is_labeled && !answer.iter().any(|text| text == LABEL) => {
                 anyhow::bail!("{name} has set no labels: {answer:?}")
             }
             Ok(answer) => {

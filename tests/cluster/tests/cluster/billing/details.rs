@@ -16,7 +16,7 @@ fn with_file(cloud: &Cloud, file: &str, line: &str) -> Result<Finished> {
 fn doctor(cloud: &Cloud, name: &str) -> Result<Option<Value>> {
     let report: Value = serde_json::from_str(&cloud.try_ctl(&words("doctor -o json"))?.out)?;
     let mut checks = report["checks"].as_array().context("checks")?.iter();
-    Ok(checks.find(|it| it["check"] == name).cloned())
+    Ok(checks.find(|check| check["check"] == name).cloned())
 }
 
 #[track_caller]
@@ -26,15 +26,14 @@ fn assert_warns(done: Finished, text: &str) {
 
 /// Onboards `acme` with an admin's key, which is then deleted. Returns the tenant's configuration.
 fn onboard(cloud: &Cloud) -> Result<String> {
-    let (token, file) = (
-        cloud.scratch().join("ann"),
-        cloud.scratch().join("acme.toml"),
-    );
+    let token = cloud.scratch().join("ann");
+    let file = cloud.scratch().join("acme.toml");
     ctl(cloud, "principal create ann")?;
     ctl(cloud, "principal role ann admin --cell")?;
     let create = "access-key create --principal ann --role admin --cell --save";
     ctl(cloud, &format!("{create} {}", token.display()))?;
-    let (admin, file) = (cloud.config_with_token(&token)?, file.display().to_string());
+    let admin = cloud.config_with_token(&token)?;
+    let file = file.display().to_string();
     let key = with_file(cloud, &admin, "whoami -o json")?.ok()?;
     let key: Value = serde_json::from_str(&key)?;
     with_file(
@@ -96,7 +95,7 @@ fn quotes_are_what_the_tenant_pays(cloud: &Cloud, file: &str) -> Result<()> {
     let types: Value = serde_json::from_str(&with_file(cloud, file, "type list -o json")?.ok()?)?;
     let mut types = types["instance_types"].as_array().context("types")?.iter();
     let micro = types
-        .find(|it| it["name"] == "c1.micro")
+        .find(|instance_type| instance_type["name"] == "c1.micro")
         .context("c1.micro")?;
     assert_eq!(number(&micro["price_nanos_per_month"])?, 1_999 * UNIT / 100);
     Ok(())

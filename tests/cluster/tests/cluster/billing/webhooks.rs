@@ -145,14 +145,17 @@ fn a_failed_message_is_sent_again(cloud: &Cloud) -> Result<()> {
     let message: Value = serde_json::from_slice(&second.body)?;
     assert_eq!(message["type"], "credit.exhausted");
     assert_eq!(message["data"]["project_name"], "default");
-    wait_until(cloud, |it| it["pending"] == 0 && it["last_error"] == "")?;
+    wait_until(cloud, |webhook| {
+        webhook["pending"] == 0 && webhook["last_error"] == ""
+    })?;
     assert!(!ctl(cloud, "webhook list -o json")?.contains("whsec_"));
     ctl(cloud, "credit prepaid off")?;
     ctl(cloud, "webhook delete alerts").map(drop)
 }
 
 fn a_redirect_is_not_followed(cloud: &Cloud) -> Result<()> {
-    let (receiver, target) = (Receiver::new()?, Receiver::new()?);
+    let receiver = Receiver::new()?;
+    let target = Receiver::new()?;
     create(cloud, "moved", &receiver.url)?;
     ctl(cloud, "webhook test moved")?;
     let redirect = format!("307 Temporary Redirect\r\nlocation: {}", target.url);
@@ -164,7 +167,8 @@ fn a_redirect_is_not_followed(cloud: &Cloud) -> Result<()> {
 
 /// A slow test machine may need several rounds. If the sender blocked, no round could succeed.
 fn a_hanging_receiver_delays_nothing_else(cloud: &Cloud) -> Result<()> {
-    let (hanging, healthy) = (Receiver::new()?, Receiver::new()?);
+    let hanging = Receiver::new()?;
+    let healthy = Receiver::new()?;
     create(cloud, "hanging", &hanging.url)?;
     create(cloud, "healthy", &healthy.url)?;
     eventually("the rest goes on meanwhile", PATIENCE, || {

@@ -141,7 +141,7 @@ pub fn large_instances_are_paged(cloud: &Cloud) -> Result<()> {
                 ..v1::LaunchInstancesRequest::default()
             };
             let made = client.launch_instances(request).await?.into_inner();
-            launched.extend(made.instances.into_iter().map(|it| it.id));
+            launched.extend(made.instances.into_iter().map(|instance| instance.id));
         }
         let mut request = v1::ListInstancesRequest {
             page_size: 1_000,
@@ -151,8 +151,12 @@ pub fn large_instances_are_paged(cloud: &Cloud) -> Result<()> {
         let mut listed = Vec::new();
         loop {
             let page = client.list_instances(request.clone()).await?.into_inner();
-            ensure!(page.instances.iter().all(|it| it.labels == labels));
-            listed.extend(page.instances.into_iter().map(|it| it.id));
+            ensure!(
+                page.instances
+                    .iter()
+                    .all(|instance| instance.labels == labels)
+            );
+            listed.extend(page.instances.into_iter().map(|instance| instance.id));
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() || listed.len() > launched.len() {
                 break;

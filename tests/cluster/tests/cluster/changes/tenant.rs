@@ -122,7 +122,8 @@ impl Tenant {
         let top = self.json("top")?;
         assert_eq!(column(&top["instances"], "instance_name"), ["shop"]);
 
-        let (web, key) = (json(cloud, "show web")?, json(cloud, "ssh-key show me")?);
+        let web = json(cloud, "show web")?;
+        let key = json(cloud, "ssh-key show me")?;
         let calls = FOREIGN
             .replace("$web", text(&web["id"])?)
             .replace("$key", text(&key["id"])?)
@@ -148,7 +149,8 @@ impl Tenant {
         self.json("label instance shop team=new")?;
         let (report, old, new) = eventually("both labels have usage", LIMIT, || {
             let report = self.json(REPORT)?;
-            let (old, new) = (amount(&report, "old")?, amount(&report, "new")?);
+            let old = amount(&report, "old")?;
+            let new = amount(&report, "new")?;
             ensure!(old > 0 && new > 0, "{report}");
             Ok((report, old, new))
         })?;
@@ -210,11 +212,12 @@ fn amount(report: &Value, key: &str) -> Result<i64> {
 
 /// Uses the API itself, because `cloudctl` looks some resources up first.
 async fn none_is_found(api: &Api, calls: &str) -> Result<()> {
-    let (channel, methods) = (api.connect(0).await?, raw::methods(&raw::api()));
+    let channel = api.connect(0).await?;
+    let methods = raw::methods(&raw::api());
     for line in calls.trim().lines() {
         let (name, body) = line.split_once(' ').context("a method and a message")?;
         let path = format!("/nube.v1.{name}");
-        let method = methods.iter().find(|it| raw::path(it) == path);
+        let method = methods.iter().find(|method| raw::path(method) == path);
         let input = method.with_context(|| path.clone())?.input();
         let mut body: Value = serde_json::from_str(body)?;
         if input.get_field_by_name("request_id").is_some() {

@@ -66,7 +66,8 @@ async fn write(controllers: &Controllers, node: &str, number: usize) -> anyhow::
         remove: Vec::new(),
     };
     let tries = (0..controllers.count()).map(|controller| {
-        let (channel, request) = (controllers.channel(controller), request.clone());
+        let channel = controllers.channel(controller);
+        let request = request.clone();
         Box::pin(async move {
             loop {
                 let call = NodeServiceClient::new(channel.clone());

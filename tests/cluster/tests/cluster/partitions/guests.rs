@@ -202,11 +202,10 @@ struct Seen {
 impl Trace {
     pub fn start(lab: &Lab) -> Self {
         let hosts: Vec<PathBuf> = lab.real_hosts().iter().map(|host| lab.dir(host)).collect();
-        let (over, seen) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::<Mutex<Seen>>::default(),
-        );
-        let (done, into) = (Arc::clone(&over), Arc::clone(&seen));
+        let over = Arc::new(AtomicBool::new(false));
+        let seen = Arc::<Mutex<Seen>>::default();
+        let done = Arc::clone(&over);
+        let into = Arc::clone(&seen);
         let looker = std::thread::spawn(move || {
             let mut own = BTreeSet::new();
             while !done.load(Ordering::Relaxed) {

@@ -218,7 +218,8 @@ pub async fn list_keys(controllers: &Controllers, recorder: &Recorder, client: u
 
 impl Client {
     async fn make_key(&self, name: String) -> Option<(String, String)> {
-        let (request, called_at) = (Uuid::new_v4(), self.recorder.now());
+        let request = Uuid::new_v4();
+        let called_at = self.recorder.now();
         let ticket = self
             .recorder
             .change(self.number, set::Op::Add(name.clone()));

@@ -49,7 +49,8 @@ pub async fn leader(controllers: &Controllers) -> anyhow::Result<u64> {
 /// Waits until all controllers have the same leader and state, and all hosts are ready. Fails
 /// immediately if two states differ at the same index (A4).
 pub async fn settle(controllers: &Controllers) -> anyhow::Result<v1::Cluster> {
-    let (begun, mut told) = (Instant::now(), SLOW);
+    let begun = Instant::now();
+    let mut told = SLOW;
     loop {
         let lack = match look(controllers).await? {
             Ok(cluster) => return Ok(cluster),
@@ -86,8 +87,11 @@ async fn look(controllers: &Controllers) -> anyhow::Result<Result<v1::Cluster, S
         return Ok(Ok(views.swap_remove(0)));
     }
     let each = |view: &v1::Cluster| {
-        let (id, at, term) = (view.answered_by, view.applied_index, view.term);
-        let (leader, ready) = (view.leader_id, view.nodes_ready);
+        let id = view.answered_by;
+        let at = view.applied_index;
+        let term = view.term;
+        let leader = view.leader_id;
+        let ready = view.nodes_ready;
         format!("{id}: index {at}, term {term}, leader {leader}, {ready} hosts ready")
     };
     Ok(Err(views.iter().map(each).collect::<Vec<_>>().join("; ")))
@@ -114,7 +118,8 @@ pub async fn verify_bill(controllers: &Controllers) -> anyhow::Result<()> {
 
 /// All audit records after a revision, the oldest first.
 pub async fn audit(controllers: &Controllers, after: u64) -> anyhow::Result<Vec<v1::Event>> {
-    let (mut all, mut token) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut token = String::new();
     loop {
         let page = controllers
             .call(|channel| {

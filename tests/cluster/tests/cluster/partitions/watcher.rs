@@ -115,7 +115,8 @@ async fn follow(
 impl Seen {
     /// Starts a stream record where the previous one ended.
     fn go_on(&mut self) {
-        let (watcher, after) = (self.watcher, self.covered);
+        let watcher = self.watcher;
+        let after = self.covered;
         self.streams.push(Stream {
             watcher,
             after,

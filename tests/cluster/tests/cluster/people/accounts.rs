@@ -25,7 +25,8 @@ pub async fn a_printed_link_takes_nobodys_address(site: &Site) -> Result<()> {
     let admin = site
         .join("fay@example.com", "shop", AccessRole::Admin)
         .await?;
-    let (known, unknown) = ("gus@example.com", "hal@example.com");
+    let known = "gus@example.com";
+    let unknown = "hal@example.com";
     site.join(known, "blog", AccessRole::Member).await?;
     for email in [known, unknown] {
         let token = printed(site, &admin, "shop", email).await?;

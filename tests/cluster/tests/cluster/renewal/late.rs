@@ -73,7 +73,8 @@ fn renewal(api: &Api) -> anyhow::Result<Code> {
 async fn may_call_nothing_else(api: &Api) -> anyhow::Result<()> {
     for method in raw::methods(&raw::api()) {
         if method.name() != "RenewCertificate" {
-            let (channel, path) = (api.connect(0).await?, raw::path(&method));
+            let channel = api.connect(0).await?;
+            let path = raw::path(&method);
             let answer = raw::call(&channel, api, &path, bytes::Bytes::new()).await;
             let refusal = answer.err().with_context(|| format!("{path} is open"))?;
             assert_eq!(refusal.message(), "this certificate has expired", "{path}");

@@ -23,7 +23,8 @@ const STREAMS_END: Duration = Duration::from_secs(5);
 
 fn admission(api: &Api) -> anyhow::Result<Code> {
     block_on(async {
-        let (channel, path) = (api.connect(0).await?, "/nube.v1.NodeService/ListNodes");
+        let channel = api.connect(0).await?;
+        let path = "/nube.v1.NodeService/ListNodes";
         let answer = raw::call(&channel, api, path, bytes::Bytes::new()).await;
         Ok(answer.map_or_else(|status| status.code(), |_| Code::Ok))
     })
@@ -111,7 +112,8 @@ fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyho
     isolated(|_| {
         let cloud = Cloud::up_bare(SIZE)?;
         let certificate = || std::fs::read(cloud.dir().join("pki/operator.pem"));
-        let (first, before) = (Api::operator(&cloud)?, certificate()?);
+        let first = Api::operator(&cloud)?;
+        let before = certificate()?;
         cloud.start()?;
         assert_eq!(certificate()?, before, "`up` keeps one that is not due");
         cloud.ctl(&["cluster", "renew-certificate"])?;
@@ -123,7 +125,8 @@ fn operator_certificates_are_renewed_and_revoked_also_after_a_restore() -> anyho
 
         let file = cloud.scratch().join("backup");
         cloud.ctl(&["cluster", "backup", file.to_str().context("UTF-8")?])?;
-        let (restored, secret) = (Cloud::empty(SIZE)?, "controller-1/cluster.secret");
+        let restored = Cloud::empty(SIZE)?;
+        let secret = "controller-1/cluster.secret";
         restored
             .restore(&file, &cloud.dir().join(secret), false)?
             .ok()?;

@@ -36,7 +36,7 @@ fn await_volume(lab: &Lab, name: &str, state: &str, problem: &str) -> Result<()>
 fn is_billed(lab: &Lab, id: &str) -> Result<bool> {
     let usage = lab.json(&["bill", "usage"])?;
     let mut all = usage["intervals"].as_array().into_iter().flatten();
-    Ok(all.any(|it| it["resource_id"] == id && it["end_index"] == "0"))
+    Ok(all.any(|interval| interval["resource_id"] == id && interval["end_index"] == "0"))
 }
 
 #[test]

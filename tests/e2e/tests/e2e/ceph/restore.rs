@@ -26,7 +26,7 @@ fn an_unknown_image_is_reported_and_a_rename_keeps_its_data() -> Result<()> {
     cloud.process("node-1")?.kill()?;
     fs::write(&config, format!("{}\n{rest}", ceph.setting()))?;
     cloud.start()?;
-    let [file, secret] = ["backup", "secret"].map(|it| cloud.scratch().join(it));
+    let [file, secret] = ["backup", "secret"].map(|name| cloud.scratch().join(name));
     fs::copy(cloud.dir().join("controller-1/cluster.secret"), &secret)?;
     ctl("launch micro-container --name db")?;
     ctl(&format!("cluster backup {}", file.display()))?;

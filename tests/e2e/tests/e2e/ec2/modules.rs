@@ -42,7 +42,7 @@ fn applies(name: &str, check: impl FnOnce(&Cloud, &[Value]) -> Result<()> + Send
             assert!(
                 known
                     .iter()
-                    .all(|old| now.iter().any(|it| it["id"] == old["id"]))
+                    .all(|old| now.iter().any(|current| current["id"] == old["id"]))
             );
             known = now;
         }
@@ -62,7 +62,7 @@ fn a_vpc_with_its_defaults_a_nat_gateway_and_prefix_lists() -> Result<()> {
                 .as_array()
                 .context("no list")?
                 .iter()
-                .any(|it| it["has_nat"] == true)
+                .any(|table| table["has_nat"] == true)
         );
         Ok(())
     })
@@ -74,7 +74,7 @@ fn instances_with_every_option() -> Result<()> {
     applies("instance", |_, all| {
         let full = all
             .iter()
-            .find(|it| it["labels"]["Name"] == "full")
+            .find(|instance| instance["labels"]["Name"] == "full")
             .context("it is missing")?;
         assert_eq!(
             (&full["instance_type"], &full["disk_mib"]),
@@ -89,7 +89,11 @@ fn instances_with_every_option() -> Result<()> {
 fn a_group_from_a_launch_template_scales_over_three_zones() -> Result<()> {
     applies("group", |cloud, all| {
         let distinct = |path| {
-            BTreeSet::from_iter(all.iter().filter_map(|it| it.pointer(path)?.as_str())).len()
+            BTreeSet::from_iter(
+                all.iter()
+                    .filter_map(|instance| instance.pointer(path)?.as_str()),
+            )
+            .len()
         };
         assert_eq!(
             [
@@ -105,16 +109,17 @@ fn a_group_from_a_launch_template_scales_over_three_zones() -> Result<()> {
         // The size and the tag change in separate calls, so a new member may have either value.
         let teams = all
             .iter()
-            .map(|it| text(&it["labels"], "team"))
+            .map(|instance| text(&instance["labels"], "team"))
             .collect::<Result<Vec<_>>>()?;
-        assert!(teams.iter().any(|it| it == "web"), "{teams:?}");
+        assert!(teams.iter().any(|team| team == "web"), "{teams:?}");
         let groups = cloud.json(&["scaling-group", "list"])?;
         assert_eq!(
             groups["scaling_groups"][0]["template"]["labels"]["team"],
             "shop"
         );
         // The destruction must wait for a subnet that is in use, as for a member that ends slowly.
-        let (network, subnet) = (text(&all[0], "network_id")?, text(&all[0], "subnet_id")?);
+        let network = text(&all[0], "network_id")?;
+        let subnet = text(&all[0], "subnet_id")?;
         let line = format!(
             "launch micro --network {network} --subnet {subnet} --expires 1m --wait running"
         );

@@ -63,7 +63,7 @@ impl Site<'_> {
         let found = all
             .into_iter()
             .flatten()
-            .find(|it| it["address"] == address);
+            .find(|resource| resource["address"] == address);
         Ok(found.with_context(|| format!("no {address}"))?["values"].clone())
     }
 
@@ -213,7 +213,7 @@ fn opentofu_applies_changes_and_destroys_the_example() -> Result<()> {
         assert_eq!(written, "Hello from OpenTofu");
         let sectors = site.openssh("ssh", &[&login, "cat /sys/block/*/size"])?;
         assert!(
-            sectors.lines().any(|it| it == "4194304"),
+            sectors.lines().any(|line| line == "4194304"),
             "no 2 GiB disk: {sectors}"
         );
         let probe = Probe::build(cloud)?.path().display().to_string();

@@ -63,7 +63,8 @@ fn launch_and_why_report_how_far_a_boot_got() -> anyhow::Result<()> {
 
     let [no_disk, firmware, no_dhcp, no_cloud_init] = EXPLANATIONS;
     wait_in_vain(cloud, [("empty", no_disk), ("menu", firmware)])?;
-    // These boot for longer than a launch should wait here. The system has no driver for VMXNET3.
+    // These VMs boot for longer than a launch should wait here. The system has no driver for
+    // VMXNET3.
     for (card, last_line, (state, _)) in [
         ("vmxnet3", "foreign: disk on", no_dhcp),
         ("e1000e", "foreign: lease of", no_cloud_init),

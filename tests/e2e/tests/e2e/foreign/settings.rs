@@ -54,7 +54,7 @@ fn a_local_clock_shows_the_time_zone_of_the_host() -> anyhow::Result<()> {
     cloud.process("node-1")?.kill()?;
     let port = cloud.base_port().to_string();
     let up = ["up", "--controllers=1", "--nodes=1", "--base-port", &port];
-    // Five hours east of Greenwich, in the POSIX form that needs no zone files.
+    // The zone is five hours east of Greenwich, in the POSIX form that needs no zone files.
     run(cloud.command(&up)?.env("TZ", "EAST-5"))?.ok()?;
     foreign::launch(cloud, "local", "system --clock local")?;
     foreign::launch(cloud, "utc", "system")?;

@@ -36,17 +36,18 @@ impl Held {
     fn read(cloud: &Cloud) -> Result<Self> {
         let usage = cloud.json(&["bill", "usage"])?;
         let all = usage["intervals"].as_array().context("intervals")?.iter();
-        let open = all.filter(|it| it["end_index"] == "0");
-        let name = |it: &Value| {
+        let open = all.filter(|interval| interval["end_index"] == "0");
+        let name = |interval: &Value| {
             format!(
                 "{} {} {}",
-                it["resource_id"], it["resource"], it["size_mib"]
+                interval["resource_id"], interval["resource"], interval["size_mib"]
             )
         };
         let mut open_intervals: Vec<String> = open.map(name).collect();
         ensure!(!open_intervals.is_empty(), "nothing is billed: {usage:#}");
         open_intervals.sort();
-        let (mut memory_mib, mut disk_mib) = (0, 0);
+        let mut memory_mib = 0;
+        let mut disk_mib = 0;
         for node in ["node-1", "node-2"] {
             let node = cloud.json(&["node", "show", node])?;
             ensure!(node["evictions"] == 0, "{node:#}");

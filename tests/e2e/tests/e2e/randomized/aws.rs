@@ -8,7 +8,7 @@ use super::{check, guests};
 
 /// Adds a version to the template, and launches from any of its versions.
 pub fn launch_template(world: &mut World) -> Result<Played> {
-    let like = or_skip!(world.guest(|it| !it.disk.is_vm));
+    let like = or_skip!(world.guest(|guest| !guest.disk.is_vm));
     or_skip!(world.has_room(false).then_some(()));
     let size = world.field(&format!("show {}", like.name), "instance_type")?;
     world.admin("aws alias image /images/box micro-container")?;
@@ -49,7 +49,13 @@ pub fn grow_group(world: &mut World) -> Result<()> {
     if !world.model.has_group {
         guests::scale(world)?.context("no room for a group")?;
     }
-    let size = world.model.guests.iter().filter(|it| it.is_member).count() + 1;
+    let size = world
+        .model
+        .guests
+        .iter()
+        .filter(|guest| guest.is_member)
+        .count()
+        + 1;
     world.boto3(&format!(
         "boto3.client('autoscaling')\
          .set_desired_capacity(AutoScalingGroupName='pool', DesiredCapacity={size})"
@@ -59,18 +65,17 @@ pub fn grow_group(world: &mut World) -> Result<()> {
 
 /// Removes an entry from the ACL of a guest's network, and opens it again.
 pub fn close_network(world: &mut World) -> Result<Played> {
-    let guest = or_skip!(world.guest(|it| it.is_running && it.subnet != super::model::LAN));
+    let guest =
+        or_skip!(world.guest(|guest| guest.is_running && guest.subnet != super::model::LAN));
     let network = world.json(&format!("network show {}", guest.network()))?;
     let acl = nube_harness::storage::text(&network, "id")?.replace("net-", "acl-");
     let entry = or_skip!(world.any(network["acl"].as_array().into_iter().flatten()));
-    let (number, egress) = (
-        &entry["number"],
-        if entry["egress"] == true {
-            "True"
-        } else {
-            "False"
-        },
-    );
+    let number = &entry["number"];
+    let egress = if entry["egress"] == true {
+        "True"
+    } else {
+        "False"
+    };
     world.boto3(&format!(
         "ec2.delete_network_acl_entry(NetworkAclId='{acl}', RuleNumber={number}, Egress={egress})"
     ))?;

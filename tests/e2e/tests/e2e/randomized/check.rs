@@ -13,7 +13,7 @@ use nube_harness::{Leftovers, PATIENCE, eventually, run};
 use super::model::{Guest, KEYS, LAN, Model};
 use super::world::{HOSTS, World};
 
-/// Connections that are tried in one check of the paths.
+/// The number of connections that one check of the paths tries.
 const PATHS: usize = 3;
 
 pub fn until<T>(what: &str, look: impl FnMut() -> Result<T>) -> Result<T> {
@@ -27,19 +27,22 @@ pub fn values(world: &World, line: &str, list: &str, field: &str) -> Result<BTre
         .with_context(|| format!("{list} in {listed}"))?;
     let living = listed
         .iter()
-        .filter(|it| it["desired_state"] != "DESIRED_STATE_DELETED");
-    living.map(|it| text(it, field)).collect()
+        .filter(|resource| resource["desired_state"] != "DESIRED_STATE_DELETED");
+    living.map(|resource| text(resource, field)).collect()
 }
 
-/// The tenant has exactly the resources of the model.
+/// Checks that the tenant has exactly the resources of the model.
 pub fn lists(world: &World) -> Result<()> {
     let model = &world.model;
-    let roots = model.guests.iter().filter_map(|it| it.root_volume.as_ref());
+    let roots = model
+        .guests
+        .iter()
+        .filter_map(|guest| guest.root_volume.as_ref());
     let expected: [(_, _, BTreeSet<&String>); 5] = [
         (
             "list",
             "instances",
-            model.guests.iter().map(|it| &it.name).collect(),
+            model.guests.iter().map(|guest| &guest.name).collect(),
         ),
         (
             "volume list",
@@ -69,7 +72,8 @@ pub fn lists(world: &World) -> Result<()> {
 }
 
 pub fn ssh(world: &World, guest: &Guest, key: &str, script: &str) -> Result<String> {
-    let (key, name) = (world.file(key), &guest.name);
+    let key = world.file(key);
+    let name = &guest.name;
     let line = format!(
         "ssh -i {key} --boot-wait 180 {name} -- {}",
         shlex::try_quote(script)?
@@ -77,7 +81,7 @@ pub fn ssh(world: &World, guest: &Guest, key: &str, script: &str) -> Result<Stri
     Ok(world.look(&line)?.ok()?.trim().to_owned())
 }
 
-/// Its state, its keys, its data and that of its volumes, and its DHCP lease.
+/// Checks a guest's state, its keys, its data and that of its volumes, and its DHCP lease.
 pub fn guest(world: &World, guest: &Guest) -> Result<()> {
     let name = &guest.name;
     let expected = if guest.is_running {
@@ -86,13 +90,13 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
         "STOPPED"
     };
     let address = until(&format!("{name} is {expected}"), || {
-        let it = world.json(&format!("show {name}"))?;
-        let is_settled = it["generation"] == it["applied_generation"];
+        let instance = world.json(&format!("show {name}"))?;
+        let is_settled = instance["generation"] == instance["applied_generation"];
         ensure!(
-            is_settled && text(&it, "state")?.ends_with(expected),
-            "{it}"
+            is_settled && text(&instance, "state")?.ends_with(expected),
+            "{instance}"
         );
-        text(&it, "private_ip")
+        text(&instance, "private_ip")
     })?;
     if !guest.is_running {
         return Ok(());
@@ -107,7 +111,7 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
             guest.disk.data
         );
     }
-    for key in KEYS.iter().filter(|it| !guest.keys.contains(*it)) {
+    for key in KEYS.iter().filter(|key| !guest.keys.contains(*key)) {
         until(&format!("{name} refuses the key {key}"), || {
             let error = ssh(world, guest, key, "true")
                 .err()
@@ -141,22 +145,26 @@ pub fn guest(world: &World, guest: &Guest) -> Result<()> {
 /// The commands that show what a guest can connect to, each with the field of the address. An
 /// address of another network would be routed to the internet, and so off this machine.
 fn targets(model: &Model, from: &Guest) -> Vec<(String, &'static str)> {
-    let is_near = |it: &&Guest| it.id != from.id && it.network() == from.network();
+    let is_near = |guest: &&Guest| guest.id != from.id && guest.network() == from.network();
     let guests = model.guests.iter().filter(is_near);
     let mut all: Vec<_> = guests
-        .map(|it| (format!("show {}", it.name), "private_ip"))
+        .map(|guest| (format!("show {}", guest.name), "private_ip"))
         .collect();
-    let has_ipv6 =
-        |it: &&Guest| it.id != from.id && [it, from].iter().all(|it| [0, 2].contains(&it.subnet));
+    let has_ipv6 = |other: &&Guest| {
+        other.id != from.id
+            && [other, from]
+                .iter()
+                .all(|guest| [0, 2].contains(&guest.subnet))
+    };
     all.extend(
         model
             .guests
             .iter()
             .filter(has_ipv6)
-            .map(|it| (format!("show {}", it.name), "ipv6")),
+            .map(|guest| (format!("show {}", guest.name), "ipv6")),
     );
     let associated = model.addresses.iter().filter(|(_, user)| user.is_some());
-    all.extend(associated.map(|(it, _)| (format!("address show {it}"), "address")));
+    all.extend(associated.map(|(name, _)| (format!("address show {name}"), "address")));
     if model.has_balancer && from.subnet == 0 {
         all.push(("load-balancer show front".to_owned(), "private_ip"));
     }
@@ -178,14 +186,12 @@ pub fn read_banner(to: SocketAddr) -> std::io::Result<()> {
     stream.read_exact(&mut [0; 4])
 }
 
-/// Exposed ports and LAN addresses stay as they are, and lead to their guests. The test is the
-/// hosts' router.
+/// Checks that exposed ports and LAN addresses stay as they are, and lead to their guests. The test
+/// acts as the hosts' router.
 fn outside(world: &World) -> Result<()> {
     for guest in &world.model.guests {
-        let (shown, expected) = (
-            world.json(&format!("show {}", guest.name))?,
-            world.model.exposed.get(&guest.id),
-        );
+        let shown = world.json(&format!("show {}", guest.name))?;
+        let expected = world.model.exposed.get(&guest.id);
         let port = shown["exposed_ports"].get(0).map(public).transpose()?;
         ensure!(
             port.as_ref() == expected,
@@ -194,10 +200,8 @@ fn outside(world: &World) -> Result<()> {
         );
         let in_lan = (guest.subnet == LAN).then_some(text(&shown, "private_ip")? + ":22");
         let Some(to) = port.or(in_lan) else { continue };
-        let (router, to) = (
-            to.rsplit_once('.').context("IPv4")?.0,
-            to.parse::<SocketAddr>()?,
-        );
+        let router = to.rsplit_once('.').context("IPv4")?.0;
+        let to = to.parse::<SocketAddr>()?;
         until(
             &format!("packets to {} at {to} are explained", guest.name),
             || {
@@ -215,17 +219,18 @@ fn outside(world: &World) -> Result<()> {
     Ok(())
 }
 
-/// Some connections to SSH servers succeed exactly where `explain-path` says that they do.
+/// Checks that some connections to SSH servers succeed exactly where `explain-path` predicts it.
 pub fn paths(world: &mut World) -> Result<()> {
     outside(world)?;
     for _ in 0..PATHS {
-        let Some(from) = world.guest(|it| it.is_running) else {
+        let Some(from) = world.guest(|guest| guest.is_running) else {
             break;
         };
         let Some((show, field)) = world.any(targets(&world.model, &from)) else {
             continue;
         };
-        let (to, name) = (world.field(&show, field)?, &from.name);
+        let to = world.field(&show, field)?;
+        let name = &from.name;
         let key = from.keys.first().context("a key")?;
         until(
             &format!("packets from {name} to {to} (`{show}`) are explained"),
@@ -244,23 +249,24 @@ pub fn paths(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// No host owes a cleanup.
+/// Checks that no host has a cleanup pending.
 pub fn hosts_are_clean(world: &World) -> Result<()> {
     until("the hosts have cleaned up", || {
         let listed = world.json("node list")?;
         let mut hosts = listed["nodes"].as_array().context("nodes")?.iter();
-        ensure!(hosts.all(|it| it["evictions"] == 0), "{listed}");
+        ensure!(hosts.all(|host| host["evictions"] == 0), "{listed}");
         Ok(())
     })
 }
 
 pub fn everything(world: &mut World) -> Result<()> {
-    for it in &world.model.guests {
-        guest(world, it)?;
+    for expected in &world.model.guests {
+        guest(world, expected)?;
     }
     for Guest { id, disk, .. } in &world.model.guests {
         until(&format!("{id} is billed exactly while it executes"), || {
-            let is_billed = crate::accounting::run_ends(|it| world.json(it), id)?.contains(&0);
+            let is_billed =
+                crate::accounting::run_ends(|command| world.json(command), id)?.contains(&0);
             // A sleeping container keeps its processes.
             let is_frozen =
                 !disk.is_vm && world.json(&format!("show {id}"))?["sleep"]["asleep"] == true;
@@ -283,7 +289,8 @@ pub fn everything(world: &mut World) -> Result<()> {
     world.cloud.verify_bill()
 }
 
-/// Deletes everything. It was all billed, nothing is billed any more, and no host keeps any of it.
+/// Deletes everything. Checks that it was all billed, that nothing is billed any more, and that no
+/// host keeps any of it.
 pub fn nothing_is_left(world: &mut World) -> Result<()> {
     if world.model.has_group {
         world.ok("scaling-group delete pool --yes")?;
@@ -321,28 +328,33 @@ fn delete_the_rest(world: &World) -> Result<()> {
         model
             .addresses
             .keys()
-            .map(|it| format!("address release {it}")),
+            .map(|name| format!("address release {name}")),
     );
     lines.extend(
         model
             .volumes
             .keys()
-            .map(|it| format!("volume delete {it} --yes")),
+            .map(|name| format!("volume delete {name} --yes")),
     );
-    lines.extend(model.backups.keys().map(|it| format!("backup delete {it}")));
+    lines.extend(
+        model
+            .backups
+            .keys()
+            .map(|name| format!("backup delete {name}")),
+    );
     lines.extend(
         model
             .snapshots
             .keys()
-            .map(|it| format!("snapshot delete {it}")),
+            .map(|name| format!("snapshot delete {name}")),
     );
     lines.extend(
         model
             .templates
             .keys()
-            .map(|it| format!("image delete {it}")),
+            .map(|name| format!("image delete {name}")),
     );
-    lines.extend(KEYS.map(|it| format!("ssh-key delete {it}")));
+    lines.extend(KEYS.map(|key| format!("ssh-key delete {key}")));
     lines.push("security-group delete strict".to_owned());
     lines.push("prefix-list delete near".to_owned());
     lines.push("subnet delete back --network lab".to_owned());
@@ -353,11 +365,11 @@ fn delete_the_rest(world: &World) -> Result<()> {
 
 fn nothing_is_billed_or_kept(world: &World) -> Result<()> {
     let lines = world.bill_lines()?;
-    let open: Vec<_> = lines.iter().filter(|it| it["open"] != false).collect();
+    let open: Vec<_> = lines.iter().filter(|line| line["open"] != false).collect();
     ensure!(open.is_empty(), "still billed: {open:?}");
     for id in &world.model.billed {
         ensure!(
-            lines.iter().any(|it| it["resource_id"] == **id),
+            lines.iter().any(|line| line["resource_id"] == **id),
             "{id} is not billed"
         );
         no_host_has(world, id)?;
@@ -366,8 +378,8 @@ fn nothing_is_billed_or_kept(world: &World) -> Result<()> {
 }
 
 pub fn no_host_has(world: &World, id: &str) -> Result<()> {
-    let homes = HOSTS.map(|it| world.cloud.dir().join(it));
-    let homes = homes.each_ref().map(|it| it.as_path());
+    let homes = HOSTS.map(|host| world.cloud.dir().join(host));
+    let homes = homes.each_ref().map(|home| home.as_path());
     let (_, digits) = id.rsplit_once('-').context("an id")?;
     until(&format!("no host has {id}"), || {
         Leftovers::of(digits, &homes).none()

@@ -13,7 +13,7 @@ const IN_CONSOLE_PERCENT: u32 = 30;
 
 pub fn attached(world: &World, guest: &Guest) -> Vec<(String, Volume)> {
     let all = world.model.volumes.clone().into_iter();
-    all.filter(|(_, it)| it.user.as_ref() == Some(&guest.id))
+    all.filter(|(_, volume)| volume.user.as_ref() == Some(&guest.id))
         .collect()
 }
 
@@ -37,12 +37,13 @@ pub fn create_volume(world: &mut World) -> Result<Played> {
 pub fn launch_with_volume(world: &mut World) -> Result<Played> {
     or_skip!((world.model.volumes.len() < EACH_MAX).then_some(()));
     let names = |world: &World| super::check::values(world, "volume list", "volumes", "name");
-    let (before, source) = (names(world)?, "default/micro-container --new-volume 32MiB");
+    let before = names(world)?;
+    let source = "default/micro-container --new-volume 32MiB";
     or_skip!(guests::launch_from(world, source, Guest::default())?);
     let guest = world.model.guests.last().context("the new guest")?.clone();
     let name = names(world)?
         .into_iter()
-        .find(|it| !before.contains(it))
+        .find(|name| !before.contains(name))
         .context("the new volume")?;
     world.bill(&format!("volume show {name}"))?;
     let volume = Volume {
@@ -59,7 +60,8 @@ pub fn launch_with_volume(world: &mut World) -> Result<Played> {
 /// Attaches a free volume, which may have to move to the guest's host, or detaches one.
 pub fn plug_volume(world: &mut World) -> Result<Played> {
     let (name, mut volume) = or_skip!(any_volume(world));
-    let guest = or_skip!(world.guest(|it| is_own(it) && !it.disk.is_vm && it.is_running));
+    let guest =
+        or_skip!(world.guest(|guest| is_own(guest) && !guest.disk.is_vm && guest.is_running));
     let attach = format!("volume attach {name} {} --wait-timeout 150", guest.name);
     let id = match volume.user.take() {
         Some(user) if user != guest.id && world.chance(30) => {
@@ -107,7 +109,7 @@ pub fn change_volume(world: &mut World) -> Result<Played> {
 pub fn snapshot(world: &mut World) -> Result<Played> {
     let all = world.model.snapshots.clone();
     if all.is_empty() || all.len() < EACH_MAX && world.chance(30) {
-        let guest = or_skip!(world.guest(|it| is_own(it) && is_copyable(it)));
+        let guest = or_skip!(world.guest(|guest| is_own(guest) && is_copyable(guest)));
         let name = world.fresh("snapshot-");
         if world.chance(IN_CONSOLE_PERCENT) {
             let path = format!("instances/{}/snapshot", guest.id);
@@ -126,7 +128,7 @@ pub fn snapshot(world: &mut World) -> Result<Played> {
         };
     }
     let (name, (id, disk)) = or_skip!(world.any(all));
-    if world.guest(|it| it.id == id).is_none() || world.chance(30) {
+    if world.guest(|guest| guest.id == id).is_none() || world.chance(30) {
         world.ok(&format!("snapshot delete {name}"))?;
         world.model.snapshots.remove(&name);
         return Ok(Some(()));
@@ -165,13 +167,14 @@ pub fn clone(world: &mut World) -> Result<Played> {
 
 pub fn back_up(world: &mut World) -> Result<Played> {
     or_skip!((world.model.backups.len() < EACH_MAX).then_some(()));
-    let volume = any_volume(world).filter(|(_, it)| it.data.is_some() && world.chance(50));
+    let volume = any_volume(world).filter(|(_, volume)| volume.data.is_some() && world.chance(50));
     let mut parts = Vec::new();
     let (disk, backup) = match volume {
         Some((name, volume)) => (format!("--volume {name}"), Backup::Volume(volume)),
         None => {
             // A backup of a template's guest would keep that image in use.
-            let guest = or_skip!(world.guest(|it| it.template.is_none() && !it.awaits_disk));
+            let guest =
+                or_skip!(world.guest(|guest| guest.template.is_none() && !guest.awaits_disk));
             parts = attached(world, &guest);
             (
                 format!("{} --all-disks", guest.name),
@@ -252,8 +255,8 @@ pub fn template(world: &mut World) -> Result<Played> {
         .model
         .guests
         .iter()
-        .filter(|it| it.template.as_ref() == Some(&name));
-    if let Some(first) = users.map(|it| &it.name).min() {
+        .filter(|guest| guest.template.as_ref() == Some(&name));
+    if let Some(first) = users.map(|guest| &guest.name).min() {
         return world.refused(&delete, first).map(Some);
     }
     world.ok(&delete)?;

@@ -24,10 +24,10 @@ const SILENCE: Duration = Duration::from_millis(1_500);
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 pub struct Flows {
-    /// To the first server's port, and to the balancer's.
+    /// The sockets that send to the first server's port and to the balancer's port.
     udp: [UdpSocket; 2],
     tcp_address: SocketAddr,
-    /// `None` once the first server has restarted, or a rule has cut it.
+    /// The connection is `None` once the first server has restarted, or a rule has cut it.
     tcp: Option<TcpStream>,
     /// The host on which each server's program was started.
     hosts: [String; 2],
@@ -149,13 +149,14 @@ fn serve(world: &World, server: &str) -> Result<()> {
 }
 
 fn passes(world: &World, protocol: &str, to: SocketAddr) -> Result<bool> {
-    let (host, port) = (to.ip().to_string(), to.port());
+    let host = to.ip().to_string();
+    let port = to.port();
     let (link, _) = host.rsplit_once('.').context("IPv4")?;
     let line = format!("explain-path {link}.1 {host} --protocol {protocol} --port {port}");
     Ok(world.json(&line)?["passes"] == true)
 }
 
-/// Whether an answer arrives from now on.
+/// Returns whether an answer arrives from now on.
 fn is_answered(socket: &UdpSocket) -> Result<bool> {
     socket.set_read_timeout(Some(Duration::from_millis(10)))?;
     while socket.recv(&mut [0]).is_ok() {}
@@ -244,7 +245,7 @@ fn drain(world: &mut World, flows: &mut Flows) -> Result<()> {
     Ok(())
 }
 
-/// The balanced flow is at one of the two, so it loses its target at least once.
+/// The balanced flow goes to one of the two servers, so it loses its target at least once.
 fn stop(world: &mut World, flows: &mut Flows) -> Result<()> {
     for server in SERVERS {
         world.ok(&format!("stop {server} --wait --wait-timeout 150"))?;

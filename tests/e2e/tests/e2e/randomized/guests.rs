@@ -55,7 +55,8 @@ pub fn launch_from(world: &mut World, source: &str, mut guest: Guest) -> Result<
     guest.subnet = world.random.random_range(0..SUBNETS.len());
     guest.is_strict = world.chance(30);
     guest.keys = [KEYS[0]].into();
-    let (name, subnet) = (&guest.name, SUBNETS[guest.subnet]);
+    let name = &guest.name;
+    let subnet = SUBNETS[guest.subnet];
     let group = if guest.is_strict { "strict" } else { "default" };
     world.ok(&format!(
         "launch {source} --name {name} --ssh-key first --label app=web {subnet} \
@@ -65,13 +66,14 @@ pub fn launch_from(world: &mut World, source: &str, mut guest: Guest) -> Result<
 }
 
 pub fn write(world: &mut World) -> Result<Played> {
-    let guest = or_skip!(world.guest(|it| it.is_running));
+    let guest = or_skip!(world.guest(|guest| guest.is_running));
     write_to(world, &guest).map(Some)
 }
 
-/// Writes to its root disk and to each of its volumes.
+/// Writes to the guest's root disk and to each of its volumes.
 pub fn write_to(world: &mut World, guest: &Guest) -> Result<()> {
-    let (data, name) = (world.fresh("data-"), &guest.name);
+    let data = world.fresh("data-");
+    let name = &guest.name;
     let key = world.file(guest.keys.first().context("a key")?);
     world.ok(&format!(
         "ssh -i {key} --boot-wait 180 {name} -- 'echo {data} >data && sync'"
@@ -102,7 +104,7 @@ pub fn power(world: &mut World) -> Result<Played> {
     let may_sleep = sleep["asleep"] == true || sleep["policy"]["after_seconds"] == 10;
     if verb == "stop" && !may_sleep {
         let name = &guest.name;
-        // After a copy has woken it, it sleeps again unless its owner uses it.
+        // After a copy has woken the guest, the guest sleeps again unless its owner uses it.
         super::check::until(&format!("{name} runs a command"), || {
             world.ok(&format!("exec {name} -- true"))
         })?;
@@ -110,7 +112,7 @@ pub fn power(world: &mut World) -> Result<Played> {
             world.ok(&format!("exec {name} -- sh -ec '{SLOW_BUTTON}' 5"))?;
         }
         stop_is_billed(
-            |it| world.json(it),
+            |command| world.json(command),
             &guest.id,
             || world.ok(&format!("stop {name}")),
         )?;
@@ -120,7 +122,8 @@ pub fn power(world: &mut World) -> Result<Played> {
     world.changed(&guest.id)
 }
 
-/// It is left asleep for the next action to find. To the model it runs, since a login wakes it.
+/// Leaves a guest asleep for the next action. The model counts the guest as running, since a login
+/// wakes it.
 pub fn sleep(world: &mut World) -> Result<Played> {
     ask_for(world, "sleep")
 }
@@ -142,11 +145,12 @@ fn ask_for(world: &mut World, verb: &str) -> Result<Played> {
     Ok(Some(()))
 }
 
-/// Port 22 always wakes it, because the checks of paths connect there.
+/// Port 22 always wakes the guest, because the checks of paths connect there.
 pub fn change_sleep_policy(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
     let (after, seconds) = or_skip!(world.any([("10s", 10), ("1h", 3_600), ("never", 0)]));
-    let (ports, name) = (or_skip!(world.any(["22", "any"])), &guest.name);
+    let ports = or_skip!(world.any(["22", "any"]));
+    let name = &guest.name;
     world.ok(&format!(
         "update {name} --sleep-after {after} --wake-ports {ports}"
     ))?;
@@ -157,11 +161,12 @@ pub fn change_sleep_policy(world: &mut World) -> Result<Played> {
 }
 
 pub fn resize(world: &mut World) -> Result<Played> {
-    let guest = or_skip!(world.guest(|it| is_own(it) && !it.disk.is_vm && has_own_disk(it)));
+    let guest =
+        or_skip!(world.guest(|guest| is_own(guest) && !guest.disk.is_vm && has_own_disk(guest)));
     resize_now(world, &guest).map(Some)
 }
 
-/// It is stopped meanwhile, because a mounted disk grows only with a capability.
+/// The guest is stopped for the resize, because a mounted disk grows only with a capability.
 pub fn resize_now(world: &mut World, guest: &Guest) -> Result<()> {
     let name = &guest.name;
     world.ok(&format!("stop {name} --wait --wait-timeout 150"))?;
@@ -176,7 +181,8 @@ pub fn resize_now(world: &mut World, guest: &Guest) -> Result<()> {
 
 pub fn rebuild(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
-    let (name, image) = (&guest.name, shared_image(guest.disk.is_vm));
+    let name = &guest.name;
+    let image = shared_image(guest.disk.is_vm);
     let line = format!("rebuild {name} {image} --yes --wait running");
     if let Some(volume) = &guest.root_volume {
         return world.refused(&line, volume).map(Some);
@@ -190,14 +196,16 @@ pub fn rebuild(world: &mut World) -> Result<Played> {
 
 /// Boots a VM from a disc that has no system, and then changes its data from the rescue system.
 pub fn repair(world: &mut World) -> Result<Played> {
-    let is_vm = |it: &Guest| it.disk.is_vm;
+    let is_vm = |guest: &Guest| guest.disk.is_vm;
     if world.guest(is_vm).is_none() {
         let mut guest = Guest::default();
         guest.disk.is_vm = true;
         launch_from(world, shared_image(true), guest)?;
     }
     let guest = or_skip!(world.guest(is_vm));
-    let (disc, data, name) = (world.fresh("disc-"), world.fresh("data-"), &guest.name);
+    let disc = world.fresh("disc-");
+    let data = world.fresh("data-");
+    let name = &guest.name;
     let file = world.file(&format!("{disc}.iso"));
     nube_harness::shell(&format!("xorriso -outdev {file} -mkdir /{disc} --"))?;
     world.ok(&format!("image import {file} --name {disc}"))?;
@@ -228,7 +236,7 @@ pub fn repair(world: &mut World) -> Result<Played> {
 
 pub fn rename(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
-    if let Some(other) = world.guest(|it| it.id != guest.id) {
+    if let Some(other) = world.guest(|other| other.id != guest.id) {
         world.refused(&format!("rename {} {}", guest.name, other.name), "exists")?;
     }
     let name = world.fresh("guest-");
@@ -239,7 +247,8 @@ pub fn rename(world: &mut World) -> Result<Played> {
 
 pub fn change_keys(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
-    let (key, name) = (or_skip!(world.any(KEYS)), &guest.name);
+    let key = or_skip!(world.any(KEYS));
+    let name = &guest.name;
     let has_it = guest.keys.contains(key);
     let verb = if has_it { "detach" } else { "attach" };
     let line = format!("ssh-key {verb} {key} {name} --wait-timeout 150");
@@ -253,7 +262,8 @@ pub fn change_keys(world: &mut World) -> Result<Played> {
 
 pub fn change_tokens(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
-    let (tokens, name) = (or_skip!(world.any(["optional", "required"])), &guest.name);
+    let tokens = or_skip!(world.any(["optional", "required"]));
+    let name = &guest.name;
     world.ok(&format!("update {name} --metadata-tokens {tokens}"))?;
     let shown = world.json(&format!("show {name}"))?;
     let is_optional = shown["behavior"]["metadata_without_token"].as_bool() == Some(true);
@@ -269,7 +279,7 @@ pub fn delete(world: &mut World) -> Result<Played> {
 pub fn remove(world: &mut World, guest: &Guest) -> Result<()> {
     let (bound, volumes): (Vec<_>, Vec<_>) = super::disks::attached(world, guest)
         .into_iter()
-        .partition(|it| it.1.is_bound);
+        .partition(|(_, volume)| volume.is_bound);
     world.ok(&format!("delete {} --wait --wait-timeout 150", guest.name))?;
     world.model.forget(&guest.id);
     for (volume, _) in bound {
@@ -279,7 +289,11 @@ pub fn remove(world: &mut World, guest: &Guest) -> Result<()> {
             Ok(())
         })?;
     }
-    for volume in volumes.iter().map(|it| &it.0).chain(&guest.root_volume) {
+    for volume in volumes
+        .iter()
+        .map(|(name, _)| name)
+        .chain(&guest.root_volume)
+    {
         super::check::until("the volume is free", || {
             let state = world.field(&format!("volume show {volume}"), "state")?;
             ensure!(state == "VOLUME_STATE_AVAILABLE", "{volume} is {state}");
@@ -297,8 +311,8 @@ pub fn suspend(world: &mut World) -> Result<Played> {
     let guest = or_skip!(world.guest(is_own));
     let (own, members): (Vec<_>, Vec<_>) = world.model.guests.iter().cloned().partition(is_own);
     world.admin("customer suspend tenant --reason unpaid")?;
-    for it in &mut world.model.guests {
-        it.is_running = false;
+    for guest in &mut world.model.guests {
+        guest.is_running = false;
     }
     super::check::everything(world)?;
     world.refused(&format!("start {}", guest.name), "suspended")?;
@@ -307,19 +321,22 @@ pub fn suspend(world: &mut World) -> Result<Played> {
     if !members.is_empty() {
         super::check::until("the stopped members are replaced", || {
             let ids = super::check::values(world, "list", "instances", "id")?;
-            ensure!(members.iter().all(|it| !ids.contains(&it.id)), "{ids:?}");
+            ensure!(
+                members.iter().all(|member| !ids.contains(&member.id)),
+                "{ids:?}"
+            );
             Ok(())
         })?;
         follow_group(world, members.len(), members.len())?;
         // Each replacement of a young member delays the next, until the group is updated.
         world.ok(&format!("scale pool {} --wait-timeout 150", members.len()))?;
     }
-    for it in own {
-        world.changed(&it.id)?;
-        if it.is_running {
-            world.ok(&format!("start {} --wait --wait-timeout 150", it.name))?;
-            world.model.guest(&it.id).is_running = true;
-            world.changed(&it.id)?;
+    for guest in own {
+        world.changed(&guest.id)?;
+        if guest.is_running {
+            world.ok(&format!("start {} --wait --wait-timeout 150", guest.name))?;
+            world.model.guest(&guest.id).is_running = true;
+            world.changed(&guest.id)?;
         }
     }
     Ok(Some(()))
@@ -327,7 +344,12 @@ pub fn suspend(world: &mut World) -> Result<Played> {
 
 /// Creates the group, or changes its size by one.
 pub fn scale(world: &mut World) -> Result<Played> {
-    let members = world.model.guests.iter().filter(|it| it.is_member).count();
+    let members = world
+        .model
+        .guests
+        .iter()
+        .filter(|guest| guest.is_member)
+        .count();
     let grows = world.has_room(false) && (members < 2 || world.chance(30));
     let size = or_skip!(if grows {
         Some(members + 1)
@@ -350,7 +372,7 @@ pub fn follow_group(world: &mut World, size: usize, deleted: usize) -> Result<Pl
         let listed = world.json("scaling-group members pool")?["members"].take();
         let listed = listed.as_array().context("members")?.iter();
         let ids: Vec<String> = listed
-            .map(|it| text(it, "instance_id"))
+            .map(|member| text(member, "instance_id"))
             .collect::<Result<_>>()?;
         ensure!(ids.len() == size, "{ids:?}");
         Ok(ids)
@@ -359,15 +381,19 @@ pub fn follow_group(world: &mut World, size: usize, deleted: usize) -> Result<Pl
         .model
         .guests
         .iter()
-        .filter(|it| it.is_member)
+        .filter(|guest| guest.is_member)
         .cloned()
         .collect();
-    let left: Vec<&Guest> = known.iter().filter(|it| !listed.contains(&it.id)).collect();
+    let left: Vec<&Guest> = known
+        .iter()
+        .filter(|member| !listed.contains(&member.id))
+        .collect();
     ensure!(left.len() == deleted, "the group has deleted {left:?}");
-    left.into_iter().for_each(|it| world.model.forget(&it.id));
+    left.into_iter()
+        .for_each(|member| world.model.forget(&member.id));
     for id in listed
         .iter()
-        .filter(|id| known.iter().all(|it| it.id != **id))
+        .filter(|id| known.iter().all(|member| member.id != **id))
     {
         world.arrived(Guest {
             name: world.field(&format!("show {id}"), "name")?,

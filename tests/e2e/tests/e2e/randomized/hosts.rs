@@ -14,7 +14,7 @@ fn host(world: &World, guest: &Guest) -> Result<String> {
 
 fn move_away(world: &mut World, guest: &Guest) -> Result<()> {
     let from = host(world, guest)?;
-    let to = world.any(HOSTS.into_iter().filter(|it| *it != from));
+    let to = world.any(HOSTS.into_iter().filter(|host| *host != from));
     let to = to.context("another host")?;
     world.ok(&format!("move {} --to {to} --wait-timeout 300", guest.name))?;
     ensure!(host(world, guest)? == to, "{} has not moved", guest.name);
@@ -45,7 +45,7 @@ pub fn kill(world: &mut World) -> Result<Played> {
         Some(host) => host.to_owned(),
         None => format!("controller-{}", world.cloud.leader()?),
     };
-    let rebooted = world.guest(|it| is_own(it) && it.is_running);
+    let rebooted = world.guest(|guest| is_own(guest) && guest.is_running);
     if let Some(guest) = &rebooted {
         world.ok(&format!("reboot {}", guest.name))?;
     }
@@ -61,10 +61,10 @@ pub fn restart(world: &mut World, member: &str) -> Result<()> {
     check::everything(world)
 }
 
-/// Changes that a restore forgets, and that the hosts still show.
+/// Makes changes that a restore forgets, and that the hosts still show.
 fn change_after_backup(world: &mut World) -> Result<()> {
     for _ in 0..2 {
-        let is_plain = |it: &Guest| is_own(it) && it.is_running && has_own_disk(it);
+        let is_plain = |guest: &Guest| is_own(guest) && guest.is_running && has_own_disk(guest);
         let Some(guest) = world.guest(is_plain) else {
             break;
         };
@@ -89,12 +89,14 @@ fn change_after_backup(world: &mut World) -> Result<()> {
 /// Restores a backup from before some changes, discards one guest, and adopts the rest.
 pub fn restore_cluster(world: &mut World) -> Result<Played> {
     or_skip!(world.guest(is_own));
-    let (file, secret) = (world.file("cluster.backup"), world.file("cluster.secret"));
+    let file = world.file("cluster.backup");
+    let secret = world.file("cluster.secret");
     world.admin(&format!("cluster backup {file} --force"))?;
     change_after_backup(world)?;
     world.ok("launch default/micro-container --name unwanted --ssh-key first --wait running")?;
     let unwanted = world.json("show unwanted")?;
-    let (node, id) = (text(&unwanted, "node_name")?, text(&unwanted, "id")?);
+    let node = text(&unwanted, "node_name")?;
+    let id = text(&unwanted, "id")?;
     world.note_methods()?;
     world.comment(&format!("cp $dir/controller-1/cluster.secret {secret}"));
     std::fs::copy(
@@ -116,11 +118,11 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
     world.admin(&format!("cluster discard {node} {id} --yes"))?;
     check::no_host_has(world, &id)?;
     let found = world.json("cluster differences")?;
-    for it in found["differences"].as_array().context("differences")? {
+    for difference in found["differences"].as_array().context("differences")? {
         world.admin(&format!(
             "cluster adopt {} {}",
-            text(it, "node_name")?,
-            text(it, "id")?
+            text(difference, "node_name")?,
+            text(difference, "id")?
         ))?;
     }
     if world.person.is_some() {
@@ -128,7 +130,7 @@ pub fn restore_cluster(world: &mut World) -> Result<Played> {
         super::settings::confirm_number(world)?;
     }
     check::everything(world)?;
-    // Every guest obeys again.
+    // Every guest responds to commands again.
     for guest in world.model.guests.clone() {
         if is_own(&guest) && guest.is_running && !guest.disk.is_vm {
             world.ok(&format!("reboot {} --wait --wait-timeout 90", guest.name))?;

@@ -20,7 +20,8 @@ fn disc(world: &mut World) -> Result<(String, String)> {
 
 fn check_and_delete(world: &mut World, name: &str, file: &str) -> Result<()> {
     let show = format!("image show {name}");
-    let (image, sum) = (world.json(&show)?, shell(&format!("sha256sum {file}"))?);
+    let image = world.json(&show)?;
+    let sum = shell(&format!("sha256sum {file}"))?;
     let (sum, _) = sum.split_once(' ').context("a digest")?;
     ensure!(image["disk"]["sha256"] == sum, "not {sum}: {image}");
     world.bill(&show)?;
@@ -41,8 +42,10 @@ pub fn download(world: &mut World) -> Result<()> {
 
 /// Sends the request that the page's script sends.
 pub fn upload(world: &mut World) -> Result<()> {
-    let ((name, file), person) = (disc(world)?, super::people::person(world)?);
-    let (path, origin) = ("/p/tenant/images/upload", &person.browser.origin);
+    let (name, file) = disc(world)?;
+    let person = super::people::person(world)?;
+    let path = "/p/tenant/images/upload";
+    let origin = &person.browser.origin;
     world.comment(&format!("# in the web console: {path} with {file}"));
     let query = until(path, || person.browser.form(path))?
         .with("name", &name)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each with the options that launch an instance there. The ranges do not overlap.
+/// The options that launch an instance into each subnet. The subnets' ranges do not overlap.
 pub const SUBNETS: [&str; 4] = [
     "",
     "--network lab",
@@ -16,7 +16,7 @@ pub const KEYS: [&str; 2] = ["first", "second"];
 /// A root disk, or a copy of one.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
-    /// What was last written and synced; empty if nothing was.
+    /// The text that was last written and synced, which is empty before the first write.
     pub data: String,
     pub is_vm: bool,
 }
@@ -27,27 +27,28 @@ pub struct Guest {
     pub id: String,
     pub disk: Disk,
     pub is_running: bool,
-    /// It was rebuilt or restored while stopped, and gets that disk at its next start.
+    /// The guest was rebuilt or restored while stopped, and gets that disk at its next start.
     pub awaits_disk: bool,
     pub keys: BTreeSet<&'static str>,
     /// An index of [`SUBNETS`].
     pub subnet: usize,
-    /// It has the security group `strict`.
+    /// The guest has the security group `strict`.
     pub is_strict: bool,
     pub is_member: bool,
-    /// The tenant's image that it was launched from, for as long as it keeps that.
+    /// The tenant's image that the guest was launched from, for as long as the guest keeps that
+    /// image.
     pub template: Option<String>,
     pub root_volume: Option<String>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Volume {
-    /// `None` until it has been attached.
+    /// The data is `None` until the volume has been attached.
     pub data: Option<String>,
-    /// The id of its guest.
+    /// The id of the guest that the volume is attached to.
     pub user: Option<String>,
     pub size_mib: u64,
-    /// It is deleted with its guest.
+    /// The volume is deleted with its guest.
     pub is_bound: bool,
 }
 
@@ -68,15 +69,16 @@ pub struct Invoicing {
 
 #[derive(Debug, Default)]
 pub struct Model {
-    /// In the order of their launch, so that a seed chooses the same ones whatever their ids.
+    /// The guests are in the order of their launch, so that a seed chooses the same ones whatever
+    /// their ids.
     pub guests: Vec<Guest>,
-    /// Containers' data volumes.
+    /// The data volumes of containers.
     pub volumes: BTreeMap<String, Volume>,
-    /// With the id of their source.
+    /// The snapshots, each with the id of its source.
     pub snapshots: BTreeMap<String, (String, Disk)>,
     pub backups: BTreeMap<String, Backup>,
     pub templates: BTreeMap<String, Disk>,
-    /// With the id of their guest.
+    /// The addresses, each with the id of the guest that it is associated with.
     pub addresses: BTreeMap<String, Option<String>>,
     /// The public address and port of each guest's SSH server, by the guest's id.
     pub exposed: BTreeMap<String, String>,
@@ -108,18 +110,18 @@ impl Guest {
 
 impl Model {
     pub fn guest(&mut self, id: &str) -> &mut Guest {
-        let found = self.guests.iter_mut().find(|it| it.id == id);
+        let found = self.guests.iter_mut().find(|guest| guest.id == id);
         found.expect("an action names only guests of the model")
     }
 
     pub fn forget(&mut self, id: &str) {
-        self.guests.retain(|it| it.id != id);
+        self.guests.retain(|guest| guest.id != id);
         self.exposed.remove(id);
         self.volumes
-            .retain(|_, it| !it.is_bound || it.user.as_deref() != Some(id));
-        let volumes = self.volumes.values_mut().map(|it| &mut it.user);
+            .retain(|_, volume| !volume.is_bound || volume.user.as_deref() != Some(id));
+        let volumes = self.volumes.values_mut().map(|volume| &mut volume.user);
         for user in volumes.chain(self.addresses.values_mut()) {
-            user.take_if(|it| it == id);
+            user.take_if(|user_id| user_id == id);
         }
     }
 }

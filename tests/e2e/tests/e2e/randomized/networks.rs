@@ -79,7 +79,7 @@ pub fn toggle_rule(world: &mut World) -> Result<Played> {
         ))?;
         let group = world.json("security-group show strict")?;
         let mut rules = group["rules"].as_array().context("rules")?.iter();
-        let rule = rules.find(|it| it["direction"] == "TRAFFIC_DIRECTION_INGRESS");
+        let rule = rules.find(|rule| rule["direction"] == "TRAFFIC_DIRECTION_INGRESS");
         world.model.rule = Some(text(rule.context("the new rule")?, "id")?);
     }
     check::paths(world).map(Some)
@@ -99,8 +99,9 @@ pub fn address(world: &mut World) -> Result<Played> {
         return Ok(Some(()));
     }
     let taken: Vec<String> = world.model.addresses.values().flatten().cloned().collect();
-    let guest =
-        or_skip!(world.guest(|it| is_own(it) && it.subnet != LAN && !taken.contains(&it.id)));
+    let guest = or_skip!(
+        world.guest(|guest| is_own(guest) && guest.subnet != LAN && !taken.contains(&guest.id))
+    );
     let name = world.fresh("address-");
     world.ok(&format!("address allocate {name}"))?;
     world.bill(&format!("address show {name}"))?;
@@ -118,7 +119,8 @@ pub fn change_list(world: &mut World) -> Result<Played> {
     check::paths(world).map(Some)
 }
 
-/// No subnet routes to it, because that needs the mock internet. It must disturb no other path.
+/// No subnet routes to the gateway, because that needs the mock internet. The gateway must disturb
+/// no other path.
 pub fn nat_gateway(world: &mut World) -> Result<Played> {
     if let Some(address) = world.model.nat_address.clone() {
         let release = format!("address release {address}");
@@ -145,18 +147,25 @@ pub fn balancer(world: &mut World) -> Result<Played> {
     check::paths(world).map(Some)
 }
 
-/// The refusal names the guest. It names five at most, and the first of them in any case.
+/// The refusal must name a guest that uses the resource. It names five at most, and always the
+/// first of them.
 pub fn delete_in_use(world: &mut World) -> Result<Played> {
     let first = |wanted: fn(&super::model::Guest) -> bool| {
-        let users = world.model.guests.iter().filter(|it| wanted(it));
-        users.map(|it| it.name.clone()).min()
+        let users = world.model.guests.iter().filter(|guest| wanted(guest));
+        users.map(|guest| guest.name.clone()).min()
     };
     let cases = [
-        ("network delete lab", first(|it| it.network() == "lab")),
-        ("security-group delete strict", first(|it| it.is_strict)),
+        (
+            "network delete lab",
+            first(|guest| guest.network() == "lab"),
+        ),
+        (
+            "security-group delete strict",
+            first(|guest| guest.is_strict),
+        ),
         (
             "subnet delete back --network lab",
-            first(|it| it.subnet == 2),
+            first(|guest| guest.subnet == 2),
         ),
     ];
     let cases = cases

@@ -79,7 +79,7 @@ pub fn limit_waking(world: &mut World) -> Result<()> {
         answers(to, true)?;
         for limit in ["--wake-from 10.1.1.0/24", "--wake-hours 1s"] {
             world.ok(&format!("update {id} {limit}"))?;
-            // This uses up the second.
+            // This command uses up the one second that `--wake-hours` allows.
             ssh(world, id, "sleep 3")?;
             world.ok(&format!("sleep {id}"))?;
             stays_asleep(world, id, to)?;
@@ -95,7 +95,7 @@ pub fn limit_waking(world: &mut World) -> Result<()> {
     })
 }
 
-/// A UDP port from a range that is offered only meanwhile, and a load balancer's port.
+/// Exposes a load balancer's port, and a UDP port from a range that is offered only meanwhile.
 pub fn expose_more(world: &mut World) -> Result<()> {
     with_guest(world, CONTAINER, |world, id| {
         let host = text(&world.json("uplink show")?["port_ranges"][0], "address")?;

@@ -10,7 +10,7 @@ use super::check::{until, values};
 use super::world::World;
 use crate::site::mailbox::Mailbox;
 
-/// A controller allows ten attempts with its password, and then one per minute.
+/// A controller allows ten attempts at this person's password, and then one per minute.
 const EMAIL: &str = "ada@example.com";
 const ACCOUNT: &str = "/p/tenant/account";
 
@@ -62,7 +62,9 @@ fn log_in(world: &mut World, path: &str, password: String) -> Result<()> {
 
 fn link_in(message: &str) -> Result<String> {
     let at = message.find("/login/link?").context(message.to_owned())?;
-    let link = message[at..].chars().take_while(|it| !it.is_whitespace());
+    let link = message[at..]
+        .chars()
+        .take_while(|character| !character.is_whitespace());
     Ok(link.collect())
 }
 
@@ -73,12 +75,13 @@ fn is_closed(world: &World, link: &str) -> Result<()> {
 }
 
 fn accept(world: &mut World, message: &str) -> Result<()> {
-    let (link, password) = (link_in(message)?, world.fresh("a long password "));
+    let link = link_in(message)?;
+    let password = world.fresh("a long password ");
     log_in(world, &link, password)?;
     is_closed(world, &link)
 }
 
-/// The person's login and the rotated key still work.
+/// Checks that the person's login and the rotated key still work.
 pub fn check(world: &World) -> Result<()> {
     if let Some(person) = &world.person {
         let page = until("the login works", || {
@@ -122,7 +125,8 @@ pub fn cancel_invitation(world: &mut World) -> Result<()> {
 }
 
 pub fn change_password(world: &mut World) -> Result<()> {
-    let (old, new) = (person(world)?, world.fresh("a long password "));
+    let old = person(world)?;
+    let new = world.fresh("a long password ");
     let fields = [
         ("password", old.password.as_str()),
         ("new_password", new.as_str()),
@@ -132,7 +136,7 @@ pub fn change_password(world: &mut World) -> Result<()> {
     log_in(world, "/login", new)
 }
 
-/// With a printed link, and then with a mailed one.
+/// Resets the password with a printed link, and then with a mailed one.
 pub fn reset_password(world: &mut World) -> Result<()> {
     let old = person(world)?;
     let printed = world.ok(&format!("user reset {EMAIL}"))?;
@@ -164,7 +168,8 @@ pub fn log_in_terminal(world: &mut World) -> Result<()> {
         action: "/login/terminal".to_owned(),
         fields: [("secret".to_owned(), secret)].into(),
     };
-    let (terminal, browser) = (anonymous(world)?, person(world)?.browser);
+    let terminal = anonymous(world)?;
+    let browser = person(world)?.browser;
     terminal.submit(&poll)?.with_status(202)?;
     let fields = [("code", code.as_str())];
     submit(world, &browser, &format!("{ACCOUNT}/terminal"), &fields)?.with_status(303)?;
@@ -196,10 +201,10 @@ pub fn rotate_key(world: &mut World) -> Result<()> {
     check(world)
 }
 
-/// Without the tenant's notices, which have no recipient and stay in the list.
+/// Leaves out the tenant's notices, which have no recipient and stay in the list.
 fn waiting_mail(world: &World) -> Result<Vec<Value>> {
     let mut all: Vec<Value> = serde_json::from_value(world.json("mail list")?["mail"].take())?;
-    all.retain(|it| it["project_name"] != "tenant");
+    all.retain(|mail| mail["project_name"] != "tenant");
     Ok(all)
 }
 

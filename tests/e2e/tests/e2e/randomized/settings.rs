@@ -9,7 +9,7 @@ use super::model::Invoicing;
 use super::world::{HOSTS, World};
 
 const NANOS: u64 = 1_000_000_000;
-/// Below the hosts' size, and still enough for all guests.
+/// The ceiling is below the hosts' size, and still enough for all guests.
 const CEILING_VCPUS: u32 = 15;
 
 pub fn rename_site(world: &mut World) -> Result<()> {
@@ -27,7 +27,7 @@ pub fn lower_ceiling(world: &mut World) -> Result<()> {
 }
 
 pub fn prepare_invoice(world: &mut World) -> Result<()> {
-    let it = Invoicing {
+    let invoicing = Invoicing {
         month: world.field("invoice show", "month")?,
         charge: world.random.random_range(1..100),
         rate: world.random.random_range(2..10),
@@ -38,13 +38,16 @@ pub fn prepare_invoice(world: &mut World) -> Result<()> {
         "invoice seller --name Example --vat-id PL8567346215 --vat 23 --street 'Prosta 1' \
          --postal-code 00-001 --city Warszawa --country PL",
     )?;
-    world.admin(&format!("invoice exchange-rate {} {}", it.month, it.rate))?;
-    world.admin(&format!("invoice next-number {}", it.number))?;
-    // The second replaces the first.
-    for amount in [100, it.charge] {
+    world.admin(&format!(
+        "invoice exchange-rate {} {}",
+        invoicing.month, invoicing.rate
+    ))?;
+    world.admin(&format!("invoice next-number {}", invoicing.number))?;
+    // The second amount replaces the first.
+    for amount in [100, invoicing.charge] {
         world.ok(&format!("invoice charge {amount} Setup"))?;
     }
-    world.model.invoicing = Some(it);
+    world.model.invoicing = Some(invoicing);
     check(world)
 }
 
@@ -74,18 +77,17 @@ pub fn check(world: &World) -> Result<()> {
     let Some(expected) = &world.model.invoicing else {
         return Ok(());
     };
-    let (details, draft) = (
-        world.json("invoice next-number")?,
-        world.json("invoice show")?,
-    );
-    let [rate, charge] = [expected.rate, expected.charge].map(|it| (it * NANOS).to_string());
+    let details = world.json("invoice next-number")?;
+    let draft = world.json("invoice show")?;
+    let [rate, charge] =
+        [expected.rate, expected.charge].map(|amount| (amount * NANOS).to_string());
     // A month may end during a history.
     if draft["month"] == expected.month && details["open_month"] == expected.month {
         ensure!(details["next_number"] == expected.number, "{details}");
         ensure!(details["exchange_rate_nanos"] == rate, "{details}");
         let lines = draft["lines"].as_array().context("lines")?.iter();
-        let charges = lines.filter(|it| it["description"] == "Setup");
-        let amounts = Vec::from_iter(charges.map(|it| it["amount_nanos"].as_str()));
+        let charges = lines.filter(|line| line["description"] == "Setup");
+        let amounts = Vec::from_iter(charges.map(|line| line["amount_nanos"].as_str()));
         ensure!(amounts == [Some(charge.as_str())], "{draft:#}");
     }
     Ok(())

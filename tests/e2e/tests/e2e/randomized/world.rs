@@ -18,7 +18,7 @@ use super::model::{Guest, KEYS, Model};
 use super::people::Person;
 use crate::site::mailbox::Mailbox;
 
-/// `None` if the model has nothing that the action applies to.
+/// The result of an action, which is `None` if the model has nothing that the action applies to.
 pub type Played = Option<()>;
 
 pub const HOSTS: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -140,32 +140,32 @@ impl World {
         )?)
     }
 
-    /// A field of what a command prints.
+    /// Returns a field of what a command prints.
     pub fn field(&self, line: &str, field: &str) -> Result<String> {
         text(&self.json(line)?, field)
     }
 
-    /// A command of the operator, which must succeed.
+    /// Runs a command of the operator, which must succeed.
     pub fn admin(&self, line: &str) -> Result<String> {
         self.comment(&format!("cloudctl {line}"));
         self.run(line)?.ok()
     }
 
-    /// A command of the tenant, which must succeed.
+    /// Runs a command of the tenant, which must succeed.
     pub fn ok(&self, line: &str) -> Result<String> {
         self.admin(&format!("--project {} {line}", self.project))
     }
 
-    /// A command of the tenant, which must fail, mention `cause`, and leave no event.
+    /// Runs a command of the tenant, which must fail, mention `cause`, and leave no event.
     pub fn refused(&self, line: &str, cause: &str) -> Result<()> {
         self.comment(&format!("! cloudctl --project tenant {line}"));
         let requested = || -> Result<Vec<Value>> {
             let events = self.json("events -n 1000")?["events"].take();
             let mut events: Vec<Value> = serde_json::from_value(events)?;
-            events.retain(|it| {
-                it["actor"]
+            events.retain(|event| {
+                event["actor"]
                     .as_str()
-                    .is_some_and(|it| it.starts_with("operator"))
+                    .is_some_and(|actor| actor.starts_with("operator"))
             });
             Ok(events)
         };
@@ -187,7 +187,7 @@ impl World {
         super::check::lists(self)
     }
 
-    /// A call of the tenant's boto3, which must succeed.
+    /// Makes a call with the tenant's boto3, which must succeed.
     pub fn boto3(&mut self, expression: &str) -> Result<String> {
         self.comment(&format!("# with boto3: {expression}"));
         let aws = self
@@ -214,7 +214,7 @@ impl World {
             .map(drop)
     }
 
-    /// A name that was never used.
+    /// Returns a name that was never used.
     pub fn fresh(&mut self, prefix: &str) -> String {
         self.names += 1;
         format!("{prefix}{}", self.names)
@@ -234,7 +234,12 @@ impl World {
     }
 
     pub fn has_room(&self, is_vm: bool) -> bool {
-        let vms = self.model.guests.iter().filter(|it| it.disk.is_vm).count();
+        let vms = self
+            .model
+            .guests
+            .iter()
+            .filter(|guest| guest.disk.is_vm)
+            .count();
         self.model.guests.len() < GUESTS_MAX && (!is_vm || vms < self.vms_max)
     }
 
@@ -248,7 +253,10 @@ impl World {
         let id = self.field(show, "id")?;
         super::check::until(&format!("{id} is billed"), || {
             let lines = self.bill_lines()?;
-            ensure!(lines.iter().any(|it| it["resource_id"] == id), "{lines:?}");
+            ensure!(
+                lines.iter().any(|line| line["resource_id"] == id),
+                "{lines:?}"
+            );
             Ok(())
         })?;
         self.model.billed.insert(id.clone());
@@ -273,7 +281,7 @@ impl World {
         super::check::guest(self, &guest).map(Some)
     }
 
-    /// Call it before a restore moves the logs aside.
+    /// This must be called before a restore moves the logs aside.
     pub fn note_methods(&mut self) -> Result<()> {
         for number in 1..=3 {
             let log = std::fs::read(self.cloud.dir().join(format!("controller-{number}/log")))?;

@@ -61,7 +61,9 @@ fn a_screen_needs_a_member_with_a_valid_key_and_an_unused_password() -> Result<(
 
 fn heap_kib(process: Process) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid))?;
-    let mut words = status.split_whitespace().skip_while(|it| *it != "RssAnon:");
+    let mut words = status
+        .split_whitespace()
+        .skip_while(|word| *word != "RssAnon:");
     Ok(words.nth(1).context("no RssAnon")?.parse()?)
 }
 
@@ -100,7 +102,8 @@ fn four_viewers_share_a_screen_while_some_flood_stall_or_send_garbage() -> Resul
     let before = memory_kib()?;
     // Each round offers 1 MB to each bad viewer. They may be slowed down or disconnected.
     flooding.burst()?;
-    let (mut is_stalling, mut is_flooding) = (true, true);
+    let mut is_stalling = true;
+    let mut is_flooding = true;
     for _ in 0..150 {
         is_stalling = is_stalling && stalled.request_picture().is_ok();
         is_flooding = is_flooding && flooding.burst().is_ok();

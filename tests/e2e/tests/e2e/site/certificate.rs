@@ -14,9 +14,9 @@ use super::server::{Running, free_port};
 use super::{SIZE, curl, kill_leader};
 
 const NAME: &str = "cloud.nube.test";
-/// A renewal is due after two thirds of it.
+/// The lifetime of a certificate. A renewal is due after two thirds of it.
 const VALID_SECONDS: u32 = 60;
-/// For the external account binding, in base64url.
+/// The key of the external account binding, in base64url.
 const HMAC_KEY: &str = "bnViZS10ZXN0LWtleS1mb3ItZXh0ZXJuYWwtYWNjb3VudHM";
 
 /// Writes a self-signed certificate for loopback as `NAME.pem`, and its key as `NAME.key`.
@@ -44,7 +44,9 @@ pub fn trusting_cloud() -> Result<Cloud> {
 /// Starts Pebble and its name server, and saves its root as `root.pem`.
 fn authority(cloud: &Cloud, port: u16, challenged: u16) -> Result<[Running; 2]> {
     let at = |port: u16| format!("127.0.0.1:{port}");
-    let (dir, dns, control) = (cloud.scratch(), at(free_port()?), free_port()?);
+    let dir = cloud.scratch();
+    let dns = at(free_port()?);
+    let control = free_port()?;
     let mut names = Command::new("pebble-challtestsrv");
     names.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
     names.args(["-dns01", &dns, "-management", &at(control)]);
@@ -94,7 +96,8 @@ fn presented(cloud: &Cloud, controllers: &[u16]) -> Result<String> {
 #[test]
 #[ignore = "suite site"]
 fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
-    let (cloud, port) = (trusting_cloud()?, free_port()?);
+    let cloud = trusting_cloud()?;
+    let port = free_port()?;
     let follower = u16::try_from(cloud.leader()? % 3 + 1)?;
     let challenged = cloud.console_address(follower).port();
     let url = format!("https://{NAME}:{challenged}");
@@ -112,7 +115,7 @@ fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
     })?;
 
     let _servers = authority(&cloud, port, challenged)?;
-    // Setting it again ends the pause after a failure.
+    // Setting the directory again ends the pause after a failure.
     cloud.ctl(&["site", "set", "--acme", &directory])?;
     cloud.until("the authority asks for a binding", || {
         ensure!(shown().contains("externalAccountRequired"), "{}", shown());
@@ -128,7 +131,7 @@ fn every_controller_presents_it_and_a_new_leader_renews_it() -> Result<()> {
     ensure!(!shown().contains("refused"), "{}", shown());
 
     let killed = kill_leader(&cloud)?;
-    let others = Vec::from_iter((1..=3).filter(|it| *it != killed));
+    let others = Vec::from_iter((1..=3).filter(|number| *number != killed));
     let first = cloud.until("it is still presented", || presented(&cloud, &others))?;
     let renewed = cloud.until("it is renewed", || {
         ensure!(presented(&cloud, &others)? != first, "it is the first one");

@@ -13,7 +13,7 @@ const PNG: &[u8] = b"\x89PNG\x0d\x0a\x1a\x0a\
     \0\0\0\x0aIDAT\x78\x9c\x63\x60\0\0\0\x02\0\x01H\xaf\xa4\x71\
     \0\0\0\0IEND\xaeB\x60\x82";
 
-/// The content type and the body.
+/// Returns the content type and the body.
 fn get(cloud: &Cloud, controller: u16, path: &str) -> Result<(String, Vec<u8>)> {
     let body = cloud.scratch().join("body");
     let url = format!("https://{}{path}", cloud.console_address(controller));

@@ -21,7 +21,8 @@ fn until_none_waits(cloud: &Cloud) -> Result<()> {
 #[test]
 #[ignore = "suite site"]
 fn an_invitation_outlives_an_outage_and_the_leader() -> Result<()> {
-    let (cloud, mut mailbox) = (Cloud::up_bare(SIZE)?, Mailbox::start()?);
+    let cloud = Cloud::up_bare(SIZE)?;
+    let mut mailbox = Mailbox::start()?;
     let url = format!("https://{}", cloud.console_address(1));
     cloud.ctl(&["site", "set", "--name", "Wölkchen", "--url", &url])?;
     cloud.ctl(&[
@@ -49,7 +50,7 @@ fn an_invitation_outlives_an_outage_and_the_leader() -> Result<()> {
     until_none_waits(&cloud)?;
 
     cloud.start()?;
-    let link = letter.body.lines().find(|it| it.starts_with(&url));
+    let link = letter.body.lines().find(|line| line.starts_with(&url));
     let link = link.with_context(|| letter.body.clone())?;
     cloud.until("the link opens", || {
         let page = run(curl(&cloud.dir().join("pki/ca.pem")).args(["--fail", link]))?.ok()?;

@@ -12,12 +12,12 @@ use serde_json::Value;
 
 use super::server::{Running, free_port};
 
-/// Of the user `cloud`.
+/// The password of the user `cloud`.
 pub const PASSWORD: &str = "correct horse";
 
 pub struct Letter {
     pub body: String,
-    /// Empty without an attachment.
+    /// The attached PDF, which is empty if the letter has no attachment.
     pub pdf: Vec<u8>,
 }
 
@@ -75,7 +75,10 @@ impl Mailbox {
     }
 
     pub fn url(&self) -> String {
-        let scheme = self.tls.as_ref().map_or("smtp+plain", |it| it.0);
+        let scheme = self
+            .tls
+            .as_ref()
+            .map_or("smtp+plain", |(scheme, _)| *scheme);
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
@@ -84,18 +87,18 @@ impl Mailbox {
         all.is_empty()
     }
 
-    /// Returns the newest match, and keeps it.
+    /// Waits for a matching letter and returns the newest, which stays in the mailbox.
     pub fn wait(&self, to: &str, subject_part: &str) -> Result<Letter> {
-        let fits = |it: &&Value| {
-            let subject = it["subject"].as_str().unwrap_or_default();
-            it["to"] == to && subject.contains(subject_part)
+        let fits = |letter: &&Value| {
+            let subject = letter["subject"].as_str().unwrap_or_default();
+            letter["to"] == to && subject.contains(subject_part)
         };
         eventually(&format!("{to} gets `{subject_part}`"), PATIENCE, || {
             let all = self.received.lock().unwrap_or_else(PoisonError::into_inner);
             let found = all.iter().rfind(fits).with_context(|| {
                 let heads = all
                     .iter()
-                    .map(|it| format!("{} {}", it["to"], it["subject"]));
+                    .map(|letter| format!("{} {}", letter["to"], letter["subject"]));
                 format!("received: {}", Vec::from_iter(heads).join(", "))
             })?;
             Ok(Letter {

@@ -26,7 +26,8 @@ fn start_provider(cloud: &Cloud) -> Result<Running> {
         tools.join("node_modules/oidc-provider").exists(),
         "run `tests/browser-tools --provider`"
     );
-    let (port, url) = (free_port()?, site_url(cloud));
+    let port = free_port()?;
+    let url = site_url(cloud);
     let secret = cloud.scratch().join("secret");
     fs::write(&secret, "needs: 100%+escaping")?;
     let mut node = Command::new(tools.join("node/bin/node"));
@@ -48,7 +49,9 @@ fn start_provider(cloud: &Cloud) -> Result<Running> {
 }
 
 fn between<'a>(text: &'a str, start: &str, end: char) -> Result<&'a str> {
-    let found = text.split_once(start).and_then(|it| it.1.split(end).next());
+    let found = text
+        .split_once(start)
+        .and_then(|(_, rest)| rest.split(end).next());
     found.with_context(|| format!("no `{start}` in {text}"))
 }
 
@@ -95,7 +98,7 @@ impl Person<'_> {
         Ok(self.page("/p/shop")?.contains("action=\"/logout\""))
     }
 
-    /// Returns the last page.
+    /// Returns the last page of the login.
     fn log_in(&self, is_verified: bool) -> Result<String> {
         let email = format!("{}@example.com", self.name);
         let claims = json!({ "email": email, "email_verified": is_verified, "groups": ["staff"] });
@@ -117,15 +120,17 @@ impl Person<'_> {
     }
 
     fn log_in_terminal(&self) -> Result<()> {
-        let (url, log) = (site_url(self.cloud), self.file("log"));
+        let url = site_url(self.cloud);
+        let log = self.file("log");
         let mut login = self.terminal()?;
         login.args(["login", &url, "--no-open", "--ca"]);
         login.arg(self.cloud.dir().join("pki/ca.pem"));
         let mut login = Running::spawn(login.stderr(File::create(&log)?))?;
         let code = self.cloud.until("a code is shown", || {
             let shown = fs::read_to_string(&log)?;
-            let mut words = shown.split(|it: char| !it.is_ascii_hexdigit() && it != '-');
-            let code = words.find(|it| it.split('-').map(str::len).eq([4; 4]));
+            let mut words =
+                shown.split(|character: char| !character.is_ascii_hexdigit() && character != '-');
+            let code = words.find(|word| word.split('-').map(str::len).eq([4; 4]));
             code.map(str::to_owned).with_context(|| shown.clone())
         })?;
         let page = self.page("/account/terminal")?;
@@ -164,7 +169,7 @@ fn a_person_has_the_mapped_role_until_the_provider_removes_the_account() -> Resu
     is_member(session)?;
     ada.log_in_terminal()?;
 
-    // Otherwise a check that refuses everybody would pass below.
+    // Without this wait, a check that refuses everybody would pass below.
     std::thread::sleep(CHECK * 3);
     is_member(ada.terminal()?)?;
     ensure!(ada.sees_project()?, "a check has ended the session");

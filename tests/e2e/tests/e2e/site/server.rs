@@ -31,7 +31,8 @@ impl Drop for Running {
     }
 }
 
-/// Below the ports of clusters and of outgoing connections, so that it stays free while unused.
+/// Returns a port below those of clusters and of outgoing connections, so that it stays free while
+/// unused.
 pub fn free_port() -> Result<u16> {
     std::iter::repeat_with(|| 10_000 + rand::random::<u16>() % 10_000)
         .take(100)

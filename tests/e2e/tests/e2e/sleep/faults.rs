@@ -13,7 +13,8 @@ use super::{Server, cluster, curl};
 const MARKER: &str = "a-secret-in-the-memory";
 
 fn crash_at(vm: &Server, point: &str) -> Result<()> {
-    let (cloud, verb) = (vm.cloud, point.split_once('-').context("a verb")?.0);
+    let cloud = vm.cloud;
+    let verb = point.split_once('-').context("a verb")?.0;
     let mut revoked = None;
     if verb == "wake" {
         let key = Key::attached(cloud, point, vm.name)?;
@@ -36,14 +37,14 @@ fn crash_at(vm: &Server, point: &str) -> Result<()> {
     client.wait()?;
     crashed?;
     cloud.start()?;
-    vm.await_report("the request is carried out", |it| {
-        it["pending"] == false && it["asleep"] == (verb == "sleep")
+    vm.await_report("the request is carried out", |report| {
+        report["pending"] == false && report["asleep"] == (verb == "sleep")
     })?;
     if let Some(key) = revoked {
         key.is_refused(vm.name)?;
     }
     vm.counts_on()?;
-    // It fails if there are two.
+    // The lookup fails if the guest has two processes.
     guest_of(&vm.id).map(drop)
 }
 
@@ -107,7 +108,7 @@ fn a_full_disk_prevents_a_sleep_and_loses_nothing() -> Result<()> {
     isolated(|_| {
         let scratch = Scratch::make("4G")?;
         let cloud = &nube_e2e::containers(1)?;
-        // Only the node's data, because the controller has to record the request.
+        // This affects only the node's data, because the controller has to record the request.
         let data = cloud.dir().join("node-1/data");
         shell(&format!(
             "cp -a {} {}",

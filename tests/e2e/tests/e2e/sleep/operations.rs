@@ -14,8 +14,8 @@ use super::{Server, cluster, now_ms, prepare};
 fn wakes_briefly(vm: &Server, line: &str) -> Result<()> {
     let before = vm.sleep()?;
     ctl(vm.cloud, line)?;
-    let again = vm.await_report("it sleeps again", |it| {
-        it["asleep"] == true && it["changed_at_ms"] != before["changed_at_ms"]
+    let again = vm.await_report("it sleeps again", |report| {
+        report["asleep"] == true && report["changed_at_ms"] != before["changed_at_ms"]
     });
     again
         .and_then(|_| vm.counts_on())
@@ -55,16 +55,17 @@ fn keys_clock_copies_volumes_and_moves_work_while_it_sleeps() -> Result<()> {
     cloud.verify_bill()
 }
 
-fn nothing_is_billed(it: &Server) -> Result<()> {
+fn nothing_is_billed(server: &Server) -> Result<()> {
     for prefix in ["i-", "asleep-", "memory-"] {
-        it.cloud
+        server
+            .cloud
             .until(&format!("no interval of {prefix} is open"), || {
-                let all = it.intervals(prefix)?;
-                ensure!(all.iter().all(|it| it.1 > 0), "{all:?}");
+                let all = server.intervals(prefix)?;
+                ensure!(all.iter().all(|&(_, end)| end > 0), "{all:?}");
                 Ok(())
             })?;
     }
-    it.await_no_qemu()
+    server.await_no_qemu()
 }
 
 #[test]
@@ -72,30 +73,31 @@ fn nothing_is_billed(it: &Server) -> Result<()> {
 fn a_stop_a_suspension_and_a_delete_end_the_sleep() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {
-        let it = &Server::launch(cloud, name, image)?;
-        // Without `sync`, so that it takes a clean shutdown.
-        it.ssh("echo kept >data")?;
-        it.sleep()?;
-        it.ctl("stop --wait")?;
-        nothing_is_billed(it)?;
-        assert!(it.memory_file().is_err());
+        let server = &Server::launch(cloud, name, image)?;
+        // The write has no `sync`, so only a clean shutdown keeps it.
+        server.ssh("echo kept >data")?;
+        server.sleep()?;
+        server.ctl("stop --wait")?;
+        nothing_is_billed(server)?;
+        assert!(server.memory_file().is_err());
         refuses(cloud, &format!("wake {name}"), "start it first")?;
-        it.ctl("start --wait")?;
-        assert_eq!(it.ssh("cat data")?, "kept");
+        server.ctl("start --wait")?;
+        assert_eq!(server.ssh("cat data")?, "kept");
 
-        it.sleep()?;
+        server.sleep()?;
         ctl(cloud, "customer suspend default --reason unpaid")?;
         refuses(cloud, &format!("wake {name}"), "suspended")?;
         cloud.wait_state(name, "INSTANCE_STATE_STOPPED")?;
-        nothing_is_billed(it)?;
+        nothing_is_billed(server)?;
         ctl(cloud, "customer resume default")?;
-        it.ctl("start --wait")?;
-        it.serve()?;
+        server.ctl("start --wait")?;
+        server.serve()?;
 
-        it.sleep()?;
-        it.ctl("delete --wait")?;
-        nothing_is_billed(it)?;
-        let (hex, home) = (it.id.trim_start_matches("i-"), cloud.dir().join("node-1"));
+        server.sleep()?;
+        server.ctl("delete --wait")?;
+        nothing_is_billed(server)?;
+        let hex = server.id.trim_start_matches("i-");
+        let home = cloud.dir().join("node-1");
         cloud.until("nothing is left", || {
             Leftovers::of(hex, &[home.as_path()]).none()
         })?;
@@ -110,7 +112,7 @@ fn a_vm_whose_memory_was_sold_waits_to_wake() -> Result<()> {
         controllers: 1,
         nodes: 1,
     })?;
-    // Room for one instance of 512 MiB.
+    // The host has room for one instance of 512 MiB.
     cloud.start_with(&[
         "--memory-mib-per-node=768",
         "--disk-mib-per-node=102400",
@@ -128,7 +130,7 @@ fn a_vm_whose_memory_was_sold_waits_to_wake() -> Result<()> {
     refuses(cloud, "wake vm", "memory free")?;
     assert!(vm.ctl("why")?.contains("waiting to wake"));
     ctl(cloud, "delete second --wait")?;
-    vm.await_report("it wakes by itself", |it| it["asleep"] == false)?;
+    vm.await_report("it wakes by itself", |report| report["asleep"] == false)?;
     vm.counts_on()?;
     vm.is_billed_once()
 }

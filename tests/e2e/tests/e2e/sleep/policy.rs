@@ -11,11 +11,13 @@ use nube_harness::{Cloudctl, within};
 
 use super::{Server, admit, cluster, curl, expose, now_ms};
 
-/// No event says that nothing has happened. This covers a wake and several health checks.
+/// How long a test watches to see that nothing happens. The time covers a wake and several health
+/// checks.
 const OBSERVED: Duration = Duration::from_secs(5);
 /// An emulated guest uses CPU while it is idle.
 const IDLE: &str = "update --sleep-after 10s --sleep-cpu 90";
-/// For a report's delay. The time of its arrival would be off by at least a whole idle period.
+/// The allowance for a report's delay. The time of the report's arrival would be off by at least a
+/// whole idle period.
 const TOLERANCE_MS: u64 = 3_000;
 
 /// The answer to `sleep` also shows that the host has the latest policy.
@@ -23,7 +25,7 @@ fn ignores(vm: &Server, to: SocketAddr) -> Result<()> {
     let before = vm.sleep()?;
     // The host refuses a port until it has learned that it is exposed.
     within(&format!("{to} is silent"), AT_ONCE, || {
-        let outcome = TcpStream::connect_timeout(&to, OBSERVED).map_err(|it| it.kind());
+        let outcome = TcpStream::connect_timeout(&to, OBSERVED).map_err(|error| error.kind());
         ensure!(matches!(outcome, Err(ErrorKind::TimedOut)), "{outcome:?}");
         Ok(())
     })?;

@@ -15,14 +15,15 @@ use super::{Server, admit, cluster, expose};
 fn a_hundred_wakes_lose_no_request() -> Result<()> {
     let cloud = &cluster(1)?;
     for (name, image) in [("box", "micro-container"), ("vm", "micro")] {
-        let it = Server::launch(cloud, name, image)?;
+        let server = Server::launch(cloud, name, image)?;
         for cycle in 1..=100 {
             // The request may arrive while the old QEMU exits.
-            it.ctl("sleep")
-                .and_then(|_| it.counts_on())
+            server
+                .ctl("sleep")
+                .and_then(|_| server.counts_on())
                 .with_context(|| format!("cycle {cycle}"))?;
         }
-        it.is_billed_once()?;
+        server.is_billed_once()?;
     }
     Ok(())
 }
@@ -48,34 +49,37 @@ fn one_datagram_and_a_thousand_connections_arrive_once() -> Result<()> {
         ("box", "micro-container"),
         ("vm", "micro --type m1.two --cold"),
     ] {
-        let it = Server::launch(cloud, name, what)?;
+        let server = Server::launch(cloud, name, what)?;
         let udp = expose(cloud, name, "80/udp")?;
         let datagram = |patience| -> Result<u64> {
-            let (socket, mut answer) = (UdpSocket::bind("0.0.0.0:0")?, [0; 32]);
+            let socket = UdpSocket::bind("0.0.0.0:0")?;
+            let mut answer = [0; 32];
             socket.set_read_timeout(Some(patience))?;
             socket.connect(udp)?;
             socket.send(b"count")?;
             let length = socket.recv(&mut answer)?;
             Ok(std::str::from_utf8(&answer[..length])?.parse()?)
         };
-        it.count.set(nube_harness::eventually(
+        server.count.set(nube_harness::eventually(
             "the port is open",
             PATIENCE,
             || datagram(PATIENCE / 60),
         )?);
-        it.sleep()?;
-        // Unlike a SYN, it is never sent again.
-        it.is_next(datagram(PATIENCE)?)?;
+        server.sleep()?;
+        // Unlike a SYN, a datagram is never sent again.
+        server.is_next(datagram(PATIENCE)?)?;
 
-        it.sleep()?;
-        let to = it.address;
+        server.sleep()?;
+        let to = server.address;
         let clients = Vec::from_iter((0..1_000).map(|_| std::thread::spawn(move || request(to))));
         let counts = clients
             .into_iter()
-            .map(|it| it.join().expect("a client returns its error"));
+            .map(|client| client.join().expect("a client returns its error"));
         let counts = counts.collect::<Result<BTreeSet<_>>>()?;
         assert_eq!(counts.len(), 1_000);
-        counts.into_iter().try_for_each(|count| it.is_next(count))?;
+        counts
+            .into_iter()
+            .try_for_each(|count| server.is_next(count))?;
     }
     assert_eq!(cloud.ssh("vm", &["nproc"])?, "2");
     cloud.verify_bill()

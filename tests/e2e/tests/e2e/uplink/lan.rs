@@ -65,7 +65,7 @@ fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
         for line in site
             .ctl("uplink suggest")?
             .lines()
-            .filter_map(|it| it.strip_prefix("cloudctl "))
+            .filter_map(|line| line.strip_prefix("cloudctl "))
         {
             site.ctl(line)?;
         }
@@ -82,7 +82,8 @@ fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
         site.open_to("0.0.0.0/0")?;
         site.reaches(web, "web")?;
         site.sees("web", format!("{lan}.100:9").parse()?, "refused")?;
-        // The controller, the guest's host, and the second address of another.
+        // These addresses belong to the controller, to the guest's host, and to another host as its
+        // second address.
         for machine in [1, 11, 70] {
             site.is_hidden("web", &format!("{lan}.{machine}"))?;
         }
@@ -95,7 +96,7 @@ fn a_guest_has_an_address_in_the_hosts_lan() -> Result<()> {
     })
 }
 
-/// Like a VLAN: the hosts have no address in it, and the client is its router.
+/// The network is like a VLAN: the hosts have no address in it, and the client is its router.
 #[test]
 #[ignore = "suite network"]
 fn a_guest_keeps_its_address_in_a_second_lan_through_a_live_move() -> Result<()> {

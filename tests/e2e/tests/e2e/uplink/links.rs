@@ -20,7 +20,7 @@ fn open(site: &Site<'_>, to: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Returns when the guest has read all of it.
+/// Sends `bytes` bytes, and returns when the guest has read them all.
 fn upload(site: &Site<'_>, to: SocketAddr, bytes: usize) -> Result<()> {
     let mut stream = open(site, to)?;
     stream.write_all(&vec![0; bytes])?;
@@ -35,7 +35,7 @@ fn old_and_new_guests_send_large_transfers_over_links_of_1420_bytes() -> Result<
     site(|site| {
         site.open_to("0.0.0.0/0")?;
         site.launch("old", "micro-container --node node-2")?;
-        // The path drops larger packets without a word, and fragments too.
+        // The path silently drops larger packets, and fragments too.
         for node in ["node-1", "node-2"] {
             on_node(
                 &site.cloud,
@@ -86,7 +86,8 @@ fn a_limited_guest_stays_within_a_tenth_of_its_limit() -> Result<()> {
                 name,
                 &format!("micro-container --node node-1 --type {size}"),
             )?;
-            let (out, into) = (site.expose(name, DOWNLOAD)?, site.expose(name, UPLOAD)?);
+            let out = site.expose(name, DOWNLOAD)?;
+            let into = site.expose(name, UPLOAD)?;
             site.reaches(site.expose(name, WEB)?, name)?;
             let begun = Instant::now();
             site.download(out)?;
@@ -101,7 +102,7 @@ fn a_limited_guest_stays_within_a_tenth_of_its_limit() -> Result<()> {
             } else {
                 1.1..f64::MAX
             };
-            ensure!(shares.iter().all(|it| expected.contains(it)));
+            ensure!(shares.iter().all(|share| expected.contains(share)));
         }
         Ok(())
     })
@@ -118,7 +119,7 @@ impl Drop for Bird {
     }
 }
 
-/// In the network namespace of this process or thread.
+/// Starts BIRD in the network namespace of the process or thread `task`.
 fn bird(site: &Site<'_>, (number, task): (u32, &str), protocols: &str) -> Result<Bird> {
     let file = site.cloud.scratch().join(format!("bird-{number}"));
     std::fs::write(
@@ -141,7 +142,8 @@ fn bird(site: &Site<'_>, (number, task): (u32, &str), protocols: &str) -> Result
 #[ignore = "CI"]
 fn bird_learns_an_elastic_address_and_its_new_host() -> Result<()> {
     site(|site| {
-        let (lan, mut birds) = (&site.lan, Vec::new());
+        let lan = &site.lan;
+        let mut birds = Vec::new();
         let session = |own, peer, channel| {
             format!(
                 "protocol bgp {{ local as 650{own:02}; neighbor {lan}.{peer} as 650{peer:02}; ipv4 {{ {channel} }}; }}"

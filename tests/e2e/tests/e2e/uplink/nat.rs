@@ -29,7 +29,7 @@ fn mirror(site: &Site<'_>) -> Result<SocketAddr> {
     Ok(address)
 }
 
-/// One guest is on the gateway's host, and one is not. Returns their route table.
+/// Launches one guest on the gateway's host and one on another. Returns their route table.
 fn private_guests(site: &Site<'_>) -> Result<String> {
     site.open_to("0.0.0.0/0")?;
     site.ctl("subnet create back 172.16.0.0/24")?;
@@ -67,7 +67,8 @@ fn leaves_as(site: &Site<'_>, guest: &str, to: SocketAddr, address: &str) -> Res
 #[ignore = "CI"]
 fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() -> Result<()> {
     site(|site| {
-        let (table, server) = (private_guests(site)?, mirror(site)?);
+        let table = private_guests(site)?;
+        let server = mirror(site)?;
         site.sees("a", server, "silent")?;
         site.ctl("address allocate out")?;
         let address = text(
@@ -109,7 +110,7 @@ fn guests_behind_a_nat_gateway_connect_from_its_address_and_cannot_be_reached() 
         for guest in ["a", "b"] {
             site.reaches(site.address(guest, "elastic_address", WEB)?, guest)?;
         }
-        // The control: as a guest's own, the gateway's address leads to its server.
+        // As the control, the same address leads to a guest's server once it is that guest's own.
         site.ctl("address associate out a")?;
         site.reaches(gateway, "a")
     })
@@ -130,10 +131,8 @@ fn prefix_lists_and_acls_decide_who_gets_in() -> Result<()> {
         ))?;
         let front = SocketAddr::new(text(&front, "private_ip")?.parse()?, 80);
         let exposed = site.expose("front", 80)?;
-        let (web, client) = (
-            site.address("web", "elastic_address", WEB)?,
-            Internet::ADDRESS,
-        );
+        let web = site.address("web", "elastic_address", WEB)?;
+        let client = Internet::ADDRESS;
         site.ctl(&format!("prefix-list create offices 192.0.2.0/28 {client}"))?;
         site.open_to("list:offices")?;
         site.reaches(web, "web")?;
@@ -166,7 +165,7 @@ fn a_vm_gets_imdsv1_and_a_further_disk_and_is_deleted_with_it_at_its_shutdown() 
         site.cloud.import("micro")?;
         site.launch("job", "micro --new-volume 3 --on-shutdown delete")?;
         let sectors = site.cloud.ssh("job", &["cat /sys/block/*/size"])?;
-        ensure!(sectors.lines().any(|it| it == "6291456"), "{sectors}");
+        ensure!(sectors.lines().any(|line| line == "6291456"), "{sectors}");
         let answers = |path: &str, status: &str| {
             within(status, AT_ONCE, || {
                 let path = format!("/latest/meta-data/{path}");
@@ -185,7 +184,7 @@ fn a_vm_gets_imdsv1_and_a_further_disk_and_is_deleted_with_it_at_its_shutdown() 
         answers("nube/ssh-host-key", "404")?;
         site.ctl("update job --metadata-tokens required")?;
         answers("instance-id", "401")?;
-        // The owner's stop is no shutdown of the guest's own.
+        // A stop by the owner does not count as a shutdown by the guest itself.
         site.ctl("stop job")?;
         site.ctl("start job")?;
         eventually("a power-off", PATIENCE, || {

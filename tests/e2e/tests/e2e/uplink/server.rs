@@ -9,7 +9,8 @@ use nube_harness::{Cloud, PATIENCE, Size, eventually, on_node, shell, within};
 
 use super::{CLIENT_V6, DOWNLOAD, ECHO, SILENCE, Site, WEB, connect, echoes, site};
 
-/// As a hosting provider does it: the /64 is routed to the first host, which has an address in it.
+/// Sets up the network as a hosting provider does: the /64 is routed to the first host, which has
+/// an address in it.
 fn rent(site: &Site<'_>) -> Result<()> {
     shell("ip route add 2001:db8:2::/64 via 2001:db8:1::11")?;
     on_node(
@@ -30,7 +31,8 @@ fn a_host_forwards_its_port_and_its_prefix_to_a_guest_on_another() -> Result<()>
             "web",
             &format!("micro-container --node node-2 --expose {WEB}"),
         )?;
-        let (port, v6) = (site.expose("web", WEB)?, site.address("web", "ipv6", WEB)?);
+        let port = site.expose("web", WEB)?;
+        let v6 = site.address("web", "ipv6", WEB)?;
         let shown = site.ctl("show web")?;
         ensure!(
             shown.contains(&format!("the host of {}", port.ip())),
@@ -82,8 +84,10 @@ fn connections_survive_live_moves_and_a_restart_of_the_edges_agent() -> Result<(
                 site.address("web", "ipv6", port)?,
             ])
         };
-        let (echo, download, web, mut open) =
-            (both(ECHO)?, both(DOWNLOAD)?, both(WEB)?, Vec::new());
+        let echo = both(ECHO)?;
+        let download = both(DOWNLOAD)?;
+        let web = both(WEB)?;
+        let mut open = Vec::new();
         for (node, round) in ["", "node-2", "node-1"].into_iter().zip(1..) {
             if !node.is_empty() {
                 site.ctl(&format!("move web --to {node}"))?;
@@ -116,10 +120,8 @@ fn a_prefix_on_the_link_follows_its_guest_and_only_where_a_subnet_opts_in() -> R
         site.launch("old", "micro-container --node node-1")?;
         site.ctl("subnet update default --public-ipv6")?;
         site.launch("web", "micro-container --node node-1")?;
-        let (web, outside) = (
-            site.address("web", "ipv6", WEB)?,
-            SocketAddr::new(CLIENT_V6.parse()?, 9),
-        );
+        let web = site.address("web", "ipv6", WEB)?;
+        let outside = SocketAddr::new(CLIENT_V6.parse()?, 9);
         site.reaches(web, "web")?;
         site.sees("web", outside, "refused")?;
         site.sees("old", outside, "silent")?;
@@ -171,7 +173,8 @@ fn a_balancers_port_on_a_pool_address_is_billed_and_outlives_its_edge() -> Resul
         })?;
         site.download(front)?;
         site.is_billed("web", 1)?;
-        let (direct, web) = (site.expose("web", DOWNLOAD)?, site.expose("web", WEB)?);
+        let direct = site.expose("web", DOWNLOAD)?;
+        let web = site.expose("web", WEB)?;
         site.ctl(&format!(
             "security-group add-rule default --protocol tcp --port {WEB} --from 0.0.0.0/0"
         ))?;

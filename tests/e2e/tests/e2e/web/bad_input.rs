@@ -20,7 +20,9 @@ fn filled(cloud: &Cloud, visitor: &Visitor, name: &str) -> Result<Form> {
 fn changes_to(cloud: &Cloud, name: &str) -> Result<usize> {
     let list = cloud.json(&["events", "--all-projects", "--last", "1000"])?;
     let events = list["events"].as_array().context("events")?.iter();
-    Ok(events.filter(|it| it["resource_name"] == name).count())
+    Ok(events
+        .filter(|event| event["resource_name"] == name)
+        .count())
 }
 
 fn log_out(visitor: &Visitor) -> Result<()> {
@@ -71,7 +73,7 @@ fn only_a_key_gets_a_cookie(cloud: &Cloud, login: &Login) -> Result<()> {
     for flag in ["Secure", "HttpOnly", "SameSite=Lax", "Path=/"] {
         assert!(flags.contains(&flag), "{flag} is not in {flags:?}");
     }
-    let seconds = flags.iter().find_map(|it| it.strip_prefix("Max-Age="));
+    let seconds = flags.iter().find_map(|flag| flag.strip_prefix("Max-Age="));
     assert!((1..=12 * 3600).contains(&seconds.context("Max-Age")?.parse::<u32>()?));
     Ok(())
 }
@@ -105,9 +107,10 @@ fn another_origin_is_refused(cloud: &Cloud, visitor: &Visitor) -> Result<()> {
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA=="),
     ];
-    let (other_port, plain) = (listener(cloud, 2), visitor.origin.replace("https", "http"));
+    let other_port = listener(cloud, 2);
+    let plain = visitor.origin.replace("https", "http");
     let origins = ["https://example.org", "null", &other_port, &plain];
-    let origins = origins.map(|it| vec![("origin", it)]);
+    let origins = origins.map(|origin| vec![("origin", origin)]);
     for origin in origins.into_iter().chain([Vec::new()]) {
         let socket = [&origin[..], &upgrade].concat();
         for reply in [
@@ -181,7 +184,7 @@ fn a_cookie_is_useless_after_logout(cloud: &Cloud, login: &Login) -> Result<()> 
     let visitor = Visitor::logged_in(cloud, login)?;
     let other_session = Visitor::logged_in(cloud, login)?;
     log_out(&visitor.at(listener(cloud, 2)))?;
-    for origin in (1..=3).map(|it| listener(cloud, it)) {
+    for origin in (1..=3).map(|number| listener(cloud, number)) {
         // A read there first, so that this controller has applied the logout.
         let other = other_session.at(origin.clone());
         other.get("/ssh-keys")?.with_status(200)?;
@@ -232,9 +235,10 @@ fn cloudctl_web_admits_one_browser(cloud: &Cloud, login: &Login) -> Result<()> {
 
 fn events_resume_at_another_controller(cloud: &Cloud, visitor: &Visitor) -> Result<()> {
     let page = visitor.get("/ssh-keys")?.with_status(200)?.body;
-    let content = html::tags(&page, "div").find(|it| it.get("data-events").is_some());
-    let attribute = |name| content.and_then(|it| it.get(name)).context(name);
-    let (events, revision) = (attribute("data-events")?, attribute("data-revision")?);
+    let content = html::tags(&page, "div").find(|tag| tag.get("data-events").is_some());
+    let attribute = |name| content.and_then(|tag| tag.get(name)).context(name);
+    let events = attribute("data-events")?;
+    let revision = attribute("data-revision")?;
     let events = format!("{events}&after={revision}");
     let add = |name| {
         ctl(cloud, &format!("ssh-key generate {name}"))?;
@@ -247,7 +251,8 @@ fn events_resume_at_another_controller(cloud: &Cloud, visitor: &Visitor) -> Resu
 
     cloud.process("controller-1")?.kill()?;
     let missed = add("missed")?;
-    let (there, seen) = (visitor.at(listener(cloud, 2)), seen.to_string());
+    let there = visitor.at(listener(cloud, 2));
+    let seen = seen.to_string();
     let resumed = eventually("the stream resumes", PATIENCE, || {
         there.first_change(&events, &[("last-event-id", &seen)])
     })?;

@@ -121,15 +121,15 @@ fn path_of(url: &str) -> &str {
 
 fn is_id(segment: &str) -> bool {
     let (_, digits) = segment.rsplit_once('-').unwrap_or_default();
-    digits.len() == 16 && digits.bytes().all(|it| it.is_ascii_hexdigit())
+    digits.len() == 16 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// The path without its project, and with `ID` for each segment that has a digit.
 pub fn pattern_of(url: &str) -> String {
     let skipped = if url.starts_with("/p/") { 3 } else { 1 };
-    let general = |it| match str::contains(it, char::is_numeric) {
+    let general = |segment| match str::contains(segment, char::is_numeric) {
         true => "ID",
-        false => it,
+        false => segment,
     };
     let segments: Vec<&str> = path_of(url).split('/').skip(skipped).map(general).collect();
     format!("/{}", segments.join("/"))
@@ -156,7 +156,8 @@ fn check(url: &str, reply: &Reply) -> Result<()> {
 
 /// A link is offered only to a caller who may follow it, so each must answer with 200.
 fn crawl(visitor: &Visitor) -> Result<Pages> {
-    let (mut pages, mut problems) = (Pages::new(), Vec::new());
+    let mut pages = Pages::new();
+    let mut problems = Vec::new();
     let mut seen = BTreeSet::from(["/".to_owned()]);
     let mut queue = VecDeque::from([("/".to_owned(), String::new())]);
     while let Some((url, referrer)) = queue.pop_front() {
@@ -165,9 +166,9 @@ fn crawl(visitor: &Visitor) -> Result<Pages> {
         if reply.status != 200 {
             problems.push(format!("{}: {url}, from {referrer}", reply.status));
         } else if reply.header("content-type").starts_with("text/html") {
-            for link in html::tags(&reply.body, "a").filter_map(|it| it.get("href")) {
+            for link in html::tags(&reply.body, "a").filter_map(|anchor| anchor.get("href")) {
                 let link = link.split('#').next().unwrap_or_default();
-                let siblings = seen.iter().filter(|it| path_of(it) == path_of(link));
+                let siblings = seen.iter().filter(|url| path_of(url) == path_of(link));
                 let is_wanted = link.starts_with('/') && siblings.count() < QUERIES_PER_PATH_MAX;
                 if is_wanted && seen.insert(link.to_owned()) {
                     queue.push_back((link.to_owned(), url.clone()));
@@ -182,12 +183,18 @@ fn crawl(visitor: &Visitor) -> Result<Pages> {
 
 /// A form's command has placeholders until its required fields are filled in.
 fn with_examples(visitor: &Visitor, url: &str, page: &str) -> Result<String> {
-    let inputs = html::tags(page, "input").filter(|it| it.get("value").as_deref() == Some(""));
-    let areas = html::tags(page, "textarea").filter(|it| it.text().trim().is_empty());
-    let empty = inputs.chain(areas).filter(|it| it.is("required"));
-    let example = |it: html::Tag| {
-        let example = it.get("placeholder").filter(|it| !it.is_empty());
-        Some((it.get("name")?, example.unwrap_or_else(|| "1".to_owned())))
+    let inputs =
+        html::tags(page, "input").filter(|input| input.get("value").as_deref() == Some(""));
+    let areas = html::tags(page, "textarea").filter(|area| area.text().trim().is_empty());
+    let empty = inputs.chain(areas).filter(|field| field.is("required"));
+    let example = |field: html::Tag| {
+        let example = field
+            .get("placeholder")
+            .filter(|placeholder| !placeholder.is_empty());
+        Some((
+            field.get("name")?,
+            example.unwrap_or_else(|| "1".to_owned()),
+        ))
     };
     let form = Form {
         action: url.to_owned(),
@@ -232,9 +239,9 @@ fn crawl_as(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<Pag
     let pages = crawl(&visitor).with_context(|| format!("as {name}"))?;
     commands_parse(&visitor, &pages).with_context(|| format!("as {name}"))?;
     for pattern in ["/instances/ID", "/instances/ID/log", "/volumes/ID"] {
-        let found = pages.iter().filter(|it| pattern_of(it.0) == pattern);
-        let mut texts = found.map(|it| it.1);
-        let is_shown = texts.any(|it| it.contains("&#60;marquee&#62;injected"));
+        let found = pages.iter().filter(|(url, _)| pattern_of(url) == pattern);
+        let mut texts = found.map(|(_, page)| page);
+        let is_shown = texts.any(|page| page.contains("&#60;marquee&#62;injected"));
         ensure!(is_shown, "{name} does not see the markup at {pattern}");
     }
     let is_tenant = scope.is_empty();
@@ -244,8 +251,8 @@ fn crawl_as(cloud: &Cloud, name: &str, role: &str, scope: &[&str]) -> Result<Pag
             false => ensure!(pages.contains_key(url), "{name} has no link to {url}"),
         }
     }
-    let naming = pages.iter().filter(|it| it.1.contains(OTHER));
-    let naming: Vec<&String> = naming.map(|it| it.0).collect();
+    let naming = pages.iter().filter(|(_, page)| page.contains(OTHER));
+    let naming: Vec<&String> = naming.map(|(url, _)| url).collect();
     ensure!(naming.is_empty() == is_tenant, "{name}: {naming:?}");
     Ok(pages)
 }
@@ -254,15 +261,19 @@ fn another_project_sees_none_of(cloud: &Cloud, pages: &Pages) -> Result<()> {
     let login = Login::create(cloud, "neighbor", "admin", &["--project", OTHER])?;
     let visitor = Visitor::logged_in(cloud, &login)?;
     let mut problems = Vec::new();
-    for url in pages.keys().filter(|it| !it.starts_with("/p/")) {
+    for url in pages.keys().filter(|url| !url.starts_with("/p/")) {
         if path_of(url).split('/').any(is_id) {
-            problems.extend(assert_hidden(&visitor, url).err().map(|it| it.to_string()));
+            problems.extend(
+                assert_hidden(&visitor, url)
+                    .err()
+                    .map(|error| error.to_string()),
+            );
         }
         let there = format!("/p/default{}", url.trim_end_matches('/'));
         problems.extend(
             assert_hidden(&visitor, &there)
                 .err()
-                .map(|it| it.to_string()),
+                .map(|error| error.to_string()),
         );
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
@@ -272,8 +283,8 @@ fn another_project_sees_none_of(cloud: &Cloud, pages: &Pages) -> Result<()> {
 /// One URL for each pattern: that of the longest page, which shows the most.
 fn samples(pages: &Pages) -> BTreeMap<String, &str> {
     let mut urls: Vec<&String> = pages.keys().collect();
-    urls.sort_by_key(|it| (!it.starts_with("/p/"), pages[*it].len()));
-    let urls = urls.into_iter().map(|it| (pattern_of(it), it.as_str()));
+    urls.sort_by_key(|url| (!url.starts_with("/p/"), pages[*url].len()));
+    let urls = urls.into_iter().map(|url| (pattern_of(url), url.as_str()));
     urls.collect()
 }
 
@@ -313,7 +324,9 @@ impl Inspection {
         for (variant, scheme, width) in variants {
             browser.emulate(scheme, *width)?;
             let found = [browser.violations()?, browser.errors()?].concat();
-            let found = found.iter().map(|it| format!("{pattern} {variant}: {it}"));
+            let found = found
+                .iter()
+                .map(|problem| format!("{pattern} {variant}: {problem}"));
             self.problems.extend(found);
             if let Some(dir) = &self.screenshots {
                 let name = match pattern.trim_start_matches('/') {

@@ -30,10 +30,8 @@ fn up_with_a_catalog() -> Result<Cloud> {
         controllers: 1,
         nodes: 1,
     })?;
-    let (served, catalog) = (
-        cloud.scratch().join("mirror"),
-        cloud.scratch().join("catalog.toml"),
-    );
+    let served = cloud.scratch().join("mirror");
+    let catalog = cloud.scratch().join("catalog.toml");
     fs::create_dir(&served)?;
     fs::copy(
         small_disk(Loader::Menu, WITH_TABLETS)?,
@@ -85,7 +83,7 @@ impl Tour<'_> {
         let pattern = pattern_of(path.as_str().context("no path")?);
         self.pages_seen += 1;
         let name = format!("/tour-{:02}{pattern}", self.pages_seen);
-        // The wide one is last, because a phone hides the menu.
+        // The wide variant is last, because a phone hides the menu.
         self.inspection.look(&name, &[VARIANTS[1], VARIANTS[0]])
     }
 
@@ -102,7 +100,7 @@ impl Tour<'_> {
     fn follow(&mut self, path_ends: &[&str]) -> Result<()> {
         path_ends
             .iter()
-            .try_for_each(|it| self.press(&format!("a[href$='{it}']")))
+            .try_for_each(|path_end| self.press(&format!("a[href$='{path_end}']")))
     }
 
     fn submit(&mut self, fields: &[(&str, &str)]) -> Result<()> {
@@ -162,7 +160,8 @@ impl Tour<'_> {
         self.open_link_in(&link)?;
         self.submit(&[("_email", OWNER), ("_password", PASSWORD)])?;
         self.browser().wait_for("h2", "Set up renting")?;
-        let (site, server) = (nube_e2e::web::listener(self.cloud, 1), self.mailbox.url());
+        let site = nube_e2e::web::listener(self.cloud, 1);
+        let server = self.mailbox.url();
         self.checklist_step("/site/profile")?;
         self.submit(&[("name", "Wolke"), ("support", OWNER), ("url", &site)])?;
         self.checklist_step("/site/mail")?;

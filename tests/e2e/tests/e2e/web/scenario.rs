@@ -72,7 +72,7 @@ impl Tenant<'_> {
         let list = self.cloud.json(&["type", "list"])?;
         let mut types = list["instance_types"].as_array().into_iter().flatten();
         let found = types
-            .find(|it| it["name"] == name)
+            .find(|instance_type| instance_type["name"] == name)
             .context("no such type")?;
         let nanos: f64 = text(found, "price_nanos_per_hour")?.parse()?;
         Ok((nanos / 1e9).to_string())

@@ -72,7 +72,8 @@ fn a_secret_opens_after_a_live_move_and_restores_but_not_in_a_clone() -> Result<
 }
 
 fn is_sandboxed(cloud: &Cloud, id: &str, host: &str) -> Result<()> {
-    let (tpm, agent) = (tpm_of(id)?, cloud.process(host)?);
+    let tpm = tpm_of(id)?;
+    let agent = cloud.process(host)?;
     is_apart_from(tpm, agent)?;
     let of = |process: Process, file: &str| PathBuf::from(format!("/proc/{}/{file}", process.pid));
     let uid = fs::metadata(of(tpm, ""))?.uid();

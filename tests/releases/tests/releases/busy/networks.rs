@@ -15,16 +15,22 @@ use serde_json::json;
 use super::{BOOT, steps};
 use crate::dry_runs::{UUID, call};
 
-/// One of each kind is on an edge, and the other is not.
+/// One guest of each kind is on an edge host, and the other is not.
 const GUESTS: [&str; 4] = ["vm-1", "vm-2", "box-1", "box-2"];
-/// Too short for the agent's repair, once a minute, to hide changes that do not arrive.
+/// This limit is too short for the agent's repair, once a minute, to hide changes that do not
+/// arrive.
 const AT_ONCE: Duration = Duration::from_secs(10);
 const SILENCE: Duration = Duration::from_secs(2);
 
 pub fn old_guests_use_new_features(cluster: &Cluster) -> Result<()> {
-    let boots =
-        || -> Result<Vec<String>> { GUESTS.iter().map(|it| cluster.ssh(it, BOOT)).collect() };
-    let (before, internet) = (boots()?, Internet::create()?);
+    let boots = || -> Result<Vec<String>> {
+        GUESTS
+            .iter()
+            .map(|guest| cluster.ssh(guest, BOOT))
+            .collect()
+    };
+    let before = boots()?;
+    let internet = Internet::create()?;
     let ports = expose(cluster).context("exposed ports")?;
     filters(cluster, &internet, &ports).context("prefix list and ACL")?;
     public_ipv6(cluster, &internet).context("IPv6")?;
@@ -44,8 +50,11 @@ fn expose(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
     ))?;
     let mut ports = Vec::new();
     for (name, port) in GUESTS.into_iter().zip(30_000..) {
-        let it = cluster.json(&format!("expose {name} 22 --public-port {port}"))?;
-        ports.push(SocketAddr::new(text(&it, "public_address")?.parse()?, port));
+        let exposed = cluster.json(&format!("expose {name} 22 --public-port {port}"))?;
+        ports.push(SocketAddr::new(
+            text(&exposed, "public_address")?.parse()?,
+            port,
+        ));
     }
     Ok(ports)
 }
@@ -85,7 +94,8 @@ fn public_ipv6(cluster: &Cluster, internet: &Internet) -> Result<()> {
     };
     internet.run(|| shell(&configure("2001:db8:ff::", 11)))?;
     for (node, own) in [("node-1", 11), ("node-2", 12)] {
-        let (pid, script) = (cluster.process(node)?.pid, configure("2001:db8:1::", own));
+        let pid = cluster.process(node)?.pid;
+        let script = configure("2001:db8:1::", own);
         shell(&format!(
             "nsenter --net=/proc/{pid}/ns/net sh -ec '{script}'"
         ))?;
@@ -178,7 +188,7 @@ fn connections_give(
 ) -> Result<()> {
     ports.iter().try_for_each(|to| {
         within(&format!("{to} gives {expected:?}"), AT_ONCE, || {
-            let found = internet.run(|| Ok(first_bytes(to).map_err(|it| it.kind())))?;
+            let found = internet.run(|| Ok(first_bytes(to).map_err(|error| error.kind())))?;
             ensure!(found == expected, "{found:?}");
             Ok(())
         })
@@ -186,7 +196,8 @@ fn connections_give(
 }
 
 fn first_bytes(to: &SocketAddr) -> std::io::Result<[u8; 4]> {
-    let (mut stream, mut bytes) = (TcpStream::connect_timeout(to, SILENCE)?, [0; 4]);
+    let mut stream = TcpStream::connect_timeout(to, SILENCE)?;
+    let mut bytes = [0; 4];
     stream.set_read_timeout(Some(AT_ONCE))?;
     stream.read_exact(&mut bytes).map(|()| bytes)
 }
