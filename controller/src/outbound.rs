@@ -166,7 +166,36 @@ pub fn cause(error: reqwest::Error) -> String {
 
 #[cfg(test)]
 mod test {
+    use nube_state::Command;
+    use nube_state::uplink::{Links, Survey};
+    use nube_types::NodeId;
+
     use super::*;
+    use crate::fixture::ClusterFixture;
+
+    #[test]
+    fn a_hosts_second_address_is_refused_once_the_survey_has_it() {
+        let second_address = IpAddr::from([198, 51, 100, 9]);
+        let mut cluster = ClusterFixture::new();
+        assert!(
+            Targets::from_state(&cluster.state)
+                .check(second_address)
+                .is_ok()
+        );
+        let links = Links {
+            addresses: [second_address].into(),
+            ..Links::default()
+        };
+        cluster.done(Command::SurveyLinks(Survey {
+            hosts: [(NodeId(1), links)].into(),
+            ..Survey::default()
+        }));
+        assert!(
+            Targets::from_state(&cluster.state)
+                .check(second_address)
+                .is_err()
+        );
+    }
 
     #[test]
     fn internal_hosts_need_the_operators_consent_in_any_spelling() {
