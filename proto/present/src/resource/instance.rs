@@ -58,6 +58,20 @@ fn node(instance: &Instance) -> Value {
     Value::from(text).brief(&instance.node_name)
 }
 
+/// Qualifies the price of an instance that is not being billed at that price.
+fn price_note(instance: &Instance) -> String {
+    if instance.is_asleep() {
+        return "when awake; sleep has its own price".to_owned();
+    }
+    if instance.state() == InstanceState::Running && !is_paused(instance) {
+        return String::new();
+    }
+    match instance.always_nanos_per_hour {
+        0 => "only while it runs".to_owned(),
+        always => format!("{} unless it runs", money(always, 4)),
+    }
+}
+
 impl View for Instance {
     const NONE: &str = "no instances; `cloudctl launch IMAGE` makes one";
 
@@ -68,13 +82,7 @@ impl View for Instance {
             reason => state(self).detail(reason),
         };
         let address = Value::code(&self.private_ip).detail(&self.elastic_address);
-        let mut price = Value::from(money(self.price_nanos_per_hour, 4));
-        if self.state() != InstanceState::Running || is_paused(self) || self.is_asleep() {
-            price = price.detail(match self.always_nanos_per_hour {
-                0 => "only while it runs".to_owned(),
-                always => format!("{} unless it runs", money(always, 4)),
-            });
-        }
+        let price = Value::from(money(self.price_nanos_per_hour, 4)).detail(price_note(self));
         Fields::of("NAME", Value::link(&self.name, "instance", &self.id))
             .with("TYPE", Value::from(&self.instance_type).detail(size))
             .with("STATE", state)
@@ -265,4 +273,20 @@ fn behavior(instance: &Instance) -> String {
             .then(|| "deleted when it shuts itself down".to_owned()),
     ];
     Vec::from_iter(parts.into_iter().flatten()).join(", ")
+}
+
+#[cfg(test)]
+mod test {
+    use super::*;
+
+    #[test]
+    fn a_sleeping_instance_is_not_shown_as_free() {
+        let mut instance = Instance::default();
+        instance.set_state(InstanceState::Stopped);
+        assert_eq!(price_note(&instance), "only while it runs");
+        instance.set_state(InstanceState::Running);
+        assert_eq!(price_note(&instance), "");
+        instance.sleep.get_or_insert_default().asleep = true;
+        assert_eq!(price_note(&instance), "when awake; sleep has its own price");
+    }
 }
