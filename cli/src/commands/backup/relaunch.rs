@@ -3,8 +3,8 @@
 use nube_client::Client;
 use nube_client::error::{Error, Result};
 use nube_proto::v1::{
-    BackupDisk, BackupInstance, CreateVolumeRequest, DeleteVolumeRequest, LaunchInstancesRequest,
-    VolumeAttachment,
+    BackupDisk, BackupInstance, CreateVolumeRequest, DeleteVolumeRequest, InstanceBehavior,
+    LaunchInstancesRequest, VolumeAttachment,
 };
 
 use crate::output::progress::warn;
@@ -37,27 +37,11 @@ pub async fn prepare(
             ..Default::default()
         }
     });
-    if request.instance_type.is_empty() {
-        request.instance_type = original.instance_type;
-    }
-    if request.network.is_empty() && request.subnet.is_empty() {
-        request.network = original.network_id;
-        request.subnet = original.subnet_id;
-    }
-    if request.security_groups.is_empty() {
-        request.security_groups = original.security_group_ids;
-    }
-    if let Some(old) = original.behavior {
-        let new = request.behavior.get_or_insert_default();
-        new.metadata_without_token = new.metadata_without_token.or(old.metadata_without_token);
-        new.metadata_hop_limit = new.metadata_hop_limit.or(old.metadata_hop_limit);
-        new.delete_on_shutdown = new.delete_on_shutdown.or(old.delete_on_shutdown);
-    }
-    request.sleep_policy = request.sleep_policy.take().or(original.sleep_policy);
-    client.allow_mutations(1 + original.disks.len())?;
+    let disks = inherit_settings(request, original);
+    client.allow_mutations(1 + disks.len())?;
     let mut restored = Vec::new();
     let mut volumes = Vec::new();
-    for disk in original.disks {
+    for disk in disks {
         let is_root = restored.is_empty();
         let volume = match restore(client, &disk, &request.name, is_root).await {
             Ok(volume) => volume,
@@ -71,6 +55,46 @@ pub async fn prepare(
     request.boot_volume = volumes.next().unwrap_or_default().volume;
     request.volumes.splice(..0, volumes);
     Ok(restored)
+}
+
+/// Copies each setting that the request leaves out. Returns the disks to restore.
+fn inherit_settings(
+    request: &mut LaunchInstancesRequest,
+    original: BackupInstance,
+) -> Vec<BackupDisk> {
+    // The patterns have no `..`, so that a new setting does not compile until it is copied here.
+    let BackupInstance {
+        instance_type,
+        network_id,
+        subnet_id,
+        security_group_ids,
+        disks,
+        behavior,
+        sleep_policy,
+    } = original;
+    if request.instance_type.is_empty() {
+        request.instance_type = instance_type;
+    }
+    if request.network.is_empty() && request.subnet.is_empty() {
+        request.network = network_id;
+        request.subnet = subnet_id;
+    }
+    if request.security_groups.is_empty() {
+        request.security_groups = security_group_ids;
+    }
+    if let Some(InstanceBehavior {
+        metadata_without_token,
+        metadata_hop_limit,
+        delete_on_shutdown,
+    }) = behavior
+    {
+        let new = request.behavior.get_or_insert_default();
+        new.metadata_without_token = new.metadata_without_token.or(metadata_without_token);
+        new.metadata_hop_limit = new.metadata_hop_limit.or(metadata_hop_limit);
+        new.delete_on_shutdown = new.delete_on_shutdown.or(delete_on_shutdown);
+    }
+    request.sleep_policy = request.sleep_policy.take().or(sleep_policy);
+    disks
 }
 
 /// Returns the new volume's name.

@@ -135,21 +135,30 @@ pub fn backup(state: &State, backup: &Backup) -> v1::Backup {
 }
 
 fn setup(state: &State, setup: &nube_state::backup::setup::Setup) -> v1::BackupInstance {
-    let disks = setup.disks.iter().map(|disk| v1::BackupDisk {
+    // The pattern has no `..`, so that a new setting cannot be left out of the message.
+    let nube_state::backup::setup::Setup {
+        instance_type,
+        network,
+        subnet,
+        security_groups,
+        disks,
+        behavior,
+        sleep_policy,
+    } = setup;
+    let disks = disks.iter().map(|disk| v1::BackupDisk {
         backup_id: disk.backup.to_string(),
         backup_name: id_or_empty(state.backups.get(&disk.backup).map(|backup| &backup.name)),
         backend: backend(disk.backend).into(),
         path: disk.path.clone(),
     });
-    let groups = setup.security_groups.iter();
     v1::BackupInstance {
-        instance_type: setup.instance_type.clone(),
-        network_id: setup.network.to_string(),
-        subnet_id: setup.subnet.to_string(),
-        security_group_ids: groups.map(ToString::to_string).collect(),
+        instance_type: instance_type.clone(),
+        network_id: network.to_string(),
+        subnet_id: subnet.to_string(),
+        security_group_ids: security_groups.iter().map(ToString::to_string).collect(),
         disks: disks.collect(),
-        behavior: super::inherited_behavior(setup.behavior),
-        sleep_policy: setup.sleep_policy.clone().map(Into::into),
+        behavior: super::inherited_behavior(*behavior),
+        sleep_policy: sleep_policy.clone().map(Into::into),
     }
 }
 

@@ -82,15 +82,76 @@ impl Setup {
                     .unwrap_or_default(),
             }
         });
-        let network = state.networks.get(&instance.network);
-        let subnet = network.and_then(|network| subnet::around(state, network, instance.address));
+        Self::with_disks(state, instance, disks.collect())
+    }
+
+    fn with_disks(state: &State, instance: &Instance, disks: Vec<Part>) -> Self {
+        // The pattern has no `..`, so that a new field does not compile until it is decided here
+        // whether a backup records it.
+        let Instance {
+            instance_type,
+            network,
+            address,
+            security_groups,
+            behavior,
+            // Its policy is recorded below.
+            sleep: _,
+            // These follow from the backup's disk.
+            image: _,
+            user: _,
+            hardware: _,
+            pinned: _,
+            // The new launch chooses these.
+            project: _,
+            name: _,
+            vcpus: _,
+            memory: _,
+            disk: _,
+            ssh_keys: _,
+            authorized_keys: _,
+            user_data_sealed: _,
+            labels: _,
+            on_host_failure: _,
+            needs: _,
+            protected: _,
+            expires_at: _,
+            scaling_group: _,
+            media: _,
+            // These are the identity, the place and the progress of this one instance.
+            id: _,
+            desired: _,
+            state: _,
+            stage: _,
+            reason: _,
+            node: _,
+            epoch: _,
+            mac: _,
+            ssh_host_public_key: _,
+            created_at: _,
+            state_changed_at: _,
+            generation: _,
+            applied_generation: _,
+            reboot_count: _,
+            force: _,
+            runs: _,
+            host_owes_cleanup: _,
+            revision: _,
+            next_type: _,
+            key_changes: _,
+            disk_generation: _,
+            mtu: _,
+            public_ipv6: _,
+            started_at: _,
+        } = instance;
+        let network_record = state.networks.get(network);
+        let subnet = network_record.and_then(|record| subnet::around(state, record, *address));
         Self {
-            instance_type: instance.instance_type.clone(),
-            network: instance.network,
-            subnet: subnet.map_or(subnet::first_id(instance.network), |subnet| subnet.id),
-            security_groups: instance.security_groups.clone(),
-            disks: disks.collect(),
-            behavior: instance.behavior,
+            instance_type: instance_type.clone(),
+            network: *network,
+            subnet: subnet.map_or(subnet::first_id(*network), |subnet| subnet.id),
+            security_groups: security_groups.clone(),
+            disks,
+            behavior: *behavior,
             sleep_policy: instance.sleep_policy(),
         }
     }
