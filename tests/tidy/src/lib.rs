@@ -3,6 +3,7 @@
 //! | file | rule |
 //! |---|---|
 //! | `layering` | which crates may depend on which |
+//! | `folders` | which top-level folders may depend on which |
 //! | `layout` | top-level directories, module files, imports between modules |
 //! | `glossary` | words that have a standard term |
 //! | `links` | links in Markdown files |
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 pub mod finding;
+pub mod folders;
 pub mod glossary;
 pub mod layering;
 pub mod layout;

@@ -21,6 +21,8 @@ pub struct Package {
     pub licence: Option<String>,
     /// A member of this workspace.
     pub own: bool,
+    /// The top-level folder of a member; empty for other packages.
+    pub folder: String,
     /// Features that are on.
     pub features: Vec<String>,
     /// Ids of what it needs to build and run.
@@ -109,10 +111,18 @@ pub fn parse(json: &str) -> Result<Packages> {
         .iter()
         .filter_map(Value::as_str)
         .collect();
+    let workspace = format!("{}/", text(&metadata["workspace_root"]));
     let mut packages = Packages::new();
     for package in list(&metadata["packages"]) {
         let id = text(&package["id"]);
+        let manifest = text(&package["manifest_path"]);
+        let in_workspace = manifest.strip_prefix(&workspace).unwrap_or_default();
         let found = Package {
+            folder: in_workspace
+                .split('/')
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
             name: text(&package["name"]),
             version: text(&package["version"]),
             licence: package["license"].as_str().map(str::to_owned),
@@ -202,10 +212,12 @@ pub(crate) mod test {
     fn metadata_is_read() {
         let json = r#"{
             "packages": [
-                {"id": "a 1", "name": "a", "version": "1.0.0", "license": "MIT"},
+                {"id": "a 1", "name": "a", "version": "1.0.0", "license": "MIT",
+                 "manifest_path": "/nube/proto/shared/a/Cargo.toml"},
                 {"id": "b 2", "name": "b", "version": "2.0.0", "license": null},
                 {"id": "c 3", "name": "c", "version": "3.0.0", "license": "ISC"}
             ],
+            "workspace_root": "/nube",
             "workspace_members": ["a 1"],
             "resolve": {"nodes": [{
                 "id": "a 1", "features": ["default"],
@@ -222,6 +234,7 @@ pub(crate) mod test {
             (a.needs.as_slice(), a.needs_in_tests.as_slice()),
             (&["b 2".to_owned()][..], &["c 3".to_owned()][..])
         );
+        assert_eq!(a.folder, "proto");
         assert!(parse("{}").is_err() && parse("").is_err());
     }
 
