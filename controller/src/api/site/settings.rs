@@ -153,7 +153,7 @@ fn site_url(typed: &str) -> Result<String, Status> {
     parse("url", typed, "https://cloud.example.com", |url| {
         url.scheme() == "https" && url.path() == "/"
     })
-    .map(text)
+    .map(url_text)
 }
 
 fn directory(typed: &str) -> Result<String, Status> {
