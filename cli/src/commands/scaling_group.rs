@@ -143,9 +143,9 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
 async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait) -> Result<()> {
     let progress = Progress::new();
     let mut waiter = Waiter::new(wait.wait_timeout);
+    let track = progress.track(&group.name);
     let mut shown = String::new();
     let mut unblocked_at = Instant::now();
-    let (mut shown, mut unblocked_at) = (String::new(), Instant::now());
     while !wait.no_wait && group.state() != ScalingGroupState::Steady {
         let name = &group.name;
         let problem = &group.problem;
