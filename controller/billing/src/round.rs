@@ -107,7 +107,7 @@ pub(crate) fn divide(numerator: u128, per: u64) -> Rounded {
         _ if remainder == 0 => Rounding::Exact,
         std::cmp::Ordering::Less => Rounding::Down,
         std::cmp::Ordering::Greater => Rounding::Up,
-        std::cmp::Ordering::Equal if quotient % 2 == 0 => Rounding::TieDownToEven,
+        std::cmp::Ordering::Equal if quotient.is_multiple_of(2) => Rounding::TieDownToEven,
         std::cmp::Ordering::Equal => Rounding::TieUpToEven,
     };
     let up = matches!(rounding, Rounding::Up | Rounding::TieUpToEven);
