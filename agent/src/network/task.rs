@@ -77,8 +77,8 @@ struct Configured {
 pub struct Task {
     parts: Parts,
     desired: Desired,
-    /// A list has come, from disk or from a leader.
     /// A list of networks has come, from disk or from a leader.
+    informed: bool,
     /// What each network was last configured from, by its number.
     configured: BTreeMap<u32, Configured>,
     /// Networks whose guests are served.

@@ -18,7 +18,8 @@ use crate::host::{capture, conntrack, lock};
 use crate::runtime::qemu::save;
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
-use crate::sleep::{Cause, now_ms};
+use crate::sleep::traffic::Traffic;
+use crate::sleep::{Cause, Status, now_ms};
 
 const TICK: Duration = Duration::from_secs(1);
 /// After a move or an agent's restart, the sleep settings arrive before the volumes are confirmed.
@@ -71,7 +72,7 @@ impl SleepTask<'_> {
             let traffic = traffic_of(&self.status.borrow(), &frame, &meter.port);
             // During a brief wake only clients count. The guest's overdue timers would otherwise
             // end the sleep for good at each backup.
-            let counts = |traffic: &traffic::Traffic| !is_brief || traffic.wakes && !traffic.is_own;
+            let counts = |traffic: &Traffic| !is_brief || traffic.wakes && !traffic.is_own;
             if let Some(traffic) = traffic.filter(counts) {
                 match traffic.if_opened {
                     Some(flow) => _ = unproven.insert(flow, traffic.text),
@@ -247,7 +248,7 @@ impl SleepTask<'_> {
         let mut status = self.status.subscribe();
         // The owner's request is carried out even under steady traffic.
         let is_requested = status.borrow().journal.request().is_some();
-        let is_interrupted = |status: &crate::sleep::Status| {
+        let is_interrupted = |status: &Status| {
             !is_requested && status.should_wake().is_some() || !status.journal.orders.runs
         };
         let saved = tokio::select! {

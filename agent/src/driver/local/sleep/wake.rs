@@ -14,7 +14,7 @@ use crate::host::{self, tap};
 use crate::runtime::qemu::save::{self, Saved};
 use crate::sandbox::record::Record;
 use crate::sandbox::watch::{GuestEnded, GuestExit, Live};
-use crate::sleep::{Cause, WAKE_MAX};
+use crate::sleep::{Cause, Status, WAKE_MAX};
 use crate::volume::Disk;
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ impl SleepTask<'_> {
             };
             if cause.is_none() {
                 self.settle().await;
-                let has_changed = |status: &crate::sleep::Status| {
+                let has_changed = |status: &Status| {
                     status.journal.orders != orders
                         || !status.is_suspended
                         || status.should_wake().is_some()
