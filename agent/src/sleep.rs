@@ -15,7 +15,7 @@ use nube_types::InstanceId;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::timeout;
 
-pub use self::journal::{Journal, Orders, report};
+pub use self::journal::{Journal, SleepSettings, report};
 pub use self::status::{Cause, Status};
 use crate::error::DriverError;
 use crate::host::lock;
@@ -103,7 +103,7 @@ impl Sleepers {
     }
 
     /// Applies the leader's settings. An instance can sleep once they have brought a key for it.
-    pub fn apply_settings(&self, orders_by_instance: Vec<(InstanceId, Orders)>) {
+    pub fn apply_settings(&self, orders_by_instance: Vec<(InstanceId, SleepSettings)>) {
         for (id, orders) in orders_by_instance {
             if orders.key.is_some() || self.get(id).is_some() {
                 self.track(id, |status| status.apply_settings(orders));

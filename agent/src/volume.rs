@@ -238,7 +238,7 @@ impl Volumes {
         })
     }
 
-    /// Orders the work on one volume. Take it before an instance's lock.
+    /// SleepSettings the work on one volume. Take it before an instance's lock.
     pub async fn lock(&self, id: VolumeId) -> OwnedMutexGuard<()> {
         let turn = {
             let mut locks = lock(&self.locks);

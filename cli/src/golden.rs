@@ -28,5 +28,5 @@ pub fn details(one: &impl View) -> String {
 
 /// Resources as `list` prints them at this time.
 pub fn list_at<V: View>(style: Style, all: &[V], now_ms: u64) -> String {
-    table::render(style, List::of(all, now_ms))
+    table::render(style, List::new(all, now_ms))
 }

@@ -86,7 +86,7 @@ impl Context {
 
     /// The console's address. It never comes from a request, whose sender could redirect a link.
     pub fn site_url(&self, state: &State) -> Option<String> {
-        Some(site::of(state).url.clone())
+        Some(site::current(state).url.clone())
             .filter(|url| !url.is_empty())
             .or_else(|| self.config.console_url())
     }

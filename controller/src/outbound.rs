@@ -37,7 +37,7 @@ impl Targets {
     pub fn from_state(state: &State) -> Self {
         let hosts = state.hosts().filter_map(|host| host.facts.overlay_address);
         let mut own: BTreeSet<_> = hosts.map(|bits| IpAddr::V4(bits.into())).collect();
-        let survey = &nube_state::uplink::of(state).survey;
+        let survey = &nube_state::uplink::current(state).survey;
         own.extend(survey.hosts.values().flat_map(|links| &links.addresses));
         own.extend(&survey.controllers);
         let mut names = BTreeSet::new();
@@ -49,7 +49,7 @@ impl Targets {
                 Err(_) => names.insert(address.to_owned()),
             };
         }
-        let allowed = books::of(state).webhook_networks.clone();
+        let allowed = books::current(state).webhook_networks.clone();
         Self {
             allowed,
             own,

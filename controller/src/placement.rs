@@ -53,7 +53,7 @@ pub fn host(state: &State, node: &nube_state::Node) -> Host {
             nube_state::Accelerator::Tcg => Accelerator::Tcg,
         },
         isolation: isolation(facts.isolation),
-        drivers: DriverSet::of(&drivers),
+        drivers: DriverSet::from_drivers(&drivers),
         instances: used.instances,
         same_group: 0,
     }
@@ -195,7 +195,8 @@ pub fn choose_many(
         }
     };
     // Hosts are excluded once for all instances, because an upgrade can put every host in `avoid`.
-    let unfit = nube_state::uplink::unfit(state).filter(|node| !avoid.contains(node));
+    let unfit =
+        nube_state::uplink::hosts_lacking_interfaces(state).filter(|node| !avoid.contains(node));
     fleet.without(
         &Vec::from_iter(unfit.chain(avoid.iter().copied())),
         &mut fill,

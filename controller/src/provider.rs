@@ -94,7 +94,7 @@ impl<'a> Provider<'a> {
     /// Fetches the metadata of the site's provider, and checks that it names the configured issuer.
     pub async fn discover(context: &'a Context) -> Result<Self, Error> {
         let state = context.views.now();
-        let settings = site::of(&state)
+        let settings = site::current(&state)
             .provider
             .clone()
             .ok_or_else(|| Error::Unusable("none is set".to_owned()))?;

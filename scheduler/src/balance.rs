@@ -139,7 +139,7 @@ mod test {
             disk_used: Mib(0),
             accelerator: Accelerator::Kvm,
             isolation: Isolation::Hardware,
-            drivers: DriverSet::of(&[Driver::Qemu]),
+            drivers: DriverSet::from_drivers(&[Driver::Qemu]),
             instances: 0,
             same_group: 0,
         }

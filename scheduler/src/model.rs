@@ -119,7 +119,7 @@ pub struct Request {
 }
 
 impl DriverSet {
-    pub fn of(drivers: &[Driver]) -> Self {
+    pub fn from_drivers(drivers: &[Driver]) -> Self {
         Self(drivers.iter().fold(0, |bits, driver| bits | driver.bit()))
     }
 

@@ -84,9 +84,9 @@ impl HostPlan {
         {
             self.elastic
                 .extend(ways.lan.as_ref().map(|_| (port.address, number)));
-            let on_link = port
-                .address_v6
-                .filter(|address| ways.prefixes.get(&PublicPrefix::of(*address)) == Some(&None));
+            let on_link = port.address_v6.filter(|address| {
+                ways.prefixes.get(&PublicPrefix::containing(*address)) == Some(&None)
+            });
             self.ipv6
                 .extend(on_link.map(|address| (IpPrefix::around(address, 128), number)));
         }

@@ -33,7 +33,7 @@ const RETRY_MS_FIRST: u64 = 1_000;
 /// Longest pause: a stuck delete is tried at least this often.
 const RETRY_MS_MAX: u64 = 30_000;
 
-/// Orders desired states: a newer placement beats every generation of an older one.
+/// SleepSettings desired states: a newer placement beats every generation of an older one.
 #[derive(
     Debug,
     Clone,

@@ -48,7 +48,7 @@ impl View {
     }
 }
 
-/// Orders and repeats reports.
+/// SleepSettings and repeats reports.
 #[derive(Debug)]
 pub struct Outbox {
     agent_epoch: u64,

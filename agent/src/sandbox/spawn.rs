@@ -74,7 +74,7 @@ pub struct Launched {
 }
 
 /// Forks the process, given its orders and its standard error: [`exec`] or a fork server.
-pub type Spawner = fn(&Launch, Orders, OwnedFd) -> io::Result<()>;
+pub type Spawner = fn(&Launch, SleepSettings, OwnedFd) -> io::Result<()>;
 
 /// Starts the process. An error leaves no process behind. Blocks briefly.
 pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
@@ -83,7 +83,7 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     let stderr_writer = OwnedFd::from(stderr_writer);
     rustix::fs::fcntl_setfl(&stderr_writer, rustix::fs::OFlags::NONBLOCK)?;
 
-    let mut orders = Orders::for_launch(&launch)?;
+    let mut orders = SleepSettings::for_launch(&launch)?;
     orders.pid_number = pid_writer.as_raw_fd();
     orders.fencer = launch.fencer.as_ref().map(Guard::new).transpose()?;
     spawner(&launch, orders, stderr_writer).map_err(|error| explain(error, &stderr_reader))?;
@@ -102,7 +102,7 @@ pub fn launch(launch: Launch, spawner: Spawner) -> io::Result<Launched> {
     })
 }
 
-pub fn exec(launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> {
+pub fn exec(launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Result<()> {
     let mut command = Command::new(orders.program(launch));
     command
         .args(&launch.arguments)
@@ -122,7 +122,7 @@ pub fn exec(launch: &Launch, orders: Orders, stderr: OwnedFd) -> io::Result<()> 
 /// belongs to no instance. The returned descriptors must stay open until it has started. That
 /// thread must have a new pid namespace for its children.
 pub fn as_child(launch: Launch) -> io::Result<(Command, Vec<OwnedFd>)> {
-    let orders = Orders::for_launch(&launch)?;
+    let orders = SleepSettings::for_launch(&launch)?;
     let mut command = Command::new(orders.program(&launch));
     command
         .args(&launch.arguments)
@@ -173,7 +173,7 @@ fn explain(error: io::Error, mut stderr: &io::PipeReader) -> io::Error {
 
 /// All that the child needs, collected before the fork.
 #[derive(Serialize, Deserialize)]
-pub struct Orders {
+pub struct SleepSettings {
     pid_number: RawFd,
     cgroups: Vec<RawFd>,
     inherited: Vec<RawFd>,
@@ -185,7 +185,7 @@ pub struct Orders {
     fencer: Option<Guard>,
 }
 
-impl Orders {
+impl SleepSettings {
     /// For a process without a fencer, whose pid is not reported.
     fn for_launch(launch: &Launch) -> io::Result<Self> {
         let jail = match launch.view {

@@ -23,7 +23,7 @@ use crate::reconciler::convert;
 use crate::reconciler::instance::DesiredInstance;
 use crate::reconciler::lease::{Held, Lease};
 use crate::reconciler::report::{Outbox, View};
-use crate::sleep::Orders;
+use crate::sleep::SleepSettings;
 use crate::storage;
 
 /// Required interval of [`HubInput::Tick`], which drives heartbeats, resends and the ageing of
@@ -60,7 +60,7 @@ pub enum HubOutput {
     /// if the leader says that they are the same.
     Storage(Arc<storage::Desired>),
     /// For each instance of the same list, before both.
-    Sleep(Vec<(InstanceId, Orders)>),
+    Sleep(Vec<(InstanceId, SleepSettings)>),
     /// The VMs whose boot snapshots to build.
     Warm(Vec<GuestSpec>),
     /// For the network task.
@@ -331,7 +331,7 @@ impl Hub {
             desired
                 .instances
                 .iter()
-                .filter_map(Orders::from_desired)
+                .filter_map(SleepSettings::from_desired)
                 .collect(),
         ));
         let has_storage = !desired.volumes.is_empty() || !desired.moves.is_empty();

@@ -14,7 +14,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// The leader's settings for one instance's sleep. `DesiredSleep` describes the fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Orders {
+pub struct SleepSettings {
     epoch: u32,
     /// This is false after a stop, which is also how a spending limit arrives.
     pub runs: bool,
@@ -28,7 +28,7 @@ pub struct Orders {
     pub key: Option<[u8; 32]>,
 }
 
-impl Orders {
+impl SleepSettings {
     /// Returns `None` if the instance's ID is invalid.
     pub fn from_desired(desired: &DesiredInstance) -> Option<(InstanceId, Self)> {
         let sleep = desired.sleep.clone().unwrap_or_default();
@@ -53,7 +53,7 @@ impl Orders {
 /// The stored state of one instance's sleep.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Journal {
-    pub orders: Orders,
+    pub orders: SleepSettings,
     /// The newest entry. It stays after its confirmation, because a restored cluster needs it.
     pub last: Entry,
     /// The older entries that the leader has not confirmed, oldest first.
@@ -68,7 +68,7 @@ pub struct Journal {
 
 impl Journal {
     /// Takes the leader's settings, and drops the entries that they confirm.
-    pub fn obey(&mut self, mut orders: Orders) {
+    pub fn apply_settings(&mut self, mut orders: SleepSettings) {
         orders.key = orders.key.or(self.orders.key);
         self.earlier
             .retain(|entry| entry.sequence > orders.acknowledged);

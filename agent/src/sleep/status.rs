@@ -5,7 +5,7 @@ use std::time::Duration;
 use nube_types::limits::STOP_GRACE_MS;
 use tokio::time::Instant;
 
-use super::{Journal, Orders, now_ms};
+use super::{Journal, SleepSettings, now_ms};
 
 /// The time awake after work of the host, because the next step of that work may follow.
 const LINGER: Duration = Duration::from_secs(3);
@@ -94,12 +94,12 @@ impl Default for Status {
 }
 
 impl Status {
-    pub(super) fn apply_settings(&mut self, orders: Orders) {
+    pub(super) fn apply_settings(&mut self, orders: SleepSettings) {
         if orders.policy != self.journal.orders.policy {
             self.last_use = LastUse::now(Cause::Owner("a change of its settings"));
         }
         self.is_dirty |= orders != self.journal.orders;
-        self.journal.obey(orders);
+        self.journal.apply_settings(orders);
     }
 
     pub(super) fn hold(&mut self, cause: Cause) {

@@ -117,7 +117,7 @@ fn table(style: Style, response: &ListAccountsResponse) -> String {
             _ if account.prepaid => "prepaid".to_owned(),
             _ => String::new(),
         };
-        Fields::of("PROJECT", &account.project_name)
+        Fields::new("PROJECT", &account.project_name)
             .with("+ID", &account.project_id)
             .with(">PAID", style.money(account.paid_credit_nanos))
             .with(">GRANTED", style.money(account.granted_credit_nanos))
@@ -135,7 +135,7 @@ fn view(style: Style, budget: &Budget) -> String {
         0 => "none".to_owned(),
         nanos => money(nanos),
     };
-    let mut fields = Fields::of("month", &budget.month)
+    let mut fields = Fields::new("month", &budget.month)
         .with("spent", money(budget.spent_nanos))
         .with("forecast", money(budget.forecast_nanos))
         .with("per hour", money(budget.cost_nanos_per_hour))

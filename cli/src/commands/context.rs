@@ -172,7 +172,7 @@ fn show(app: &App, name: Option<String>) -> Result<()> {
 fn details(name: &str, file: &str, profile: &Profile) -> String {
     let output = profile.output.unwrap_or_default();
     let project = named(&profile.project).unwrap_or("the caller's own");
-    let fields = Fields::of("context", name)
+    let fields = Fields::new("context", name)
         .with("file", file)
         .with("controllers", profile.endpoints.join(", "))
         .with("ca", profile.ca.display())

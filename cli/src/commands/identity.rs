@@ -35,7 +35,7 @@ pub async fn run(app: &App, args: Identity) -> Result<()> {
 }
 
 fn details(i: &Instance, image: Option<&Image>) -> String {
-    let fields = Fields::of("instance id", &i.id)
+    let fields = Fields::new("instance id", &i.id)
         .with("host name", &i.name)
         .with("MAC address", &i.mac_address)
         .with("address", &i.private_ip)

@@ -40,7 +40,7 @@ pub async fn list(app: &App, args: List) -> Result<()> {
     let names = std::collections::BTreeMap::from_iter(
         projects.iter().map(|project| (&project.id, &project.name)),
     );
-    let mut list = nube_present::view::List::of(&response.instances, crate::output::now_ms());
+    let mut list = nube_present::view::List::new(&response.instances, crate::output::now_ms());
     for (row, instance) in list.rows.iter_mut().zip(&response.instances) {
         *row = std::mem::take(row).with(
             "PROJECT",

@@ -26,6 +26,6 @@ pub async fn run(app: &App, Password { instance }: Password) -> Result<()> {
         .client()?
         .call("password", GetPasswordRequest { instance })
         .await?;
-    let fields = Fields::of("user", &login.user).with("password", &login.password);
+    let fields = Fields::new("user", &login.user).with("password", &login.password);
     app.output.message(&login, |_| lines(fields))
 }

@@ -76,7 +76,7 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
     let runway = preview.runway.as_ref().map(nube_present::budget::runway);
     let at = format!("{}, {}", preview.revision, time(preview.time_ms));
     let replaced = "replaced on another host, with a new disk from the image";
-    let fields = Fields::of("type", &preview.instance_type)
+    let fields = Fields::new("type", &preview.instance_type)
         .with("price", price)
         .with("", format!("{month} {currency} per month of 730 hours"))
         .with("funds", runway.unwrap_or_default())

@@ -25,7 +25,7 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
         ("", id) => id.to_owned(),
         (name, id) => format!("{name} ({id})"),
     };
-    let fields = Fields::of("you are", &me.actor)
+    let fields = Fields::new("you are", &me.actor)
         .with(
             "e-mail",
             me.person.as_ref().map_or("", |person| &person.email),

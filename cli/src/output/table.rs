@@ -124,7 +124,7 @@ impl Table {
 }
 
 pub fn list<V: View>(style: Style, resources: &[V]) -> String {
-    render(style, List::of(resources, super::now_ms()))
+    render(style, List::new(resources, super::now_ms()))
 }
 
 pub fn render(style: Style, list: List) -> String {
@@ -219,7 +219,7 @@ mod test {
 
     #[test]
     fn fields_align() {
-        let fields = Fields::of("id", "i-1")
+        let fields = Fields::new("id", "i-1")
             .with("reason", "")
             .with("address", "10.0.0.2");
         assert_eq!(lines(fields), "id       i-1\naddress  10.0.0.2\n");

@@ -14,7 +14,7 @@ use crate::day::UtcDay;
 pub struct UtcMonth(#[n(0)] pub u32);
 
 impl UtcMonth {
-    pub fn of(instant: TimestampMs) -> Self {
+    pub fn containing(instant: TimestampMs) -> Self {
         let (year, month, _) = UtcDay::from(instant).date();
         Self(u32::try_from((year - 1970) * 12 + month - 1).unwrap_or(u32::MAX))
     }
@@ -64,7 +64,7 @@ impl FromStr for UtcMonth {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let first = format!("{text}-01").parse::<UtcDay>().ok();
         let first = first.filter(|_| text.len() == "2026-11".len());
-        let month = first.map(|day| Self::of(day.start()));
+        let month = first.map(|day| Self::containing(day.start()));
         month.ok_or("a month has the form 2026-11")
     }
 }
@@ -83,8 +83,8 @@ mod test {
             let month: UtcMonth = text.parse().expect(text);
             assert_eq!(month.to_string(), text);
             assert_eq!(month.last_day().to_string(), last);
-            assert_eq!(UtcMonth::of(TimestampMs(month.end().0 - 1)), month);
-            assert_eq!(UtcMonth::of(month.end()), month.next());
+            assert_eq!(UtcMonth::containing(TimestampMs(month.end().0 - 1)), month);
+            assert_eq!(UtcMonth::containing(month.end()), month.next());
         }
         for bad in ["", "2026", "2026-13", "2026-1", "1969-12", "12026-01"] {
             assert!(bad.parse::<UtcMonth>().is_err(), "{bad}");

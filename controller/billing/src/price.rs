@@ -323,7 +323,7 @@ impl PriceBook {
 
 fn check_rules(rules: &Rules) -> Result<(), PriceError> {
     for (resource, terms) in &rules.terms {
-        let checked = terms.check(Unit::of(resource));
+        let checked = terms.check(Unit::for_resource(resource));
         checked.map_err(|rule| PriceError::BadTerms {
             resource: resource.clone(),
             rule,

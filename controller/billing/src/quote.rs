@@ -34,7 +34,9 @@ impl Quote<'_> {
     /// Returns the cost of an hour. `size` is MiB of storage, or counts instances or addresses.
     pub fn hourly(self, resource: &str, size: u64) -> Nanos {
         let quantity = size.saturating_mul(SECONDS_PER_HOUR);
-        self.discounted(price_of(quantity, self.price(resource), Unit::of(resource)).amount)
+        self.discounted(
+            price_of(quantity, self.price(resource), Unit::for_resource(resource)).amount,
+        )
     }
 
     /// Returns the cost of [`HOURS_PER_MONTH`] hours. Allowances and tiers belong to the whole
@@ -44,7 +46,7 @@ impl Quote<'_> {
             return Nanos(0);
         };
         let price = self.price(resource);
-        let unit = Unit::of(resource);
+        let unit = Unit::for_resource(resource);
         let quantity = |size: u64| size.saturating_mul(HOURS_PER_MONTH * SECONDS_PER_HOUR);
         let cost = |(price, quantity)| price_of(quantity, price, unit).amount;
         let listed = match held {

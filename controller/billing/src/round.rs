@@ -22,7 +22,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    pub fn of(resource: &str) -> Self {
+    pub fn for_resource(resource: &str) -> Self {
         match resource {
             INTERNET_OUT => Self::Byte,
             DISK | IMAGE | SNAPSHOT => Self::MibSecond,

@@ -61,7 +61,9 @@ pub fn net(items: &[Item]) -> Nanos {
 pub fn compute(items: &[Item]) -> Nanos {
     let is_compute = |item: &&Item| match &item.charge {
         Charge::Usage { resource, .. } | Charge::MonthlyCap(resource) => {
-            Unit::of(resource) == Unit::Second && resource != ADDRESS && resource != EXPOSED_PORT
+            Unit::for_resource(resource) == Unit::Second
+                && resource != ADDRESS
+                && resource != EXPOSED_PORT
         }
         charge => *charge == Charge::SpendingLimit,
     };
@@ -80,7 +82,7 @@ struct Window<'a> {
 pub struct Windows<'a>(Vec<Window<'a>>);
 
 impl<'a> Windows<'a> {
-    pub fn of(book: &'a PriceBook, month: UtcMonth) -> Self {
+    pub fn for_month(book: &'a PriceBook, month: UtcMonth) -> Self {
         let from = month.start().seconds();
         let mut to = month.end().seconds();
         let mut windows = Vec::new();
@@ -170,7 +172,7 @@ impl<'a> Meter<'a> {
         Self {
             project,
             as_of,
-            windows: Windows::of(book, month),
+            windows: Windows::for_month(book, month),
             resources: Vec::new(),
             subject: None,
         }
@@ -287,7 +289,7 @@ impl<'a> Meter<'a> {
 
     /// One item per price. Adds to the base of each discount.
     fn usage(&self, resource: &Resource<'_>, bases: &mut BTreeMap<u32, Nanos>) -> Vec<Item> {
-        let unit = Unit::of(resource.name);
+        let unit = Unit::for_resource(resource.name);
         let mut by_price: BTreeMap<u64, u64> = BTreeMap::new();
         let mut before = 0;
         for (Window { version, .. }, sum) in self.windows.0.iter().zip(&resource.sums) {

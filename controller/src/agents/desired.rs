@@ -214,7 +214,7 @@ fn warm(state: &State) -> Vec<&Image> {
 
 /// A VM of each likely image, with the type that a launch gets by default.
 pub fn warm_images(state: &State) -> WarmImages {
-    let has_hardware = version::of(state) >= version::HARDWARE;
+    let has_hardware = version::current(state) >= version::HARDWARE;
     let latest = |image: &Image| Hardware {
         version: hardware::latest_version(state),
         devices: image.devices(),
@@ -231,7 +231,7 @@ pub fn warm_images(state: &State) -> WarmImages {
             hardware: has_hardware.then(|| latest(likely).into()),
             without_nesting: size.without_nesting,
             port: Some(Port {
-                mtu: uplink::of(state).guest_mtu(),
+                mtu: uplink::current(state).guest_mtu(),
                 ..Port::default()
             }),
             ..InstanceSpec::default()

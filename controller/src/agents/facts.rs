@@ -266,7 +266,7 @@ pub fn tpm_state<'a>(state: &nube_state::State, sent: &'a [u8]) -> &'a [u8] {
 
 fn storable<'a>(state: &nube_state::State, sent: &'a [u8], bytes_max: usize) -> &'a [u8] {
     use nube_state::version;
-    match sent.len() <= bytes_max && version::of(state) >= version::HARDWARE {
+    match sent.len() <= bytes_max && version::current(state) >= version::HARDWARE {
         true => sent,
         false => &[],
     }

@@ -122,7 +122,7 @@ pub async fn probe(
     lan: &Lan,
     probed: Vec<u32>,
 ) -> Result<BTreeMap<u32, String>, Status> {
-    let unfit = Vec::from_iter(uplink::unfit(state));
+    let unfit = Vec::from_iter(uplink::hosts_lacking_interfaces(state));
     let hosts = state
         .hosts()
         .filter(|host| can_answer(host) && lan.includes(host));

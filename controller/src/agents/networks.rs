@@ -91,7 +91,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
         partial_gateway: is_open && is_partial,
         restrict_dns: network.restrict_dns,
         project_id: network.project.to_string(),
-        mtu: uplink::of(state).guest_mtu(),
+        mtu: uplink::current(state).guest_mtu(),
         outside: outside::settings(state, network.id),
         subnets,
         security_groups: groups(state, network),

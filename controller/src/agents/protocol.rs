@@ -343,7 +343,7 @@ impl AgentSession {
             return Ok(());
         }
         if let Some(report) = self.waiting.take() {
-            let version = nube_state::version::of(controller_view.state);
+            let version = nube_state::version::current(controller_view.state);
             let command = Command::ReportInstances(facts::report(self.node, &report, version)?);
             self.under_way = Some(UnderWay::Report {
                 agent_epoch: report.agent_epoch,
@@ -372,7 +372,7 @@ impl AgentSession {
             let mut report = facts::keys(self.node, &report)?;
             report
                 .results
-                .retain(|result| keys::is_news(state, self.node, result));
+                .retain(|result| keys::changes_state(state, self.node, result));
             if !report.results.is_empty() {
                 return Ok(Some(Command::ReportKeys(report)));
             }

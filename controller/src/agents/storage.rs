@@ -180,7 +180,7 @@ pub fn changed_results(
             uefi_variables: Some(uefi_variables(state, &reported.uefi_variables).to_vec())
                 .filter(|bytes| !bytes.is_empty()),
         };
-        volumes.extend(result.is_news(state, node).then_some(result));
+        volumes.extend(result.changes_state(state, node).then_some(result));
     }
     for reported in &report.moves {
         let task = STEPS
@@ -198,7 +198,7 @@ pub fn changed_results(
             done_bytes: reported.done_bytes,
             total_bytes: reported.total_bytes,
         };
-        moves.extend(result.is_news(state, node).then_some(result));
+        moves.extend(result.changes_state(state, node).then_some(result));
     }
     let is_empty = volumes.is_empty() && moves.is_empty();
     Ok((!is_empty).then_some(ReportStorage {

@@ -252,9 +252,9 @@ impl AccessKeyService for Service {
                 ttl_ms: None,
                 made_with,
             };
-            let rotated_by = caller
-                .principal
-                .filter(|caller| *caller != old.principal && version::of(state) >= version::V3);
+            let rotated_by = caller.principal.filter(|caller| {
+                *caller != old.principal && version::current(state) >= version::V3
+            });
             Ok(Command::RotateAccessKey(old.id, new, rotated_by))
         };
         let mut warnings = dependents(&*self.context.read().await?, &caller, &change.access_key);
@@ -296,7 +296,7 @@ impl AccessKeyService for Service {
             return Err(status::precondition("ACCESS_KEY_NEEDED", text));
         };
         let state = self.context.read().await?;
-        if version::of(&state) < version::SESSIONS {
+        if version::current(&state) < version::SESSIONS {
             let text = "logins are possible once every controller has been upgraded".to_owned();
             return Err(status::precondition("UPGRADE_PENDING", text));
         }
@@ -352,7 +352,7 @@ impl AccessKeyService for Service {
         let endpoint = self.context.config.console_url();
         let endpoint_url =
             endpoint.ok_or_else(|| status::precondition("NO_ENDPOINT", text.to_owned()))?;
-        if caller.access_key != Some(key.id) && version::of(&state) >= version::ACCOUNTING {
+        if caller.access_key != Some(key.id) && version::current(&state) >= version::ACCOUNTING {
             mutate::submit(
                 &self.context,
                 &caller,

@@ -26,7 +26,7 @@ const PUBLIC_DOMAIN_BYTES_MAX: usize = 200;
 type Aliases = BTreeMap<String, String>;
 
 fn show(state: &State) -> Response<v1::AwsSettings> {
-    let settings = aws::of(state);
+    let settings = aws::current(state);
     Response::new(v1::AwsSettings {
         zones: settings.zones,
         owners: settings.owners,
@@ -131,7 +131,7 @@ fn command(
     for label in domain_text.split_terminator('.') {
         field::host_name("public_domain", label)?;
     }
-    let is_first = !zones.is_empty() && aws::of(state).lists_zone_aliases.is_none();
+    let is_first = !zones.is_empty() && aws::current(state).lists_zone_aliases.is_none();
     Ok(Command::UpdateAwsSettings(AwsSettings {
         zones,
         owners,

@@ -29,7 +29,8 @@ pub struct Service {
 
 /// The requested range of days. The default is the month to date.
 fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Status> {
-    let first = field::day("from_day", from)?.unwrap_or(UtcMonth::of(state.time).first_day());
+    let first =
+        field::day("from_day", from)?.unwrap_or(UtcMonth::containing(state.time).first_day());
     let last = field::day("to_day", to)?.unwrap_or(UtcDay::from(state.time));
     if last < first {
         return Err(status::invalid("to_day", "not before from_day"));
@@ -39,11 +40,13 @@ fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Stat
 
 /// What the monthly rules add to all of a project's lines in `range`, if that covers whole months.
 fn adjustment(ledger: Ledger<'_>, range: &Range<TimestampMs>, lines: &[RatedLine]) -> Nanos {
-    let is_boundary = |time| UtcMonth::of(time).start() == time;
+    let is_boundary = |time| UtcMonth::containing(time).start() == time;
     if !is_boundary(range.start) || !is_boundary(range.end) && range.end <= ledger.state.time {
         return Nanos(0);
     }
-    let months = lines.iter().map(|line| UtcMonth::of(line.day.start()));
+    let months = lines
+        .iter()
+        .map(|line| UtcMonth::containing(line.day.start()));
     let months: std::collections::BTreeSet<_> = months.collect();
     let net = |month| statement::net(&ledger.items(month));
     let net: Nanos = months.into_iter().map(net).sum();

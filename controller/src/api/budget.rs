@@ -99,8 +99,8 @@ fn etag(budget: Option<&Budget>) -> String {
 }
 
 fn show(state: &State, project: ProjectId) -> v1::Budget {
-    let account = account::of(state, project);
-    let month = UtcMonth::of(state.time);
+    let account = account::get_or_default(state, project);
+    let month = UtcMonth::containing(state.time);
     let reached = account
         .months
         .get(&month)
@@ -207,7 +207,7 @@ fn accounts(
     Ok(v1::ListAccountsResponse {
         accounts: page
             .into_iter()
-            .map(|id| listed(state, &account::of(state, *id)))
+            .map(|id| listed(state, &account::get_or_default(state, *id)))
             .collect(),
         next_page_token,
         revision: state.index,

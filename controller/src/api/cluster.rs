@@ -337,7 +337,7 @@ impl ClusterService for Service {
         Ok(Response::new(v1::Cluster {
             id: self.context.config.cluster_id.clone(),
             members: members.into_iter().map(with_version).collect(),
-            cluster_version: nube_state::version::of(&state),
+            cluster_version: nube_state::version::current(&state),
             leader_id: raft.leader.unwrap_or_default(),
             term: raft.term,
             commit_index: raft.commit,

@@ -93,7 +93,7 @@ impl ExposedPortService for Service {
     ) -> Reply<v1::ListExposedPortsResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let ports = exposed_port::of(&state, (Kind::Project, caller.project.0));
+        let ports = exposed_port::owned_by(&state, (Kind::Project, caller.project.0));
         let ports = ports
             .filter(|port| label::selects(&state, Kind::ExposedPort, port.id.0, &message.labels));
         page::list(

@@ -97,9 +97,9 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
             v1::UserDataSupport::Scripts => Some(UserDataSupport::Scripts),
             v1::UserDataSupport::CloudInit => Some(UserDataSupport::CloudInit),
         },
-        keeps_interface_name: version::of(state) >= version::V3,
+        keeps_interface_name: version::current(state) >= version::V3,
     };
-    (version::of(state) >= version::IMAGE_HINTS).then_some(hints)
+    (version::current(state) >= version::IMAGE_HINTS).then_some(hints)
 }
 
 /// A new cluster raises its version a second or two after it starts to serve, and an image
@@ -111,7 +111,7 @@ async fn wait_for_hints(context: &SharedContext) {
         let age_ms =
             |cluster: nube_state::Cluster| state.time.0.saturating_sub(cluster.created_at.0);
         let is_new = state.cluster.map_or(0, age_ms) < 5_000;
-        if !is_new || version::of(&state) >= version::MAX {
+        if !is_new || version::current(&state) >= version::MAX {
             return;
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;

@@ -96,7 +96,7 @@ impl InstanceTypeService for Service {
             return Err(status::invalid("nested_virtualization", rule));
         }
         let create = |state: &State| {
-            let can_choose = !size.for_containers && version::of(state) >= version::V3;
+            let can_choose = !size.for_containers && version::current(state) >= version::V3;
             let size = InstanceType {
                 without_nesting: can_choose && !change.nested_virtualization,
                 ..size.clone()

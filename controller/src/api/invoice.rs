@@ -46,7 +46,7 @@ fn party(given: Option<&v1::Party>) -> Party {
 /// A stored VAT ID stays, so that other details can change without it.
 fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), Status> {
     let is_kept = old.is_some_and(|old| (&old.vat_id, &old.country) == (&new.vat_id, &new.country));
-    match is_kept || version::of(state) < version::ACCOUNTING {
+    match is_kept || version::current(state) < version::ACCOUNTING {
         true => Ok(()),
         false => new.check_vat_id().map_err(broken),
     }
@@ -67,12 +67,16 @@ fn set_buyer(
         // Invoices are mailed only to an address that this accepts.
         field::email("email", &buyer.email)?;
     }
-    check_vat_id(state, &buyer, account::of(state, project).buyer.as_deref())?;
+    check_vat_id(
+        state,
+        &buyer,
+        account::get_or_default(state, project).buyer.as_deref(),
+    )?;
     // The operator's own projects may have the seller's details.
-    if permit.is_cluster_admin() || version::of(state) < version::ACCOUNTING {
+    if permit.is_cluster_admin() || version::current(state) < version::ACCOUNTING {
         return Ok(Command::SetBuyer(project, buyer.into()));
     }
-    let seller = books::of(state).seller.as_ref();
+    let seller = books::current(state).seller.as_ref();
     if seller.is_some_and(|seller| !buyer.vat_id.is_empty() && seller.party.vat_id == buyer.vat_id)
     {
         let rule = format!("`{}` is the seller's; give your own, or none", buyer.vat_id);
@@ -209,7 +213,7 @@ impl InvoiceService for Service {
         };
         seller.check().map_err(broken)?;
         let set = |state: &State| {
-            let old = books::of(state).seller.as_ref();
+            let old = books::current(state).seller.as_ref();
             check_vat_id(state, &seller.party, old.map(|seller| &seller.party))?;
             Ok(Command::SetSeller(seller.clone().into()))
         };

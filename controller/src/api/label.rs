@@ -61,7 +61,7 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
         Kind::Project => resolve::project_of(state, caller, reference)?.id.0,
         _ => {
             resolve::required(kind.word(), reference)?;
-            let access = label::Access::of(kind);
+            let access = label::Access::for_kind(kind);
             let id = access.and_then(|access| (access.resolve)(state, project, reference));
             id.ok_or_else(|| status::not_found(kind, reference))?
         }
@@ -82,7 +82,7 @@ fn show(state: &State, caller: &Caller, kind: Kind, id: u64) -> Reply<v1::Resour
     Ok(Response::new(v1::ResourceLabels {
         kind: kind.word().to_owned(),
         id: target.id,
-        labels: label::of(state, kind, id).clone(),
+        labels: label::labels_of(state, kind, id).clone(),
         revision: target.revision,
     }))
 }

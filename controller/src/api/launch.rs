@@ -241,7 +241,7 @@ fn options(
         public_address: request.public_address,
         // Without a prefix it means nothing, and must not need cluster version 2.
         without_public_ipv6: request.without_public_ipv6
-            && !nube_state::uplink::of(state).prefixes.is_empty(),
+            && !nube_state::uplink::current(state).prefixes.is_empty(),
         devices: None,
         behavior: field::behavior(request.behavior.unwrap_or_default())?.over(None),
     })
@@ -380,7 +380,9 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
         .network
         .or(network::default_of(state, validated.project).map(|network| network.id));
     let lacks = |node: &Node| {
-        network.is_some_and(|id| uplink::lack(state, node, id, &validated.size.name).is_some())
+        network.is_some_and(|id| {
+            uplink::why_unsuitable(state, node, id, &validated.size.name).is_some()
+        })
     };
     // If no host fits, `apply` names the cause.
     let skips_some = hosts.any_lacks(state, lacks) && !state.hosts().all(lacks);

@@ -110,7 +110,7 @@ impl Service {
                 String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
                     .replace('+', "%20")
             };
-            let site = escaped(site::of(state).title());
+            let site = escaped(site::current(state).title());
             let email = escaped(&person.email);
             settings.totp_secret =
                 Generator::new(&self.context.secret, person.id, seed(person, login)).base32();
@@ -124,7 +124,10 @@ impl Service {
 
     /// Counts the attempt, and fetches the identity provider's configuration.
     async fn provider(&self, attempt: &Attempt<'_>) -> Result<Provider<'_>, Status> {
-        if site::of(&*self.context.read().await?).provider.is_none() {
+        if site::current(&*self.context.read().await?)
+            .provider
+            .is_none()
+        {
             return Err(status::precondition(
                 "NO_PROVIDER",
                 "this site has no identity provider".to_owned(),

@@ -382,7 +382,7 @@ impl Attempt<'_> {
     fn preview(&self, state: &State) -> Result<Option<State>, Status> {
         match self.step(state, true)? {
             Step::Propose(command) => match version::needed(&command) {
-                needed if needed > version::of(state) => {
+                needed if needed > version::current(state) => {
                     Err(propose::Error::TooNew(needed).status())
                 }
                 _ => apply::previewed(state, &command)

@@ -46,7 +46,7 @@ impl NatGatewayService for Service {
     ) -> Reply<v1::ListNatGatewaysResponse> {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
-        let gateways = nat_gateway::of(&state, (Kind::Project, caller.project.0));
+        let gateways = nat_gateway::owned_by(&state, (Kind::Project, caller.project.0));
         let gateways = gateways.filter(|gateway| {
             label::selects(&state, Kind::NatGateway, gateway.id.0, &message.labels)
         });

@@ -104,7 +104,8 @@ fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id:
     };
     let counts = [state, after].map(|state| address::of_project(state, id).count());
     add("addresses", ADDRESS, quota.addresses_max(), counts);
-    let counts = [state, after].map(|state| exposed_port::of(state, (Kind::Project, id.0)).count());
+    let counts =
+        [state, after].map(|state| exposed_port::owned_by(state, (Kind::Project, id.0)).count());
     add(
         "exposed_ports",
         EXPOSED_PORT,

@@ -105,7 +105,7 @@ fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Sta
     changes.retain(|change| change.before_nanos != change.after_nanos);
     changes.sort_by_key(|change| Reverse(change.after_nanos.abs_diff(change.before_nanos)));
     Ok(v1::PricePreview {
-        month: UtcMonth::of(state.time).to_string(),
+        month: UtcMonth::containing(state.time).to_string(),
         effective_from_ms: book
             .versions
             .last()

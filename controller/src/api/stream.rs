@@ -63,7 +63,7 @@ fn traffic(state: &State, instance: &Instance, kind: &Kind) -> Option<StreamTraf
         _ => false,
     };
     let size = state.instance_types.get(&instance.instance_type);
-    (is_unbounded && version::of(state) >= version::V3).then(|| StreamTraffic {
+    (is_unbounded && version::current(state) >= version::V3).then(|| StreamTraffic {
         bandwidth_mbit_per_second: size
             .and_then(|size| size.bandwidth_mbit)
             .unwrap_or_default(),

@@ -53,7 +53,7 @@ fn ports(range: &v1::PortRange) -> Result<Ports, Status> {
 fn prefix(text: &str) -> Result<PublicPrefix, Status> {
     let range: IpPrefix = field::prefix("cidr", text)?;
     match range.address() {
-        IpAddr::V6(address) if range.length() == 64 => Ok(PublicPrefix::of(address)),
+        IpAddr::V6(address) if range.length() == 64 => Ok(PublicPrefix::containing(address)),
         _ => Err(status::invalid(
             "cidr",
             format!("{range} is not an IPv6 /64; of a larger prefix, choose one /64"),
@@ -190,7 +190,7 @@ pub(super) async fn probe_launch(
     requested: &mutate::Change<v1::LaunchInstancesRequest>,
 ) -> Result<(), Status> {
     let state = context.views.now();
-    if uplink::of(&state).external.is_empty() {
+    if uplink::current(&state).external.is_empty() {
         return Ok(());
     }
     // The launch itself reports what is wrong with these names.
@@ -266,7 +266,7 @@ impl UplinkService for Service {
             ));
         }
         if let Change::AddExternal(name, lan) = &change
-            && !uplink::of(&state).external.contains_key(name)
+            && !uplink::current(&state).external.contains_key(name)
         {
             let addresses = lan.range.address().to_bits()..=lan.range.last().to_bits();
             probe(&self.context, &state, lan, addresses.collect()).await?;

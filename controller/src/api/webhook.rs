@@ -55,7 +55,7 @@ fn convert(state: &State, webhook: &Webhook) -> v1::Webhook {
 }
 
 fn list(state: &State, caller: &Caller) -> Response<v1::ListWebhooksResponse> {
-    let networks = books::of(state).webhook_networks.iter();
+    let networks = books::current(state).webhook_networks.iter();
     let networks = networks.filter(|_| caller.is_cluster_admin());
     Response::new(v1::ListWebhooksResponse {
         webhooks: visible(state, caller)

@@ -44,7 +44,7 @@ impl Rule {
     }
 
     /// Looks up a path such as `/nube.v1.ImageService/GetImage`. Also returns the static path.
-    pub fn of(path: &str) -> Option<(&'static str, Self)> {
+    pub fn for_path(path: &str) -> Option<(&'static str, Self)> {
         let row = CALLERS.binary_search_by(|(row, _)| (*row).cmp(path));
         match row {
             Ok(row) => Some((CALLERS[row].0, CALLERS[row].1.into())),

@@ -94,7 +94,7 @@ fn ask(rule: Rule, credentials: &Credentials, wanted: Option<&str>) -> Result<Ca
 
 #[test]
 fn a_method_has_the_rule_of_the_api_and_an_unknown_one_has_none() {
-    let of = |path| Rule::of(path).map(|(_, rule)| rule);
+    let of = |path| Rule::for_path(path).map(|(_, rule)| rule);
     let viewer = Rule::Project(AccessRole::Viewer);
     assert_eq!(of("/nube.v1.ImageService/GetImage"), Some(viewer));
     assert_eq!(of("/grpc.health.v1.Health/Check"), Some(Rule::Anyone));

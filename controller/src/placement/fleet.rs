@@ -39,10 +39,11 @@ impl Hosts {
 }
 
 impl Kept {
-    /// Whether `lacks`, a test of [`uplink::lack`], holds for any host, without visiting them all.
+    /// Whether `lacks`, a test of [`uplink::why_unsuitable`], holds for any host, without visiting them all.
     /// Old agents all lack the same, so one stands for the rest.
     pub fn any_lacks(&self, state: &State, lacks: impl Fn(&Node) -> bool) -> bool {
-        let doubtful = uplink::unfit(state).chain(self.old_agents.first().copied());
+        let doubtful =
+            uplink::hosts_lacking_interfaces(state).chain(self.old_agents.first().copied());
         doubtful.filter_map(|id| state.nodes.get(&id)).any(lacks)
     }
 

@@ -40,7 +40,7 @@ impl Queue for Orders {
     const IN_FLIGHT_MAX: usize = 1;
 
     fn due(state: &State) -> Vec<&Site> {
-        let site = site::of(state);
+        let site = site::current(state);
         let now_s = crate::time::wall().seconds();
         let retry_at = site::certificate(state).and_then(|certificate| certificate.retry_at);
         let is_outdated =
@@ -59,7 +59,7 @@ impl Queue for Orders {
         {
             Ok(Ok(issued)) => issued,
             Ok(Err(error)) => {
-                let can_postpone = version::of(&context.views.now()) >= version::V3;
+                let can_postpone = version::current(&context.views.now()) >= version::V3;
                 match retry_after.load(Ordering::Relaxed) {
                     seconds @ 1.. if can_postpone => {
                         OrderStep::Postponed(format!("{error:#}"), seconds)

@@ -18,9 +18,9 @@ pub fn plan(state: &State, draw: impl FnOnce() -> InitCluster) -> Option<Command
 
 /// Raises the cluster version to the one that all controllers support.
 pub fn raise(state: &State, version: u32) -> Option<Command> {
-    (version > version::of(state)).then_some(Command::RaiseClusterVersion(RaiseClusterVersion {
-        version,
-    }))
+    (version > version::current(state)).then_some(Command::RaiseClusterVersion(
+        RaiseClusterVersion { version },
+    ))
 }
 
 /// Confirms a gap in cluster time, if a synchronized clock shows the same time.
@@ -45,7 +45,7 @@ mod test {
         assert_eq!(confirm_clock(&state, Some(now)), None);
         state.books.put(Books {
             unconfirmed_since: Some(corrected),
-            ..books::of(&state).clone()
+            ..books::current(&state).clone()
         });
         assert_eq!(confirm_clock(&state, None), None);
         assert_eq!(confirm_clock(&state, Some(corrected)), None);

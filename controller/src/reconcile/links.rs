@@ -26,7 +26,7 @@ pub async fn run(context: SharedContext) {
     loop {
         tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
         let state = context.views.now();
-        let uplink = uplink::of(&state);
+        let uplink = uplink::current(&state);
         let is_needed = !uplink.prefixes.is_empty() || !uplink.external.is_empty();
         let inputs = Some((
             state.uplink.digest(),
@@ -63,7 +63,7 @@ async fn survey(context: &Context, state: &State) -> Survey {
 }
 
 async fn add_hosts(context: &Context, state: &State, survey: &mut Survey) {
-    let uplink = uplink::of(state);
+    let uplink = uplink::current(state);
     for node in state.hosts() {
         let last_seen = uplink.survey.hosts.get(&node.facts.id);
         let mut links = last_seen.cloned().unwrap_or_default();
@@ -85,7 +85,7 @@ async fn add_hosts(context: &Context, state: &State, survey: &mut Survey) {
 
 /// Probes the addresses that guests would get next, and those that were occupied before.
 async fn add_occupied_addresses(context: &Context, state: &State, survey: &mut Survey) {
-    let uplink = uplink::of(state);
+    let uplink = uplink::current(state);
     for external in uplink.external.values() {
         let lan = &external.lan;
         let occupied = uplink.survey.occupied.iter().copied();
@@ -121,7 +121,7 @@ async fn add_controllers(state: &State, survey: &mut Survey) {
                 tracing::warn!(name, %error, "cannot resolve a controller");
                 survey
                     .controllers
-                    .extend(&uplink::of(state).survey.controllers);
+                    .extend(&uplink::current(state).survey.controllers);
             }
         }
     }

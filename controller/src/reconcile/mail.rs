@@ -82,7 +82,7 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    let site = site::of(&state).clone();
+    let site = site::current(&state).clone();
     drop(state);
     let server = site.mail.as_ref().ok_or("there is no mail server")?;
     let from = Mailbox::new(Some(site.title().to_owned()), server.from.parse()?);

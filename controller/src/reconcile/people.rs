@@ -20,7 +20,7 @@ impl Queue for Checks {
 
     /// Selects people with something to lose: a login, an access key or an invitation they sent.
     fn due(state: &State) -> Vec<&Person> {
-        let Some(provider) = &site::of(state).provider else {
+        let Some(provider) = &site::current(state).provider else {
             return Vec::new();
         };
         let senders = state

@@ -58,7 +58,7 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
     for instance in waiting {
         let request = placement::current_request(state, instance);
         let lacks = |node: &Node| {
-            uplink::lack(state, node, instance.network, &instance.instance_type).is_some()
+            uplink::why_unsuitable(state, node, instance.network, &instance.instance_type).is_some()
         };
         let skips_some = index.any_lacks(state, lacks);
         let fleet = &mut index.fleet;

@@ -117,7 +117,7 @@ fn place(
     let extras = template.extras();
     let mut kept = hosts.at(state);
     let lacks = |node: &Node| {
-        uplink::lack(state, node, template.network, &template.instance_type).is_some()
+        uplink::why_unsuitable(state, node, template.network, &template.instance_type).is_some()
     };
     // If no host fits, `apply` refuses. A lack of capacity would make an update delete a member.
     let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);

@@ -141,7 +141,7 @@ impl Proposer {
         command: Command,
     ) -> Result<Committed, Error> {
         let needed = version::needed(&command);
-        if needed > version::of(&self.views.now()) {
+        if needed > version::current(&self.views.now()) {
             return Err(Error::TooNew(needed));
         }
         let envelope = Envelope {
@@ -292,7 +292,7 @@ impl Proposer {
         let parent = trace::parent_of(&tracing::Span::current()).and_then(|text| text.parse().ok());
         let is_streamed = parent.is_none()
             && proposal.envelope.len() <= STREAMED_BYTES_MAX
-            && version::of(&self.views.now()) >= STREAM_VERSION;
+            && version::current(&self.views.now()) >= STREAM_VERSION;
         let answer = if is_streamed {
             self.forwarder.propose(to, proposal).await
         } else {

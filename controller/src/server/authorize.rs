@@ -198,7 +198,7 @@ impl Call {
         let connection = info.map(|info| info.get_ref().clone());
         let remote = connection.as_ref().map(Connection::remote);
         Self {
-            rule: Rule::of(request.uri().path()),
+            rule: Rule::for_path(request.uri().path()),
             credentials,
             project: text(PROJECT_METADATA),
             source: remote.map(|address| address.ip().to_string()),

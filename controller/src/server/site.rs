@@ -23,9 +23,9 @@ pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
     let mut tried_at = Instant::now();
     loop {
         let state = context.views.now();
-        let url = Url::parse(&site::of(&state).url)
+        let url = Url::parse(&site::current(&state).url)
             .ok()
-            .filter(|_| !site::of(&state).acme.is_empty());
+            .filter(|_| !site::current(&state).acme.is_empty());
         let certificate = site::certificate(&state).cloned();
         drop(state);
         if certificate != presented {

@@ -45,7 +45,7 @@ pub fn fingerprint(public_key: &str) -> String {
 }
 
 fn labels(state: &State, kind: Kind, id: u64) -> Labels {
-    state::label::of(state, kind, id).clone()
+    state::label::labels_of(state, kind, id).clone()
 }
 
 /// An instance type with its current price for a project.
@@ -55,7 +55,7 @@ pub fn instance_type(
     size: &state::InstanceType,
 ) -> v1::InstanceType {
     let limits = size.disk_limits.unwrap_or_default();
-    let aliases = state::books::of(state).type_aliases.iter();
+    let aliases = state::books::current(state).type_aliases.iter();
     v1::InstanceType {
         name: size.name.clone(),
         vcpus: size.vcpus,
@@ -248,8 +248,8 @@ pub fn project(state: &State, project: &state::Project) -> v1::Project {
             ssh_keys: keys as u64,
             images: images as u64,
             addresses: addresses as u64,
-            exposed_ports: state::exposed_port::of(state, (Kind::Project, project.id.0)).count()
-                as u64,
+            exposed_ports: state::exposed_port::owned_by(state, (Kind::Project, project.id.0))
+                .count() as u64,
             image_mib: state::upload::bytes(state, project).div_ceil(1024 * 1024),
         }),
         created_at_ms: project.created_at.0,

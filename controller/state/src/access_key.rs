@@ -55,7 +55,7 @@ impl Record for AccessKey {
         self.id
     }
     fn references(&self) -> Vec<Reference> {
-        vec![OnDelete::Ends.of(Kind::Principal, self.principal.0)]
+        vec![OnDelete::Ends.reference_to(Kind::Principal, self.principal.0)]
     }
     fn referrer(&self) -> Referrer {
         Referrer {

@@ -90,8 +90,8 @@ impl Account {
     }
 
     fn vat_as(&self, state: &State, buyer: Option<&Party>) -> Vat {
-        let seller = books::of(state).seller.as_deref();
-        match version::of(state) >= version::ACCOUNTING {
+        let seller = books::current(state).seller.as_deref();
+        match version::current(state) >= version::ACCOUNTING {
             true => Vat::between(seller, buyer, self.vat_rate),
             false => Vat::by_place(seller, buyer, self.vat_rate, |party| &party.country),
         }
@@ -112,7 +112,7 @@ pub struct AddCredit {
 }
 
 /// Returns a copy of the account, with defaults if there is no record.
-pub fn of(state: &State, project: ProjectId) -> Account {
+pub fn get_or_default(state: &State, project: ProjectId) -> Account {
     state.accounts.get(&project).cloned().unwrap_or(Account {
         project,
         last_name: None,
@@ -145,11 +145,11 @@ pub(crate) fn forget_project(state: &mut State, project: &Project, admins: Vec<S
             .next()
             .is_some()
         || state.accounts.get(&project.id).is_some();
-    if has_history && version::of(state) >= version::BILLING {
+    if has_history && version::current(state) >= version::BILLING {
         budget::act_and_waive(state, project.id);
         state.accounts.put(Account {
             last_name: Some(project.name.clone()),
-            last_admins: if version::of(state) >= version::V3 {
+            last_admins: if version::current(state) >= version::V3 {
                 admins
             } else {
                 Vec::new()
@@ -191,7 +191,7 @@ pub(crate) fn set_seller(state: &mut State, seller: &Seller) -> Result<Outcome, 
 
 /// Details that a tenant has entered need approval as soon as they lower VAT.
 fn ask_for_approval_if_needed(state: &mut State, project: ProjectId) {
-    let mut account = of(state, project);
+    let mut account = get_or_default(state, project);
     if account.buyer_lowers_vat(state) {
         let entered = account.buyer.take();
         account.pending_buyer = account.pending_buyer.or(entered);
@@ -222,7 +222,7 @@ pub(crate) fn request_buyer(
     buyer: Option<Box<Party>>,
 ) -> Result<Outcome, Refusal> {
     project::find(state, project)?;
-    let mut account = of(state, project);
+    let mut account = get_or_default(state, project);
     if let Some(buyer) = &buyer {
         buyer.check().map_err(broken)?;
         // The operator's override may end later.
@@ -235,7 +235,7 @@ pub(crate) fn request_buyer(
         };
         if !is_lower(&account) && !is_lower(&automatic) {
             set_buyer(state, project, buyer.clone())?;
-            if version::of(state) >= version::V3 {
+            if version::current(state) >= version::V3 {
                 state
                     .accounts
                     .update(&project, |account| account.is_buyer_unapproved = true);
@@ -280,7 +280,7 @@ pub(crate) fn suspend(
 ) -> Result<Outcome, Refusal> {
     project::find(state, project)?;
     party::check_text("reason", reason.as_deref().unwrap_or_default()).map_err(broken)?;
-    if of(state, project).suspension != reason {
+    if get_or_default(state, project).suspension != reason {
         budget::change(state, project, |account| {
             account.suspension.clone_from(&reason)
         });
@@ -306,13 +306,13 @@ pub(crate) fn check_amount(state: &State, amount: Nanos) -> Result<(), Refusal> 
 
 pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outcome, Refusal> {
     // What a deleted project has left can be paid back.
-    let is_refund = command.amount.0 < 0 && version::of(state) >= version::ACCOUNTING;
+    let is_refund = command.amount.0 < 0 && version::current(state) >= version::ACCOUNTING;
     if !is_refund || state.accounts.get(&command.project).is_none() {
         project::find(state, command.project)?;
     }
     check_amount(state, command.amount)?;
     party::check_text("note", &command.note).map_err(broken)?;
-    let mut credit = of(state, command.project).credit;
+    let mut credit = get_or_default(state, command.project).credit;
     let part = match command.is_granted {
         true => &mut credit.granted,
         false => &mut credit.paid,
@@ -348,7 +348,7 @@ pub(crate) fn note_buyer(state: &State, project: ProjectId, buyer: impl AsRef<Pa
 }
 
 pub(crate) fn note_request(state: &State, project: ProjectId, buyer: Option<Box<Party>>) -> Note {
-    match (buyer, of(state, project).pending_buyer) {
+    match (buyer, get_or_default(state, project).pending_buyer) {
         (Some(buyer), None) => note_buyer(state, project, buyer),
         (_, Some(pending)) => {
             let detail = format!("{}, {} {}", pending.name, pending.country, pending.vat_id);

@@ -92,7 +92,7 @@ owned_resource!(Address, AddressId, by_name: by_name, refers: references);
 
 fn references(address: &Address) -> Vec<Reference> {
     let target = address.target.map(AddressTarget::key);
-    Vec::from_iter(target.map(|(kind, digits)| OnDelete::Ends.of(kind, digits)))
+    Vec::from_iter(target.map(|(kind, digits)| OnDelete::Ends.reference_to(kind, digits)))
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a Address> {

@@ -209,7 +209,7 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
     let number = resource::get::<crate::Network>(state, &instance.network)?.number;
     let prefix = new
         .prefix
-        .filter(|prefix| crate::uplink::of(state).prefixes.contains_key(prefix));
+        .filter(|prefix| crate::uplink::current(state).prefixes.contains_key(prefix));
     instance.mtu = new.mtu;
     instance.public_ipv6 = prefix.map(|prefix| prefix.address(number, instance.address.into()));
     network::touch(state, instance.network);

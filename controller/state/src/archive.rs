@@ -181,7 +181,7 @@ pub fn events(state: &State) -> impl Iterator<Item = &Archive> {
 
 /// Returns the next rows to archive, if any are due.
 pub fn plan(state: &State) -> Option<Batch> {
-    let (contents, dropped) = match books::of(state).closing {
+    let (contents, dropped) = match books::current(state).closing {
         Some(Closing::Archiving(first)) => {
             next_labels(state).unwrap_or_else(|| next_usage(state, first))
         }
@@ -224,9 +224,9 @@ fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
 
 /// Returns the next invoices to archive. The newest stays, because the next is chained to it.
 fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
-    let sealed = books::of(state)
+    let sealed = books::current(state)
         .sealed
-        .filter(|_| version::of(state) >= version::ACCOUNTING)?;
+        .filter(|_| version::current(state) >= version::ACCOUNTING)?;
     let kept_from = UtcMonth(sealed.next().0.saturating_sub(INVOICE_OPEN_MONTHS)).first_day();
     let count = state
         .invoices
@@ -259,7 +259,7 @@ fn next_events(state: &State) -> Option<(Contents, Dropped)> {
     let id = |event: &&Event| (event.index, event.ordinal);
     let dropped = Dropped::Events(id(old.first()?), id(old.last()?));
     let today = events(state).take_while(|archive| state.time.since_ms(archive.until) < 86_400_000);
-    if version::of(state) < version::BILLING || today.count() >= EVENT_FILES_PER_DAY {
+    if version::current(state) < version::BILLING || today.count() >= EVENT_FILES_PER_DAY {
         return None;
     }
     let contents = Contents {
@@ -341,7 +341,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             until,
             next,
         } => {
-            let is_archiving = matches!(books::of(state).closing, Some(Closing::Archiving(_)));
+            let is_archiving = matches!(books::current(state).closing, Some(Closing::Archiving(_)));
             if !is_archiving || *until != books::sealed_until(state) {
                 return Err(closing::stale());
             }
@@ -395,7 +395,7 @@ fn bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey
     let keys = runs.map(|run| (run.project, run.key()));
     let none = (ProjectId(0), (Subject::FIRST, 0));
     let bounds = keys.clone().min().zip(keys.max()).unwrap_or((none, none));
-    (version::of(state) >= version::ACCOUNTING).then_some(bounds)
+    (version::current(state) >= version::ACCOUNTING).then_some(bounds)
 }
 
 /// Drops the invoices up to the number `last`, and returns the end of their newest month.

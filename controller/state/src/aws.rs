@@ -35,12 +35,12 @@ impl Record for AwsSettings {
 }
 
 /// Returns the settings, or the defaults if none were stored.
-pub fn of(state: &State) -> AwsSettings {
+pub fn current(state: &State) -> AwsSettings {
     state.aws.get(&0).cloned().unwrap_or_default()
 }
 
 pub(crate) fn update(state: &mut State, change: &AwsSettings) -> Result<Outcome, Refusal> {
-    let mut settings = of(state);
+    let mut settings = current(state);
     let mut count = 0_usize;
     for (aliases, changed) in [
         (&mut settings.zones, &change.zones),

@@ -143,8 +143,8 @@ owned_resource!(Backup, BackupId, by_name: by_name, takes: takes, refers: refere
 fn references(backup: &Backup) -> Vec<Reference> {
     let image = backup
         .image
-        .map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
-    let origin = OnDelete::Outlives.of(backup.origin.kind(), backup.origin.digits());
+        .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id.0));
+    let origin = OnDelete::Outlives.reference_to(backup.origin.kind(), backup.origin.digits());
     image.into_iter().chain([origin]).collect()
 }
 

@@ -66,7 +66,7 @@ impl Record for Books {
 }
 
 /// Returns the cluster's books, or the defaults if none were stored.
-pub fn of(state: &State) -> &Books {
+pub fn current(state: &State) -> &Books {
     static DEFAULTS: Books = Books {
         seller: None,
         retired_types: BTreeSet::new(),
@@ -84,14 +84,14 @@ pub fn of(state: &State) -> &Books {
 }
 
 pub(crate) fn update(state: &mut State, change: impl FnOnce(&mut Books)) {
-    let mut books = of(state).clone();
+    let mut books = current(state).clone();
     change(&mut books);
     state.books.put(books);
 }
 
 /// Returns the instant before which usage can no longer change.
 pub fn sealed_until(state: &State) -> TimestampMs {
-    of(state).sealed.map_or(TimestampMs(0), UtcMonth::end)
+    current(state).sealed.map_or(TimestampMs(0), UtcMonth::end)
 }
 
 /// Returns the oldest month that is not sealed.
@@ -99,13 +99,13 @@ pub fn first_open(state: &State) -> UtcMonth {
     let created = state
         .cluster
         .map_or(state.time, |cluster| cluster.created_at);
-    let sealed = of(state).sealed;
-    sealed.map_or_else(|| UtcMonth::of(created), UtcMonth::next)
+    let sealed = current(state).sealed;
+    sealed.map_or_else(|| UtcMonth::containing(created), UtcMonth::next)
 }
 
 /// Returns the oldest month for which the project is not invoiced.
 pub fn first_uninvoiced(state: &State, project: ProjectId) -> UtcMonth {
-    match (of(state).sealed, of(state).closing) {
+    match (current(state).sealed, current(state).closing) {
         (Some(sealed), Some(Closing::Invoicing(last))) if Some(project) > last => sealed,
         _ => first_open(state),
     }

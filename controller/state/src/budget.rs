@@ -123,8 +123,8 @@ pub fn spent(state: &State, project: ProjectId, month: UtcMonth) -> Nanos {
 
 /// Returns the net charges of all months that are not invoiced.
 pub fn uninvoiced(state: &State, project: ProjectId) -> Nanos {
-    let months = books::first_uninvoiced(state, project).through(UtcMonth::of(state.time));
-    let charged = |month| statement::net(account::charge::of(state, project, month));
+    let months = books::first_uninvoiced(state, project).through(UtcMonth::containing(state.time));
+    let charged = |month| statement::net(account::charge::in_month(state, project, month));
     months
         .map(|month| spent(state, project, month).saturating_add(charged(month)))
         .sum()
@@ -140,7 +140,7 @@ pub fn credit_left(state: &State, account: &Account) -> Nanos {
 /// Returns the strongest action that applies now.
 pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
-    let month = account.months.get(&UtcMonth::of(state.time));
+    let month = account.months.get(&UtcMonth::containing(state.time));
     let reached = month.into_iter().flat_map(|month| &month.reached);
     let exhausted = (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
     reached
@@ -159,7 +159,7 @@ pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refus
     if in_force(state, project) < Some(Action::Refuse) {
         return Ok(());
     }
-    let account = account::of(state, project);
+    let account = account::get_or_default(state, project);
     let why = match account.is_exhausted {
         _ if account.suspension.is_some() => "the operator has suspended it; contact support",
         true => "its prepaid credit is used up; ask the operator to add credit",
@@ -180,7 +180,7 @@ fn newly_reached(state: &State, account: &Account) -> Vec<Notice> {
         return notices;
     }
     if let Some(budget) = &account.budget {
-        for month in books::first_open(state).through(UtcMonth::of(state.time)) {
+        for month in books::first_open(state).through(UtcMonth::containing(state.time)) {
             let reached = account
                 .months
                 .get(&month)
@@ -241,9 +241,9 @@ pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
                 waive(state, (project, month), excess, |record| &mut record.waived);
             }
             Notice::CreditExhausted => {
-                let open = books::first_open(state).through(UtcMonth::of(state.time));
+                let open = books::first_open(state).through(UtcMonth::containing(state.time));
                 for month in open.rev() {
-                    let left = credit_left(state, &account::of(state, project));
+                    let left = credit_left(state, &account::get_or_default(state, project));
                     let excess = Nanos(0).saturating_sub(left);
                     waive(state, (project, month), excess, |record| {
                         &mut record.waived_for_credit
@@ -274,7 +274,7 @@ fn waive(
 
 /// Carries out the limits that were newly reached, and returns them.
 fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
-    let mut account = account::of(state, project);
+    let mut account = account::get_or_default(state, project);
     let notices = newly_reached(state, &account);
     if notices.is_empty() {
         return notices;
@@ -333,7 +333,7 @@ pub(crate) fn stop_all(state: &mut State, project: ProjectId) {
 /// Changes an account. The old limits act first, so that their excess is waived.
 pub(crate) fn change(state: &mut State, project: ProjectId, edit: impl FnOnce(&mut Account)) {
     act_and_waive(state, project);
-    let mut account = account::of(state, project);
+    let mut account = account::get_or_default(state, project);
     edit(&mut account);
     state.accounts.put(account);
     review(state, project);
@@ -342,9 +342,9 @@ pub(crate) fn change(state: &mut State, project: ProjectId, edit: impl FnOnce(&m
 /// Lifts the limits that no longer apply, and carries out those that do. Nothing is waived: a
 /// lower limit must not cancel earlier usage.
 pub(crate) fn review(state: &mut State, project: ProjectId) {
-    let mut account = account::of(state, project);
+    let mut account = account::get_or_default(state, project);
     account.is_exhausted &= account.is_prepaid && credit_left(state, &account).0 <= 0;
-    let now = UtcMonth::of(state.time);
+    let now = UtcMonth::containing(state.time);
     if let Some(month) = account.months.get_mut(&now) {
         let spent = spent(state, project, now);
         let applies = |budget: &Budget, threshold: &Threshold| {
@@ -374,7 +374,7 @@ pub(crate) fn set(
     project::find(state, project)?;
     budget.as_ref().map_or(Ok(()), Budget::check)?;
     let first = books::first_open(state);
-    let now = UtcMonth::of(state.time);
+    let now = UtcMonth::containing(state.time);
     act_and_waive(state, project);
     let still_waived = budget
         .as_ref()
@@ -399,7 +399,7 @@ pub(crate) fn set(
 /// Returns what a new budget still keeps off the current month's bill. Otherwise a tenant could
 /// compute for free by reaching and raising a limit in turn.
 fn past_limit(state: &State, project: ProjectId, budget: &Budget) -> Option<Nanos> {
-    let month = UtcMonth::of(state.time);
+    let month = UtcMonth::containing(state.time);
     let stop = budget
         .thresholds
         .iter()

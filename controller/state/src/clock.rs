@@ -15,7 +15,7 @@ pub const GAP_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Returns the time before the earliest gap that is not confirmed.
 pub fn unconfirmed_since(state: &State) -> Option<TimestampMs> {
-    books::of(state).unconfirmed_since
+    books::current(state).unconfirmed_since
 }
 
 /// Moves cluster time to an entry's timestamp.
@@ -23,7 +23,7 @@ pub(crate) fn advance(state: &mut State, to: TimestampMs) {
     let before = state.time;
     state.time = before.max(to);
     if to.since_ms(before) > GAP_MS_MAX
-        && version::of(state) >= version::CONTINUITY
+        && version::current(state) >= version::CONTINUITY
         && unconfirmed_since(state).is_none()
     {
         books::update(state, |books| books.unconfirmed_since = Some(before));

@@ -81,13 +81,13 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
     }
     let month = books::first_open(state);
     let overdue_ms = state.time.since_ms(month.end());
-    if overdue_ms < GRACE_MS || books::of(state).confirmed >= Some(month) {
+    if overdue_ms < GRACE_MS || books::current(state).confirmed >= Some(month) {
         return None;
     }
     if let Some(why) = invoice::vat::obstacle(state, month) {
         return Some(why);
     }
-    if Some(month) < books::of(state).upgraded_in {
+    if Some(month) < books::current(state).upgraded_in {
         return Some("it ended before the upgrade that introduced invoices".to_owned());
     }
     if clock::unconfirmed_since(state).is_some() {
@@ -108,7 +108,7 @@ pub fn blocked(state: &State, leading_ms: u64) -> Option<String> {
 
 /// Holds the past months when invoices become available, as no seller could be set before.
 pub(crate) fn hold_past_months(state: &mut State) {
-    let month = UtcMonth::of(state.time);
+    let month = UtcMonth::containing(state.time);
     if books::first_open(state) < month {
         books::update(state, |books| books.upgraded_in = Some(month));
     }
@@ -119,12 +119,12 @@ pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
     if invoice::numbering::is_awaited(state) {
         return Vec::new();
     }
-    let books = books::of(state);
+    let books = books::current(state);
     if let (Some(month), Some(Closing::Invoicing(after))) = (books.sealed, books.closing) {
         return invoices(state, month, after);
     }
     let month = books::first_open(state);
-    if version::of(state) < version::BILLING
+    if version::current(state) < version::BILLING
         || state.time.since_ms(month.end()) < GRACE_MS
         || blocked(state, leading_ms).is_some()
     {
@@ -171,7 +171,7 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
     let mut weight = 0;
     let mut statements = statements(state, month);
     for &account::Account { project, .. } in state.accounts.iter() {
-        let charges = account::charge::of(state, project, month);
+        let charges = account::charge::in_month(state, project, month);
         statements
             .entry(project)
             .or_default()
@@ -199,7 +199,7 @@ pub(crate) fn stale() -> Refusal {
 }
 
 pub(crate) fn seal(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusal> {
-    let is_invoicing = matches!(books::of(state).closing, Some(Closing::Invoicing(_)));
+    let is_invoicing = matches!(books::current(state).closing, Some(Closing::Invoicing(_)));
     let is_due = state.time.since_ms(month.end()) >= GRACE_MS;
     if month != books::first_open(state) || is_invoicing || !is_due {
         return Err(stale());
@@ -214,7 +214,7 @@ pub(crate) fn seal(state: &mut State, month: UtcMonth) -> Result<Outcome, Refusa
 }
 
 pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcome, Refusal> {
-    let books = books::of(state);
+    let books = books::current(state);
     let month = command.month;
     let is_new = |project: &ProjectId| Some(*project) > command.after;
     if (books.sealed, books.closing) != (Some(month), Some(Closing::Invoicing(command.after)))
@@ -224,7 +224,7 @@ pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcom
         return Err(stale());
     }
     for (project, items) in &command.statements {
-        let credit = account::of(state, *project).credit;
+        let credit = account::get_or_default(state, *project).credit;
         invoice::issue(state, (*project, month), items, credit, None);
     }
     let last = command.statements.keys().next_back().copied();

@@ -160,7 +160,7 @@ impl Note {
         Self::new(action, N::KIND, id, name_of::<N>(state, id))
     }
 
-    pub(crate) fn of(mut self, project: impl Into<Option<ProjectId>>) -> Self {
+    pub(crate) fn in_project(mut self, project: impl Into<Option<ProjectId>>) -> Self {
         self.project = project.into();
         self
     }

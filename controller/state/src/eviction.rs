@@ -242,8 +242,8 @@ fn check_new_host(
     if !volume::of_instance(state, instance.id).all(|volume| volume.backend.is_on(to)) {
         return Err(stale("it lacks the backend of a volume".to_owned()));
     }
-    let links = crate::uplink::lack(state, to, instance.network, &instance.instance_type);
-    if let Some(why) = crate::hardware::lack(to, instance.hardware_needed()).or(links) {
+    let links = crate::uplink::why_unsuitable(state, to, instance.network, &instance.instance_type);
+    if let Some(why) = crate::hardware::why_unsuitable(to, instance.hardware_needed()).or(links) {
         return Err(stale(why.to_owned()));
     }
     let used = state.node_use(command.to);

@@ -75,7 +75,7 @@ owned_resource!(ExposedPort, ExposedPortId, refers: references);
 
 fn references(exposed: &ExposedPort) -> Vec<Reference> {
     let (kind, id) = exposed.target.key();
-    vec![OnDelete::Ends.of(kind, id)]
+    vec![OnDelete::Ends.reference_to(kind, id)]
 }
 
 impl Service {
@@ -138,7 +138,7 @@ pub fn place(state: &State, target: AddressTarget) -> Option<Place<'_>> {
 }
 
 /// Returns the exposed ports of a project, a network or a target, in id order.
-pub fn of(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &ExposedPort> {
+pub fn owned_by(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &ExposedPort> {
     let keys = (owner, ExposedPortId(0))..=(owner, ExposedPortId(u64::MAX));
     state
         .derived
@@ -149,7 +149,7 @@ pub fn of(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &ExposedPor
 }
 
 pub fn find(state: &State, target: AddressTarget, service: Service) -> Option<&ExposedPort> {
-    of(state, target.key()).find(|exposed| exposed.service == service)
+    owned_by(state, target.key()).find(|exposed| exposed.service == service)
 }
 
 fn check_target<'a>(state: &'a State, command: &ExposePort) -> Result<Place<'a>, Refusal> {
@@ -194,7 +194,7 @@ fn target_conflict(target: AddressTarget, name: &Name, why: String) -> Refusal {
 /// ranges to callers who ask for their ports. The search starts at a random port, so that a port
 /// is rarely reused soon.
 fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32, u16), Refusal> {
-    let mut ranges = uplink::of(state).port_ranges.clone();
+    let mut ranges = uplink::current(state).port_ranges.clone();
     let offered =
         Vec::from_iter(ranges.iter().take(5).map(|range| range.ports.to_string())).join(", ");
     ranges.retain(|range| command.public_port.is_none_or(|port| range.ports.has(port)));
@@ -209,7 +209,7 @@ fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32
             range.ports.last - range.ports.first,
         ))
     });
-    let neighbors = of(state, (Kind::Network, place.network.0))
+    let neighbors = owned_by(state, (Kind::Network, place.network.0))
         .filter(|exposed| exposed.service.is_udp == command.service.is_udp);
     let used_in_network = Vec::from_iter(neighbors.map(|exposed| exposed.public_port));
     let mut candidates = ranges.iter().flat_map(|range| {
@@ -269,7 +269,7 @@ pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome,
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
     budget::admit(state, command.project)?;
-    let count = of(state, (Kind::Project, command.project.0)).count() as u64;
+    let count = owned_by(state, (Kind::Project, command.project.0)).count() as u64;
     project::check_one_more(
         state,
         command.project,
@@ -277,7 +277,7 @@ pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome,
         count,
         project::Quota::exposed_ports_max,
     )?;
-    let count = of(state, (Kind::Network, place.network.0)).count();
+    let count = owned_by(state, (Kind::Network, place.network.0)).count();
     resource::check_room(
         "exposed ports of a network",
         count,
@@ -341,7 +341,7 @@ pub(crate) fn unexpose(
 }
 
 pub(crate) fn forget_target(state: &mut State, target: AddressTarget) {
-    for id in Vec::from_iter(of(state, target.key()).map(|exposed| exposed.id)) {
+    for id in Vec::from_iter(owned_by(state, target.key()).map(|exposed| exposed.id)) {
         remove(state, id);
     }
 }

@@ -34,7 +34,7 @@ impl Record for Gateway {
     fn references(&self) -> Vec<Reference> {
         Vec::from_iter(
             self.network
-                .map(|id| OnDelete::Ends.of(Kind::Network, id.0)),
+                .map(|id| OnDelete::Ends.reference_to(Kind::Network, id.0)),
         )
     }
     fn referrer(&self) -> Referrer {

@@ -92,7 +92,7 @@ pub fn has_current_agent(node: &Node) -> bool {
 }
 
 /// Returns why a host cannot run this hardware, or `None` if it can.
-pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
+pub fn why_unsuitable(node: &Node, hardware: Hardware) -> Option<&'static str> {
     let has = |driver| node.facts.drivers.iter().any(|name| name == driver);
     if hardware.version >= VERSION_DEVICES && !has(DRIVER) {
         Some("its agent is too old for hardware version 2")
@@ -107,7 +107,7 @@ pub fn lack(node: &Node, hardware: Hardware) -> Option<&'static str> {
 
 /// Returns the highest hardware version that the cluster version allows.
 pub fn latest_version(state: &State) -> u32 {
-    match version::of(state) {
+    match version::current(state) {
         version::V3.. => VERSION_SEED_CD,
         version::HARDWARE => VERSION_DEVICES,
         _ => VERSION_FIRST,
@@ -120,7 +120,7 @@ pub(crate) fn at_launch(state: &State, node: NodeId, devices: Devices) -> Hardwa
     (VERSION_DEVICES..=latest_version(state))
         .rev()
         .map(|version| Hardware { version, devices })
-        .find(|hardware| host.is_some_and(|host| lack(host, *hardware).is_none()))
+        .find(|hardware| host.is_some_and(|host| why_unsuitable(host, *hardware).is_none()))
         .unwrap_or(oldest(devices))
 }
 
@@ -175,7 +175,7 @@ pub(crate) fn set(
     let is_new = hardware != instance.hardware();
     if let Some(why) = host
         .filter(|_| is_new)
-        .and_then(|host| lack(host, hardware))
+        .and_then(|host| why_unsuitable(host, hardware))
     {
         return refuse(format!(
             "cannot get this hardware on its host: {why}; ask the operator to move it"

@@ -436,7 +436,7 @@ fn remove(state: &mut State, id: ImageId) {
 
 /// The other projects that use a deleted image pay for it from now on.
 fn notify_users(state: &mut State, image: &Image) {
-    if crate::version::of(state) < crate::version::V3 {
+    if crate::version::current(state) < crate::version::V3 {
         return;
     }
     let users = state.derived.files.users(image.id);

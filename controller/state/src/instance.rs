@@ -217,21 +217,22 @@ fn references(instance: &Instance) -> Vec<Reference> {
         references.extend(
             images
                 .into_iter()
-                .map(|id| OnDelete::Blocks.of(Kind::Image, id)),
+                .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id)),
         );
     }
     // A deleted instance keeps its port until its host has removed it.
     if instance.holds_place() {
-        references.push(OnDelete::Blocks.of(Kind::Network, instance.network.0));
+        references.push(OnDelete::Blocks.reference_to(Kind::Network, instance.network.0));
         let groups = instance.security_groups.iter();
-        references.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
+        references
+            .extend(groups.map(|id| OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0)));
     }
     let group = instance
         .scaling_group
         .filter(|_| instance.desired != DesiredState::Deleted);
-    references.extend(group.map(|id| OnDelete::Ends.of(Kind::ScalingGroup, id.0)));
+    references.extend(group.map(|id| OnDelete::Ends.reference_to(Kind::ScalingGroup, id.0)));
     let keys = instance.ssh_keys.iter();
-    references.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
+    references.extend(keys.map(|id| OnDelete::Outlives.reference_to(Kind::SshKey, id.0)));
     references
 }
 
@@ -263,7 +264,7 @@ impl Instance {
 
     pub(crate) fn entry(&self) -> Option<Entry> {
         self.public_ipv6
-            .map(|address| Entry::Prefix(PublicPrefix::of(address)))
+            .map(|address| Entry::Prefix(PublicPrefix::containing(address)))
     }
 
     pub fn hardware(&self) -> Hardware {
@@ -473,7 +474,7 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
     // After a live move, the same process goes on serving.
     let has_moved_live = before.is_some_and(|before| before.node != instance.node)
         && instance.state == InstanceState::Running
-        && crate::version::of(state) >= crate::version::CONTINUITY;
+        && crate::version::current(state) >= crate::version::CONTINUITY;
     if before.is_some_and(|before| before.epoch != instance.epoch) && !has_moved_live {
         load_balancer::forget_of_instance(state, instance.network, instance.id);
     }

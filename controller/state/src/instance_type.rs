@@ -82,7 +82,7 @@ pub fn default_types() -> Vec<InstanceType> {
 }
 
 pub fn is_retired(state: &State, name: &str) -> bool {
-    books::of(state).retired_types.contains(name)
+    books::current(state).retired_types.contains(name)
 }
 
 /// The offered types of the image's family. Some may be too small for it.
@@ -160,7 +160,7 @@ fn asleep_resource(size: &InstanceType) -> String {
 /// Returns what a new container type costs while it sleeps: as much per MiB as the dearest existing
 /// one.
 fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
-    if !new.for_containers || crate::version::of(state) < crate::version::V3 {
+    if !new.for_containers || crate::version::current(state) < crate::version::V3 {
         return None;
     }
     let scaled = |size: &InstanceType| {
@@ -214,13 +214,13 @@ fn check_new(state: &State, size: &InstanceType) -> Result<(), Refusal> {
             format!("`{shown}` exists, and its sizes cannot change; choose another name"),
         )
     } else if size.name.starts_with(nube_types::sleep::RESOURCE_PREFIX)
-        && crate::version::of(state) >= crate::version::SLEEP
+        && crate::version::current(state) >= crate::version::SLEEP
     {
         (
             "name",
             format!("`{shown}` names a price for sleep; choose another family"),
         )
-    } else if books::of(state).type_aliases.contains_key(&size.name) {
+    } else if books::current(state).type_aliases.contains_key(&size.name) {
         ("name", format!("`{shown}` is an alias; remove that first"))
     } else if !(1..=255).contains(&size.vcpus) {
         ("vcpus", format!("{} is not 1 to 255", size.vcpus))
@@ -276,7 +276,7 @@ pub(crate) fn set_retired(
 
 /// The name of the type that a name or an alias stands for.
 pub fn unalias(state: &State, name: String) -> String {
-    books::of(state)
+    books::current(state)
         .type_aliases
         .get(&name)
         .cloned()
@@ -306,7 +306,7 @@ pub(crate) fn set_alias(
         if state.instance_types.get(name).is_none() {
             return Err(Refusal::not_found(Kind::InstanceType, name));
         }
-        let others = books::of(state)
+        let others = books::current(state)
             .type_aliases
             .keys()
             .filter(|other| **other != alias);

@@ -106,7 +106,7 @@ impl Chain {
 
 /// Returns a document without lines, with today's details.
 fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
-    let account = account::of(state, project);
+    let account = account::get_or_default(state, project);
     let vat = account.vat(state);
     let exchange_rate =
         vat::exchange_rate(state, month).filter(|_| matches!(vat, Vat::Standard(_)));
@@ -117,7 +117,7 @@ fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
         month,
         issued: state.time.into(),
         currency: state.prices.currency.clone(),
-        seller: books::of(state).seller.clone(),
+        seller: books::current(state).seller.clone(),
         vat,
         buyer: account.buyer,
         lines: Vec::new(),
@@ -147,7 +147,7 @@ fn fill(state: &State, document: &mut Document, items: &[Item], credit: Credit) 
         let text = format!("{kind} {resource} ({} vCPU, {})", size.vcpus, size.memory);
         Some((resource.clone(), text))
     });
-    document.types = (version::of(state) >= version::ACCOUNTING).then(|| described.collect());
+    document.types = (version::current(state) >= version::ACCOUNTING).then(|| described.collect());
 }
 
 /// Returns what is still to be paid, after credit notes.
@@ -179,16 +179,16 @@ fn without(credit: Credit, used: Credit) -> Credit {
 
 /// Returns the invoice of an open month as it stands, or `None` for other months.
 pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Document> {
-    if month > UtcMonth::of(state.time) {
+    if month > UtcMonth::containing(state.time) {
         return None;
     }
-    let mut credit = account::of(state, project).credit;
+    let mut credit = account::get_or_default(state, project).credit;
     // Earlier open months use credit first.
     let drafts = books::first_uninvoiced(state, project).through(month);
     drafts.fold(None, |_, month| {
         let mut document = blank(state, project, month);
         let mut items = Ledger::live(state, project).items(month);
-        items.extend_from_slice(account::charge::of(state, project, month));
+        items.extend_from_slice(account::charge::in_month(state, project, month));
         fill(state, &mut document, &items, credit);
         credit = without(credit, document.credit_used());
         Some(document)
@@ -268,7 +268,10 @@ pub(crate) fn set_paid(
     is_paid: bool,
 ) -> Result<Outcome, Refusal> {
     let mut invoice = find(state, number)?.clone();
-    if is_paid && invoice.document.is_credit_note() && version::of(state) >= version::ACCOUNTING {
+    if is_paid
+        && invoice.document.is_credit_note()
+        && version::current(state) >= version::ACCOUNTING
+    {
         let rule = format!("{number} is a credit note, which asks for no payment; name an invoice");
         return Err(Refusal::invalid("number", rule));
     }

@@ -216,7 +216,7 @@ pub(crate) fn settle(state: &mut State) {
         }
     }
     touched.extend(std::mem::take(&mut state.derived.files.touched));
-    if version::of(state) < version::ACCOUNTING {
+    if version::current(state) < version::ACCOUNTING {
         return;
     }
     for project in touched {

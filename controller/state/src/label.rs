@@ -87,7 +87,7 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn of(kind: Kind) -> Option<Self> {
+    pub fn for_kind(kind: Kind) -> Option<Self> {
         Watched::label_access(kind).filter(|_| Kind::LABELED.contains(&kind))
     }
 }
@@ -163,13 +163,13 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         }
         Kind::Project if id == project.0 => Target::from_record(project::find(state, project)?),
         Kind::Project => return Err(resource::absent::<crate::Project>(&ProjectId(id))),
-        _ if let Some(access) = Access::of(kind) => (access.find)(state, project, id)?,
+        _ if let Some(access) = Access::for_kind(kind) => (access.find)(state, project, id)?,
         _ => return Err(Refusal::invalid("kind", format!("a {kind} has no labels"))),
     })
 }
 
 /// Returns a resource's labels. They are empty if there is no such resource.
-pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
+pub fn labels_of(state: &State, kind: Kind, id: u64) -> &Labels {
     static NONE: Labels = Labels::new();
     let labels = match kind {
         Kind::Instance => state
@@ -186,7 +186,7 @@ pub fn of(state: &State, kind: Kind, id: u64) -> &Labels {
 
 /// Returns whether the resource has every label of `selector`.
 pub fn selects(state: &State, kind: Kind, id: u64, selector: &Labels) -> bool {
-    selector.is_empty() || label::matches(of(state, kind, id), selector)
+    selector.is_empty() || label::matches(labels_of(state, kind, id), selector)
 }
 
 /// Drops the labels of a resource that is removed.
@@ -200,7 +200,7 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
     } = command;
     let target = find(state, project, kind, id)?;
     resource::check_revision(kind, target.revision, command.if_revision)?;
-    let before = of(state, kind, id).clone();
+    let before = labels_of(state, kind, id).clone();
     let mut labels = before.clone();
     for key in &command.remove {
         labels.remove(key);
@@ -263,7 +263,7 @@ fn touch(state: &mut State, project: ProjectId, kind: Kind, id: u64) {
         Kind::Subnet => touch!(subnets, SubnetId) || touch!(networks, NetworkId),
         Kind::RootDisk | Kind::Port => touch!(instances, InstanceId),
         Kind::Project => touch!(projects, ProjectId),
-        _ => Access::of(kind).is_some_and(|access| (access.touch)(state, id)),
+        _ => Access::for_kind(kind).is_some_and(|access| (access.touch)(state, id)),
     };
     // These may have no record until they are first changed.
     match kind {

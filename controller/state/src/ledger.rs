@@ -104,7 +104,7 @@ pub(crate) fn described_as(subject: Subject) -> Subject {
 
 /// Returns the name and labels of a resource that still exists.
 pub(crate) fn existing(state: &State, subject: Subject) -> Option<(&Name, &Labels)> {
-    let labels = |kind, id| label::of(state, kind, id);
+    let labels = |kind, id| label::labels_of(state, kind, id);
     Some(match subject {
         Subject::Instance(id) | Subject::Disk(id) | Subject::Asleep(id) | Subject::Memory(id) => {
             let instance = state.instances.get(&id)?;
@@ -155,11 +155,11 @@ pub(crate) fn description(state: &State, subject: Subject) -> Option<Description
 /// Stores a billed resource's description. Call it before the resource's record is removed.
 pub(crate) fn keep_description(state: &mut State, subject: impl Into<Subject>) {
     let subject = subject.into();
-    if version::of(state) >= version::BILLING
+    if version::current(state) >= version::BILLING
         && is_needed(state, subject)
         && let Some(mut description) = description(state, subject)
     {
-        if version::of(state) >= version::ACCOUNTING {
+        if version::current(state) >= version::ACCOUNTING {
             let mut runs = subject
                 .with_parts()
                 .filter_map(|part| usage::newest(state, part));
@@ -193,7 +193,8 @@ pub(crate) fn check_share(state: &State, project: ProjectId, parts: u64) -> Resu
         .saturating_mul(instances.unwrap_or_default())
         .saturating_add(HISTORY_BYTES_MIN)
         / parts;
-    if state.derived.totals.bytes(project) < limit || version::of(state) < version::ACCOUNTING {
+    if state.derived.totals.bytes(project) < limit || version::current(state) < version::ACCOUNTING
+    {
         return Ok(());
     }
     let what = "bytes of usage records and deleted resources until their month is invoiced; a \
@@ -331,7 +332,7 @@ impl<'a> Ledger<'a> {
     /// Returns the month's charges if today's resources stay and traffic keeps its average.
     pub fn forecast(self) -> Nanos {
         let state = self.state;
-        let month = UtcMonth::of(state.time);
+        let month = UtcMonth::containing(state.time);
         let mut meter = totals::meter(state, self.project, month, month.end());
         let version = state.prices.version_at(state.time);
         let bytes = self.expected_traffic(month.end().since_ms(state.time));
@@ -342,7 +343,7 @@ impl<'a> Ledger<'a> {
     /// Returns the bytes to expect in this time, at the average of the current month.
     pub fn expected_traffic(self, duration_ms: u64) -> u64 {
         const DAY_MS: u64 = 86_400_000;
-        let month = UtcMonth::of(self.state.time);
+        let month = UtcMonth::containing(self.state.time);
         let sent = u128::from(self.state.derived.totals.traffic(self.project, month));
         // The first minutes of a month say little about the rest.
         let passed_ms = self.state.time.since_ms(month.start()).max(DAY_MS);
@@ -352,7 +353,7 @@ impl<'a> Ledger<'a> {
 
     /// Returns what the whole current month would cost under the newest version of `book` alone.
     pub fn repriced(self, book: &PriceBook) -> Nanos {
-        let month = UtcMonth::of(self.state.time);
+        let month = UtcMonth::containing(self.state.time);
         let Some(mut version) = book.versions.last().cloned() else {
             return Nanos(0);
         };

@@ -86,7 +86,7 @@ pub struct LoadBalancer {
 owned_resource!(LoadBalancer, LoadBalancerId, by_name: by_name, refers: references);
 
 fn references(balancer: &LoadBalancer) -> Vec<Reference> {
-    vec![OnDelete::Blocks.of(Kind::Network, balancer.network.0)]
+    vec![OnDelete::Blocks.reference_to(Kind::Network, balancer.network.0)]
 }
 
 /// A target's health, as reported by its host.

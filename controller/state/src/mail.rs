@@ -167,7 +167,7 @@ pub enum ChangeMail {
 
 /// Returns whether the site has a mail server.
 pub fn is_on(state: &State) -> bool {
-    site::of(state).mail.is_some()
+    site::current(state).mail.is_some()
 }
 
 /// Returns the messages to send now, with invoices last. After a restore, mail waits for the next
@@ -233,7 +233,7 @@ pub(crate) fn queue(state: &mut State, project: Option<ProjectId>, topic: Topic)
 
 /// Queues a message that a tenant can cause at will, up to a daily limit.
 pub(crate) fn notify(state: &mut State, project: ProjectId, topic: Topic) {
-    let mut account = account::of(state, project);
+    let mut account = account::get_or_default(state, project);
     let today = UtcDay::from(state.time);
     let count = account
         .notices
@@ -257,7 +257,7 @@ pub fn due_reminder(state: &State, invoice: &Invoice) -> Option<u32> {
         .filter(|days| **days <= late_days)
         .count() as u32;
     let reminds =
-        site::of(state).mail.as_ref()?.reminds && clock::unconfirmed_since(state).is_none();
+        site::current(state).mail.as_ref()?.reminds && clock::unconfirmed_since(state).is_none();
     (reminds && due > sent && invoice::open(state, invoice).0 > 0).then_some(due)
 }
 

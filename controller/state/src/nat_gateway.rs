@@ -44,11 +44,12 @@ fn references(gateway: &NatGateway) -> Vec<Reference> {
         (Kind::Subnet, gateway.subnet.0),
         (Kind::Address, gateway.address.0),
     ];
-    used.map(|(kind, id)| OnDelete::Blocks.of(kind, id)).into()
+    used.map(|(kind, id)| OnDelete::Blocks.reference_to(kind, id))
+        .into()
 }
 
 fn by_name<'a>(state: &'a State, project: ProjectId, name: &str) -> Option<&'a NatGateway> {
-    of(state, (Kind::Project, project.0)).find(|gateway| gateway.name.as_str() == name)
+    owned_by(state, (Kind::Project, project.0)).find(|gateway| gateway.name.as_str() == name)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -69,7 +70,7 @@ impl NatGateway {
 }
 
 /// Returns the gateways of a project, a network, an address or an edge, in id order.
-pub fn of(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &NatGateway> {
+pub fn owned_by(state: &State, owner: (Kind, u64)) -> impl Iterator<Item = &NatGateway> {
     let keys = (owner, NatGatewayId(0))..=(owner, NatGatewayId(u64::MAX));
     state
         .derived
@@ -145,8 +146,8 @@ fn create(
     uplink::external::refuse(state, network, "NAT gateways")?;
     address::must_be_free(state, resource::owned(state, project, &address)?)?;
     resource::check_id::<NatGateway>(state, &id)?;
-    resource::check_name(of(state, (Kind::Project, project.0)), &name)?;
-    let count = of(state, (Kind::Network, network.0)).count();
+    resource::check_name(owned_by(state, (Kind::Project, project.0)), &name)?;
+    let count = owned_by(state, (Kind::Network, network.0)).count();
     resource::check_room(
         "NAT gateways in a network",
         count,

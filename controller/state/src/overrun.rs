@@ -42,7 +42,7 @@ impl Record for Overrun {
 /// Returns whether the host's reports can open and end the instance's run.
 fn follows_reports(state: &State, instance: &Instance) -> bool {
     let node = state.nodes.get(&instance.node);
-    version::of(state) >= version::ACCOUNTING
+    version::current(state) >= version::ACCOUNTING
         && node.is_some_and(|node| node.reachable && !node.trust.gone)
 }
 

@@ -140,7 +140,7 @@ impl Person {
     /// Returns whether the person's logins and access keys wait for the provider's confirmation.
     pub fn is_unconfirmed(&self, state: &State) -> bool {
         self.identity.as_ref().is_some_and(|identity| {
-            site::of(state)
+            site::current(state)
                 .provider
                 .as_ref()
                 .is_none_or(|provider| provider.issuer != identity.issuer)

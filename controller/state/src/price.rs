@@ -80,11 +80,11 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     let is_known = |name: &String| {
         let awake = name
             .strip_prefix(RESOURCE_PREFIX)
-            .filter(|_| crate::version::of(state) >= crate::version::SLEEP);
+            .filter(|_| crate::version::current(state) >= crate::version::SLEEP);
         billable(state).any(|resource| resource == name)
             || awake
                 .is_some_and(|type_name| state.instance_types.get(&type_name.to_owned()).is_some())
-            || name == EXPOSED_PORT && crate::version::of(state) >= crate::version::UPLINK
+            || name == EXPOSED_PORT && crate::version::current(state) >= crate::version::UPLINK
     };
     if let Some(name) = command.entries.keys().find(|name| !is_known(name)) {
         let others = Vec::from_iter(
@@ -110,7 +110,8 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     let mut entries = command.entries.clone();
     let is_carried_over = |name: &str| {
         name == EXPOSED_PORT
-            || name.starts_with(RESOURCE_PREFIX) && crate::version::of(state) >= crate::version::V3
+            || name.starts_with(RESOURCE_PREFIX)
+                && crate::version::current(state) >= crate::version::V3
     };
     for (name, price) in last.iter().flat_map(|last| &last.entries) {
         if is_carried_over(name) {

@@ -325,7 +325,7 @@ pub(crate) fn create(state: &mut State, command: &CreateProject) -> Result<Outco
     network::put(
         state,
         crate::Network {
-            public_addresses: crate::aws::of(state).public_default_subnets == Some(true),
+            public_addresses: crate::aws::current(state).public_default_subnets == Some(true),
             ..network::default_network(command.network, command.id, number)
         },
     );
@@ -385,7 +385,9 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
     }
     // The images of deleted clones would expire by themselves.
     let spare: Vec<_> = image::of_project(state, id)
-        .filter(|image| version::of(state) >= version::CONTINUITY && image::is_spare(state, image))
+        .filter(|image| {
+            version::current(state) >= version::CONTINUITY && image::is_spare(state, image)
+        })
         .map(|image| image.id)
         .collect();
     let mut tables = state.tables();

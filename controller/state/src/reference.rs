@@ -31,7 +31,7 @@ pub enum OnDelete {
 
 impl OnDelete {
     /// Returns a reference to this resource.
-    pub fn of(self, kind: Kind, digits: u64) -> Reference {
+    pub fn reference_to(self, kind: Kind, digits: u64) -> Reference {
         Reference {
             target: (kind, digits),
             on_delete: self,
@@ -107,11 +107,11 @@ pub(crate) fn check_unused<'a>(
     let deleted = deleted.into();
     let (kind, _) = deleted.target;
     let is_disk = matches!(kind, Kind::Instance | Kind::Volume);
-    if is_disk && version::of(state) < version::CONTINUITY {
+    if is_disk && version::current(state) < version::CONTINUITY {
         return Ok(());
     }
     // Other projects that use an image pay for it from then on.
-    let counts_others = version::of(state) < version::ACCOUNTING;
+    let counts_others = version::current(state) < version::ACCOUNTING;
     let mut tables: Vec<_> = state.tables().collect();
     tables.sort_by_key(|(name, _)| {
         USERS_FIRST

@@ -45,7 +45,7 @@ impl Record for Released {
 /// Records that a project has released files of this size.
 pub(crate) fn note(state: &mut State, project: ProjectId, files: Files, size_bytes: u64) {
     let exists = state.projects.get(&project).is_some();
-    if size_bytes == 0 || !exists || version::of(state) < version::ACCOUNTING {
+    if size_bytes == 0 || !exists || version::current(state) < version::ACCOUNTING {
         return;
     }
     let released = state.released.get(&project);

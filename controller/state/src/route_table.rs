@@ -62,7 +62,7 @@ impl Record for RouteTable {
         let subnets = self
             .subnets
             .iter()
-            .map(|id| OnDelete::Ends.of(Kind::Subnet, id.0));
+            .map(|id| OnDelete::Ends.reference_to(Kind::Subnet, id.0));
         subnets
             .chain([on_delete.of(Kind::Network, self.network.0)])
             .collect()

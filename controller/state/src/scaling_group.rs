@@ -251,19 +251,19 @@ fn references(group: &ScalingGroup) -> Vec<Reference> {
     let groups = template.security_groups.iter();
     let mut references = vec![
         // The owner of a shared image cannot see the group. A snapshot has its image's digits.
-        OnDelete::Guards.of(Kind::Image, template.image.0),
-        OnDelete::Guards.of(Kind::Snapshot, template.image.0),
-        OnDelete::Blocks.of(Kind::Network, template.network.0),
+        OnDelete::Guards.reference_to(Kind::Image, template.image.0),
+        OnDelete::Guards.reference_to(Kind::Snapshot, template.image.0),
+        OnDelete::Blocks.reference_to(Kind::Network, template.network.0),
     ];
-    references.extend(subnets.map(|id| OnDelete::Blocks.of(Kind::Subnet, id.0)));
-    references.extend(groups.map(|id| OnDelete::Blocks.of(Kind::SecurityGroup, id.0)));
+    references.extend(subnets.map(|id| OnDelete::Blocks.reference_to(Kind::Subnet, id.0)));
+    references.extend(groups.map(|id| OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0)));
     references.extend(
         group
             .load_balancer
-            .map(|id| OnDelete::Blocks.of(Kind::LoadBalancer, id.0)),
+            .map(|id| OnDelete::Blocks.reference_to(Kind::LoadBalancer, id.0)),
     );
     let keys = template.ssh_keys.iter();
-    references.extend(keys.map(|id| OnDelete::Outlives.of(Kind::SshKey, id.0)));
+    references.extend(keys.map(|id| OnDelete::Outlives.reference_to(Kind::SshKey, id.0)));
     references
 }
 

@@ -167,8 +167,10 @@ fn references(group: &SecurityGroup) -> Vec<Reference> {
     };
     let network = group.network.map(|id| on_delete.of(Kind::Network, id.0));
     let peers = group.rules.iter().filter_map(|rule| match rule.peer {
-        Peer::Group(id) if id != group.id => Some(OnDelete::Blocks.of(Kind::SecurityGroup, id.0)),
-        Peer::List(id) => Some(OnDelete::Blocks.of(Kind::PrefixList, id.0)),
+        Peer::Group(id) if id != group.id => {
+            Some(OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0))
+        }
+        Peer::List(id) => Some(OnDelete::Blocks.reference_to(Kind::PrefixList, id.0)),
         _ => None,
     });
     network.into_iter().chain(peers).collect()

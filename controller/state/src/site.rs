@@ -179,7 +179,7 @@ impl Site {
 }
 
 /// Returns the site's settings, or the defaults if none were stored.
-pub fn of(state: &State) -> &Site {
+pub fn current(state: &State) -> &Site {
     static DEFAULTS: Site = Site {
         name: String::new(),
         support: String::new(),
@@ -198,7 +198,7 @@ pub fn certificate(state: &State) -> Option<&Certificate> {
 }
 
 pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcome, Refusal> {
-    let old = of(state);
+    let old = current(state);
     let mut site = old.clone();
     let retries_order = settings
         .iter()
@@ -246,7 +246,7 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
 }
 
 pub(crate) fn record_order(state: &mut State, command: &RecordOrder) -> Result<Outcome, Refusal> {
-    if (&command.url, &command.acme) != (&of(state).url, &of(state).acme) {
+    if (&command.url, &command.acme) != (&current(state).url, &current(state).acme) {
         return Err(Refusal::invalid("acme", "it was changed during the order"));
     }
     let mut record = certificate(state).cloned().unwrap_or_default();
@@ -300,6 +300,6 @@ pub(crate) fn note_update(state: &State, settings: Vec<Setting>) -> Note {
         Setting::Provider(_) => "provider",
         Setting::Logo(_) => "logo",
     });
-    Note::new("site.update", Kind::Site, "", of(state).title())
+    Note::new("site.update", Kind::Site, "", current(state).title())
         .detail(Vec::from_iter(names).join(", "))
 }

@@ -42,8 +42,8 @@ owned_resource!(Snapshot, SnapshotId, refers: references);
 
 fn references(snapshot: &Snapshot) -> Vec<Reference> {
     vec![
-        OnDelete::Blocks.of(Kind::Image, snapshot.image().0),
-        OnDelete::Outlives.of(Kind::Instance, snapshot.instance.0),
+        OnDelete::Blocks.reference_to(Kind::Image, snapshot.image().0),
+        OnDelete::Outlives.reference_to(Kind::Instance, snapshot.instance.0),
     ]
 }
 

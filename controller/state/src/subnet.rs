@@ -60,7 +60,7 @@ pub struct Subnet {
 owned_resource!(Subnet, SubnetId, takes: takes, refers: references);
 
 fn references(subnet: &Subnet) -> Vec<Reference> {
-    vec![OnDelete::Blocks.of(Kind::Network, subnet.network.0)]
+    vec![OnDelete::Blocks.reference_to(Kind::Network, subnet.network.0)]
 }
 
 /// A subnet uses no quota, and its network already prevents the project's deletion.
@@ -219,7 +219,7 @@ pub(crate) fn set_public_ipv6(
 ) -> Result<Outcome, Refusal> {
     let network = network_of(state, project, id)?.id;
     let index = state.index;
-    if on && uplink::of(state).prefixes.is_empty() {
+    if on && uplink::current(state).prefixes.is_empty() {
         let why =
             "gets no public IPv6 until the operator adds a prefix with `cloudctl uplink add-ipv6`";
         return Err(Refusal::blocked(Kind::Subnet, id, why));

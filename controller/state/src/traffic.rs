@@ -85,7 +85,7 @@ impl Record for TrafficUsage {
 
 impl TrafficUsage {
     pub fn month(&self) -> UtcMonth {
-        UtcMonth::of(UtcDay(self.day.into()).start())
+        UtcMonth::containing(UtcDay(self.day.into()).start())
     }
 
     /// The form that rating reads.

@@ -283,7 +283,7 @@ fn set_free(state: &mut State, mut instance: Instance, host: &str) {
 pub(crate) fn is_owed(state: &State, instance: &Instance) -> bool {
     instance.state == InstanceState::Stopped
         && instance.applied_generation < instance.generation
-        && crate::version::of(state) >= 1
+        && crate::version::current(state) >= 1
 }
 
 /// Returns whether the instance's host was removed.

@@ -108,7 +108,7 @@ pub enum Change {
 }
 
 /// Returns the cluster's uplink settings, or the defaults if none are stored.
-pub fn of(state: &State) -> &Uplink {
+pub fn current(state: &State) -> &Uplink {
     static NONE: LazyLock<Uplink> = LazyLock::new(Uplink::default);
     state.uplink.get(&0).unwrap_or(&NONE)
 }
@@ -157,27 +157,27 @@ pub fn uses(state: &State, network: NetworkId, entry: Entry) -> bool {
 
 /// Returns the edges of a network, including those of its NAT gateways. A host may appear twice.
 pub fn edges(state: &State, network: NetworkId) -> impl Iterator<Item = NodeId> {
-    let uplink_edges = of(state)
+    let uplink_edges = current(state)
         .edges()
         .filter(move |&(entry, _)| uses(state, network, entry))
         .map(|(_, edge)| edge);
-    let gateways = nat_gateway::of(state, (Kind::Network, network.0));
+    let gateways = nat_gateway::owned_by(state, (Kind::Network, network.0));
     uplink_edges.chain(gateways.map(|gateway| gateway.edge))
 }
 
 /// Returns the networks of which a host is an edge. A network may appear twice.
 pub(crate) fn entering_at(state: &State, node: NodeId) -> impl Iterator<Item = NetworkId> {
-    let uplink_networks = of(state)
+    let uplink_networks = current(state)
         .edges()
         .filter(move |&(_, edge)| edge == node)
         .flat_map(|(entry, _)| users(state, entry))
         .map(|(network, _)| network);
-    let gateways = nat_gateway::of(state, (Kind::Node, node.0));
+    let gateways = nat_gateway::owned_by(state, (Kind::Node, node.0));
     uplink_networks.chain(gateways.map(|gateway| gateway.network))
 }
 
 /// Returns why a host cannot take an instance of this network and type, or `None` if it can.
-pub fn lack(
+pub fn why_unsuitable(
     state: &State,
     node: &Node,
     network: NetworkId,
@@ -187,7 +187,7 @@ pub fn lack(
         return Some("its agent is too old for this network or type");
     }
     let external = external::of_network(state, network)?;
-    let links = of(state).survey.hosts.get(&node.facts.id)?;
+    let links = current(state).survey.hosts.get(&node.facts.id)?;
     links
         .missing
         .contains(&external.lan.interface)
@@ -198,7 +198,7 @@ pub fn lack(
 fn needs_current_agent(state: &State, id: NetworkId, instance_type: &str) -> bool {
     let network = state.networks.get(&id);
     let instance_type = state.instance_types.get(&instance_type.to_owned());
-    of(state).guest_mtu.is_some()
+    current(state).guest_mtu.is_some()
         || external::of_network(state, id).is_some()
         || network.is_some_and(|network| network.closed().next().is_some())
         || edges(state, id).next().is_some()
@@ -216,8 +216,8 @@ pub(crate) fn follow_hosts(state: &mut State) {
 }
 
 /// Returns the hosts that lack the interface of an external network.
-pub fn unfit(state: &State) -> impl Iterator<Item = NodeId> {
-    let hosts = of(state).survey.hosts.iter();
+pub fn hosts_lacking_interfaces(state: &State) -> impl Iterator<Item = NodeId> {
+    let hosts = current(state).survey.hosts.iter();
     hosts
         .filter(|(_, links)| !links.missing.is_empty())
         .map(|(node, _)| *node)
@@ -261,7 +261,7 @@ pub(crate) fn change(state: &mut State, change: &Change) -> Result<Outcome, Refu
     ) {
         check_agents(state)?;
     }
-    let mut uplink = of(state).clone();
+    let mut uplink = current(state).clone();
     match change {
         LinkMtu(mtu @ LINK_MTU_MIN..=LINK_MTU_MAX) => {
             uplink.guest_mtu =
@@ -294,7 +294,7 @@ pub(crate) fn change(state: &mut State, change: &Change) -> Result<Outcome, Refu
 
 /// Stores settings of the whole cluster, which every network carries to its hosts.
 fn store(state: &mut State, uplink: Uplink) {
-    if uplink != *of(state) {
+    if uplink != *current(state) {
         let networks = Vec::from_iter(state.networks.iter().map(|network| network.id));
         store_for(state, uplink, networks);
     }

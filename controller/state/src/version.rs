@@ -57,7 +57,7 @@ pub struct RaiseClusterVersion {
 }
 
 /// Returns the cluster's current version.
-pub fn of(state: &State) -> u32 {
+pub fn current(state: &State) -> u32 {
     state
         .cluster
         .and_then(|cluster| cluster.version)
@@ -249,13 +249,13 @@ fn has_hardware(command: &Command) -> bool {
 }
 
 pub(crate) fn raise(state: &mut State, command: &RaiseClusterVersion) -> Result<Outcome, Refusal> {
-    if of(state) < BILLING && command.version >= BILLING {
+    if current(state) < BILLING && command.version >= BILLING {
         crate::closing::hold_past_months(state);
     }
-    if of(state) < ACCOUNTING && command.version >= ACCOUNTING {
+    if current(state) < ACCOUNTING && command.version >= ACCOUNTING {
         crate::kept::review_all(state);
     }
-    if command.version > of(state)
+    if command.version > current(state)
         && let Some(cluster) = &mut state.cluster
     {
         cluster.version = Some(command.version);

@@ -197,13 +197,13 @@ owned_resource!(Volume, VolumeId, by_name: by_name, takes: takes, refers: refere
 fn references(volume: &Volume) -> Vec<Reference> {
     let image = volume
         .image
-        .map(|id| OnDelete::Blocks.of(Kind::Image, id.0));
+        .map(|id| OnDelete::Blocks.reference_to(Kind::Image, id.0));
     let attachment = volume
         .attachment
         .as_ref()
         .filter(|attachment| attachment.phase != Phase::Detaching);
-    let instance =
-        attachment.map(|attachment| OnDelete::Ends.of(Kind::Instance, attachment.instance.0));
+    let instance = attachment
+        .map(|attachment| OnDelete::Ends.reference_to(Kind::Instance, attachment.instance.0));
     image.into_iter().chain(instance).collect()
 }
 
@@ -434,7 +434,7 @@ pub(crate) fn assign(state: &mut State, volume: &mut Volume, node: NodeId) {
 }
 
 /// Returns why a host lacks the space for more local volumes, or `None` if it has it.
-pub(crate) fn lack(state: &State, node: NodeId, more: Mib) -> Option<String> {
+pub(crate) fn why_no_space(state: &State, node: NodeId, more: Mib) -> Option<String> {
     let total = state
         .nodes
         .get(&node)

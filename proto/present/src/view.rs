@@ -142,7 +142,7 @@ impl Value {
     }
 
     /// Appends the currency in the console only, because a terminal has no room for it.
-    pub fn of_currency(self, currency: &str) -> Self {
+    pub fn with_currency(self, currency: &str) -> Self {
         let text = format!("{} {currency}", self.text);
         self.brief(text)
     }
@@ -191,7 +191,7 @@ pub struct Fields(pub Vec<(Heading, Value)>);
 
 impl Fields {
     /// Starts a row or a list of details with its first field.
-    pub fn of(name: &'static str, value: impl Into<Value>) -> Self {
+    pub fn new(name: &'static str, value: impl Into<Value>) -> Self {
         Self::default().with(name, value)
     }
 
@@ -232,7 +232,7 @@ pub struct List {
 }
 
 impl List {
-    pub fn of<V: View>(resources: &[V], now_ms: u64) -> Self {
+    pub fn new<V: View>(resources: &[V], now_ms: u64) -> Self {
         Self {
             rows: resources
                 .iter()

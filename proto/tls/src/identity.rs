@@ -112,7 +112,7 @@ impl Current {
         ca: CertificateDer<'static>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        let life = Life::of(&own)?;
+        let life = Life::from_certificate(&own)?;
         let key = CertifiedKey::from_der(vec![own, ca], key, &provider()).map_err(Error::Key)?;
         Ok(Self {
             key: Arc::new(key),

@@ -21,7 +21,7 @@ pub struct Life {
 }
 
 impl Life {
-    pub fn of(der: &[u8]) -> Result<Self, Error> {
+    pub fn from_certificate(der: &[u8]) -> Result<Self, Error> {
         let (_, certificate) = parse_x509_certificate(der).map_err(|_| Error::Certificate)?;
         let validity = certificate.validity();
         let seconds = |at: i64| u64::try_from(at).map_err(|_| Error::Certificate);

@@ -301,7 +301,7 @@ pub fn address_v6(network: crate::NetworkId, address: Ipv4Addr) -> Ipv6Addr {
 pub struct PublicPrefix(#[n(0)] pub u64);
 
 impl PublicPrefix {
-    pub fn of(address: Ipv6Addr) -> Self {
+    pub fn containing(address: Ipv6Addr) -> Self {
         Self((address.to_bits() >> 64) as u64)
     }
 

@@ -141,7 +141,7 @@ impl Mix {
             disk_used: Mib(0),
             accelerator: Accelerator::Kvm,
             isolation: Isolation::Hardware,
-            drivers: DriverSet::of(&[Driver::Qemu, Driver::Container]),
+            drivers: DriverSet::from_drivers(&[Driver::Qemu, Driver::Container]),
             instances: 0,
             same_group: 0,
         }

@@ -147,7 +147,7 @@ fn uniform(hosts: u64) -> Vec<Host> {
             disk_used: Mib(0),
             accelerator: Accelerator::Kvm,
             isolation: Isolation::Hardware,
-            drivers: DriverSet::of(&[Driver::Qemu]),
+            drivers: DriverSet::from_drivers(&[Driver::Qemu]),
             instances: 0,
             same_group: 0,
         })

@@ -50,7 +50,7 @@ prop_compose! {
             disk_used: Mib(disk_used),
             accelerator,
             isolation,
-            drivers: DriverSet::of(&drivers),
+            drivers: DriverSet::from_drivers(&drivers),
             instances,
             same_group,
         }

@@ -145,7 +145,7 @@ fn parse_host(text: &str) -> Host {
         disk_used: Mib(0),
         accelerator: Accelerator::Kvm,
         isolation: Isolation::Hardware,
-        drivers: DriverSet::of(&[Driver::Qemu]),
+        drivers: DriverSet::from_drivers(&[Driver::Qemu]),
         instances: 0,
         same_group: 0,
     };
@@ -166,7 +166,7 @@ fn parse_host(text: &str) -> Host {
             "isolation" => host.isolation = parse_isolation(value),
             "drivers" => {
                 let drivers: Vec<_> = value.split(',').map(parse_driver).collect();
-                host.drivers = DriverSet::of(&drivers);
+                host.drivers = DriverSet::from_drivers(&drivers);
             }
             "instances" => host.instances = number(value),
             "group" => host.same_group = number(value),

@@ -24,7 +24,7 @@ const DELAY_MS_MAX: f64 = 100.0;
 
 pub fn last_month() -> anyhow::Result<UtcMonth> {
     let now_ms = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?;
-    let open = UtcMonth::of(TimestampMs(now_ms - history::GRACE_MS));
+    let open = UtcMonth::containing(TimestampMs(now_ms - history::GRACE_MS));
     Ok(UtcMonth(open.0 - 1))
 }
 

@@ -47,7 +47,7 @@ const NOTHING: &str = "nothing was used in this time";
 
 fn by_instance(style: Style, bill: &Bill) -> String {
     let rows = sums(bill, thing).into_iter().map(|sum| {
-        Fields::of("NAME", &sum.last.resource_name)
+        Fields::new("NAME", &sum.last.resource_name)
             .with("RESOURCE", &sum.last.resource)
             .with(">PRICE", price(sum.last))
             .with(">USED", used(&sum))
@@ -62,7 +62,7 @@ fn by_instance(style: Style, bill: &Bill) -> String {
 
 fn by_day(style: Style, bill: &Bill) -> String {
     let rows = sums(bill, |line| line.day.clone()).into_iter().map(|sum| {
-        Fields::of("DAY", &sum.last.day)
+        Fields::new("DAY", &sum.last.day)
             .with(">LINES", sum.lines)
             .with(">RUNNING", hms(sum.seconds))
             .with(">MINIMUM", minimum(sum.minimum_seconds))
@@ -74,7 +74,7 @@ fn by_day(style: Style, bill: &Bill) -> String {
 
 fn by_line(style: Style, bill: &Bill) -> String {
     let rows = sums(bill, |line| line.id.clone()).into_iter().map(|sum| {
-        Fields::of("LINE", &sum.last.id)
+        Fields::new("LINE", &sum.last.id)
             .with("NAME", &sum.last.resource_name)
             .with("+>PRICE", price(sum.last))
             .with(">USED", used(&sum))
@@ -193,7 +193,7 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
             0 => open(true),
             index => format!("#{index}").into(),
         };
-        Fields::of(">RUN", part.run)
+        Fields::new(">RUN", part.run)
             .with("FROM", time(part.from_ms))
             .with("TO", time(part.to_ms))
             .with(">SECONDS", part.seconds)
@@ -235,7 +235,7 @@ pub fn usage(style: Style, usage: &ListUsageResponse) -> String {
             0 => open(true),
             _ => or_dash(&interval.end_reason).into(),
         };
-        Fields::of("ID", &interval.resource_id)
+        Fields::new("ID", &interval.resource_id)
             .with(">RUN", interval.run)
             .with("RESOURCE", &interval.resource)
             .with("FROM", time(interval.started_at_ms))

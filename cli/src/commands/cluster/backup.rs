@@ -110,7 +110,7 @@ fn exists(path: &Path) -> Error {
 }
 
 fn view(path: &Path, header: &BackupHeader) -> String {
-    let fields = Fields::of("file", path.display())
+    let fields = Fields::new("file", path.display())
         .with("cluster", &header.cluster_id)
         .with("index", header.index)
         .with("time", time(header.time_ms))

@@ -230,7 +230,7 @@ fn print_result(
         "billing_note": restored.billing_note,
     });
     let view = |_| {
-        let mut fields = Fields::of("cluster", &restored.cluster_id)
+        let mut fields = Fields::new("cluster", &restored.cluster_id)
             .with("was", &shown.cluster_id)
             .with("index", restored.index)
             .with("state hash", &restored.state_hash);

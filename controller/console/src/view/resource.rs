@@ -47,7 +47,7 @@ impl Table {
     /// Returns a table with a row for each resource, and the columns of their view.
     pub fn from_views<V: View>(label: &str, resources: &[V]) -> Self {
         let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-        Self::from_list(label, List::of(resources, now_ms))
+        Self::from_list(label, List::new(resources, now_ms))
     }
 
     fn from_list(label: &str, list: List) -> Self {
@@ -104,7 +104,7 @@ mod test {
     fn a_command_is_replaced_in_a_message_but_not_in_a_description() {
         let text = "try `cloudctl start web`";
         let advice = "try the Start button";
-        let Part::Facts(facts) = Part::from(Fields::of("problem", text).with("description", text))
+        let Part::Facts(facts) = Part::from(Fields::new("problem", text).with("description", text))
         else {
             panic!("no facts");
         };

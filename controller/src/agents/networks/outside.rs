@@ -24,7 +24,7 @@ fn edge(state: &State, node: NodeId) -> Option<String> {
 
 /// Returns a network's connections to the outside, or `None` if it has none.
 pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
-    let uplink = uplink::of(state);
+    let uplink = uplink::current(state);
     let has_ipv6 = ipv6::is_used(state, id);
     let lan = external::of_network(state, id).map(|external| &external.lan);
     let ranges = uplink.port_ranges.iter().map(|range| OpenRange {
@@ -67,7 +67,7 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
     let outside = Outside {
         denied: denied.collect(),
         nat_routes: nat_routes(state, network),
-        ports: exposed_port::of(state, (Kind::Network, id.0))
+        ports: exposed_port::owned_by(state, (Kind::Network, id.0))
             .filter_map(|exposed| port(state, exposed))
             .collect(),
         open_ranges: ranges.collect(),
@@ -99,7 +99,7 @@ fn port(state: &State, exposed: &ExposedPort) -> Option<ForwardedPort> {
 }
 
 fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
-    if nube_state::nat_gateway::of(state, (Kind::Network, network.id.0))
+    if nube_state::nat_gateway::owned_by(state, (Kind::Network, network.id.0))
         .next()
         .is_none()
     {

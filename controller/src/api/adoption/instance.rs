@@ -152,7 +152,7 @@ fn record(
             .ipv6_address
             .parse()
             .ok()
-            .map(nube_types::net::PublicPrefix::of),
+            .map(nube_types::net::PublicPrefix::containing),
         mac: held.mac_address[..].try_into().map_err(|_| malformed())?,
         hardware,
     })

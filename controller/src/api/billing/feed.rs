@@ -62,7 +62,7 @@ fn lines_after(ledger: Ledger<'_>, cursor: &Cursor, count: usize) -> Vec<v1::Bil
     let mut later: Vec<_> = by_id.filter(|(id, _)| *id > cursor.line).collect();
     later.sort_by(|(left_id, _), (right_id, _)| left_id.cmp(right_id));
     let page = later.into_iter().take(count);
-    let history = History::of(ledger);
+    let history = History::from_ledger(ledger);
     page.map(|(_, line)| convert::feed_line(ledger, &history, line))
         .collect()
 }

@@ -58,7 +58,8 @@ impl Sums {
         request: &v1::GetReportRequest,
     ) {
         let lines = ledger.lines(|_| true, range.clone());
-        let history = (request.grouping() == ReportGrouping::Label).then(|| History::of(ledger));
+        let history =
+            (request.grouping() == ReportGrouping::Label).then(|| History::from_ledger(ledger));
         for line in &lines {
             match &history {
                 None => add(&mut self.rows, key(ledger, line, request), line.amount),
@@ -78,7 +79,7 @@ impl Sums {
         let adjustment = super::adjustment(ledger, range, &lines);
         self.adjustment = self.adjustment.saturating_add(adjustment);
         let now = ledger.state.time;
-        if range.start == UtcMonth::of(now).start() && range.end > now {
+        if range.start == UtcMonth::containing(now).start() && range.end > now {
             self.add_forecast(ledger);
         }
     }
@@ -86,7 +87,7 @@ impl Sums {
     fn add_forecast(&mut self, ledger: Ledger<'_>) {
         let book = &ledger.state.prices;
         let now = ledger.state.time;
-        let month = UtcMonth::of(now);
+        let month = UtcMonth::containing(now);
         self.forecast = self.forecast.saturating_add(ledger.forecast());
         let open = ledger
             .intervals()

@@ -72,7 +72,7 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     let caller = permit.caller();
     let is_layer = incremental
         && source.spec.disk_format != DiskFormat::Cd
-        && version::of(state) >= 1
+        && version::current(state) >= 1
         && state
             .hosts()
             .all(|node| Backend::Local.is_on(node) || node.facts.drivers.is_empty());

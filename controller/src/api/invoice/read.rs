@@ -27,7 +27,7 @@ pub fn number(text: &str) -> Result<InvoiceNumber, Status> {
 /// The month that a reference names, if it is not a number.
 fn month(state: &State, reference: &str) -> Option<UtcMonth> {
     let is_draft = reference.eq_ignore_ascii_case("draft");
-    let current = is_draft.then(|| UtcMonth::of(state.time));
+    let current = is_draft.then(|| UtcMonth::containing(state.time));
     current.or_else(|| reference.parse().ok())
 }
 
@@ -91,7 +91,7 @@ pub fn list(
         (true, month) => drafts(
             state,
             only,
-            month.unwrap_or(UtcMonth::of(state.time)),
+            month.unwrap_or(UtcMonth::containing(state.time)),
             first,
         ),
         (false, month) => {

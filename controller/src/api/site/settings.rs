@@ -29,7 +29,7 @@ pub fn validate(
     state: &State,
     request: &v1::UpdateSiteRequest,
 ) -> Result<Vec<Setting>, Status> {
-    let old = site::of(state);
+    let old = site::current(state);
     let url = request.url.as_deref().map(site_url).transpose()?;
     let acme = request.acme.as_deref().map(directory).transpose()?;
     let effective_url = Url::parse(url.as_ref().unwrap_or(&old.url));
@@ -267,7 +267,7 @@ fn provider(
             ));
         }
     };
-    let old = site::of(state)
+    let old = site::current(state)
         .provider
         .as_ref()
         .filter(|old| (&old.issuer, &old.client_id) == (&issuer, &client_id));

@@ -26,7 +26,7 @@ pub fn problem(check: &str, cause: String, advice: &str) -> HostProblem {
 
 /// Returns a problem for each current setting that the host no longer fits.
 pub fn problems(state: &State, host: &HostLinks<'_>) -> Vec<HostProblem> {
-    let current = uplink::of(state);
+    let current = uplink::current(state);
     let mut settings = Vec::from_iter(host.peer.map(|_| Change::LinkMtu(current.link_mtu())));
     settings.extend(
         current

@@ -72,7 +72,7 @@ pub fn commands(host: &HostLinks<'_>) -> Vec<String> {
         add(
             &comment,
             &[
-                format!("uplink add-ipv6 {}", PublicPrefix::of(own).whole()),
+                format!("uplink add-ipv6 {}", PublicPrefix::containing(own).whole()),
                 "subnet update default --public-ipv6".to_owned(),
             ],
         );

@@ -113,7 +113,7 @@ fn lives_follow_roles_and_two_certificates_of_one_key_differ() {
         let pem = issuer.issue(CLUSTER, role, "1", &request.der).expect("pem");
         let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
         let serial = pem.parse_x509().expect("X.509").raw_serial().to_vec();
-        let life = nube_tls::Life::of(&pem.contents).expect("a life");
+        let life = nube_tls::Life::from_certificate(&pem.contents).expect("a life");
         (life.seconds(), serial)
     };
     assert_eq!(life(Role::Agent).0, 120);

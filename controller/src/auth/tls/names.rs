@@ -196,7 +196,10 @@ impl Certificates {
         }
         let leaf = self.issuer.issue_for_names(&self.names)?;
         let key = certified(&leaf.certificate, &leaf.key)?;
-        *issued = Some((Life::of(key.end_entity_cert()?)?, Arc::clone(&key)));
+        *issued = Some((
+            Life::from_certificate(key.end_entity_cert()?)?,
+            Arc::clone(&key),
+        ));
         Ok(key)
     }
 }

@@ -43,7 +43,7 @@ pub async fn write(
     mail: &Mail,
 ) -> Result<Option<Letter>, String> {
     let project = mail.id.0;
-    let site = site::of(state);
+    let site = site::current(state);
     let name = convert::id_or_empty(project.map(|project| account::project_name(state, project)));
     let writer = Writer {
         context,
@@ -122,7 +122,12 @@ impl Writer<'_> {
     }
 
     fn billing_address(&self) -> Option<String> {
-        nube_types::email::parse(&account::of(self.state, self.project?).buyer?.email).ok()
+        nube_types::email::parse(
+            &account::get_or_default(self.state, self.project?)
+                .buyer?
+                .email,
+        )
+        .ok()
     }
 
     /// Writes to the admins, who can act on it. `page` is the console's page on which they do so.
@@ -143,7 +148,7 @@ impl Writer<'_> {
     fn invitation(&self, id: u64) -> Option<Letter> {
         let invitation = invitation::open(self.state, (self.project, id))?;
         let spec = &invitation.spec;
-        let site = site::of(self.state).title();
+        let site = site::current(self.state).title();
         let sender = spec
             .sender
             .and_then(|id| self.state.people.get(&id))
@@ -185,13 +190,16 @@ impl Writer<'_> {
         );
         Some(letter(
             &person.email,
-            format!("Reset your password for {}", site::of(self.state).title()),
+            format!(
+                "Reset your password for {}",
+                site::current(self.state).title()
+            ),
             body,
         ))
     }
 
     fn codes_reset(&self, id: PrincipalId) -> Option<Letter> {
-        let site = site::of(self.state).title();
+        let site = site::current(self.state).title();
         let body = format!(
             "An administrator of {site} has turned off your one-time codes, and ended your logins. \
              Log in with your password, and turn the codes on again.\n\n\
@@ -319,7 +327,10 @@ impl Writer<'_> {
         }
         let subject = match is_reminder {
             true => format!("Reminder: invoice {number} is overdue"),
-            false => format!("{title} {number} from {}", site::of(self.state).title()),
+            false => format!(
+                "{title} {number} from {}",
+                site::current(self.state).title()
+            ),
         };
         let mut letter = self.notice(subject, body, &format!("/bill/invoices/{number}"));
         letter.to = self

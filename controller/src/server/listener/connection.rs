@@ -88,7 +88,7 @@ impl Connection {
     /// Sets the deadline to the expiry of this DER certificate, or to shortly from now if it is
     /// not valid now.
     pub(super) fn ends_with(&self, certificate: &[u8]) {
-        if let Ok(life) = Life::of(certificate) {
+        if let Ok(life) = Life::from_certificate(certificate) {
             let now_s = crate::time::wall().seconds();
             let end_s = if !life.is_valid(now_s) {
                 now_s + LATE_RENEWAL_S

@@ -143,7 +143,7 @@ pub fn explanation(
 }
 
 pub(super) fn unit(resource: &str) -> v1::PriceUnit {
-    match Unit::of(resource) {
+    match Unit::for_resource(resource) {
         Unit::Second => v1::PriceUnit::Hour,
         Unit::MibSecond => v1::PriceUnit::GibHour,
         Unit::Byte => v1::PriceUnit::Gib,

@@ -152,21 +152,24 @@ pub fn details(
     project: nube_types::ProjectId,
     is_operator: bool,
 ) -> v1::BillingDetails {
-    let account = account::of(state, project);
+    let account = account::get_or_default(state, project);
     let open_month = books::first_uninvoiced(state, project);
-    let seller_problem = books::of(state).seller.as_deref().and_then(|seller| {
+    let seller_problem = books::current(state).seller.as_deref().and_then(|seller| {
         let invalid = seller.party.check_vat_id().err().map(|(_, rule)| rule);
         vat::seller_problem(seller).map(str::to_owned).or(invalid)
     });
     let treatment = account.vat(state);
     v1::BillingDetails {
-        seller: books::of(state).seller.as_ref().map(|seller| v1::Seller {
-            party: Some(party(&seller.party)),
-            vat_basis_points: seller.vat_basis_points,
-            payment_days: seller.payment_days,
-            payment_terms: seller.payment_terms.clone(),
-            iban: seller.iban.clone(),
-        }),
+        seller: books::current(state)
+            .seller
+            .as_ref()
+            .map(|seller| v1::Seller {
+                party: Some(party(&seller.party)),
+                vat_basis_points: seller.vat_basis_points,
+                payment_days: seller.payment_days,
+                payment_terms: seller.payment_terms.clone(),
+                iban: seller.iban.clone(),
+            }),
         buyer: account.buyer.as_deref().map(party),
         vat_category: category(treatment).into(),
         vat_basis_points: treatment.basis_points(),

@@ -33,7 +33,7 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
         is_default: network.is_default(),
         instances,
         ipv6_cidr: format!("{}/64", net::network_prefix_v6(network.id)),
-        mtu: uplink::of(state).guest_mtu(),
+        mtu: uplink::current(state).guest_mtu(),
         external_lan: id_or_empty(
             external::of_network(state, network.id).map(|external| external.lan.whole),
         ),
@@ -198,7 +198,7 @@ fn rule(state: &State, rule: &state::SecurityRule) -> v1::SecurityRule {
 pub fn address(state: &State, address: &state::Address) -> v1::Address {
     let (mut instance_id, mut load_balancer_id) = Default::default();
     let target_name;
-    let nat = state::nat_gateway::of(state, (Kind::Address, address.id.0)).next();
+    let nat = state::nat_gateway::owned_by(state, (Kind::Address, address.id.0)).next();
     match address.target {
         Some(AddressTarget::Instance(id)) => {
             let instance = state.instances.get(&id);

@@ -36,7 +36,7 @@ pub fn hourly_cost(state: &State, project: ProjectId) -> Nanos {
 /// cost.
 pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runway> {
     let account = state.accounts.get(&project)?;
-    let month = UtcMonth::of(state.time);
+    let month = UtcMonth::containing(state.time);
     let of_credit = account
         .is_prepaid
         .then(|| (Action::Stop, budget::credit_left(state, account), true));

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use super::id_or_empty;
 
 pub fn profile(state: &State, with_logo: bool) -> v1::SiteProfile {
-    let site = site::of(state);
+    let site = site::current(state);
     let logo = site.logo.as_ref();
     v1::SiteProfile {
         name: site.title().to_owned(),
@@ -42,7 +42,7 @@ pub fn renewal_s(state: &State) -> Option<u64> {
 }
 
 pub fn redirect_uri(state: &State) -> String {
-    format!("{}/login/callback", site::of(state).url)
+    format!("{}/login/callback", site::current(state).url)
 }
 
 fn provider(state: &State, provider: &Provider) -> v1::IdentityProvider {
@@ -68,7 +68,7 @@ fn provider(state: &State, provider: &Provider) -> v1::IdentityProvider {
 }
 
 pub fn site(state: &State) -> v1::Site {
-    let site = site::of(state);
+    let site = site::current(state);
     v1::Site {
         profile: Some(profile(state, false)),
         url: site.url.clone(),

@@ -12,7 +12,7 @@ use nube_types::NodeId;
 use super::{id_or_empty, labels, quote};
 
 pub fn uplink(state: &State) -> v1::Uplink {
-    let uplink = uplink::of(state);
+    let uplink = uplink::current(state);
     let host = |id: NodeId| id_or_empty(state.nodes.get(&id).map(|node| &node.facts.name));
     let ranges = uplink.port_ranges.iter().map(|range| v1::PortRange {
         address: Ipv4Addr::from(range.ports.address).to_string(),
@@ -86,8 +86,9 @@ pub fn exposed_port(state: &State, port: &ExposedPort) -> v1::ExposedPort {
 }
 
 pub(super) fn exposed_ports(state: &State, target: AddressTarget) -> Vec<v1::ExposedPort> {
-    let mut ports =
-        Vec::from_iter(exposed_port::of(state, target.key()).map(|port| exposed_port(state, port)));
+    let mut ports = Vec::from_iter(
+        exposed_port::owned_by(state, target.key()).map(|port| exposed_port(state, port)),
+    );
     ports.sort_by_key(|port| port.port);
     ports
 }

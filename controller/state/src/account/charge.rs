@@ -10,7 +10,7 @@ use crate::event::Note;
 use crate::{Outcome, Refusal, State, budget, project, resource};
 
 /// Returns the project's one-off charges in a month.
-pub fn of(state: &State, project: ProjectId, month: UtcMonth) -> &[Item] {
+pub fn in_month(state: &State, project: ProjectId, month: UtcMonth) -> &[Item] {
     let month = state
         .accounts
         .get(&project)
@@ -33,9 +33,9 @@ pub(crate) fn set(
             "required: it is printed on the invoice",
         ));
     }
-    let month = UtcMonth::of(state.time);
+    let month = UtcMonth::containing(state.time);
     let charge = Charge::OneOff(description);
-    let mut charges = of(state, project, month).to_vec();
+    let mut charges = in_month(state, project, month).to_vec();
     let was_present = charges.extract_if(.., |item| item.charge == charge).count() > 0;
     match exact.0 {
         0 if was_present => {}

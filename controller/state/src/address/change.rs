@@ -122,7 +122,7 @@ pub(crate) fn allocate_at_launch(
 }
 
 fn check_no_gateway(state: &State, address: &Address) -> Result<(), Refusal> {
-    match crate::nat_gateway::of(state, (crate::Kind::Address, address.id.0)).next() {
+    match crate::nat_gateway::owned_by(state, (crate::Kind::Address, address.id.0)).next() {
         Some(gateway) => Err(in_use(
             address,
             format!(

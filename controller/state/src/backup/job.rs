@@ -149,7 +149,7 @@ pub fn unused(state: &State, origin: Origin) -> Option<&Volume> {
     let volume = state
         .volumes
         .get(&id)
-        .filter(|_| crate::version::of(state) >= crate::version::TOOLS);
+        .filter(|_| crate::version::current(state) >= crate::version::TOOLS);
     volume.filter(|volume| {
         volume.writer == 0
             && !volume.is_filled

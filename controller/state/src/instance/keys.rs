@@ -264,7 +264,7 @@ pub(crate) fn reinstate(state: &mut State, project: ProjectId, public_key: &str)
 }
 
 /// Returns whether the result is new, and about the current keys of an instance on this node.
-pub fn is_news(state: &State, node: NodeId, result: &KeyResult) -> bool {
+pub fn changes_state(state: &State, node: NodeId, result: &KeyResult) -> bool {
     let instance = state.instances.get(&result.instance);
     let instance =
         instance.filter(|instance| (instance.node, instance.epoch) == (node, result.epoch));
@@ -278,7 +278,7 @@ pub fn is_news(state: &State, node: NodeId, result: &KeyResult) -> bool {
 
 pub(crate) fn report(state: &mut State, command: &ReportKeys) -> Result<Outcome, Refusal> {
     for result in &command.results {
-        if is_news(state, command.node, result)
+        if changes_state(state, command.node, result)
             && let Some(mut instance) = state.instances.get(&result.instance).cloned()
             && let Some(changes) = &mut instance.key_changes
         {

@@ -84,7 +84,9 @@ fn create(
         .instances
         .iter()
         .filter_map(|new| state.nodes.get(&new.node));
-    if let Some(why) = hosts.find_map(|host| uplink::lack(state, host, network, &size.name)) {
+    if let Some(why) =
+        hosts.find_map(|host| uplink::why_unsuitable(state, host, network, &size.name))
+    {
         let why = format!("cannot use the chosen host: {why}; ask the operator");
         return Err(Refusal::conflict(
             Kind::Instance,
@@ -172,7 +174,7 @@ pub(crate) fn check_size(
     has_root_volume: bool,
 ) -> Result<(Image, InstanceType), Refusal> {
     // The volume is the project's own, and its image only says how it boots.
-    let is_own = has_root_volume && crate::version::of(state) >= crate::version::CONTINUITY;
+    let is_own = has_root_volume && crate::version::current(state) >= crate::version::CONTINUITY;
     let (image, size) = check_image_and_type(state, command, is_own)?;
     let own = state
         .instance_types
@@ -279,7 +281,7 @@ fn check_places(
             let has = node.facts.isolation.word();
             return Err(stale(format!("its isolation is `{has}`")));
         }
-        if let Some(why) = hardware::lack(node, hardware::oldest(devices)) {
+        if let Some(why) = hardware::why_unsuitable(node, hardware::oldest(devices)) {
             return Err(stale(why.to_owned()));
         }
         let used = used.entry(new.node).or_insert_with(|| {
@@ -354,7 +356,7 @@ fn record(
         behavior: command.options.and_then(|options| options.behavior),
         started_at: None,
         sleep: command.sleep_policy.clone().map(super::sleep::Sleep::with),
-        mtu: uplink::of(state).guest_mtu,
+        mtu: uplink::current(state).guest_mtu,
         public_ipv6: None,
     }
 }

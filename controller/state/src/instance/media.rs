@@ -280,7 +280,7 @@ fn medium(
     kept::admit(state, instance.project, Some(image))?;
     let pinned = pinned::size(state, image);
     let missing = pinned::missing(state, instance.node, image, pinned);
-    match volume::lack(state, instance.node, missing) {
+    match volume::why_no_space(state, instance.node, missing) {
         Some(why) if missing.0 > 0 => Err(Refusal::NoRoom {
             name: instance.name.clone(),
             why,

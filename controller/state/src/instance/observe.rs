@@ -91,7 +91,7 @@ fn caught_up(state: &State, mut instance: Instance, observed: &Observed) -> Inst
     let is_restored = state
         .cluster
         .is_some_and(|cluster| cluster.restored_at.is_some());
-    if is_restored && version::of(state) >= version::CONTINUITY {
+    if is_restored && version::current(state) >= version::CONTINUITY {
         instance.epoch = instance.epoch.max(observed.epoch);
     }
     instance
@@ -155,7 +155,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
         {
             instance.state = InstanceState::Starting;
             instance.stage = match observed.stage {
-                InstanceStage::Continued if version::of(state) >= version::ACCOUNTING => {
+                InstanceStage::Continued if version::current(state) >= version::ACCOUNTING => {
                     InstanceStage::Boot
                 }
                 stage => stage,

@@ -11,7 +11,7 @@ use crate::version;
 /// Returns the value of [`Instance::pinned`] for a new disk of this image.
 pub fn size(state: &State, image: ImageId) -> Option<Mib> {
     let image = state.images.get(&image);
-    let image = image.filter(|_| version::of(state) >= version::ACCOUNTING)?;
+    let image = image.filter(|_| version::current(state) >= version::ACCOUNTING)?;
     // A container's archive is also unpacked.
     let unpacked = image
         .is_for_containers()

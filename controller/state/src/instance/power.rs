@@ -77,14 +77,14 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
     // A host that never gets the stop would keep the guest running with its old size.
     if instance.next_type.is_some()
         && instance.state == InstanceState::Stopping
-        && version::of(state) >= version::ACCOUNTING
+        && version::current(state) >= version::ACCOUNTING
     {
         instance.reboot_count += 1;
     }
     instance.take_next_type();
     instance.desired = DesiredState::Running;
     instance.keep_after_shutdown(state.time);
-    instance.started_at = (version::of(state) >= version::TOOLS).then_some(state.time);
+    instance.started_at = (version::current(state) >= version::TOOLS).then_some(state.time);
     instance.generation += 1;
     instance.force = false;
     instance.stage = InstanceStage::None;
@@ -101,7 +101,7 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
     let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
     if !is_kept || !trust::is_stranded(state, &instance) {
-        let reason = match crate::account::of(state, instance.project).suspension {
+        let reason = match crate::account::get_or_default(state, instance.project).suspension {
             Some(_) => Reason::Suspended,
             None => Reason::SpendingLimit,
         };

@@ -113,7 +113,7 @@ pub(crate) fn replace_disk(
     instance.image = image;
     instance.pinned = pinned::size(state, image);
     check_image_fits(state, &before, &instance)?;
-    match version::of(state) >= version::ACCOUNTING {
+    match version::current(state) >= version::ACCOUNTING {
         true => overrun::begin(state, &before, EndReason::Stopped),
         false => usage::close(state, instance.id, state.time, EndReason::Stopped),
     }
@@ -148,7 +148,7 @@ fn check_image_fits(state: &State, before: &Instance, after: &Instance) -> Resul
         .disk
         .0
         .saturating_sub(before.reserved().disk.0);
-    match volume::lack(state, after.node, Mib(image.saturating_add(growth))) {
+    match volume::why_no_space(state, after.node, Mib(image.saturating_add(growth))) {
         Some(why) if image > 0 => Err(Refusal::NoRoom {
             name: after.name.clone(),
             why,

@@ -238,7 +238,7 @@ pub(crate) fn note(state: &State, project: ProjectId, id: InstanceId, request: R
 pub fn acknowledged(state: &State, id: InstanceId, place: (NodeId, PlacementEpoch)) -> Option<u64> {
     let (node_id, _) = place;
     state.nodes.get(&node_id).filter(|node| {
-        !node.fenced && !node.trust.gone && crate::version::of(state) >= crate::version::SLEEP
+        !node.fenced && !node.trust.gone && crate::version::current(state) >= crate::version::SLEEP
     })?;
     let instance = state.instances.get(&id).filter(|instance| {
         (instance.node, instance.epoch) == place && instance.state != InstanceState::Deleted
@@ -366,7 +366,7 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
         return;
     };
     // A boot that its owner has not asked for does not end a sleep until woken.
-    let keeps_request = crate::version::of(state) >= crate::version::V3
+    let keeps_request = crate::version::current(state) >= crate::version::V3
         && sleep.request == Request::SleepUntilWoken
         && after.desired == DesiredState::Running;
     let has_moved_live = is_up && before.node != after.node;

@@ -19,7 +19,7 @@ pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("D2: the overrun of {} is left", overrun.instance));
         }
     }
-    let current_month = UtcMonth::of(state.time);
+    let current_month = UtcMonth::containing(state.time);
     for project in ledger::projects(state, ProjectId(0)) {
         let ledger = Ledger::live(state, project);
         // Each month in between was checked while it was the current one.
@@ -34,7 +34,7 @@ pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("D10: the totals of {project} differ from its rows"));
         }
     }
-    if version::of(state) >= version::ACCOUNTING {
+    if version::current(state) >= version::ACCOUNTING {
         files(state, violations);
     }
 }

@@ -173,7 +173,7 @@ fn elastic(state: &State, violations: &mut Vec<String>) {
 /// C3, D2: a public port or LAN address has one holder, and comes from what the operator offers. An
 /// exposed port is metered.
 fn outside(state: &State, violations: &mut Vec<String>) {
-    let offered = uplink::of(state);
+    let offered = uplink::current(state);
     let mut ports = BTreeSet::new();
     for exposed in state.exposed_ports.iter() {
         let mut ranges = offered.port_ranges.iter().map(|range| range.ports);

@@ -86,7 +86,7 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     let is_whole = credited.0 == 0 && amount == left;
     // An invoice that granted credit has paid can be credited once, although its total is zero.
     let is_settled = left.0 == 0 && corrections(state, document, true).next().is_some();
-    let may_reissue = command.reissue && version::of(state) >= version::ACCOUNTING;
+    let may_reissue = command.reissue && version::current(state) >= version::ACCOUNTING;
     let (field, rule) = if command.reason.is_empty() {
         let rule = "required: it is printed on the credit note";
         ("reason", rule.to_owned())
@@ -119,7 +119,7 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
 }
 
 fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
-    if version::of(state) >= version::ACCOUNTING {
+    if version::current(state) >= version::ACCOUNTING {
         return invoice.part(credited(state, invoice), amount);
     }
     let item = Item {
@@ -155,7 +155,7 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
     if let Some(mut note) = note {
         note.issued = state.time.into();
         note.corrects = Some(correction(true));
-        let mut account = account::of(state, original.project);
+        let mut account = account::get_or_default(state, original.project);
         let Credit { paid, granted } = note.credit_used();
         account.credit.paid = account.credit.paid.saturating_add(paid);
         account.credit.granted = account.credit.granted.saturating_add(granted);
@@ -169,7 +169,7 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
         // What the tenant has already paid must not be taken from newer credit as well.
         let credit = match paid_at {
             Some(_) => original.credit_used(),
-            None => account::of(state, original.project).credit,
+            None => account::get_or_default(state, original.project).credit,
         };
         let period = (original.project, original.month);
         let items = original.items();

@@ -31,7 +31,9 @@ pub(crate) fn last(state: &State) -> u64 {
 }
 
 pub fn next(state: &State) -> InvoiceNumber {
-    let floor = books::of(state).next_invoice.map_or(0, |number| number.0);
+    let floor = books::current(state)
+        .next_invoice
+        .map_or(0, |number| number.0);
     InvoiceNumber(floor.max(last(state) + 1))
 }
 
@@ -47,7 +49,7 @@ pub(crate) fn review_restore(state: &mut State) {
     if mail::is_on(state) {
         return;
     }
-    let is_invoicing = matches!(books::of(state).closing, Some(Closing::Invoicing(_)));
+    let is_invoicing = matches!(books::current(state).closing, Some(Closing::Invoicing(_)));
     if state.invoices.is_empty() && !is_invoicing && state.time < books::first_open(state).end() {
         release(state);
     }

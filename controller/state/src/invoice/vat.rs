@@ -18,13 +18,13 @@ const RATE_MAX: Nanos = Nanos(1_000_000 * Nanos::PER_UNIT);
 
 /// Returns the currency for which each month needs an exchange rate.
 pub fn tax_currency(state: &State) -> Option<&'static str> {
-    let seller = books::of(state).seller.as_ref();
-    let seller = seller.filter(|_| version::of(state) >= version::ACCOUNTING)?;
+    let seller = books::current(state).seller.as_ref();
+    let seller = seller.filter(|_| version::current(state) >= version::ACCOUNTING)?;
     seller.tax_currency(&state.prices.currency)
 }
 
 pub fn exchange_rate(state: &State, month: UtcMonth) -> Option<&ExchangeRate> {
-    let rate = books::of(state).exchange_rates.get(&month)?;
+    let rate = books::current(state).exchange_rates.get(&month)?;
     (Some(rate.currency.as_str()) == tax_currency(state)).then_some(rate)
 }
 
@@ -51,8 +51,8 @@ pub fn lacks_address(state: &State, project: ProjectId) -> bool {
 
 /// Returns why the month's invoices would be incomplete.
 pub(crate) fn obstacle(state: &State, month: UtcMonth) -> Option<String> {
-    let seller = books::of(state).seller.as_ref();
-    let seller = seller.filter(|_| version::of(state) >= version::ACCOUNTING)?;
+    let seller = books::current(state).seller.as_ref();
+    let seller = seller.filter(|_| version::current(state) >= version::ACCOUNTING)?;
     if let Some(problem) = seller_problem(seller) {
         return Some(format!(
             "{problem}; complete it with `cloudctl invoice seller`"
@@ -94,7 +94,7 @@ pub(crate) fn set_exchange_rate(
         let rule = format!("{rate} is not above 0 and at most {max}");
         return Err(Refusal::invalid("rate_nanos", rule));
     }
-    let current_month = UtcMonth::of(state.time);
+    let current_month = UtcMonth::containing(state.time);
     let first =
         UtcMonth(current_month.0.saturating_sub(INVOICE_OPEN_MONTHS)).min(books::first_open(state));
     if !(first..=current_month).contains(&month) {

@@ -95,7 +95,7 @@ pub struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    pub fn of(ledger: Ledger<'a>) -> Self {
+    pub fn from_ledger(ledger: Ledger<'a>) -> Self {
         let archived = ledger.archived.iter().flat_map(|rows| &rows.past_labels);
         let mut changes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for past in archived.chain(of_project(ledger.state, ledger.project)) {

@@ -81,11 +81,11 @@ impl Totals {
         let Some(end) = run.end else {
             return crate::volume::mark(&mut self.open, Some(owner), is_added);
         };
-        for month in UtcMonth::of(run.start)
-            .through(UtcMonth::of(end))
+        for month in UtcMonth::containing(run.start)
+            .through(UtcMonth::containing(end))
             .take(MONTHS_MAX)
         {
-            let windows = Windows::of(book, month);
+            let windows = Windows::for_month(book, month);
             let part = |version| (month, run.resource.clone(), version);
             self.count_excess(&windows, run, month, false);
             for (version, quantity) in windows.versions().zip(windows.quantities(run, end)) {

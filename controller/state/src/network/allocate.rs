@@ -149,7 +149,10 @@ fn search(state: &State, network: NetworkId, pool: &Pool, count: usize) -> Vec<u
 }
 
 fn is_free(state: &State, id: NetworkId, address: u32) -> bool {
-    let is_occupied = crate::uplink::of(state).survey.occupied.contains(&address)
+    let is_occupied = crate::uplink::current(state)
+        .survey
+        .occupied
+        .contains(&address)
         && external::of_network(state, id).is_some();
     !is_occupied
         && external::siblings(state, id).chain([id]).all(|id| {

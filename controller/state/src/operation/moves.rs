@@ -328,7 +328,7 @@ pub struct MoveResult {
 
 impl MoveResult {
     /// Returns whether the result changes the state. A host retries the tasks after the decision.
-    pub fn is_news(&self, state: &State, node: NodeId) -> bool {
+    pub fn changes_state(&self, state: &State, node: NodeId) -> bool {
         let operation = state.operations.get(&self.operation);
         let is_current_task = |operation: &&Operation| {
             operation.as_move().and_then(|work| work.task(node)) == Some(self.task)
@@ -348,7 +348,10 @@ impl MoveResult {
 
 pub(crate) fn observe(state: &mut State, node: NodeId, result: &MoveResult) {
     let operation = state.operations.get(&result.operation);
-    let Some(mut operation) = operation.filter(|_| result.is_news(state, node)).cloned() else {
+    let Some(mut operation) = operation
+        .filter(|_| result.changes_state(state, node))
+        .cloned()
+    else {
         return;
     };
     match result.task {

@@ -177,7 +177,7 @@ fn prove(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
             person.logins = Vec::new();
             person.revision = state.index;
             // A thief of the old password may have made access keys and invitations.
-            if crate::version::of(state) >= crate::version::V3 {
+            if crate::version::current(state) >= crate::version::V3 {
                 crate::access_key::forget_principal(state, person.id);
                 invitation::close_sent_by(state, person.id, |_, _| true);
             }
@@ -260,7 +260,7 @@ pub(super) fn confirm(
     person: &mut Person,
     claims: Claims,
 ) -> Result<(), Refusal> {
-    if site::of(state)
+    if site::current(state)
         .provider
         .as_ref()
         .is_none_or(|provider| provider.issuer != claims.issuer)

@@ -23,7 +23,7 @@ pub struct Removal {
 impl Removal {
     /// Returns what ends if the principal loses its role in the project.
     pub fn plan(state: &State, principal: PrincipalId, project: ProjectId) -> Self {
-        if version::of(state) < version::V3 {
+        if version::current(state) < version::V3 {
             return Self::default();
         }
         let known_keys = state

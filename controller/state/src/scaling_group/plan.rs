@@ -98,13 +98,13 @@ pub(super) fn is_excused(state: &State, id: InstanceId) -> bool {
         .instances
         .get(&id)
         .map(|instance| Reason::parse(&instance.reason));
-    version::of(state) >= version::ACCOUNTING
+    version::current(state) >= version::ACCOUNTING
         && matches!(reason, Some(Reason::SpendingLimit | Reason::Suspended))
 }
 
 /// Returns whether the member waits for the end of a limit that has stopped it.
 pub(super) fn is_held(state: &State, id: InstanceId) -> bool {
-    version::of(state) >= version::V3 && is_excused(state, id)
+    version::current(state) >= version::V3 && is_excused(state, id)
 }
 
 /// Held members start again once their limit has ended. Until then they block the group.
@@ -209,7 +209,7 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
     let policy = group.policy;
     let is_over = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
     let mut failed = None;
-    let moving: BTreeSet<InstanceId> = match version::of(state) >= version::CONTINUITY {
+    let moving: BTreeSet<InstanceId> = match version::current(state) >= version::CONTINUITY {
         true => moves::under_way(state).map(|(id, _)| id).collect(),
         false => BTreeSet::new(),
     };

@@ -53,7 +53,7 @@ impl Lan {
 }
 
 pub fn of_network(state: &State, id: NetworkId) -> Option<&External> {
-    super::of(state)
+    super::current(state)
         .external
         .values()
         .find(|external| external.networks.contains_key(&id))
@@ -89,7 +89,7 @@ pub(crate) fn refuse(state: &State, id: NetworkId, feature: &str) -> Result<(), 
 
 /// Refuses a range that has an address of an external network or of a port range.
 pub(crate) fn check_apart(state: &State, range: Ipv4Prefix) -> Result<(), Refusal> {
-    let uplink = super::of(state);
+    let uplink = super::current(state);
     if let Some((name, _)) = uplink
         .external
         .iter()
@@ -181,7 +181,7 @@ fn check_lan(state: &State, lan: &Lan) -> Result<(), Refusal> {
 }
 
 fn find<'a>(state: &'a State, name: &Name) -> Result<&'a External, Refusal> {
-    super::of(state)
+    super::current(state)
         .external
         .get(name)
         .ok_or_else(|| Refusal::not_found(Kind::Network, name))
@@ -208,7 +208,7 @@ fn project_network(state: &State, name: &Name, project: ProjectId) -> Option<Net
 }
 
 fn set_granted(state: &mut State, name: &Name, id: NetworkId, is_granted: bool) {
-    let mut uplink = super::of(state).clone();
+    let mut uplink = super::current(state).clone();
     let index = state.index;
     uplink.external.entry(name.clone()).and_modify(|external| {
         external.networks.insert(id, is_granted);

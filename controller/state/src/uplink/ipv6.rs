@@ -17,14 +17,14 @@ pub fn instance_count(state: &State, prefix: PublicPrefix) -> u32 {
 
 /// Returns whether an instance of the network has a public IPv6 address.
 pub fn is_used(state: &State, network: NetworkId) -> bool {
-    let mut prefixes = super::of(state).prefixes.keys();
+    let mut prefixes = super::current(state).prefixes.keys();
     prefixes.any(|prefix| super::uses(state, network, Entry::Prefix(*prefix)))
 }
 
 /// Returns the public address of a new instance, if its subnet has public IPv6. It prefers a prefix
 /// whose traffic needs no second host.
 pub(crate) fn at_launch(state: &State, instance: &Instance) -> Option<Ipv6Addr> {
-    let usable = super::of(state)
+    let usable = super::current(state)
         .prefixes
         .iter()
         .filter_map(|(prefix, edge)| {

@@ -73,7 +73,7 @@ impl fmt::Display for Ports {
 
 /// Returns the first range on an address.
 pub fn on(state: &State, address: u32) -> Option<&PortRange> {
-    super::of(state)
+    super::current(state)
         .port_ranges
         .iter()
         .find(|range| range.ports.address == address)
@@ -145,7 +145,7 @@ pub(super) fn remove(state: &State, uplink: &mut Uplink, ports: Ports) -> Result
 /// Call this after a host has come or gone. A pool address moves from a silent edge to another
 /// host. A removed host's own address is gone, and its ports are no longer billed.
 pub(crate) fn follow_hosts(state: &mut State) {
-    for range in super::of(state).port_ranges.clone() {
+    for range in super::current(state).port_ranges.clone() {
         let Some(old_edge) = state.nodes.get(&range.node).filter(|node| !is_up(node)) else {
             continue;
         };
@@ -169,7 +169,7 @@ fn move_to_another_edge(state: &mut State, range: PortRange) {
     let Some(new_edge) = state.hosts().find(can_be_edge).map(|node| node.facts.id) else {
         return;
     };
-    let mut uplink = super::of(state).clone();
+    let mut uplink = super::current(state).clone();
     for stored in &mut uplink.port_ranges {
         if *stored == range {
             stored.node = new_edge;
@@ -183,7 +183,7 @@ fn remove_with_exposed_ports(state: &mut State, range: PortRange) {
     for id in Vec::from_iter(range.ports.exposed(state)) {
         exposed_port::remove(state, id);
     }
-    let mut uplink = super::of(state).clone();
+    let mut uplink = super::current(state).clone();
     uplink.port_ranges.retain(|stored| *stored != range);
     super::store(state, uplink);
 }

@@ -123,7 +123,8 @@ impl Guest<'_> {
             Some(Content::Block) => "is a VM's block device, which a container cannot mount",
             Some(Content::Filesystem) => "is a container's file system, which a VM cannot use",
             Some(Content::ContainerRoot)
-                if content == Content::Filesystem && version::of(state) >= version::CONTINUITY =>
+                if content == Content::Filesystem
+                    && version::current(state) >= version::CONTINUITY =>
             {
                 // An older agent would let the container change the layout that hosts rely on, and
                 // a replacement may be on such a host.
@@ -259,7 +260,7 @@ pub(crate) fn attach(state: &mut State, command: &AttachVolume) -> Result<Outcom
         others: others.collect(),
     };
     let mut volume = guest.check(state, volume, Some(&command.wanted.path))?;
-    if let Some(why) = volume::lack(state, node, space_needed_on(&volume, node)) {
+    if let Some(why) = volume::why_no_space(state, node, space_needed_on(&volume, node)) {
         let name = instance.name.clone();
         return Err(Refusal::NoRoom { name, why });
     }
@@ -330,7 +331,7 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
             .saturating_add(space_needed_on(&volume, new.node).0);
         volumes.push(guest.check(state, volume, path)?);
     }
-    if let Some(why) = volume::lack(state, new.node, space_needed) {
+    if let Some(why) = volume::why_no_space(state, new.node, space_needed) {
         return Err(stale(why));
     }
     // The launch is the last check, and the first change.

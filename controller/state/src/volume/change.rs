@@ -243,7 +243,10 @@ pub(crate) fn update(state: &mut State, command: &UpdateVolume) -> Result<Outcom
         budget::admit(state, volume.project)?;
         project::check_disk(state, volume.project, Mib(volume.size.0 - before.size.0))?;
         let more = Mib(volume.local_size().0 - before.local_size().0);
-        if let Some(why) = volume.node.and_then(|node| volume::lack(state, node, more)) {
+        if let Some(why) = volume
+            .node
+            .and_then(|node| volume::why_no_space(state, node, more))
+        {
             return Err(volume.conflict(format!("cannot grow on its host: {why}")));
         }
     }

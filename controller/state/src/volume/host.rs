@@ -46,7 +46,7 @@ pub struct VolumeResult {
 
 impl VolumeResult {
     /// Returns whether the result would change the state.
-    pub fn is_news(&self, state: &State, node: NodeId) -> bool {
+    pub fn changes_state(&self, state: &State, node: NodeId) -> bool {
         if let Some(remnant) = state.remnants.get(&(node, self.volume)) {
             return self.problem.is_empty() && self.generation == remnant.generation;
         }
@@ -79,7 +79,7 @@ impl VolumeResult {
 #[allow(clippy::unnecessary_wraps, reason = "the signature of an effect")]
 pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outcome, Refusal> {
     for result in &command.volumes {
-        if !result.is_news(state, command.node) {
+        if !result.changes_state(state, command.node) {
             continue;
         }
         let here = state.volumes.get(&result.volume);
@@ -137,7 +137,7 @@ pub(crate) fn review_restore(state: &mut State) {
     let is_restored = state
         .cluster
         .is_some_and(|cluster| cluster.restored_at.is_some());
-    if !is_restored || version::of(state) < version::TOOLS {
+    if !is_restored || version::current(state) < version::TOOLS {
         return;
     }
     let volumes = state.volumes.iter();

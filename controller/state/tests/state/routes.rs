@@ -218,7 +218,7 @@ fn a_labeled_command_takes_effect_with_all_its_labels_or_not_at_all() {
     let ids = vec![InstanceId(1), InstanceId(2)];
     assert_eq!(outcome, Outcome::Instances(ids));
     for (kind, id) in kinds.into_iter().flat_map(|kind| [(kind, 1), (kind, 2)]) {
-        assert_eq!(label::of(&cluster.state, kind, id), &routes::team());
+        assert_eq!(label::labels_of(&cluster.state, kind, id), &routes::team());
     }
     let events = cluster.state.events.iter();
     assert_eq!(
@@ -266,8 +266,11 @@ fn rules_change_together_or_not_at_all() {
     let state = &cluster.state;
     let group = security_group::find(state, PROJECT, GROUP).expect("created");
     assert_eq!(group.rules[1..], [rule(1_281, 51), rule(7, 50)]);
-    assert_eq!(label::of(state, Kind::SecurityRule, 7), &routes::team());
-    assert!(label::of(state, Kind::SecurityRule, 1_282).is_empty());
+    assert_eq!(
+        label::labels_of(state, Kind::SecurityRule, 7),
+        &routes::team()
+    );
+    assert!(label::labels_of(state, Kind::SecurityRule, 1_282).is_empty());
 }
 
 #[test]

@@ -593,8 +593,11 @@ fn changes(before: &State, after: &State, answer: &mut String) {
 
 fn cluster_rows(state: &State) -> BTreeMap<String, String> {
     let mut rows = BTreeMap::new();
-    if version::of(state) > 0 {
-        rows.insert("cluster version".to_owned(), version::of(state).to_string());
+    if version::current(state) > 0 {
+        rows.insert(
+            "cluster version".to_owned(),
+            version::current(state).to_string(),
+        );
     }
     if let Some(revoked) = state.cluster.and_then(|cluster| cluster.revoked_operators) {
         let issued = |number: u64| shown_time(TimestampMs((number >> 32) * 1_000));

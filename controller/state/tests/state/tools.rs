@@ -256,7 +256,7 @@ fn an_empty_target_removes_only_its_alias() {
     };
     let cluster = after([("b", "a"), ("c", "a"), ("b", "")].map(alias));
     assert_eq!(
-        Vec::from_iter(aws::of(&cluster.state).zones.into_keys()),
+        Vec::from_iter(aws::current(&cluster.state).zones.into_keys()),
         ["c"]
     );
 }

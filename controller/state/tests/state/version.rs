@@ -191,7 +191,7 @@ fn a_snapshot_keeps_the_version_the_revocation_and_the_pause() {
     cluster.done(revoke_operators(Some(9)));
     cluster.done(running(InstanceStage::Paused));
     let read = codec::decode_snapshot(&codec::encode_snapshot(&cluster.state)).expect("own bytes");
-    assert_eq!(version::of(&read), 1);
+    assert_eq!(version::current(&read), 1);
     assert!(operator::is_valid(&read, 9) && !operator::is_valid(&read, 8));
     assert!(read.instances.get(&VM).expect("launched").is_paused());
 }

@@ -17,7 +17,7 @@ impl View for AccessKey {
             }
             expires_at_ms => time(expires_at_ms).into(),
         };
-        Fields::of("KEY", Value::code(&self.id))
+        Fields::new("KEY", Value::code(&self.id))
             .with("PRINCIPAL|Owner", &self.principal_name)
             .with("PROJECT", scope(self))
             .with("ROLE", role(self.role()))
@@ -34,7 +34,7 @@ impl View for AccessKey {
             0 => Value::from("never; `cloudctl access-key delete` revokes it").brief("never"),
             expires_at_ms => time(expires_at_ms).into(),
         };
-        Fields::of("key", Value::code(id))
+        Fields::new("key", Value::code(id))
             .with("principal|Owner", &self.principal_name)
             .with("project", scope(self))
             .with("role", role(self.role()))

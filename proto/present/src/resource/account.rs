@@ -27,7 +27,7 @@ impl View for Account {
 
     fn columns(&self, _: u64) -> Fields {
         let id = if self.deleted { "" } else { &self.project_id };
-        Fields::of(
+        Fields::new(
             "PROJECT",
             Value::link(&self.project_name, "customer", id).detail(&self.buyer_name),
         )

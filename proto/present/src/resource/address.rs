@@ -19,10 +19,10 @@ impl View for Address {
             id => Value::link(target, "load_balancer", id).detail("load balancer"),
         };
         let price = Value::from(money(self.price_nanos_per_hour, 4));
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("ADDRESS", Value::code(&self.address))
             .with("TARGET", target)
-            .with(">PRICE/H|Per hour", price.of_currency(&self.currency))
+            .with(">PRICE/H|Per hour", price.with_currency(&self.currency))
             .with("-ID", &self.id)
             .with("+CREATED", time(self.created_at_ms))
             .with("/LABELS", Value::labels(&self.labels))
@@ -39,7 +39,7 @@ impl View for Address {
         let price = money(self.price_nanos_per_hour, 4);
         let currency = &self.currency;
         let price = format!("{price} {currency} per hour until it is released");
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("address", &self.address)
             .with("id", &self.id)
             .with("target", target)
@@ -60,7 +60,7 @@ impl View for AddressPool {
     const NONE: &str = "no ranges; `cloudctl address pool add RANGE` adds one";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("RANGE", &self.cidr)
+        Fields::new("RANGE", &self.cidr)
             .with(">ADDRESSES", self.addresses_total)
             .with(">HELD", self.addresses_held)
     }

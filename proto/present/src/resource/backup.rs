@@ -37,8 +37,8 @@ impl View for Backup {
     const NONE: &str = "no backups; `cloudctl backup create INSTANCE` makes one";
 
     fn columns(&self, _: u64) -> Fields {
-        let price = Value::money(self.price_nanos_per_month).of_currency(&self.currency);
-        Fields::of("NAME", &self.name)
+        let price = Value::money(self.price_nanos_per_month).with_currency(&self.currency);
+        Fields::new("NAME", &self.name)
             .with("OF|Disk", &self.source_name)
             .with(">SIZE", mib(self.size_mib))
             .with(">STORED", amount_mib(self.stored_mib))
@@ -53,7 +53,7 @@ impl View for Backup {
         let currency = &self.currency;
         let price = money(self.price_nanos_per_month, 4);
         let instance = self.instance.clone().unwrap_or_default();
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("of", format!("{} ({})", self.source_name, self.source_id))
             .with("size", mib(self.size_mib))
@@ -77,7 +77,7 @@ impl View for BackupSchedule {
         "no schedules; `cloudctl backup schedule INSTANCE --every 1d --keep 7` makes one";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("OF", or_dash(&self.source_name))
+        Fields::new("OF", or_dash(&self.source_name))
             .with(">EVERY", interval(self.every_seconds))
             .with(">KEEP", self.keep)
             .with("NEXT", time(self.next_at_ms))

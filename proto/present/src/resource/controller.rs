@@ -50,7 +50,7 @@ impl View for Controller<'_> {
             }
         };
         let behind = behind.map(Value::from).unwrap_or_default();
-        Fields::of("CONTROLLER", self.member.id)
+        Fields::new("CONTROLLER", self.member.id)
             .with("ADDRESS", Value::code(&self.member.address))
             .with("ROLE", self.role())
             .with("STATE", state)
@@ -73,7 +73,7 @@ pub fn cluster_details(cluster: &Cluster) -> Fields {
     let nodes = cluster.nodes;
     let running = cluster.instances_running;
     let instances = cluster.instances;
-    Fields::of("cluster|ID", Value::code(&cluster.id))
+    Fields::new("cluster|ID", Value::code(&cluster.id))
         .with("leader", leader.detail(format!("Term {term}")))
         .with("log", format!("committed {commit}, applied {applied}"))
         .with("state hash", Value::code(&cluster.state_hash))

@@ -33,7 +33,7 @@ impl View for Event {
         };
         let action = Value::from(&self.action).brief(action(&self.action));
         let about = Value::from(or_dash(name(self))).detail(&self.detail);
-        Fields::of("TIME", time(self.time_ms))
+        Fields::new("TIME", time(self.time_ms))
             .with("ACTOR", actor)
             .with("ACTION", action)
             .with("ABOUT|Resource", about)

@@ -54,14 +54,14 @@ impl View for ExposedPort {
             _ => "direct".into(),
         };
         let price = Value::from(money(self.price_nanos_per_hour, 4));
-        Fields::of(
+        Fields::new(
             "TARGET",
             Value::link(&self.target_name, kind, &self.target_id),
         )
         .with("PORT", port(self))
         .with("PUBLIC|Public address", Value::code(public(self)))
         .with("PATH", path)
-        .with(">PRICE/H|Per hour", price.of_currency(&self.currency))
+        .with(">PRICE/H|Per hour", price.with_currency(&self.currency))
         .with("+ID", &self.id)
         .with("+CREATED", time(self.created_at_ms))
         .with("/LABELS", Value::labels(&self.labels))

@@ -81,7 +81,7 @@ impl View for Image {
             "" => "",
             _ => "holds a snapshot or clones",
         };
-        Fields::of("NAME", Value::link(&self.name, "image", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "image", &self.id))
             .with("VERSION", or_dash(&self.version))
             .with("+ARCH", or_dash(&self.architecture))
             .with("-USER", or_dash(&self.user))
@@ -114,7 +114,7 @@ impl View for Image {
         if self.offered_by.is_empty() {
             stored += &format!(", {} a month", money(self.price_nanos_per_month, 4));
         }
-        Fields::of("-name", &self.name)
+        Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("version", &self.version)
             .with("architecture", &self.architecture)

@@ -83,13 +83,16 @@ impl View for Instance {
         };
         let address = Value::code(&self.private_ip).detail(&self.elastic_address);
         let price = Value::from(money(self.price_nanos_per_hour, 4)).detail(price_note(self));
-        Fields::of("NAME", Value::link(&self.name, "instance", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "instance", &self.id))
             .with("TYPE", Value::from(&self.instance_type).detail(size))
             .with("STATE", state)
             .with("ADDRESS", address.or_dash())
             .with("-NODE", or_dash(&self.node_name))
             .with("IMAGE", image(self, &self.image_name).or_dash())
-            .with(">PRICE/H|Price per hour", price.of_currency(&self.currency))
+            .with(
+                ">PRICE/H|Price per hour",
+                price.with_currency(&self.currency),
+            )
             .with("->AGE", age(self.created_at_ms, now_ms))
             .with("+ID", &self.id)
             .with("+>VCPUS", self.vcpus)
@@ -149,7 +152,7 @@ pub fn details(instance: &Instance, volumes: &[Volume]) -> Fields {
         "see `cloudctl operation show {}`",
         instance.move_operation_id
     );
-    let mut fields = Fields::of("-name", &instance.name)
+    let mut fields = Fields::new("-name", &instance.name)
         .with("id", Value::code(&instance.id))
         .with("-project", &instance.project_id)
         .with("-kind", kind_word(instance.kind()))

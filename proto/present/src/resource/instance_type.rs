@@ -19,7 +19,7 @@ impl View for InstanceType {
         let retired = if self.retired { "retired" } else { "" };
         let rounded = format!("{} {}", amount(self.price_nanos_per_month), self.currency);
         let monthly = Value::from(money(self.price_nanos_per_month, 2)).brief(rounded);
-        Fields::of("NAME|Type", Value::from(&self.name).detail(retired))
+        Fields::new("NAME|Type", Value::from(&self.name).detail(retired))
             .with("FOR", kind_word(self.kind()))
             .with(">VCPUS", self.vcpus)
             .with(">MEMORY", mib(self.memory_mib))

@@ -19,8 +19,8 @@ impl View for Invoice {
 
     fn columns(&self, _: u64) -> Fields {
         let number = Value::link(or_dash(&self.number), "invoice", &self.number);
-        let signed = |nanos| Value::from(signed(self, nanos)).of_currency(&self.currency);
-        Fields::of("NUMBER", number.detail(title(self)))
+        let signed = |nanos| Value::from(signed(self, nanos)).with_currency(&self.currency);
+        Fields::new("NUMBER", number.detail(title(self)))
             .with("MONTH", &self.month)
             .with("-PROJECT", &self.project_name)
             .with("*>NET", signed(self.net_nanos))

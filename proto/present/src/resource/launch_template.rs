@@ -9,7 +9,7 @@ impl View for LaunchTemplate {
     const NONE: &str = "no launch templates; AWS tools create them";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", Value::link(&self.name, "launch_template", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "launch_template", &self.id))
             .with(">DEFAULT|Default version", self.default_version)
             .with(">LATEST|Latest version", self.latest_version)
             .with("ID", Value::code(&self.id))
@@ -26,7 +26,7 @@ impl View for LaunchTemplateVersion {
 
     fn columns(&self, _: u64) -> Fields {
         let parameter = |name| or_dash(self.parameters.get(name).map_or("", String::as_str));
-        Fields::of(">VERSION", self.number)
+        Fields::new(">VERSION", self.number)
             .with("IMAGE", parameter("ImageId"))
             .with("TYPE", parameter("InstanceType"))
             .with("CREATED", time(self.created_at_ms))

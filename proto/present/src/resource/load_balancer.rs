@@ -66,7 +66,7 @@ impl View for LoadBalancer {
 
     fn columns(&self, _: u64) -> Fields {
         let public = Value::code(&self.elastic_address).or_dash();
-        Fields::of("NAME", Value::link(&self.name, "load_balancer", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "load_balancer", &self.id))
             .with("ADDRESS|Private address", Value::code(&self.private_ip))
             .with("ELASTIC|Public address", public)
             .with("LISTENERS", listeners(self))
@@ -82,7 +82,7 @@ impl View for LoadBalancer {
         let threshold = check.threshold;
         let check = format!("tcp {port} every {seconds} s, {threshold} in a row");
         let network = Value::link(&self.network_id, "network", &self.network_id);
-        let fields = Fields::of("-name", &self.name)
+        let fields = Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("network", network)
             .with("address|Private address", Value::code(&self.private_ip))
@@ -95,7 +95,7 @@ impl View for LoadBalancer {
     }
 
     fn parts(&self) -> Option<List> {
-        Some(List::of(&self.targets, 0))
+        Some(List::new(&self.targets, 0))
     }
 
     fn summary(&self) -> Value {
@@ -115,7 +115,7 @@ impl View for Target {
             _ => Tone::Busy,
         };
         let instance = Value::link(&self.instance_name, "instance", &self.instance_id);
-        Fields::of("TARGET|Instance", instance)
+        Fields::new("TARGET|Instance", instance)
             .with("ADDRESS", Value::code(&self.private_ip))
             .with("STATE", Value::new(&self.state, tone).detail(&self.reason))
             .with("-REASON", or_dash(&self.reason))

@@ -72,7 +72,7 @@ impl View for Network {
     const NONE: &str = "no networks";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", Value::link(&self.name, "network", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "network", &self.id))
             .with("RANGES", Value::items(ranges(self), ","))
             .with("GATEWAY|Internet", gateway(self))
             .with(">INSTANCES", self.instances)
@@ -84,7 +84,7 @@ impl View for Network {
 
     fn details(&self) -> Fields {
         let names = Value::code(format!("INSTANCE.{}.internal", self.name));
-        Fields::of("-name", &self.name)
+        Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("range", Value::code(&self.cidr))
             .with("-gateway", gateway(self))
@@ -112,6 +112,6 @@ impl View for Network {
     }
 
     fn parts(&self) -> Option<List> {
-        Some(List::of(&self.subnets, 0))
+        Some(List::new(&self.subnets, 0))
     }
 }

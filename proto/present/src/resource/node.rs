@@ -60,7 +60,7 @@ impl View for Node {
         let name = Value::link(&self.name, "node", &self.id).detail(&self.zone);
         let memory = gib_of(self.memory_mib_used, self.memory_mib_total);
         let disk = gib_of(self.disk_mib_used, self.disk_mib_total);
-        Fields::of("NODE|Name", name)
+        Fields::new("NODE|Name", name)
             .with("STATE", status(self).detail(problems))
             .with(">VCPUS", vcpus(self))
             .with(">MEMORY GIB|Memory in GiB", memory)
@@ -92,7 +92,7 @@ impl View for Node {
             "" => self.accelerator.clone(),
             reason => format!("{}: {reason}", self.accelerator),
         };
-        let mut fields = Fields::of("-name", &self.name)
+        let mut fields = Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("zone", &self.zone)
             .with("state", format!("{state}{fenced}{drained}"))

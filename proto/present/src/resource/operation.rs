@@ -73,7 +73,7 @@ impl View for Operation {
     fn columns(&self, now_ms: u64) -> Fields {
         let state = Value::new(stage(self), tone(self)).detail(&self.problem);
         let age = Value::from(age(self.created_at_ms, now_ms));
-        Fields::of("-ID", &self.id)
+        Fields::new("-ID", &self.id)
             .with("KIND", Value::link(kind(self), "operation", &self.id))
             .with("RESOURCE", Value::from(name(self)).detail(&self.project_id))
             .with("STATE", state)
@@ -85,7 +85,7 @@ impl View for Operation {
 
     fn details(&self) -> Fields {
         let resource = format!("{} ({})", or_dash(&self.resource_name), self.resource_id);
-        Fields::of("id", Value::code(&self.id))
+        Fields::new("id", Value::code(&self.id))
             .with("kind", kind(self) + if self.live { ", live" } else { "" })
             .with("resource", resource)
             .with("state", stage(self))

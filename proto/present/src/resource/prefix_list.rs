@@ -18,7 +18,7 @@ impl View for PrefixList {
     const NONE: &str = "no prefix lists";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("ID", Value::code(&self.id))
             .with(">VERSION", self.version)
             .with(

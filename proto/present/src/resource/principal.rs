@@ -28,7 +28,7 @@ impl View for Principal {
     const NONE: &str = "no principals; `cloudctl principal create NAME` makes one";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("KIND", kind(self))
             .with("ROLES", or_dash(&bindings(&self.roles).join(" ")))
             .with("+ID", &self.id)
@@ -36,7 +36,7 @@ impl View for Principal {
     }
 
     fn details(&self) -> Fields {
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("kind", kind(self))
             .with("e-mail", &self.email)
@@ -90,7 +90,7 @@ impl View for Member<'_> {
         } else {
             "password"
         };
-        Fields::of("MEMBER", title(principal))
+        Fields::new("MEMBER", title(principal))
             .with("ROLE", role(binding.role()))
             .with("LOGIN", login)
             .with("*NAME|Name in the audit log", &principal.name)
@@ -111,7 +111,7 @@ impl View for Invitation {
         } else {
             &self.email
         };
-        Fields::of("INVITED", invited)
+        Fields::new("INVITED", invited)
             .with("ROLE", format!("{scope}{}", role(self.role())))
             .with("EXPIRES", time(self.expires_at_ms))
     }

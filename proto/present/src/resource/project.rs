@@ -41,7 +41,7 @@ impl View for Project {
         let memory = part(used.memory_mib, limit.memory_mib, gib_of);
         let disk = part(used.disk_mib, limit.disk_mib, gib_of);
         let name = Value::link(&self.name, "project", &self.name).detail(&self.id);
-        Fields::of("NAME", name)
+        Fields::new("NAME", name)
             .with(">INSTANCES", count(used.instances, limit.instances))
             .with(">VCPUS", count(used.vcpus, limit.vcpus))
             .with(">MEMORY GIB|Memory in GiB", memory)
@@ -53,7 +53,7 @@ impl View for Project {
     }
 
     fn details(&self) -> Fields {
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("isolation", isolation(self))
             .with_labels_and_age(&self.labels, self.created_at_ms)
@@ -61,7 +61,7 @@ impl View for Project {
     }
 
     fn parts(&self) -> Option<List> {
-        Some(List::of(&usage(self), 0))
+        Some(List::new(&usage(self), 0))
     }
 }
 
@@ -79,7 +79,7 @@ impl View for Usage {
             UNLIMITED => "unlimited".to_owned(),
             _ => (self.text)(amount),
         };
-        Fields::of("QUOTA", self.name)
+        Fields::new("QUOTA", self.name)
             .with(">USED", (self.text)(self.used))
             .with(">LIMIT", limited(self.limit))
             .with(">LEFT", Value::new(limited(left), tone))

@@ -10,7 +10,7 @@ impl View for Gateway {
 
     fn columns(&self, _: u64) -> Fields {
         let network = Value::link(&self.network_name, "network", &self.network_id);
-        Fields::of("GATEWAY", Value::code(&self.id))
+        Fields::new("GATEWAY", Value::code(&self.id))
             .with("NETWORK", network.or_dash())
             .with("*LABELS", Value::labels(&self.labels).or_dash())
     }
@@ -39,7 +39,7 @@ impl View for RouteTable {
         let network = Value::link(&self.network_name, "network", &self.network_id);
         let main = self.is_main.then(|| "(main)".to_owned());
         let subnets = Value::items(main.into_iter().chain(self.subnet_ids.clone()), " ");
-        Fields::of("TABLE", Value::code(&self.id))
+        Fields::new("TABLE", Value::code(&self.id))
             .with("NETWORK", network)
             .with("DEFAULT ROUTE", default_route(self))
             .with("SUBNETS", subnets.or_dash())
@@ -55,7 +55,7 @@ impl View for NatGateway {
     const NONE: &str = "no NAT gateways";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("ADDRESS", Value::code(&self.address))
             .with(
                 "NETWORK",

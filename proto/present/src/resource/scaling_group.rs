@@ -71,7 +71,7 @@ impl View for ScalingGroup {
             0 => "-".to_owned(),
             percent => format!("{percent}%"),
         };
-        Fields::of("NAME", Value::link(&self.name, "scaling_group", &self.id))
+        Fields::new("NAME", Value::link(&self.name, "scaling_group", &self.id))
             .with("STATE", state(self).detail(&self.problem))
             .with(">HEALTHY", self.healthy)
             .with(">SIZE", self.desired)
@@ -98,7 +98,7 @@ impl View for ScalingGroup {
         let timing = format!("warm-up {warmup} s, grace {grace} s, drain {drain} s");
         let image = format!("{} ({})", or_dash(&template.image_name), template.image_id);
         let link = |kind, id: &str| Value::link(id, kind, id);
-        Fields::of("-name", &self.name)
+        Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("-state", state(self))
             .with("-problem", &self.problem)
@@ -143,7 +143,7 @@ impl View for ScalingGroupMember {
         let state = enum_word(self.state().as_str_name(), "SCALING_MEMBER_STATE");
         let template = if self.outdated { "outdated" } else { "current" };
         let name = Value::link(&self.instance_name, "instance", &self.instance_id);
-        Fields::of("NAME|Instance", name)
+        Fields::new("NAME|Instance", name)
             .with("STATE", Value::new(state, tone).detail(&self.reason))
             .with(">FOR", age(self.since_ms, now_ms))
             .with("TEMPLATE", template)

@@ -87,7 +87,7 @@ impl View for SecurityGroup {
         if is_default(self) {
             name = name.detail("for instances without another group");
         }
-        Fields::of("NAME|Security group", name)
+        Fields::new("NAME|Security group", name)
             .with(">RULES", self.rules.len())
             .with(">INSTANCES", self.instances)
             .with("-ID", &self.id)
@@ -97,7 +97,7 @@ impl View for SecurityGroup {
 
     fn details(&self) -> Fields {
         let network = Value::link(&self.network_id, "network", &self.network_id);
-        Fields::of("-name", &self.name)
+        Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("description", &self.description)
             .with("network", network)
@@ -106,7 +106,7 @@ impl View for SecurityGroup {
     }
 
     fn parts(&self) -> Option<List> {
-        Some(List::of(&self.rules, 0))
+        Some(List::new(&self.rules, 0))
     }
 
     fn summary(&self) -> Value {
@@ -134,7 +134,7 @@ impl View for SecurityRule {
     fn columns(&self, _: u64) -> Fields {
         let direction = enum_word(self.direction().as_str_name(), "TRAFFIC_DIRECTION");
         let protocol = Value::from(protocol(self)).detail(&self.description);
-        Fields::of("-RULE", &self.id)
+        Fields::new("-RULE", &self.id)
             .with("-DIRECTION", direction)
             .with("PROTOCOL", protocol)
             .with("PORTS", ports(self))

@@ -22,7 +22,7 @@ impl View for Site {
             0 => "not issued yet".to_owned(),
             at => format!("valid until {}", time(at)),
         };
-        Fields::of("name", profile.name)
+        Fields::new("name", profile.name)
             .with("support", profile.support)
             .with("address", or_none(&self.url))
             .with("acme|ACME directory", &self.acme)
@@ -48,7 +48,7 @@ impl View for Mail {
             (_, 0) => Value::new("queued", Tone::Busy),
             _ => Value::new("retrying", Tone::Warning),
         };
-        Fields::of("-ID", &self.id)
+        Fields::new("-ID", &self.id)
             .with("MESSAGE", &self.topic)
             .with("PROJECT", or_dash(&self.project_name))
             .with("STATE", state)

@@ -25,7 +25,7 @@ impl View for Snapshot {
             DiskUse::WrittenTo => "crash-consistent",
             DiskUse::Off => "off",
         };
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("INSTANCE", instance)
             .with("COPY", copy)
             .with("->DISK", mib(self.virtual_size_bytes >> 20))
@@ -42,7 +42,7 @@ impl View for Snapshot {
             name => format!("{name} ({})", self.instance_id),
         };
         let price = money(self.price_nanos_per_month, 4);
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("instance", instance)
             .with("image", &self.image_id)

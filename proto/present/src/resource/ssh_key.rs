@@ -9,7 +9,7 @@ impl View for SshKey {
     const NONE: &str = "no keys; `cloudctl ssh-key generate NAME` makes one";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("ALGORITHM", &self.algorithm)
             .with("FINGERPRINT", Value::code(&self.fingerprint))
             .with("+ID", &self.id)
@@ -18,7 +18,7 @@ impl View for SshKey {
     }
 
     fn details(&self) -> Fields {
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("algorithm", &self.algorithm)
             .with("fingerprint", &self.fingerprint)

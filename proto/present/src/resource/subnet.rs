@@ -17,7 +17,7 @@ impl View for Subnet {
             _ => "-",
         };
         let public = if self.public_addresses { "yes" } else { "no" };
-        Fields::of("SUBNET|Name", &self.name)
+        Fields::new("SUBNET|Name", &self.name)
             .with("RANGE", Value::code(&self.cidr))
             .with("GATEWAY", Value::code(&self.gateway))
             .with(">FREE|Free addresses", self.addresses_free)

@@ -10,7 +10,7 @@ pub fn settings(uplink: &Uplink) -> Fields {
         0 => "none".to_owned(),
         table => table.to_string(),
     };
-    Fields::of("link mtu|Link MTU", uplink.link_mtu)
+    Fields::new("link mtu|Link MTU", uplink.link_mtu)
         .with(
             "guest mtu|Guest MTU",
             format!("{}, for new instances", uplink.guest_mtu),
@@ -22,7 +22,7 @@ impl View for PortRange {
     const NONE: &str = "no port ranges";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("ADDRESS", Value::code(&self.address))
+        Fields::new("ADDRESS", Value::code(&self.address))
             .with("PORTS", &self.ports)
             .with("NODE|Host", &self.node)
             .with(">EXPOSED", self.exposed)
@@ -38,7 +38,7 @@ impl View for Ipv6Prefix {
         } else {
             &self.node
         };
-        Fields::of("PREFIX", Value::code(&self.cidr))
+        Fields::new("PREFIX", Value::code(&self.cidr))
             .with("ROUTED TO", place)
             .with(">INSTANCES", self.instances)
     }
@@ -48,7 +48,7 @@ impl View for ExternalNetwork {
     const NONE: &str = "no external networks";
 
     fn columns(&self, _: u64) -> Fields {
-        Fields::of("NETWORK", &self.name)
+        Fields::new("NETWORK", &self.name)
             .with("RANGE", Value::code(&self.cidr))
             .with("INTERFACE", &self.interface)
             .with("ROUTER", Value::code(&self.router))

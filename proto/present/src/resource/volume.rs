@@ -36,8 +36,8 @@ impl View for Volume {
 
     fn columns(&self, _: u64) -> Fields {
         let path = if self.is_root { "/" } else { &self.path };
-        let price = Value::money(self.price_nanos_per_month).of_currency(&self.currency);
-        Fields::of("NAME", Value::link(&self.name, "volume", &self.id))
+        let price = Value::money(self.price_nanos_per_month).with_currency(&self.currency);
+        Fields::new("NAME", Value::link(&self.name, "volume", &self.id))
             .with("STATE", state(self))
             .with(">SIZE", mib(self.size_mib))
             .with("BACKEND", backend(self))
@@ -61,7 +61,7 @@ impl View for Volume {
         };
         let limits = format!("{} IOPS, {} MiB/s", self.iops, self.mib_per_second);
         let price = money(self.price_nanos_per_month, 2);
-        Fields::of("-name", &self.name)
+        Fields::new("-name", &self.name)
             .with("id", Value::code(&self.id))
             .with("-state", state(self))
             .with("-problem", &self.problem)

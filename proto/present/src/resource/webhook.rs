@@ -15,7 +15,7 @@ impl View for Webhook {
             (_, "") => Value::new("delivered", Tone::Good),
             (_, error) => Value::new(error, Tone::Bad),
         };
-        Fields::of("NAME", &self.name)
+        Fields::new("NAME", &self.name)
             .with("FOR", if is_shared { "all" } else { "project" })
             .with("URL", &self.url)
             .with(">PENDING", self.pending)
@@ -25,7 +25,7 @@ impl View for Webhook {
     }
 
     fn details(&self) -> Fields {
-        Fields::of("name", &self.name)
+        Fields::new("name", &self.name)
             .with("id", &self.id)
             .with("url", &self.url)
             .with("secret", &self.secret)

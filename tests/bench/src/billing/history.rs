@@ -236,7 +236,7 @@ impl History {
                 self.commit(command)?;
             }
         }
-        let is_sealed = books::of(&self.state).sealed == Some(month);
+        let is_sealed = books::current(&self.state).sealed == Some(month);
         anyhow::ensure!(is_sealed, "{month} did not close");
         Ok(())
     }

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The oldest month that cannot close yet. A month can close an hour after its end.
 fn current_month() -> Result<UtcMonth> {
     let now = u64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_millis())?;
-    Ok(UtcMonth::of(TimestampMs(now - 2 * HOUR_MS)))
+    Ok(UtcMonth::containing(TimestampMs(now - 2 * HOUR_MS)))
 }
 
 fn past_year() -> Result<Year> {

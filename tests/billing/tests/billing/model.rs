@@ -28,7 +28,7 @@ impl Model {
     }
 
     pub fn ran(&mut self, project: ProjectId, size: &str, start_ms: u64, end_ms: u64) {
-        let [first, last] = [start_ms, end_ms].map(|ms| UtcMonth::of(TimestampMs(ms)));
+        let [first, last] = [start_ms, end_ms].map(|ms| UtcMonth::containing(TimestampMs(ms)));
         for month in first.through(last) {
             let start = start_ms.max(month.start().0);
             let end = end_ms.min(month.end().0);

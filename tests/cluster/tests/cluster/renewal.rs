@@ -21,7 +21,9 @@ fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
 
 fn life(cloud: &Cloud, member: &str) -> anyhow::Result<Life> {
     let path: PathBuf = cloud.dir().join(member).join("tls.pem");
-    Ok(Life::of(&CertificateDer::from_pem_file(path)?)?)
+    Ok(Life::from_certificate(&CertificateDer::from_pem_file(
+        path,
+    )?)?)
 }
 
 fn nodes_ready(cloud: &Cloud) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ impl World {
         }
         self.mark("fault: host disk full", agent as u64);
         let host = &mut self.agents[agent].host;
-        host.paused_early |= version::of(self.check.reference.state()) < version::PAUSED;
+        host.paused_early |= version::current(self.check.reference.state()) < version::PAUSED;
         let awake = host.running().filter(|id| !host.sleepers.is_asleep(*id));
         let writing = awake.filter(|_| self.random.random_bool(0.6));
         let writing: Vec<_> = writing.collect();

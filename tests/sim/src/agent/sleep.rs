@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use nube_agent::session::hub::{HubInput, TICK_MS};
-use nube_agent::sleep::{Journal, Orders, report};
+use nube_agent::sleep::{Journal, SleepSettings, report};
 use nube_proto::agent::v1::agent_message::Message;
 use nube_proto::agent::v1::{AgentMessage, SleepReport};
 use nube_state::Instance;
@@ -46,10 +46,10 @@ impl Sleepers {
                 .is_none_or(|sleep| sleep.pending.is_none())
     }
 
-    pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, Orders)>) {
+    pub(super) fn apply_settings(&mut self, orders_by_instance: Vec<(InstanceId, SleepSettings)>) {
         for (id, orders) in orders_by_instance {
             if orders.key.is_some() || self.journals.contains_key(&id) {
-                self.journals.entry(id).or_default().obey(orders);
+                self.journals.entry(id).or_default().apply_settings(orders);
             }
         }
     }

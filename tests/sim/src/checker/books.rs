@@ -162,9 +162,9 @@ impl Books {
                 "a spending limit refused a call"
             }
             (Command::SetCharge(project, ..), Outcome::Done) => {
-                let month = UtcMonth::of(state.time);
+                let month = UtcMonth::containing(state.time);
                 // A request that is repeated in the next month adds nothing to it.
-                if !account::charge::of(state, *project, month).is_empty() {
+                if !account::charge::in_month(state, *project, month).is_empty() {
                     self.charged.insert((*project, month));
                 }
                 "a one-off charge was set"
@@ -236,7 +236,7 @@ impl Books {
             });
         }
         // A run closes at most one month.
-        let sealed = books::of(state).sealed;
+        let sealed = books::current(state).sealed;
         if let Some(month) = sealed.filter(|month| *month < books::first_uninvoiced(state, project))
         {
             let is_owed = is_billable(&ledger.items(month), &state.prices.currency)

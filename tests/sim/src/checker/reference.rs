@@ -157,7 +157,7 @@ impl Reference {
             .request
             .and_then(|request| request::recall(&self.state, &request));
         let before = self.state.time;
-        let enabled = version::of(&self.state);
+        let enabled = version::current(&self.state);
         let issued = self.certificates();
         let command = networks::unlabeled(&envelope.command);
         let compares = recalled.is_none() && Books::compares(&self.state, command);
@@ -168,7 +168,7 @@ impl Reference {
         let is_enabled = version::needed(&envelope.command) <= enabled;
         hold(
             "A8",
-            is_enabled && version::of(&self.state) >= enabled,
+            is_enabled && version::current(&self.state) >= enabled,
             || format!("entry {index} needs more than cluster version {enabled}, or lowers it"),
         );
         self.check_time(now_ms, before, index);

@@ -43,7 +43,7 @@ struct Boot {
 fn follows_its_host(state: &State, instance: &Instance) -> bool {
     let account = state.accounts.get(&instance.project);
     let node = state.nodes.get(&instance.node);
-    version::of(state) >= version::ACCOUNTING
+    version::current(state) >= version::ACCOUNTING
         && node.is_some_and(|node| node.reachable && !node.trust.gone)
         && !account.is_some_and(|account| {
             account.budget.is_some() || account.is_prepaid || account.suspension.is_some()

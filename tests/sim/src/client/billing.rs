@@ -30,7 +30,7 @@ pub fn draw(
     fresh: &str,
 ) -> Option<Command> {
     // At the default prices a run costs less than a cent.
-    let is_cheap = state.prices.versions.len() == 1 && version::of(state) >= version::BILLING;
+    let is_cheap = state.prices.versions.len() == 1 && version::current(state) >= version::BILLING;
     if is_cheap && random.random_bool(0.5) {
         return prices(random, state, project);
     }
@@ -50,10 +50,10 @@ pub fn draw(
 /// Ends what refuses launches, so that the other operations keep their effect.
 fn unblock(state: &State, project: ProjectId) -> Option<Command> {
     if budget::admit(state, project).is_ok() {
-        let retired = books::of(state).retired_types.first()?;
+        let retired = books::current(state).retired_types.first()?;
         return Some(Command::SetInstanceTypeRetired(retired.clone(), false));
     }
-    let account = account::of(state, project);
+    let account = account::get_or_default(state, project);
     Some(match account.is_exhausted {
         _ if account.suspension.is_some() => Command::SuspendProject(project, None),
         true => Command::SetPrepaid(project, false),
@@ -141,7 +141,7 @@ fn catalog(random: &mut StdRng, state: &State, project: ProjectId, fresh: &str) 
 fn limit(random: &mut StdRng, state: &State, project: ProjectId) -> Command {
     match random.random_range(0..7) {
         0..=2 => {
-            let spent = budget::spent(state, project, UtcMonth::of(state.time));
+            let spent = budget::spent(state, project, UtcMonth::containing(state.time));
             let candidates = [
                 (50, Action::Warn),
                 (90, Action::Refuse),

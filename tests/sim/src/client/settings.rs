@@ -59,7 +59,7 @@ pub fn draw(
             fingerprint: key?.fingerprint.clone(),
         }),
         28..=35 => media(random, state, instance?)?,
-        36..=43 if version::of(state) >= version::SLEEP => sleep(random, instance?),
+        36..=43 if version::current(state) >= version::SLEEP => sleep(random, instance?),
         23 => onboard(random, fresh),
         27 => Command::RevealAwsSecret(state.access_keys.iter().choose(random)?.id),
         24..=26 => {
@@ -78,7 +78,7 @@ pub fn launch_options(random: &mut StdRng, state: &State) -> Option<LaunchOption
         0 => options.disk = Some(Mib(1_280)),
         1 => options.protected = true,
         2 => options.expires_at = Some(soon(random, state)),
-        3 if version::of(state) >= version::HARDWARE => {
+        3 if version::current(state) >= version::HARDWARE => {
             options.devices = Some(Devices::default().with(devices(random)));
         }
         _ => return None,
@@ -88,7 +88,7 @@ pub fn launch_options(random: &mut StdRng, state: &State) -> Option<LaunchOption
 
 /// A third of all launches and updates have one. It depends on the log index, so it needs no draw.
 pub fn sleep_policy(state: &State) -> Option<Policy> {
-    (version::of(state) >= version::SLEEP && state.index.is_multiple_of(3)).then(|| Policy {
+    (version::current(state) >= version::SLEEP && state.index.is_multiple_of(3)).then(|| Policy {
         after_seconds: Some(10),
         ..Policy::default()
     })

@@ -24,7 +24,7 @@ pub fn draw(
     project: ProjectId,
     fresh: &str,
 ) -> Option<Command> {
-    if version::of(state) < version::ACCOUNTING {
+    if version::current(state) < version::ACCOUNTING {
         return None;
     }
     Some(match random.random_range(0..300) {
@@ -52,7 +52,7 @@ pub fn draw(
 }
 
 fn settings(random: &mut StdRng, state: &State) -> Command {
-    let site = site::of(state);
+    let site = site::current(state);
     if site.mail.is_none() {
         return Command::UpdateSite(vec![
             Setting::Url("https://cloud.example".to_owned()),

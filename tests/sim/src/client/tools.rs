@@ -42,7 +42,7 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network, fresh: &str) 
 fn nat(random: &mut StdRng, state: &State, network: &Network, fresh: &str) -> Option<Command> {
     use nat_gateway::Change;
     let project = network.project;
-    if let Some(gateway) = nat_gateway::of(state, (Kind::Project, project.0)).choose(random) {
+    if let Some(gateway) = nat_gateway::owned_by(state, (Kind::Project, project.0)).choose(random) {
         let tables = route_table::of_project(state, project);
         return Some(match random.random_bool(0.3) {
             true => Command::ChangeNatGateway(project, gateway.id, Change::Delete),

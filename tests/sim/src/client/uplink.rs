@@ -19,7 +19,7 @@ const POOLED: u32 = u32::from_be_bytes([198, 18, 0, 255]);
 
 pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Command> {
     let project = network.project;
-    let current = uplink::of(state);
+    let current = uplink::current(state);
     let host = &state.hosts().choose(random)?.facts;
     let address = host
         .overlay_address
@@ -49,7 +49,7 @@ pub fn draw(random: &mut StdRng, state: &State, network: &Network) -> Option<Com
         7..=8 => {
             return Some(Command::UnexposePort(
                 project,
-                exposed_port::of(state, (Kind::Project, project.0))
+                exposed_port::owned_by(state, (Kind::Project, project.0))
                     .choose(random)?
                     .id,
             ));

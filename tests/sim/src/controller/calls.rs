@@ -144,7 +144,7 @@ impl World {
             .op
             .command(state, &controller.hosts, &mut self.random);
         let command = match made {
-            Made::Command(command) if version::needed(&command) > version::of(state) => {
+            Made::Command(command) if version::needed(&command) > version::current(state) => {
                 self.check
                     .marks
                     .hit("a call waited for the cluster version");

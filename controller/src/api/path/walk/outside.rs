@@ -83,7 +83,7 @@ impl Walk<'_> {
                 None => self.enter_otherwise(source, AddressTarget::LoadBalancer(to.id)),
             },
             To::Shared(project, address) => {
-                let mut ports = exposed_port::of(state, (Kind::Project, project.0));
+                let mut ports = exposed_port::owned_by(state, (Kind::Project, project.0));
                 let wanted = (address.to_bits(), packet.protocol, packet.port);
                 match ports.find(|port| {
                     (port.address, port.service.protocol(), port.public_port) == wanted
@@ -136,7 +136,7 @@ impl Walk<'_> {
             return self.deliver(target, &Other::internet(source));
         };
         let name = place.name;
-        let mut ports = exposed_port::of(state, target.key());
+        let mut ports = exposed_port::owned_by(state, target.key());
         if let Some(external) = external::of_network(state, place.network) {
             self.pass(
                 "LAN",
@@ -154,7 +154,7 @@ impl Walk<'_> {
                 ),
                 None => "make it with an elastic address".to_owned(),
             };
-            if packet.port > 0 && !uplink::of(state).port_ranges.is_empty() {
+            if packet.port > 0 && !uplink::current(state).port_ranges.is_empty() {
                 advice += &format!(
                     ", or `cloudctl expose {name} {}/{}`",
                     packet.port,
@@ -200,9 +200,9 @@ impl Walk<'_> {
                 advice,
             );
         };
-        let edge = uplink::of(self.state)
+        let edge = uplink::current(self.state)
             .prefixes
-            .get(&PublicPrefix::of(address))
+            .get(&PublicPrefix::containing(address))
             .copied()
             .flatten();
         self.edge(IPV6, edge)?;

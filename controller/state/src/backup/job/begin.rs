@@ -127,7 +127,7 @@ fn plan(
     let refuse = |why: String| Err(Refusal::conflict(origin.kind(), disk.name, why));
     if disk.content.is_none() {
         let why = match state.cluster.and_then(|cluster| cluster.restored_at) {
-            Some(_) if crate::version::of(state) >= crate::version::TOOLS => {
+            Some(_) if crate::version::current(state) >= crate::version::TOOLS => {
                 "has no data yet, or got it after the cluster's backup; attach it first"
             }
             _ => "has no data yet; attach it first",

@@ -269,8 +269,9 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 /// Returns whether a host has the drivers for this load.
 pub fn can_hold(state: &State, node: &Node, load: &Load<'_>) -> bool {
     let lacks = |instance: &Instance| {
-        crate::hardware::lack(node, instance.hardware_needed()).is_some()
-            || crate::uplink::lack(state, node, instance.network, &instance.instance_type).is_some()
+        crate::hardware::why_unsuitable(node, instance.hardware_needed()).is_some()
+            || crate::uplink::why_unsuitable(state, node, instance.network, &instance.instance_type)
+                .is_some()
     };
     let mounts_a_root = |volume: &&Volume| {
         volume.content == Some(crate::volume::Content::ContainerRoot) && !volume.is_root()
@@ -325,7 +326,7 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
         restart: to_stop
             .as_ref()
             .is_some_and(|instance| instance.state == InstanceState::Running),
-        hibernates: crate::version::of(state) >= crate::version::V3
+        hibernates: crate::version::current(state) >= crate::version::V3
             && to_stop.as_ref().is_some_and(Instance::is_hibernated),
         vcpus,
         memory,

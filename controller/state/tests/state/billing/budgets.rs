@@ -186,14 +186,14 @@ fn granted_credit_pays_before_vat_and_paid_credit_after_it() {
     for (hour, commands, left) in [(14, 0, 100), (18, 1, 0)] {
         cluster.at(hour);
         assert_eq!(cluster.enforce(), commands);
-        let account = account::of(&cluster.state, PROJECT);
+        let account = account::get_or_default(&cluster.state, PROJECT);
         assert_eq!(credit_left(&cluster.state, &account), cents(left));
     }
     cluster.see(VM, InstanceState::Stopped);
     cluster.at(217);
     cluster.close();
     cluster.assert_invoice(1, &[1_800, -300, -500], [1_000, 230, 1_230, 0]);
-    let left = account::of(&cluster.state, PROJECT).credit;
+    let left = account::get_or_default(&cluster.state, PROJECT).credit;
     assert_eq!(left, Credit::default());
     assert_eq!(cluster.events("credit.exhausted"), 1);
     let start = fixture::action(VM, PowerAction::Start, false);

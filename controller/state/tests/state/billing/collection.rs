@@ -45,7 +45,10 @@ fn a_charge_without_usage_is_invoiced_and_uses_prepaid_credit() {
     cluster.jump(217);
     cluster.close();
     cluster.assert_invoice(1, &[500], [500, 0, 500, 0]);
-    assert_eq!(account::of(&cluster.state, PROJECT).credit.paid, cents(300));
+    assert_eq!(
+        account::get_or_default(&cluster.state, PROJECT).credit.paid,
+        cents(300)
+    );
 }
 
 #[test]

@@ -95,11 +95,17 @@ fn the_credit_of_a_deleted_project_stays_and_can_be_paid_back() {
     cluster.done(fixture::project(OTHER, "bee", None));
     cluster.done(add(500));
     cluster.done(Command::DeleteProject(OTHER));
-    assert_eq!(account::of(&cluster.state, OTHER).credit.paid, cents(500));
+    assert_eq!(
+        account::get_or_default(&cluster.state, OTHER).credit.paid,
+        cents(500)
+    );
     cluster.refused(add(1));
     cluster.refused(add(-501));
     cluster.done(add(-500));
-    assert_eq!(account::of(&cluster.state, OTHER).credit.paid, cents(0));
+    assert_eq!(
+        account::get_or_default(&cluster.state, OTHER).credit.paid,
+        cents(0)
+    );
 }
 
 #[derive(Debug, Clone)]
@@ -135,7 +141,7 @@ fn conserved(cluster: &TestCluster, added: [i64; 2]) -> Result<(), TestCaseError
             .iter()
             .map(|invoice| &invoice.document)
     };
-    let Credit { paid, granted } = account::of(&cluster.state, PROJECT).credit;
+    let Credit { paid, granted } = account::get_or_default(&cluster.state, PROJECT).credit;
     let mut found = [paid.0, granted.0];
     for invoice in documents().filter(|document| !document.is_credit_note()) {
         let corrects = |document: &&nube_billing::invoice::Document| {

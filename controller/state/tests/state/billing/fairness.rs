@@ -82,11 +82,11 @@ fn a_tenants_details_need_approval_when_they_first_lower_vat() {
     let seller = seller_of(resident("DE", "10115", "DE136695976"), 1900);
     cluster.done(seller.clone());
 
-    let entered = account::of(&cluster.state, PROJECT);
+    let entered = account::get_or_default(&cluster.state, PROJECT);
     assert_eq!(entered.vat(&cluster.state).basis_points(), 1900);
     assert_eq!(entered.pending_buyer, Some(abroad.clone()));
     let rate = |cluster: &TestCluster, project| {
-        account::of(&cluster.state, project)
+        account::get_or_default(&cluster.state, project)
             .vat(&cluster.state)
             .basis_points()
     };

@@ -217,7 +217,7 @@ fn reissuing_a_paid_invoice_leaves_newer_credit_alone() {
     cluster.done(credit(cents(5_000), false));
     cluster.done(credit_note(1, None, true));
     cluster.assert_invoice(3, &[21_600], [21_600, 4_968, 1_000, 25_568]);
-    let left = account::of(&cluster.state, PROJECT).credit.paid;
+    let left = account::get_or_default(&cluster.state, PROJECT).credit.paid;
     assert_eq!(left, cents(5_000));
     let again = cluster.state.invoices.get(&3).expect("issued");
     assert!(again.paid_at.is_some());
@@ -237,7 +237,10 @@ fn a_reissue_has_the_new_details_and_uses_the_same_credit_once() {
         new.corrects.map(|correction| correction.of),
         Some(InvoiceNumber(1))
     );
-    assert_eq!(account::of(&cluster.state, PROJECT).credit.paid, cents(0));
+    assert_eq!(
+        account::get_or_default(&cluster.state, PROJECT).credit.paid,
+        cents(0)
+    );
     cluster.invalid(credit_note(1, None, true), "number", "credited in full");
 }
 

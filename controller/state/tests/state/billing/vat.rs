@@ -30,7 +30,7 @@ fn ended(seller: Command) -> TestCluster {
 
 impl TestCluster {
     fn vat(&self) -> Vat {
-        account::of(&self.state, PROJECT).vat(&self.state)
+        account::get_or_default(&self.state, PROJECT).vat(&self.state)
     }
 
     #[track_caller]
@@ -53,7 +53,8 @@ fn details_that_lower_vat_wait_for_the_operator() {
     cluster.assert_invoice(1, &[21_600], [21_600, 4_104, 0, 25_704]);
     assert_eq!(cluster.document(1).buyer.as_deref(), Some(&home));
 
-    let pending = |cluster: &TestCluster| account::of(&cluster.state, PROJECT).pending_buyer;
+    let pending =
+        |cluster: &TestCluster| account::get_or_default(&cluster.state, PROJECT).pending_buyer;
     assert_eq!(pending(&cluster).as_deref(), Some(&abroad));
     cluster.done(Command::SetBuyer(PROJECT, Box::new(abroad.clone())));
     assert_eq!((cluster.vat(), pending(&cluster)), (Vat::NotSubject, None));

@@ -35,7 +35,7 @@ fn assert_shares(
     lines.retain(is_wanted);
     assert_eq!(lines.len(), 1, "{lines:?}");
     let mut found = Vec::new();
-    for (labels, amount) in History::of(ledger).shares(&lines[0]) {
+    for (labels, amount) in History::from_ledger(ledger).shares(&lines[0]) {
         let team = labels.expect("a known resource").get("team");
         found.push((team.map_or("", String::as_str), amount.0));
     }

@@ -24,7 +24,7 @@ fn label_once(cluster: &mut TestCluster, command: &SetLabels) {
     assert!(matches!(foreign, Refusal::NotFound { .. }), "{foreign:?}");
     cluster.done(Command::SetLabels(conditional.clone()));
     let changed = cluster.state.index;
-    assert_eq!(label::of(&cluster.state, kind, id), &command.set);
+    assert_eq!(label::labels_of(&cluster.state, kind, id), &command.set);
     assert_eq!(
         cluster.refused(Command::SetLabels(conditional)),
         Refusal::ResourceChanged {
@@ -70,7 +70,7 @@ fn default_resources_with_the_same_digits_have_separate_labels() {
     }
     for kind in kinds {
         let own = labels(&[("team", kind.word())]);
-        assert_eq!(label::of(&cluster.state, kind, 1), &own);
+        assert_eq!(label::labels_of(&cluster.state, kind, 1), &own);
         cluster.done(Command::SetLabels(edit(kind, 1, &[], &["team"])));
     }
     assert!(cluster.state.labels.is_empty());
@@ -116,7 +116,10 @@ fn the_limits_apply_to_the_merged_labels() {
     cluster.invalid(one("more", ""), "labels", "51 labels");
     let swap = edit(Kind::SshKey, KEY.0, &[("more", "")], &["k0"]);
     cluster.done(Command::SetLabels(swap));
-    assert_eq!(label::of(&cluster.state, Kind::SshKey, KEY.0).len(), 50);
+    assert_eq!(
+        label::labels_of(&cluster.state, Kind::SshKey, KEY.0).len(),
+        50
+    );
 }
 
 #[test]

@@ -68,7 +68,9 @@ fn a_removal_ends_keys_invitations_and_invoices_for_good() {
         assert_eq!(keys(&cluster), keys_left);
         let invitation = invitation::open(&cluster.state, (Some(PROJECT), 2));
         assert_eq!(invitation.is_some(), is_kept);
-        let buyer = account::of(&cluster.state, PROJECT).buyer.expect("a buyer");
+        let buyer = account::get_or_default(&cluster.state, PROJECT)
+            .buyer
+            .expect("a buyer");
         assert_eq!(!buyer.email.is_empty(), is_kept);
     }
 }
@@ -145,7 +147,10 @@ fn a_deleted_project_remembers_its_admins() {
     cluster.done(fixture::role(ANN, Some(other), Some(AccessRole::Admin)));
     cluster.done(Command::SetCharge(other, "Setup".to_owned(), cents(100)));
     cluster.done(Command::DeleteProject(other));
-    assert_eq!(account::of(&cluster.state, other).last_admins, [EMAIL]);
+    assert_eq!(
+        account::get_or_default(&cluster.state, other).last_admins,
+        [EMAIL]
+    );
 }
 
 #[test]

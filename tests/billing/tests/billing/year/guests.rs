@@ -238,7 +238,7 @@ impl Year {
     pub(super) fn send(&mut self, id: InstanceId, bytes: u64) -> Result<()> {
         self.guest(id)?.bytes_out += bytes;
         let guest = *self.guest(id)?;
-        let month = UtcMonth::of(TimestampMs(self.now));
+        let month = UtcMonth::containing(TimestampMs(self.now));
         self.model.sent(guest.project, month, bytes);
         let totals = InstanceTraffic {
             instance: id,

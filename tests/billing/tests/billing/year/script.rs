@@ -44,7 +44,7 @@ impl Year {
         for id in self.guests_where(|guest| guest.running_since.is_some()) {
             self.power(id, PowerAction::Stop)?;
         }
-        assert_eq!(books::of(&self.state).sealed, Some(self.month(CLOSED)));
+        assert_eq!(books::current(&self.state).sealed, Some(self.month(CLOSED)));
         let job = usage::newest(&self.state, Subject::Instance(self.early_job));
         ensure!(job.is_none(), "the first month is still in memory");
         self.restart()
