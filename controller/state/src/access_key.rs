@@ -270,7 +270,7 @@ pub struct CreateAccessKey {
 pub(crate) fn note_create(state: &State, command: &CreateAccessKey) -> Note {
     let principal = name_of::<Principal>(state, &command.principal);
     Note::new("access_key.create", Kind::AccessKey, command.id, command.id)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("{} for {principal}", command.role.word()))
 }
 
@@ -284,7 +284,7 @@ pub(crate) fn note_confirm(state: &State, id: AccessKeyId) -> Note {
 
 pub(crate) fn note(action: &'static str, state: &State, id: AccessKeyId) -> Note {
     let project = state.access_keys.get(&id).and_then(|key| key.project);
-    Note::new(action, Kind::AccessKey, id, id).of(project)
+    Note::new(action, Kind::AccessKey, id, id).in_project(project)
 }
 
 /// Checks that the key exists. The command leaves nothing but its audit record.

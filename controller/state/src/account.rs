@@ -157,7 +157,7 @@ pub(crate) fn forget_project(state: &mut State, project: &Project, admins: Vec<S
             budget: None,
             is_prepaid: false,
             pending_buyer: None,
-            ..of(state, project.id)
+            ..get_or_default(state, project.id)
         });
     }
 }
@@ -334,7 +334,7 @@ pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outco
 
 /// Returns an event about a project's account.
 pub(crate) fn note(action: &'static str, state: &State, project: ProjectId) -> Note {
-    Note::new(action, Kind::Project, project, project_name(state, project)).of(project)
+    Note::new(action, Kind::Project, project, project_name(state, project)).in_project(project)
 }
 
 pub(crate) fn note_seller(_: &State, seller: &Seller) -> Note {

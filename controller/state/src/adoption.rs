@@ -345,7 +345,7 @@ pub(crate) fn note_instance(state: &State, command: &AdoptInstance) -> Option<No
 
 pub(crate) fn note_volume(state: &State, command: &AdoptVolume) -> Option<Note> {
     let note = Note::about::<Volume>("volume.adopt", state, &command.id);
-    Some(note.of(state.volumes.get(&command.id)?.project))
+    Some(note.in_project(state.volumes.get(&command.id)?.project))
 }
 
 pub(crate) fn note_discard(state: &State, command: &DiscardDisk) -> Note {

@@ -257,5 +257,5 @@ pub(crate) fn delete(
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: BackupId) -> Note {
-    Note::about::<Backup>("backup.delete", state, &id).of(project)
+    Note::about::<Backup>("backup.delete", state, &id).in_project(project)
 }

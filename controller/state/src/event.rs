@@ -153,7 +153,7 @@ impl Note {
         project: ProjectId,
         id: InstanceId,
     ) -> Self {
-        Self::about::<Instance>(action, state, &id).of(project)
+        Self::about::<Instance>(action, state, &id).in_project(project)
     }
 
     pub(crate) fn about<N: Resource>(action: &'static str, state: &State, id: &N::Key) -> Self {

@@ -365,7 +365,7 @@ pub(crate) fn remove(state: &mut State, id: ExposedPortId) {
 
 fn note(action: &'static str, exposed: &ExposedPort) -> Note {
     Note::new(action, Kind::ExposedPort, exposed.id, &exposed.name)
-        .of(exposed.project)
+        .in_project(exposed.project)
         .detail(exposed.public().to_string())
 }
 

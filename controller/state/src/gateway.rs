@@ -210,7 +210,7 @@ pub(crate) fn delete(
 }
 
 pub(crate) fn note_create(_: &State, project: ProjectId, id: GatewayId) -> Note {
-    Note::new("gateway.create", Kind::Gateway, id, "").of(project)
+    Note::new("gateway.create", Kind::Gateway, id, "").in_project(project)
 }
 
 pub(crate) fn note_attach(
@@ -222,9 +222,9 @@ pub(crate) fn note_attach(
     let action = to.map_or("gateway.detach", |_| "gateway.attach");
     let name = to.map_or("", |to| resource::name_of::<Network>(state, &to));
     let note = Note::new(action, Kind::Gateway, id, "");
-    note.of(project).detail(name)
+    note.in_project(project).detail(name)
 }
 
 pub(crate) fn note_delete(_: &State, project: ProjectId, id: GatewayId) -> Note {
-    Note::new("gateway.delete", Kind::Gateway, id, "").of(project)
+    Note::new("gateway.delete", Kind::Gateway, id, "").in_project(project)
 }

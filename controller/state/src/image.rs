@@ -410,7 +410,7 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
     let image = state.images.get(&command.image);
     let name = image.map_or_else(String::new, |image| image.name().to_string());
     Note::new("image.delete", Kind::Image, command.image, name)
-        .of(command.project)
+        .in_project(command.project)
         .detail("all versions")
 }
 
@@ -444,7 +444,7 @@ fn notify_users(state: &mut State, image: &Image) {
     for project in others {
         let note = Note::new("image.withdrawn", Kind::Image, image.id, image.name());
         let detail = "its owner has deleted it; this project pays for it while it uses it";
-        state.notes.push(note.of(project).detail(detail));
+        state.notes.push(note.in_project(project).detail(detail));
         crate::mail::notify(
             state,
             project,

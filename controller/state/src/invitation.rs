@@ -181,12 +181,12 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
 pub(crate) fn note_invite(_: &State, command: &Invite) -> Note {
     let (scope, _) = command.key;
     Note::new("principal.invite", Kind::Principal, "", &command.email)
-        .of(scope)
+        .in_project(scope)
         .detail(command.role.word())
 }
 
 pub(crate) fn note_cancel(state: &State, key: InvitationKey) -> Option<Note> {
     let (scope, _) = key;
     let email = &state.invitations.get(&key)?.spec.email;
-    Some(Note::new("principal.uninvite", Kind::Principal, "", email).of(scope))
+    Some(Note::new("principal.uninvite", Kind::Principal, "", email).in_project(scope))
 }

@@ -235,7 +235,12 @@ fn append(state: &mut State, mut document: Document) {
     };
     let note = Note::new("invoice.issue", Kind::Invoice, number, number);
     let notice = Notice::Invoice(number);
-    webhook::announce(state, project, note.of(project).detail(detail), &notice);
+    webhook::announce(
+        state,
+        project,
+        note.in_project(project).detail(detail),
+        &notice,
+    );
     state.derived.invoiced.insert((project, number.0));
     state.invoices.put(Invoice {
         hash: hash(&document),
@@ -285,7 +290,7 @@ pub(crate) fn note(action: &'static str, state: &State, number: InvoiceNumber) -
         .invoices
         .get(&number.0)
         .map(|invoice| invoice.document.project);
-    Note::new(action, Kind::Invoice, number, number).of(project)
+    Note::new(action, Kind::Invoice, number, number).in_project(project)
 }
 
 pub(crate) fn note_paid(state: &State, number: InvoiceNumber, is_paid: bool) -> Note {

@@ -294,5 +294,5 @@ pub(crate) fn note(state: &State, command: &SetLabels) -> Option<Note> {
     let removed = command.remove.iter().map(|key| format!("{key}-"));
     let detail = set.chain(removed).collect::<Vec<_>>().join(" ");
     let note = Note::new("labels.set", command.kind, target.id, target.name);
-    Some(note.of(command.project).detail(detail))
+    Some(note.in_project(command.project).detail(detail))
 }

@@ -204,5 +204,5 @@ pub(crate) fn note(
         Change::Update { .. } => about("launch_template.update"),
         Change::Delete => about("launch_template.delete"),
     };
-    note.of(project)
+    note.in_project(project)
 }

@@ -200,5 +200,5 @@ pub(crate) fn note(state: &State, project: ProjectId, id: NatGatewayId, change: 
         Change::Create(name, ..) => Note::new("nat_gateway.create", Kind::NatGateway, id, name),
         Change::Delete => Note::about::<NatGateway>("nat_gateway.delete", state, &id),
     };
-    note.of(project)
+    note.in_project(project)
 }

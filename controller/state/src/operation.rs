@@ -94,7 +94,7 @@ fn references(operation: &Operation) -> Vec<Reference> {
         true => OnDelete::Guards,
         false => OnDelete::Outlives,
     };
-    vec![on_delete.of(operation.subject.kind(), operation.subject.digits())]
+    vec![on_delete.reference_to(operation.subject.kind(), operation.subject.digits())]
 }
 
 /// A backup's files count towards the quota from before their upload.
@@ -243,7 +243,9 @@ pub(crate) fn end(state: &mut State, mut operation: Operation, status: Status, p
         Status::Cancelled => "operation.cancelled",
     };
     let note = Note::new(action, Kind::Operation, operation.id, &operation.name);
-    state.notes.push(note.of(operation.project).detail(problem));
+    state
+        .notes
+        .push(note.in_project(operation.project).detail(problem));
     if status == Status::Succeeded {
         operation.done_bytes = operation.total_bytes;
     }
@@ -335,5 +337,5 @@ pub(crate) fn advance(state: &mut State) {
 }
 
 pub(crate) fn note_cancel(state: &State, project: ProjectId, id: OperationId) -> Note {
-    Note::about::<Operation>("operation.cancel", state, &id).of(project)
+    Note::about::<Operation>("operation.cancel", state, &id).in_project(project)
 }

@@ -181,11 +181,12 @@ pub(crate) fn note(state: &State, project: ProjectId, id: PrefixListId, change: 
             Vec::new(),
         ),
         Change::Update { add, remove, .. } => (about("prefix_list.update"), add, remove),
-        Change::Delete => return about("prefix_list.delete").of(project),
+        Change::Delete => return about("prefix_list.delete").in_project(project),
     };
     let parts = add
         .keys()
         .map(|range| format!("added {range}"))
         .chain(remove.iter().map(|range| format!("removed {range}")));
-    note.of(project).detail(Vec::from_iter(parts).join(", "))
+    note.in_project(project)
+        .detail(Vec::from_iter(parts).join(", "))
 }

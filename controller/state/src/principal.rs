@@ -281,7 +281,7 @@ pub(crate) fn note_create(_: &State, command: &CreatePrincipal) -> Note {
 
 pub(crate) fn note_role(state: &State, command: &SetRole) -> Note {
     Note::about::<Principal>("principal.role", state, &command.principal)
-        .of(command.project)
+        .in_project(command.project)
         .detail(command.role.map_or("role taken", |role| role.word()))
 }
 

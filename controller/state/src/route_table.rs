@@ -64,7 +64,7 @@ impl Record for RouteTable {
             .iter()
             .map(|id| OnDelete::Ends.reference_to(Kind::Subnet, id.0));
         subnets
-            .chain([on_delete.of(Kind::Network, self.network.0)])
+            .chain([on_delete.reference_to(Kind::Network, self.network.0)])
             .collect()
     }
     fn referrer(&self) -> Referrer {
@@ -317,7 +317,7 @@ pub(crate) fn note_create(
 ) -> Note {
     let name = resource::name_of::<Network>(state, &network);
     let note = Note::new("route_table.create", Kind::RouteTable, id, "");
-    note.of(project).detail(format!("in {name}"))
+    note.in_project(project).detail(format!("in {name}"))
 }
 
 pub(crate) fn note_route(
@@ -328,7 +328,7 @@ pub(crate) fn note_route(
 ) -> Note {
     let detail = via.map_or("no default route".to_owned(), |via| format!("via {via}"));
     let note = Note::new("route_table.route", Kind::RouteTable, id, "");
-    note.of(project).detail(detail)
+    note.in_project(project).detail(detail)
 }
 
 pub(crate) fn note_associate(
@@ -339,11 +339,11 @@ pub(crate) fn note_associate(
 ) -> Note {
     let note = Note::about::<crate::Subnet>("subnet.route_table", state, &subnet);
     let detail = id.map_or("main".to_owned(), |id| id.to_string());
-    note.of(project).detail(detail)
+    note.in_project(project).detail(detail)
 }
 
 pub(crate) fn note_delete(_: &State, project: ProjectId, id: RouteTableId) -> Note {
-    Note::new("route_table.delete", Kind::RouteTable, id, "").of(project)
+    Note::new("route_table.delete", Kind::RouteTable, id, "").in_project(project)
 }
 
 pub(crate) fn note_nat(

@@ -165,7 +165,9 @@ fn references(group: &SecurityGroup) -> Vec<Reference> {
         true => OnDelete::Ends,
         false => OnDelete::Blocks,
     };
-    let network = group.network.map(|id| on_delete.of(Kind::Network, id.0));
+    let network = group
+        .network
+        .map(|id| on_delete.reference_to(Kind::Network, id.0));
     let peers = group.rules.iter().filter_map(|rule| match rule.peer {
         Peer::Group(id) if id != group.id => {
             Some(OnDelete::Blocks.reference_to(Kind::SecurityGroup, id.0))

@@ -144,7 +144,7 @@ pub(crate) fn note_create(state: &State, command: &CreateSnapshot) -> Note {
         SnapshotId(command.image.id.0),
         &command.name,
     )
-    .of(command.image.project)
+    .in_project(command.image.project)
     .detail(format!(
         "of {}",
         name_of::<Instance>(state, &command.instance)
@@ -154,9 +154,9 @@ pub(crate) fn note_create(state: &State, command: &CreateSnapshot) -> Note {
 pub(crate) fn note_restore(state: &State, project: ProjectId, id: SnapshotId) -> Option<Note> {
     let instance = name_of::<Instance>(state, &state.snapshots.get(&id)?.instance);
     let note = Note::about::<Snapshot>("snapshot.restore", state, &id);
-    Some(note.of(project).detail(format!("to {instance}")))
+    Some(note.in_project(project).detail(format!("to {instance}")))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SnapshotId) -> Note {
-    Note::about::<Snapshot>("snapshot.delete", state, &id).of(project)
+    Note::about::<Snapshot>("snapshot.delete", state, &id).in_project(project)
 }

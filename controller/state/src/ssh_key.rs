@@ -116,10 +116,10 @@ pub struct ImportSshKey {
 
 pub(crate) fn note_import(_: &State, command: &ImportSshKey) -> Note {
     Note::new("ssh_key.import", Kind::SshKey, command.id, &command.name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(&command.fingerprint)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SshKeyId) -> Note {
-    Note::about::<SshKey>("ssh_key.delete", state, &id).of(project)
+    Note::about::<SshKey>("ssh_key.delete", state, &id).in_project(project)
 }

@@ -411,12 +411,12 @@ pub struct CreateSubnet {
 pub(crate) fn note_create(state: &State, command: &CreateSubnet) -> Note {
     let network = name_of::<Network>(state, &command.network);
     Note::new("subnet.create", Kind::Subnet, command.id, &command.name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("{} in {network}", command.range))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SubnetId) -> Note {
-    Note::about::<Subnet>("subnet.delete", state, &id).of(project)
+    Note::about::<Subnet>("subnet.delete", state, &id).in_project(project)
 }
 
 pub(crate) fn note_public_addresses(
@@ -426,10 +426,12 @@ pub(crate) fn note_public_addresses(
     on: bool,
 ) -> Note {
     let note = Note::about::<Subnet>("subnet.public_addresses", state, &id);
-    note.of(project).detail(if on { "on" } else { "off" })
+    note.in_project(project)
+        .detail(if on { "on" } else { "off" })
 }
 
 pub(crate) fn note_public_ipv6(state: &State, project: ProjectId, id: SubnetId, on: bool) -> Note {
     let note = Note::about::<Subnet>("subnet.public_ipv6", state, &id);
-    note.of(project).detail(if on { "on" } else { "off" })
+    note.in_project(project)
+        .detail(if on { "on" } else { "off" })
 }

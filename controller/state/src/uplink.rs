@@ -311,7 +311,7 @@ fn store_for(state: &mut State, uplink: Uplink, networks: Vec<NetworkId>) {
 pub(crate) fn record_survey(state: &mut State, survey: Survey) -> Result<Outcome, Refusal> {
     let uplink = Uplink {
         survey,
-        ..of(state).clone()
+        ..current(state).clone()
     };
     let ipv6_networks = uplink
         .prefixes

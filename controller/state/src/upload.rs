@@ -117,7 +117,7 @@ fn check_size(state: &State, project: &Project, file: &Blob) -> Result<(), Refus
 pub(crate) fn note_upload(_: &State, command: &NoteUpload) -> Note {
     let digits = command.file.sha256.iter().map(|byte| format!("{byte:02x}"));
     Note::new("image.upload", Kind::Image, "", "")
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("sha256 {}", digits.collect::<String>()))
 }
 

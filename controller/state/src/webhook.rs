@@ -282,7 +282,7 @@ fn note(action: &'static str, state: &State, key: WebhookKey) -> Note {
         .webhooks
         .get(&key)
         .map(|webhook| webhook.spec.name.as_str());
-    Note::new(action, Kind::Webhook, id, name.unwrap_or_default()).of(owner)
+    Note::new(action, Kind::Webhook, id, name.unwrap_or_default()).in_project(owner)
 }
 
 pub(crate) fn note_create(state: &State, command: &CreateWebhook) -> Note {

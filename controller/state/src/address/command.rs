@@ -47,13 +47,13 @@ pub(crate) fn note_allocate(state: &State, command: &AllocateAddress) -> Note {
     let given = state.addresses.get(&command.id);
     let given = given.map(|given| Ipv4Addr::from(given.address).to_string());
     Note::new("address.allocate", Kind::Address, command.id, &command.name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(given.unwrap_or_default())
 }
 
 pub(crate) fn note_associate(state: &State, command: &AssociateAddress) -> Note {
     Note::about::<Address>("address.associate", state, &command.address)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!(
             "with {}",
             name_of::<Instance>(state, &command.instance)
@@ -61,9 +61,9 @@ pub(crate) fn note_associate(state: &State, command: &AssociateAddress) -> Note 
 }
 
 pub(crate) fn note_disassociate(state: &State, project: ProjectId, id: AddressId) -> Note {
-    Note::about::<Address>("address.disassociate", state, &id).of(project)
+    Note::about::<Address>("address.disassociate", state, &id).in_project(project)
 }
 
 pub(crate) fn note_release(state: &State, project: ProjectId, id: AddressId) -> Note {
-    Note::about::<Address>("address.release", state, &id).of(project)
+    Note::about::<Address>("address.release", state, &id).in_project(project)
 }

@@ -359,7 +359,7 @@ pub(crate) fn note_start(state: &State, command: &StartBackup) -> Option<Note> {
         name,
     );
     Some(
-        note.of(command.project)
+        note.in_project(command.project)
             .detail(format!("of {}", operation.name)),
     )
 }

@@ -207,7 +207,7 @@ pub(crate) fn note_set(state: &State, command: &SetBackupSchedule) -> Note {
         Origin::Instance(id) => Note::about::<Instance>("backup.schedule", state, &id),
         Origin::Volume(id) => Note::about::<Volume>("backup.schedule", state, &id),
     };
-    note.of(command.project).detail(detail)
+    note.in_project(command.project).detail(detail)
 }
 
 /// Mails the disk's project that its backup has failed.

@@ -73,10 +73,10 @@ pub struct RegisterImage {
 
 pub(crate) fn note_register(_: &State, command: &RegisterImage) -> Note {
     Note::new("image.register", Kind::Image, command.id, &command.name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(&command.version)
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: ImageId) -> Note {
-    Note::about::<Image>("image.delete", state, &id).of(project)
+    Note::about::<Image>("image.delete", state, &id).in_project(project)
 }

@@ -130,7 +130,7 @@ pub(crate) fn note(state: &State, command: &OfferImage) -> Note {
     let name = image.map_or_else(String::new, |image| image.name().to_string());
     let with = command.with.as_ref().map(|name| format!("with {name}"));
     Note::new(action, Kind::Image, command.image, name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(with.unwrap_or_default())
 }
 

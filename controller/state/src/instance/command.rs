@@ -193,7 +193,7 @@ pub(crate) fn note_launch(_: &State, command: &LaunchInstances) -> Option<Note> 
     let first = command.instances.first()?;
     let detail = format!("{} × {}", command.instances.len(), command.instance_type);
     let note = Note::new("instance.launch", Kind::Instance, first.id, &first.name);
-    Some(note.of(command.project).detail(detail))
+    Some(note.in_project(command.project).detail(detail))
 }
 
 pub(crate) fn note_change(state: &State, command: &ChangeInstance) -> Note {

@@ -300,6 +300,6 @@ pub(crate) fn report(state: &mut State, command: &ReportKeys) -> Result<Outcome,
 pub(crate) fn note_revoke(state: &State, command: &RevokeSshKey) -> Note {
     let name = resource::name_of::<SshKey>(state, &command.id);
     Note::new("ssh_key.revoke", Kind::SshKey, command.id, name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(&command.fingerprint)
 }

@@ -86,7 +86,7 @@ pub(crate) fn note_create(_: &State, command: &CreateLoadBalancer) -> Note {
         command.id,
         &command.name,
     )
-    .of(command.project)
+    .in_project(command.project)
     .detail(format!("listens on {}", ports.join(" ")))
 }
 
@@ -98,10 +98,10 @@ pub(crate) fn note_drain(state: &State, command: &SetTargetDraining) -> Note {
         "is back"
     };
     Note::about::<LoadBalancer>("load_balancer.drain", state, &command.load_balancer)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("{target} {change}"))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: LoadBalancerId) -> Note {
-    Note::about::<LoadBalancer>("load_balancer.delete", state, &id).of(project)
+    Note::about::<LoadBalancer>("load_balancer.delete", state, &id).in_project(project)
 }

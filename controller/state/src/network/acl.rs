@@ -104,6 +104,6 @@ pub(crate) fn note(state: &State, command: &SetAclEntry) -> Note {
         None => "removed",
     };
     Note::about::<Network>("network.acl", state, &command.network)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("{direction} {} {effect}", command.number))
 }

@@ -33,7 +33,7 @@ pub struct CreateNetwork {
 
 pub(crate) fn note_create(_: &State, command: &CreateNetwork) -> Note {
     Note::new("network.create", Kind::Network, command.id, &command.name)
-        .of(command.project)
+        .in_project(command.project)
         .detail(command.range.to_string())
 }
 
@@ -44,10 +44,10 @@ pub(crate) fn note_gateway(
     attached: bool,
 ) -> Note {
     Note::about::<Network>("network.gateway", state, &id)
-        .of(project)
+        .in_project(project)
         .detail(if attached { "attached" } else { "detached" })
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: NetworkId) -> Note {
-    Note::about::<Network>("network.delete", state, &id).of(project)
+    Note::about::<Network>("network.delete", state, &id).in_project(project)
 }

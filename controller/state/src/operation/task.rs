@@ -148,5 +148,6 @@ pub(super) fn obstacle(state: &State, task: &Task) -> Option<&'static str> {
 }
 
 pub(crate) fn note(state: &State, command: &StartTask) -> Note {
-    Note::about::<Operation>("operation.start", state, &command.operation).of(command.project)
+    Note::about::<Operation>("operation.start", state, &command.operation)
+        .in_project(command.project)
 }

@@ -34,12 +34,12 @@ pub struct SetProjectIsolation {
 }
 
 pub(crate) fn note_create(_: &State, command: &CreateProject) -> Note {
-    Note::new("project.create", Kind::Project, command.id, &command.name).of(command.id)
+    Note::new("project.create", Kind::Project, command.id, &command.name).in_project(command.id)
 }
 
 pub(crate) fn note_quota(state: &State, id: ProjectId, quota: Quota) -> Note {
     Note::about::<Project>("project.quota", state, &id)
-        .of(id)
+        .in_project(id)
         .detail(quota_text(&quota))
 }
 
@@ -64,7 +64,7 @@ fn quota_text(quota: &Quota) -> String {
 pub(crate) fn note_isolation(state: &State, command: &SetProjectIsolation) -> Note {
     let binding = if command.binding { ", binding" } else { "" };
     Note::about::<Project>("project.isolation", state, &command.project)
-        .of(command.project)
+        .in_project(command.project)
         .detail(format!("{} at least{binding}", command.min.word()))
 }
 

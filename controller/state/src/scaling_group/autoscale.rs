@@ -123,7 +123,9 @@ pub(crate) fn apply(state: &mut State, command: &AutoscaleGroup) -> Result<Outco
     if target > 0 && group.scaled_at == command.scaled_at && to != from {
         let note = Note::about::<ScalingGroup>("scaling_group.scale", state, &group.id);
         let detail = format!("{from} to {to}: CPU at {used}%, target {target}%");
-        state.notes.push(note.of(group.project).detail(detail));
+        state
+            .notes
+            .push(note.in_project(group.project).detail(detail));
         group.desired = to;
         group.scaled_at = state.time;
         store(state, group);

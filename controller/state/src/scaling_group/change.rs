@@ -313,7 +313,7 @@ fn note(action: &'static str, state: &State, id: ScalingGroupId) -> Option<Note>
     let desired = group.desired;
     let image = group.template.image;
     let size = &group.template.instance_type;
-    let note = Note::about::<ScalingGroup>(action, state, &id).of(group.project);
+    let note = Note::about::<ScalingGroup>(action, state, &id).in_project(group.project);
     Some(note.detail(format!("size {desired} of {min} to {max}, {size}, {image}")))
 }
 

@@ -190,7 +190,7 @@ fn describe(state: &State, group: &ScalingGroup, id: InstanceId) -> Option<Strin
 fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     let note = |action, state: &State, detail| {
         let note = Note::about::<ScalingGroup>(action, state, &group.id);
-        note.of(group.project).detail(detail)
+        note.in_project(group.project).detail(detail)
     };
     let replaced = plan
         .replaced

@@ -80,7 +80,7 @@ pub(crate) fn note_create(_: &State, command: &CreateSecurityGroup) -> Note {
         command.id,
         &command.name,
     )
-    .of(command.project)
+    .in_project(command.project)
 }
 
 pub(crate) fn note_add_rule(state: &State, command: &AddSecurityRule) -> Note {
@@ -105,7 +105,7 @@ fn note_rule(state: &State, project: ProjectId, id: SecurityGroupId) -> Note {
         id,
         name.unwrap_or_default(),
     )
-    .of(project)
+    .in_project(project)
 }
 
 /// Returns a rule as text, such as `ingress tcp 22 from 0.0.0.0/0`.
@@ -143,5 +143,5 @@ pub(crate) fn note_of_instance(
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: SecurityGroupId) -> Note {
-    Note::about::<SecurityGroup>("security_group.delete", state, &id).of(project)
+    Note::about::<SecurityGroup>("security_group.delete", state, &id).in_project(project)
 }

@@ -435,7 +435,8 @@ pub fn check_own_disk(state: &State, instance: &Instance) -> Result<(), Refusal>
 pub(crate) fn note_attach(state: &State, command: &AttachVolume) -> Note {
     let instance = resource::name_of::<Instance>(state, &command.instance);
     let note = Note::about::<Volume>("volume.attach", state, &command.wanted.volume);
-    note.of(command.project).detail(format!("to {instance}"))
+    note.in_project(command.project)
+        .detail(format!("to {instance}"))
 }
 
 pub(crate) fn note_launch(state: &State, command: &LaunchWithVolumes) -> Option<Note> {
@@ -443,5 +444,5 @@ pub(crate) fn note_launch(state: &State, command: &LaunchWithVolumes) -> Option<
 }
 
 pub(crate) fn note_detach(state: &State, project: ProjectId, id: VolumeId) -> Note {
-    Note::about::<Volume>("volume.detach", state, &id).of(project)
+    Note::about::<Volume>("volume.detach", state, &id).in_project(project)
 }

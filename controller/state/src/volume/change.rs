@@ -309,7 +309,7 @@ pub(crate) fn delete(
 pub(crate) fn note_create(state: &State, command: &CreateVolume) -> Option<Note> {
     let size = state.volumes.get(&command.id)?.size;
     let note = Note::about::<Volume>("volume.create", state, &command.id);
-    Some(note.of(command.project).detail(size.to_string()))
+    Some(note.in_project(command.project).detail(size.to_string()))
 }
 
 pub(crate) fn note_update(state: &State, command: &UpdateVolume) -> Option<Note> {
@@ -324,9 +324,9 @@ pub(crate) fn note_update(state: &State, command: &UpdateVolume) -> Option<Note>
         volume.size, volume.iops, volume.mib_per_s
     );
     let note = Note::about::<Volume>("volume.update", state, &command.id);
-    Some(note.of(command.project).detail(detail))
+    Some(note.in_project(command.project).detail(detail))
 }
 
 pub(crate) fn note_delete(state: &State, project: ProjectId, id: VolumeId) -> Note {
-    Note::about::<Volume>("volume.delete", state, &id).of(project)
+    Note::about::<Volume>("volume.delete", state, &id).in_project(project)
 }
