@@ -6,8 +6,8 @@
 use anyhow::{Context, Result, ensure};
 use nube_e2e::web::{Login, Visitor};
 use nube_e2e::{containers, ctl};
-use nube_harness::Cloud;
 use nube_harness::storage::text;
+use nube_harness::{Cloud, Cloudctl};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
