@@ -33,13 +33,18 @@ fn unpack_all() -> Result<()> {
         let [name, version, sha512] = line.split(' ').collect::<Vec<_>>()[..] else {
             return Err(format!("npm.txt: `{line}` is not NAME VERSION SHA512").into());
         };
-        let short = name.rsplit('/').next().unwrap_or(name);
-        let tarball = obtain(&out, name, &format!("{short}-{version}.tgz"), sha512)?;
-        let place = out.join(short);
-        fs::create_dir_all(&place)?;
+        let unscoped_name = name.rsplit('/').next().unwrap_or(name);
+        let tarball = obtain(
+            &out,
+            name,
+            &format!("{unscoped_name}-{version}.tgz"),
+            sha512,
+        )?;
+        let directory = out.join(unscoped_name);
+        fs::create_dir_all(&directory)?;
         let mut tar = Command::new("tar");
         tar.args(["--strip-components=1", "--no-same-owner", "-xzf"]);
-        succeeded(tar.arg(tarball).arg("-C").arg(place).output()?)?;
+        succeeded(tar.arg(tarball).arg("-C").arg(directory).output()?)?;
     }
     let rows = modules(&out, Path::new("novnc"))?;
     Ok(fs::write(out.join("novnc.rs"), format!("&[{rows}]"))?)
@@ -71,7 +76,7 @@ fn obtain(out: &Path, name: &str, file: &str, sha512: &str) -> Result<PathBuf> {
             .map_err(|error| format!("{OFFLINE}: {error}\nnext: put {url} there"))?;
         return Ok(given);
     }
-    // OUT_DIR is TARGET/PROFILE/build/PACKAGE/out.
+    // The cache is TARGET/npm, four levels above OUT_DIR, which is TARGET/PROFILE/build/PACKAGE/out.
     let cache = out.ancestors().nth(4).unwrap_or(out).join("npm");
     let cached = cache.join(file);
     let partial = out.join(file);
@@ -117,7 +122,7 @@ fn verify(path: &Path, sha512: &str) -> Result<()> {
     }
 }
 
-/// Returns the standard output.
+/// Returns the standard output of a program, or its standard error as the error if it failed.
 fn succeeded(output: Output) -> Result<String> {
     match output.status.success() {
         true => Ok(String::from_utf8(output.stdout)?),

@@ -29,7 +29,8 @@ pub struct Loopback {
 }
 
 enum Secret {
-    /// It is in a URL, which other users may see as a process argument, so it works only once.
+    /// The token of the login URL. Other users may see the URL as a process argument, so the
+    /// token works only once.
     Token(String),
     Cookie(String),
     LoggedOut,
@@ -55,7 +56,7 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Loopback {
-    /// Also returns the URL that logs in, once.
+    /// Returns the access for `cloudctl web`, and the URL that logs one browser in.
     pub fn new(client: Client, port: u16) -> (Self, String) {
         let token = random();
         let url = format!("http://127.0.0.1:{port}/login?token={token}");
@@ -77,7 +78,7 @@ impl Loopback {
     /// Exchanges the token for the cookie's value.
     pub(crate) fn redeem(&self, token: &str) -> Option<String> {
         let mut secret = self.secret();
-        matches!(&*secret, Secret::Token(own) if is_same(own, token)).then(|| {
+        matches!(&*secret, Secret::Token(expected) if is_same(expected, token)).then(|| {
             let cookie = random();
             *secret = Secret::Cookie(cookie.clone());
             cookie
@@ -89,12 +90,13 @@ impl Loopback {
     }
 
     fn accepts(&self, cookie: &str) -> bool {
-        matches!(&*self.secret(), Secret::Cookie(own) if is_same(own, cookie))
+        matches!(&*self.secret(), Secret::Cookie(expected) if is_same(expected, cookie))
     }
 }
 
 impl Access {
-    /// Browsers do not separate cookies by port.
+    /// Returns the name of a cookie. On loopback it includes the port, because browsers would
+    /// otherwise share the cookie between two `cloudctl web` processes.
     pub(crate) fn cookie_name(&self, purpose: &str) -> String {
         match self {
             Self::Sessions => format!("__Host-nube-{purpose}"),
@@ -118,6 +120,7 @@ impl Access {
         [("set-cookie", format!("{name}={value}; {rest}"))]
     }
 
+    /// Returns the session cookie's value, unless the session is known to be over.
     pub(crate) fn session<'a>(&self, request: &'a Parts) -> Option<&'a str> {
         let session = cookie(&request.headers, &self.cookie_name("session"));
         session.filter(|session| self.is_open(session))
@@ -133,6 +136,7 @@ impl Access {
         }
     }
 
+    /// Returns a client that acts with `token`. On loopback, the user's credentials apply instead.
     pub(crate) fn client(&self, request: &Parts, token: &str) -> Result<Client> {
         match (self, request.extensions.get::<Services>()) {
             (Self::Loopback(loopback), _) => Ok(loopback.client.clone()),
@@ -143,7 +147,8 @@ impl Access {
         }
     }
 
-    /// Returns the console's origin under this `Host`. On loopback, other names are DNS rebinding.
+    /// Returns the console's origin under this `Host`. On loopback, it returns `None` for any name
+    /// but the local one, which stops DNS rebinding.
     pub(crate) fn origin(&self, host: &str) -> Option<String> {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         match self {

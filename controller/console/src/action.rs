@@ -12,11 +12,12 @@ use crate::values::segment;
 use crate::view::{self, Form, Page, Problem};
 use crate::visit::Visit;
 
-/// The redirect follows at once.
+/// The lifetime of the notice's cookie, which only has to outlast one redirect.
 const NOTICE_SECONDS: u64 = 30;
 /// A notice travels in a cookie, which has at most 4 KiB.
 const NOTICE_CHARS_MAX: usize = 300;
 
+/// What the browser gets after a successful action.
 pub enum Done {
     /// Redirects to the path, and shows the notice there.
     Go { path: String, notice: String },
@@ -49,13 +50,15 @@ impl Done {
     }
 }
 
+/// Serves one request for a form. A valid submission runs `submit`. Every other request shows the
+/// form, with the problem if there is one, and with the request id for its next submission.
 pub async fn run(visit: Visit, form: Call<Form>, submit: Call<Done>) -> Result<Response> {
     let submitted_id = visit.request_id();
-    let token = visit.form_token(&visit.link(&visit.path), &submitted_id);
-    let is_own = is_same(visit.values.get("_token"), &token);
+    let expected_token = visit.form_token(&visit.link(&visit.path), &submitted_id);
+    let has_valid_token = is_same(visit.values.get("_token"), &expected_token);
     let (status, problem, request_id) = if !visit.is_posted {
         (StatusCode::OK, None, random())
-    } else if !is_own {
+    } else if !has_valid_token {
         let text = "This form is from an earlier login, so nothing was changed. Check it, and submit it again.";
         (
             StatusCode::FORBIDDEN,

@@ -75,7 +75,9 @@ const FILES: &[File] = &[
     ),
 ];
 
+/// The gzip form of each file of `FILES` and then `NOVNC`, computed at its first request.
 static COMPRESSED: [OnceLock<Option<Vec<u8>>>; COUNT] = [const { OnceLock::new() }; COUNT];
+const VERSION_HEX_DIGITS: usize = 12;
 
 /// A hash of all assets, so that browsers may cache an asset's URL for ever.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -83,14 +85,20 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     for part in FILES.iter().chain(NOVNC).flat_map(|(_, _, parts)| *parts) {
         hasher.update(part.as_bytes());
     }
-    hasher.finalize().to_hex().chars().take(12).collect()
+    hasher
+        .finalize()
+        .to_hex()
+        .chars()
+        .take(VERSION_HEX_DIGITS)
+        .collect()
 });
 
 pub fn url(name: &str) -> String {
     format!("/assets/{name}?v={}", *VERSION)
 }
 
-/// Returns the URL of a script that imports others. Relative URLs keep a directory, not a query.
+/// Returns the URL of a script that imports others. The version is in the path, because relative
+/// imports inherit the directory but not the query.
 pub fn module(name: &str) -> String {
     format!("/modules/{}/{name}", *VERSION)
 }
@@ -119,11 +127,12 @@ pub async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Response {
         (header::CACHE_CONTROL, "max-age=31536000, immutable"),
         (header::VARY, "accept-encoding"),
     ];
-    let accepted = headers
+    let accepts_gzip = headers
         .get(header::ACCEPT_ENCODING)
-        .and_then(|value| value.to_str().ok());
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|encodings| encodings.contains("gzip"));
     match compressed.get_or_init(|| compress(&parts.concat())) {
-        Some(bytes) if accepted.is_some_and(|encodings| encodings.contains("gzip")) => (
+        Some(bytes) if accepts_gzip => (
             common,
             [(header::CONTENT_ENCODING, "gzip")],
             bytes.as_slice(),

@@ -15,13 +15,14 @@ use nube_proto::v1::{ListSshKeysRequest, WatchRequest};
 use crate::route::Route;
 use crate::visit::Visit;
 
-/// The script takes a longer silence for a lost connection.
+/// The interval of heartbeats. The script treats a longer silence as a lost connection.
 const BEAT: Duration = Duration::from_secs(4);
 
 pub fn routes() -> Vec<Route> {
     vec![Route::raw("/events", stream)]
 }
 
+/// Merges the page's changes with heartbeats. The first error of either becomes the last event.
 async fn stream(visit: Visit, request: Parts) -> Result<Response> {
     let resumed = request.headers.get("last-event-id");
     let resumed = resumed.and_then(|id| id.to_str().ok()?.parse().ok());
@@ -35,14 +36,14 @@ async fn stream(visit: Visit, request: Parts) -> Result<Response> {
     };
     let mut events = Box::pin(futures::stream::select(
         changes(visit.clone(), watch),
-        beats(visit),
+        heartbeats(visit),
     ));
     let events = async_stream::stream! {
         while let Some(event) = events.next().await {
             match event {
                 Ok(event) => yield Ok::<_, Infallible>(event),
-                Err(last) => {
-                    yield Ok(named(last));
+                Err(last_name) => {
+                    yield Ok(named_event(last_name));
                     break;
                 }
             }
@@ -51,13 +52,13 @@ async fn stream(visit: Visit, request: Parts) -> Result<Response> {
     Ok(Sse::new(events).into_response())
 }
 
-/// Browsers drop an event without data.
-fn named(name: &str) -> Event {
+/// Returns an event whose data repeats its name, because browsers drop an event without data.
+fn named_event(name: &str) -> Event {
     Event::default().event(name).data(name)
 }
 
 /// Returns the name of the last event of a stream that fails with this error.
-fn ending(error: &Error) -> &'static str {
+fn last_event_name(error: &Error) -> &'static str {
     if error.is_unauthenticated() {
         "expired"
     } else {
@@ -65,14 +66,15 @@ fn ending(error: &Error) -> &'static str {
     }
 }
 
+/// Yields `change` when a watched resource changes. An error is the name of the last event.
 fn changes(visit: Visit, watch: WatchRequest) -> impl Stream<Item = Result<Event, &'static str>> {
     async_stream::try_stream! {
         if !watch.kinds.is_empty() {
             let mut changes = Changes::new(&visit.client, watch);
             loop {
-                match changes.next().await.map_err(|error| ending(&error))? {
+                match changes.next().await.map_err(|error| last_event_name(&error))? {
                     News::Message(batch) if batch.changes.is_empty() && !batch.initial => {}
-                    News::Message(batch) => yield named("change").id(batch.revision.to_string()),
+                    News::Message(batch) => yield named_event("change").id(batch.revision.to_string()),
                     // The script reloads the page's content, and watches from its revision.
                     News::Compacted { .. } => Err("compacted")?,
                 }
@@ -81,8 +83,9 @@ fn changes(visit: Visit, watch: WatchRequest) -> impl Stream<Item = Result<Event
     }
 }
 
-/// A watch stays open at a controller that has lost its quorum, but a read fails there.
-fn beats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
+/// Yields `live` after each successful read. The read is only a probe: a watch stays open at a
+/// controller that has lost its quorum, but a read fails there.
+fn heartbeats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
     async_stream::try_stream! {
         loop {
             if !visit.access.is_open(&visit.session) {
@@ -91,8 +94,8 @@ fn beats(visit: Visit) -> impl Stream<Item = Result<Event, &'static str>> {
             let request = ListSshKeysRequest { page_size: 1, ..Default::default() };
             let read = async { visit.client.call("read", request).await };
             match tokio::time::timeout(BEAT, read).await {
-                Ok(Ok(_)) => yield named("live"),
-                Ok(Err(error)) => Err(ending(&error))?,
+                Ok(Ok(_)) => yield named_event("live"),
+                Ok(Err(error)) => Err(last_event_name(&error))?,
                 Err(_) => {
                     visit.client.leave();
                     Err("stale")?;

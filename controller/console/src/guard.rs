@@ -12,6 +12,7 @@ use axum::response::Response;
 use crate::Access;
 use crate::view::plain;
 
+/// Builds a content security policy with extra sources for styles and for images.
 macro_rules! policy {
     ($styles:literal, $images:literal) => {
         concat!(
@@ -54,8 +55,10 @@ pub async fn check(State(access): State<Arc<Access>>, request: Request, next: Ne
     response
 }
 
+/// Returns why the request is refused: its host name is not the console's, or it comes from
+/// another origin and may change something. A WebSocket upgrade counts as a change.
 fn refusal(access: &Access, request: &Request) -> Option<&'static str> {
-    let text = |name| {
+    let header_text = |name| {
         request
             .headers()
             .get(name)
@@ -66,7 +69,7 @@ fn refusal(access: &Access, request: &Request) -> Option<&'static str> {
         .authority()
         .map(|authority| authority.as_str());
     let Some(own_origin) = host
-        .or(text(header::HOST))
+        .or(header_text(header::HOST))
         .and_then(|host| access.origin(host))
     else {
         return Some(
@@ -75,8 +78,8 @@ fn refusal(access: &Access, request: &Request) -> Option<&'static str> {
     };
     let only_reads = matches!(*request.method(), Method::GET | Method::HEAD)
         && !request.headers().contains_key(header::UPGRADE);
-    let is_own =
-        text(header::ORIGIN).is_some_and(|origin| origin.eq_ignore_ascii_case(&own_origin));
-    (!only_reads && !is_own)
+    let is_same_origin =
+        header_text(header::ORIGIN).is_some_and(|origin| origin.eq_ignore_ascii_case(&own_origin));
+    (!only_reads && !is_same_origin)
         .then_some("This request came from another site, so nothing was changed. Open the console and try there.")
 }

@@ -44,7 +44,7 @@ pub fn router(access: Access) -> Router {
     let access = Arc::new(access);
     let mut router = Router::new()
         .route("/login", get(login::show).post(login::submit))
-        .route("/logout", post(login::leave))
+        .route("/logout", post(login::log_out))
         .merge(login::person::routes())
         .route("/assets/{name}", get(assets::serve))
         .route("/modules/{version}/{*name}", get(assets::serve_module));

@@ -21,6 +21,7 @@ use crate::values::{Values, with_query};
 use crate::view::{self, Problem};
 use crate::visit::form_token;
 
+/// The lifetime of the session cookie of `cloudctl web`.
 const LOOPBACK_SECONDS: u64 = 12 * 3600;
 
 /// The request to continue with after a login or a failure.
@@ -49,10 +50,9 @@ impl PendingRequest {
                 .bytes()
                 .all(|byte| byte.is_ascii_graphic() && byte != b'\\');
         let kept = values.pairs().filter(|(name, _)| {
-            !matches!(
-                *name,
-                "_key" | "_next" | "_email" | "_code" | "client_secret"
-            ) && !name.ends_with("password")
+            let is_login_field = matches!(*name, "_key" | "_next" | "_email" | "_code");
+            let is_secret = *name == "client_secret" || name.ends_with("password");
+            !is_login_field && !is_secret
         });
         Self {
             url: if is_local { url } else { "/" }.to_owned(),
@@ -93,6 +93,7 @@ async fn profile(access: &Access, request: &Parts, with_logo: bool) -> Result<Si
         .await
 }
 
+/// Renders one step of the login page, with the error of the last attempt if there was one.
 async fn page(
     (access, request): (&Access, &Parts),
     step: Step,
@@ -104,10 +105,9 @@ async fn page(
         .await
         .unwrap_or_else(|_| view::default_site());
     let mut problem = error.as_ref().map(Problem::from_error);
-    if let Some(problem) = problem
-        .as_mut()
-        .filter(|_| error.as_ref().is_some_and(Error::is_unauthenticated))
-    {
+    // The API's advice for a failed authentication is replaced with one that fits this page.
+    let is_unauthenticated = error.as_ref().is_some_and(Error::is_unauthenticated);
+    if let Some(problem) = problem.as_mut().filter(|_| is_unauthenticated) {
         let has_key = !values.get("_key").is_empty();
         problem.next_step = if has_key {
             "Paste another key, or ask an admin of your project for one."
@@ -134,7 +134,8 @@ async fn blank(access: &Access, request: &Parts, pending: &PendingRequest) -> Re
     page((access, request), Step::Password, (pending, &values), None).await
 }
 
-pub async fn ask(access: &Access, request: &Parts, pending: &PendingRequest) -> Response {
+/// Answers a request that has no valid session with status 401, and asks for a login.
+pub async fn require_login(access: &Access, request: &Parts, pending: &PendingRequest) -> Response {
     let status = StatusCode::UNAUTHORIZED;
     match access {
         Access::Sessions => (status, blank(access, request, pending).await).into_response(),
@@ -145,6 +146,7 @@ pub async fn ask(access: &Access, request: &Parts, pending: &PendingRequest) -> 
     }
 }
 
+/// Serves `GET /login`: the login page, or on loopback the redemption of the URL's token.
 pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response {
     let pending = PendingRequest::with("/", &Values::default());
     let Access::Loopback(loopback) = &*access else {
@@ -157,7 +159,7 @@ pub async fn show(State(access): State<Arc<Access>>, request: Parts) -> Response
             (cookie, Redirect::to("/")).into_response()
         }
         None if access.session(&request).is_some() => Redirect::to("/").into_response(),
-        None => ask(&access, &request, &pending).await,
+        None => require_login(&access, &request, &pending).await,
     }
 }
 
@@ -169,9 +171,9 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
     };
     let pending = PendingRequest::with(values.get("_next"), &values);
     if matches!(*access, Access::Loopback(_)) {
-        return ask(&access, &parts, &pending).await;
+        return require_login(&access, &parts, &pending).await;
     }
-    match open(&access, &parts, &values).await {
+    match create_session(&access, &parts, &values).await {
         Ok((token, seconds)) => {
             let cookie = access.set_cookie("session", &token, seconds);
             // 307 repeats the POST. Its token is the old session's, so the form is only shown.
@@ -193,8 +195,13 @@ pub async fn submit(State(access): State<Arc<Access>>, request: Request) -> Resp
     }
 }
 
-/// Returns the cookie's value and its lifetime in seconds.
-async fn open(access: &Access, request: &Parts, values: &Values) -> Result<(String, u64)> {
+/// Logs in with the form's access key, or else with its e-mail address and password. Returns the
+/// session's token and its lifetime in seconds.
+async fn create_session(
+    access: &Access,
+    request: &Parts,
+    values: &Values,
+) -> Result<(String, u64)> {
     if values.get("_key").is_empty() {
         let login_request = LogInRequest {
             email: values.get("_email").into(),
@@ -225,7 +232,7 @@ fn key_in(text: &str) -> Option<&str> {
         .map(|word| word.trim_end_matches('.'))
 }
 
-pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Response {
+pub async fn log_out(State(access): State<Arc<Access>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let values = match Values::read(body).await {
         Ok(values) => values,
@@ -236,7 +243,7 @@ pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Respo
             let text = "That page was from an earlier login. Open the console, and log out there.";
             return view::plain(StatusCode::FORBIDDEN, "Still logged in", text);
         }
-        match end(&access, &parts, session).await {
+        match end_session(&access, &parts, session).await {
             Err(error) if !error.is_unauthenticated() => {
                 return view::failure(None, &error, &PendingRequest::from_request(&parts, &values));
             }
@@ -246,7 +253,7 @@ pub async fn leave(State(access): State<Arc<Access>>, request: Request) -> Respo
     (access.set_cookie("session", "", 0), Redirect::to("/login")).into_response()
 }
 
-async fn end(access: &Access, request: &Parts, session: &str) -> Result<()> {
+async fn end_session(access: &Access, request: &Parts, session: &str) -> Result<()> {
     if let Access::Loopback(loopback) = access {
         loopback.log_out();
         return Ok(());

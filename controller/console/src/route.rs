@@ -23,14 +23,14 @@ use crate::visit::{Context, Visit, base_of};
 use crate::{Access, access, login};
 
 pub type Call<T> = Arc<dyn Fn(Visit) -> BoxFuture<'static, Result<T>> + Send + Sync>;
-type Varied<V, F> = fn(Visit, V) -> F;
+type VariantFn<V, F> = fn(Visit, V) -> F;
 type Handler = Arc<dyn Fn(Visit, Request) -> BoxFuture<'static, Result<Response>> + Send + Sync>;
 
 pub struct Route {
     path: &'static str,
     methods: MethodFilter,
     handler: Handler,
-    /// The page's menu entry, after its section and its position there.
+    /// The page's menu section, its position in that section, and its entry.
     pub menu_entry: Option<(Menu, u16, Entry)>,
     /// Kinds of resources, and the path of a link to one. `{id}` stands for its id.
     pub places: Vec<(&'static str, String)>,
@@ -110,7 +110,7 @@ impl Route {
     pub fn variant<V: Copy + Send + Sync + 'static, F, S>(
         path: &'static str,
         variant: V,
-        (form, submit): (Varied<V, F>, Varied<V, S>),
+        (form, submit): (VariantFn<V, F>, VariantFn<V, S>),
     ) -> Self
     where
         F: Future<Output = Result<Form>> + Send + 'static,
@@ -160,6 +160,7 @@ impl Route {
         self
     }
 
+    /// Registers the route twice: at its path, and at the same path below `/p/PROJECT`.
     pub fn add_to(self, router: Router<Arc<Access>>) -> Router<Arc<Access>> {
         let handler = self.handler;
         let serve = move |State(access), request| serve(access, request, Arc::clone(&handler));
@@ -184,6 +185,8 @@ fn attachment(file: Download) -> Response {
     (headers, file.bytes).into_response()
 }
 
+/// Reads the request's fields, authenticates it and runs its handler. Without a valid session,
+/// the response asks for a login.
 async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Response {
     let (mut parts, mut body) = request.into_parts();
     let values = match parts.method {
@@ -194,23 +197,26 @@ async fn serve(access: Arc<Access>, request: Request, handler: Handler) -> Respo
         _ => Values::parse(parts.uri.query().unwrap_or_default().as_bytes()),
     };
     let pending = login::PendingRequest::from_request(&parts, &values);
-    let visit = match identify(&access, &mut parts, values).await {
+    let visit = match authenticate(&access, &mut parts, values).await {
         Ok(Some(visit)) => visit,
-        Ok(None) => return login::ask(&access, &parts, &pending).await,
+        Ok(None) => return login::require_login(&access, &parts, &pending).await,
         Err(error) if error.is_unauthenticated() => {
-            return login::ask(&access, &parts, &pending).await;
+            return login::require_login(&access, &parts, &pending).await;
         }
         Err(error) => return view::failure(None, &error, &pending),
     };
     match handler(visit.clone(), Request::from_parts(parts.clone(), body)).await {
         Ok(response) => response,
-        Err(error) if error.is_unauthenticated() => login::ask(&access, &parts, &pending).await,
+        Err(error) if error.is_unauthenticated() => {
+            login::require_login(&access, &parts, &pending).await
+        }
         Err(error) => view::failure(Some(&visit), &error, &pending),
     }
 }
 
-/// Authenticates a request. Returns `None` if it has no session.
-async fn identify(
+/// Asks the API who the caller is, and collects what a page needs to know about the request.
+/// Returns `None` if the request has no session.
+async fn authenticate(
     access: &Arc<Access>,
     parts: &mut Parts,
     values: Values,
@@ -218,40 +224,57 @@ async fn identify(
     let Some(session) = access.session(parts).map(str::to_owned) else {
         return Ok(None);
     };
-    let absent = || Error::new(Exit::NotFound, "This address is not valid.");
+
+    // The URL names a project if it starts with `/p/PROJECT`.
+    let invalid_address = || Error::new(Exit::NotFound, "This address is not valid.");
     let parameters = RawPathParams::from_request_parts(parts, &()).await;
-    let parameters = parameters.map_err(|_| absent())?;
+    let parameters = parameters.map_err(|_| invalid_address())?;
     let project = parameters
         .iter()
         .find(|(name, _)| *name == "in_project")
         .map(|(_, value)| value);
+
+    // This call fails if the session is no longer valid.
     let client = access.client(parts, &session)?;
-    let client = client.in_project(project).map_err(|_| absent())?;
+    let client = client.in_project(project).map_err(|_| invalid_address())?;
     let who = client.call("log in", WhoAmIRequest {}).await?;
-    let skipped = if project.is_some() { 3 } else { 1 };
-    let path = parts.uri.path().splitn(skipped + 1, '/').nth(skipped);
-    let notice = access::cookie(&parts.headers, &access.cookie_name("notice"));
-    let decode = |text| {
-        percent_encoding::percent_decode_str(text)
-            .decode_utf8_lossy()
-            .into_owned()
-    };
-    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+
+    let to_owned_pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     Ok(Some(Visit(Arc::new(Context {
         client,
         who,
         values,
         is_posted: parts.method == Method::POST,
         base: project.map(base_of).unwrap_or_default(),
-        path: format!("/{}", path.unwrap_or_default()),
-        parameters: parameters.iter().map(owned).collect(),
-        // A refresh by the script must not use up a notice that is meant for another tab.
-        notice: notice
-            .filter(|_| !parts.headers.contains_key("nube-refresh"))
-            .map(decode),
+        path: path_without_project(parts.uri.path(), project.is_some()),
+        parameters: parameters.iter().map(to_owned_pair).collect(),
+        notice: pending_notice(access, parts),
         access: Arc::clone(access),
         session,
     }))))
+}
+
+/// Returns `/instances` for `/p/web/instances`, and `/` for `/p/web`.
+fn path_without_project(path: &str, has_project: bool) -> String {
+    let mut rest = path.strip_prefix('/').unwrap_or_default();
+    if has_project {
+        let project_and_rest = rest.strip_prefix("p/").unwrap_or_default();
+        rest = project_and_rest
+            .split_once('/')
+            .map_or("", |(_project, rest)| rest);
+    }
+    format!("/{rest}")
+}
+
+/// Returns the notice that the last action left in a cookie.
+fn pending_notice(access: &Access, parts: &Parts) -> Option<String> {
+    // A refresh by the script must not use up a notice that is meant for another tab.
+    if parts.headers.contains_key("nube-refresh") {
+        return None;
+    }
+    let encoded = access::cookie(&parts.headers, &access.cookie_name("notice"))?;
+    let decoded = percent_encoding::percent_decode_str(encoded).decode_utf8_lossy();
+    Some(decoded.into_owned())
 }
 
 pub async fn not_found() -> Response {

@@ -37,13 +37,13 @@ use crate::visit::Visit;
 
 /// Unacknowledged messages in each direction. The script has the same number.
 const WINDOW: usize = 8;
-/// The script takes a longer silence for a lost connection.
+/// The interval of heartbeats. The script treats a longer silence as a lost connection.
 const BEAT: Duration = Duration::from_secs(3);
 /// A browser that answers no ping for this long is gone.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const LOGOUT_CHECK: Duration = Duration::from_secs(1);
 const LAST_MESSAGE_WAIT: Duration = Duration::from_secs(2);
-/// Debian's `sh` has no line editing.
+/// Starts `bash` if the container has it, because Debian's `sh` has no line editing.
 const SHELL: [&str; 3] = [
     "sh",
     "-c",
@@ -61,6 +61,7 @@ struct Guest {
     output: BoxStream<'static, Result<Bytes, End>>,
 }
 
+/// Why the connection ends. It is sent to the browser as the last message.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     TakenOver,
@@ -123,8 +124,9 @@ async fn upgrade(visit: Visit, mut request: Parts) -> Result<Response> {
     )
 }
 
+/// Bridges the socket until the connection ends, and then sends the reason to the browser.
 async fn serve(visit: Visit, mut socket: WebSocket) {
-    // The API ends the stream of every other session.
+    // Only a logout from `cloudctl web` needs polling. The API ends any other session's stream.
     let logout = async {
         while visit.access.is_open(&visit.session) {
             sleep(LOGOUT_CHECK).await;
@@ -134,7 +136,7 @@ async fn serve(visit: Visit, mut socket: WebSocket) {
         Err(end) = bridge(&visit, &mut socket) => end,
         () = logout => End::LoggedOut,
     };
-    let last = async {
+    let close = async {
         socket.send(end.message()).await?;
         socket.send(Message::Close(None)).await?;
         // Closing with unread input would reset the connection, and could lose the message.
@@ -142,19 +144,21 @@ async fn serve(visit: Visit, mut socket: WebSocket) {
         Ok::<_, axum::Error>(())
     };
     // The browser may be gone.
-    let _ = timeout(LAST_MESSAGE_WAIT, last).await;
+    let _ = timeout(LAST_MESSAGE_WAIT, close).await;
 }
 
+/// Connects to the guest and relays messages in both directions. It returns only with an `End`.
 async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::Infallible, End> {
     let (inputs, queue) = mpsc::channel(WINDOW);
     let mut guest = tokio::select! {
-        guest = open(visit, ReceiverStream::new(queue)) => guest?,
+        guest = connect(visit, ReceiverStream::new(queue)) => guest?,
         // The browser has given up. A late success would take the console from its next attempt.
         _ = socket.recv() => return Err(End::Lost),
     };
     send(socket, Message::text("connected")).await?;
     let mut beats = tokio::time::interval(BEAT);
     let mut last_message_at = Instant::now();
+    // Output pauses while `WINDOW` messages are not yet acknowledged with `shown`.
     let mut unshown = 0_usize;
     loop {
         tokio::select! {
@@ -166,11 +170,11 @@ async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::I
                         unshown = unshown.saturating_sub(1);
                         continue;
                     }
-                    Message::Text(text) => Input::Size(size(&text).ok_or_else(invalid)?),
+                    Message::Text(text) => Input::Size(parse_size(&text).ok_or_else(invalid_message)?),
                     Message::Ping(_) | Message::Pong(_) => continue,
                     Message::Close(_) => return Err(End::Lost),
                 };
-                inputs.try_send(input).map_err(|_| invalid())?;
+                inputs.try_send(input).map_err(|_| invalid_message())?;
             }
             Some(()) = guest.accepted.next() => send(socket, Message::text("accepted")).await?,
             output = guest.output.next(), if unshown < WINDOW => {
@@ -181,7 +185,7 @@ async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::I
                 if last_message_at.elapsed() > SILENCE_MAX {
                     return Err(End::Lost);
                 }
-                // A script cannot see pings.
+                // The script cannot see pings, so it gets `beat`. The ping provokes a pong.
                 send(socket, Message::text("beat")).await?;
                 send(socket, Message::Ping(Bytes::new())).await?;
             }
@@ -194,11 +198,11 @@ async fn send(socket: &mut WebSocket, message: Message) -> Result<(), End> {
     sent.ok().and_then(Result::ok).ok_or(End::Lost)
 }
 
-fn invalid() -> End {
+fn invalid_message() -> End {
     End::Closed("the browser sent an invalid message".into())
 }
 
-fn size(text: &str) -> Option<TerminalSize> {
+fn parse_size(text: &str) -> Option<TerminalSize> {
     let (columns, rows) = text.strip_prefix("size ")?.split_once(' ')?;
     Some(TerminalSize {
         columns: columns.parse().ok()?,
@@ -206,7 +210,7 @@ fn size(text: &str) -> Option<TerminalSize> {
     })
 }
 
-async fn open(visit: &Visit, inputs: ReceiverStream<Input>) -> Result<Guest> {
+async fn connect(visit: &Visit, inputs: ReceiverStream<Input>) -> Result<Guest> {
     let instance = visit.parameter("id");
     match visit.get("mode").as_str() {
         "" | "console" => Ok(console(
@@ -222,14 +226,15 @@ async fn open(visit: &Visit, inputs: ReceiverStream<Input>) -> Result<Guest> {
     }
 }
 
-/// If a send fails, the output reports the reason.
-async fn pass<T>(to_guest: mpsc::Sender<T>, request: Option<T>) {
+/// Sends the request to the guest, if there is one. A failure shows in the guest's output.
+async fn forward<T>(to_guest: mpsc::Sender<T>, request: Option<T>) {
     if let Some(request) = request {
         let _ = to_guest.send(request).await;
     }
 }
 
-fn console(open: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
+/// Adapts the stream of a serial console or a screen to the bridge.
+fn console(stream: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
     let request = |input| match input {
         Input::Keys(keys) => Some(ConsoleRequest {
             message: Some(console_request::Message::Data(keys)),
@@ -237,8 +242,8 @@ fn console(open: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
         // A serial line has no size.
         Input::Size(_) => None,
     };
-    let accepted = inputs.then(move |input| pass(open.to_guest.clone(), request(input)));
-    let output = open.from_guest.err_into().try_filter_map(|response| {
+    let accepted = inputs.then(move |input| forward(stream.to_guest.clone(), request(input)));
+    let output = stream.from_guest.err_into().try_filter_map(|response| {
         ready(Ok(match response.message {
             Some(console_response::Message::Data(data)) => Some(data),
             _ => None,
@@ -250,11 +255,12 @@ fn console(open: guest::Console, inputs: ReceiverStream<Input>) -> Guest {
     }
 }
 
-async fn shell(open: guest::Exec, inputs: ReceiverStream<Input>) -> Result<Guest> {
+/// Starts a shell in a container, and adapts its stream to the bridge.
+async fn shell(stream: guest::Exec, inputs: ReceiverStream<Input>) -> Result<Guest> {
     use exec_request::Message as ToGuest;
     use exec_response::Message as FromGuest;
 
-    if open.is_machine {
+    if stream.is_machine {
         return Err(Error::usage("a virtual machine has only a serial console"));
     }
     let command = ExecCommand {
@@ -269,14 +275,14 @@ async fn shell(open: guest::Exec, inputs: ReceiverStream<Input>) -> Result<Guest
     };
     let send_to_guest = move |message| {
         let message = Some(message);
-        pass(open.to_guest.clone(), Some(ExecRequest { message }))
+        forward(stream.to_guest.clone(), Some(ExecRequest { message }))
     };
     send_to_guest(ToGuest::Command(command)).await;
     let accepted = inputs.then(move |input| match input {
         Input::Keys(keys) => send_to_guest(ToGuest::Input(keys)),
         Input::Size(size) => send_to_guest(ToGuest::TerminalSize(size)),
     });
-    let output = open.from_guest.err_into().try_filter_map(|response| {
+    let output = stream.from_guest.err_into().try_filter_map(|response| {
         ready(match response.message {
             Some(FromGuest::Output(data) | FromGuest::Errors(data)) => Ok(Some(data)),
             Some(FromGuest::Exit(exit)) if exit.reason.is_empty() => Err(End::Closed(format!(
@@ -312,7 +318,7 @@ mod test {
     #[test]
     fn a_size_is_two_numbers() {
         assert_eq!(
-            size("size 120 40").map(|size| (size.columns, size.rows)),
+            parse_size("size 120 40").map(|size| (size.columns, size.rows)),
             Some((120, 40))
         );
         for text in [
@@ -323,7 +329,7 @@ mod test {
             "size 1 2 3",
             "size 4294967296 1",
         ] {
-            assert_eq!(size(text), None, "{text}");
+            assert_eq!(parse_size(text), None, "{text}");
         }
     }
 }

@@ -19,13 +19,15 @@ const BODY_WAIT: Duration = Duration::from_secs(30);
 pub struct Values(Vec<(String, String)>);
 
 impl Values {
-    /// Browsers send every line break as CRLF.
+    /// Decodes URL-encoded fields, and turns the CRLF that browsers send into LF.
     pub fn parse(encoded: &[u8]) -> Self {
+        // One field more than the limit lets `read` notice that the limit was exceeded.
         let pairs = form_urlencoded::parse(encoded).take(FIELDS_MAX + 1);
         let pairs = pairs.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n")));
         Self(pairs.collect())
     }
 
+    /// Reads a submitted form. The error is the page that refuses a form that is too large or slow.
     pub async fn read(body: Body) -> Result<Self, Box<Response>> {
         let reading = tokio::time::timeout(BODY_WAIT, axum::body::to_bytes(body, BODY_BYTES_MAX));
         let read = reading.await.ok().and_then(Result::ok);

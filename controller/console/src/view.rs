@@ -23,6 +23,9 @@ pub use self::part::{Meter, Part, Table, Tile, Tone, Value, class};
 use crate::login::PendingRequest;
 use crate::visit::Visit;
 
+/// The interval at which the page that reports an outage is refreshed.
+const OUTAGE_REFRESH_SECONDS: u32 = 5;
+
 /// An error as people read it.
 #[derive(Debug, Clone, Default)]
 pub struct Problem {
@@ -113,7 +116,8 @@ pub fn status_of(error: &Error) -> StatusCode {
     }
 }
 
-/// A submitted form is kept, with a button that sends it again.
+/// Returns the page that reports an error. If a form was submitted, the page keeps its fields and
+/// has a button that sends them again.
 pub fn failure(visit: Option<&Visit>, error: &Error, pending: &PendingRequest) -> Response {
     let title = match error.exit() {
         Exit::Forbidden => "Not permitted",
@@ -128,7 +132,7 @@ pub fn failure(visit: Option<&Visit>, error: &Error, pending: &PendingRequest) -
             let page = Page::new(title).card(Card::untitled().with(Part::Problem(problem)));
             // An outage usually ends by itself, so its page refreshes.
             let page = if error.exit() == Exit::Unavailable {
-                page.every(5)
+                page.every(OUTAGE_REFRESH_SECONDS)
             } else {
                 page.fixed()
             };

@@ -16,6 +16,9 @@ use crate::view::Button;
 
 /// The number of rows on one page of a list.
 pub const PAGE_SIZE: u32 = 50;
+/// The longest part of an invalid value that its error quotes.
+const QUOTED_CHARS_MAX: usize = 60;
+const REQUEST_ID_HEX_DIGITS: usize = 32;
 
 #[derive(Clone)]
 pub struct Visit(pub Arc<Context>);
@@ -89,10 +92,10 @@ impl Context {
         let text = self.values.get(name);
         let parsed = (!text.is_empty()).then(|| parser(text)).transpose();
         parsed.map_err(|rule| {
-            let shown: String = text.chars().take(60).collect();
+            let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
             Error::invalid(
                 name,
-                format!("{} `{shown}`: {rule}", name.replace('_', " ")),
+                format!("{} `{quoted}`: {rule}", name.replace('_', " ")),
             )
         })
     }
@@ -118,7 +121,7 @@ impl Context {
     /// Returns the request id for one step of an action that makes several mutations.
     pub fn request_id_of(&self, step: &str) -> String {
         let hash = blake3::hash(format!("{} {step}", self.request_id()).as_bytes());
-        hash.to_hex().chars().take(32).collect()
+        hash.to_hex().chars().take(REQUEST_ID_HEX_DIGITS).collect()
     }
 
     /// Proves that this session was given the form for `path`.
@@ -142,7 +145,7 @@ impl Context {
     }
 
     /// Returns the page of a whole list that the URL asks for, and the next page's token.
-    pub fn cut<'a, T>(&self, rows: &'a [T]) -> Result<(&'a [T], String)> {
+    pub fn paginate<'a, T>(&self, rows: &'a [T]) -> Result<(&'a [T], String)> {
         let start: usize = self.number("page")?.unwrap_or(0);
         let end = start.saturating_add(PAGE_SIZE as usize).min(rows.len());
         let next = if end < rows.len() {
@@ -182,6 +185,8 @@ impl Context {
     }
 }
 
+/// Returns the token against cross-site request forgery: a MAC of the form's path and request id,
+/// keyed by the session.
 pub fn form_token(session: &str, path: &str, request_id: &str) -> String {
     let key = blake3::derive_key("nube console form token v1", session.as_bytes());
     let message = format!("{path} {request_id}");

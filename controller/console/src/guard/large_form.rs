@@ -17,8 +17,12 @@ use crate::view::plain;
 /// Logins and most forms are smaller, so a flood of large ones does not delay them.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 const TURN_WAIT: Duration = Duration::from_secs(15);
+const TURNS_MAX: usize = 24;
+/// Further turns, which only a client address without any may take.
+const SPARE_TURNS: usize = 8;
 /// Turns are shared out by the client address, which the listener adds. `cloudctl web` has none.
-static TURNS: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(24, 8));
+static TURNS: LazyLock<Queue<Option<IpAddr>>> =
+    LazyLock::new(|| Queue::new(TURNS_MAX, SPARE_TURNS));
 
 /// Keeps the turn until the connection has written the page or is closed.
 struct Unsent {
@@ -32,9 +36,11 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
+/// Makes a POST that is large, or of unknown length, wait for a turn. Other requests pass at once.
 pub async fn limit(request: Request, next: Next) -> Response {
     let length = request.body().size_hint().upper();
-    if request.method() != Method::POST || length.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX) {
+    let is_small = length.is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
+    if request.method() != Method::POST || is_small {
         return next.run(request).await;
     }
     let address = request.extensions().get().copied();

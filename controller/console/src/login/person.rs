@@ -22,6 +22,7 @@ use crate::values::{Values, segment, with_query};
 use crate::visit::base_of;
 use crate::{Access, access, route, view};
 
+/// The lifetime of the cookie that remembers a login at the identity provider.
 const ATTEMPT_SECONDS: u64 = 600;
 /// The URL to return to travels in a cookie, whose size is limited.
 const NEXT_URL_CHARS_MAX: usize = 300;
@@ -39,16 +40,22 @@ type Handler = for<'a> fn(&'a Guest) -> BoxFuture<'a, Result<Response>>;
 
 pub fn routes() -> Router<Arc<Access>> {
     let with = |handler: Handler| move |State(access), request| serve(access, request, handler);
-    let link = with(|guest| guest.link().boxed());
-    let reset = with(|guest| guest.reset().boxed());
+    let link = with(|guest| guest.open_link().boxed());
+    let reset = with(|guest| guest.request_reset().boxed());
     Router::new()
         .route("/login/link", get(link).post(link))
         .route("/login/reset", get(reset).post(reset))
-        .route("/login/provider", get(with(|guest| guest.begin().boxed())))
-        .route("/login/callback", get(with(|guest| guest.finish().boxed())))
+        .route(
+            "/login/provider",
+            get(with(|guest| guest.begin_provider_login().boxed())),
+        )
+        .route(
+            "/login/callback",
+            get(with(|guest| guest.finish_provider_login().boxed())),
+        )
         .route(
             "/login/terminal",
-            post(with(|guest| guest.terminal().boxed())),
+            post(with(|guest| guest.log_in_terminal().boxed())),
         )
         .route("/logo", get(logo))
 }
@@ -111,7 +118,7 @@ impl Guest {
     }
 
     /// Sets the session's cookie, and redirects to `url` if that is on this site.
-    fn enter(&self, login: &Login, url: &str) -> Response {
+    fn start_session(&self, login: &Login, url: &str) -> Response {
         let cookie = self
             .access
             .set_cookie("session", &login.token, login.ttl_seconds);
@@ -122,8 +129,9 @@ impl Guest {
             .into_response()
     }
 
-    /// Mail filters open links, so only a POST uses one up.
-    async fn link(&self) -> Result<Response> {
+    /// Shows the form behind a mailed link, and accepts the link on a POST. A GET must not use
+    /// the link up, because mail filters open links.
+    async fn open_link(&self) -> Result<Response> {
         let client = self.client()?;
         let token = self.query.get("token");
         let request = GetLinkRequest {
@@ -139,7 +147,7 @@ impl Guest {
                 email: self.form.get("_email").into(),
             };
             match client.call("log in", request).await {
-                Ok(login) => return Ok(self.enter(&login, &base_of(&login.project_name))),
+                Ok(login) => return Ok(self.start_session(&login, &base_of(&login.project_name))),
                 Err(refusal) => error = Some(refusal),
             }
         }
@@ -147,7 +155,7 @@ impl Guest {
         Ok(self.show(Step::Link(link), &url, error).await)
     }
 
-    async fn reset(&self) -> Result<Response> {
+    async fn request_reset(&self) -> Result<Response> {
         if self.request.method != Method::POST {
             return Ok(self.show(Step::Reset, "/", None).await);
         }
@@ -164,7 +172,7 @@ impl Guest {
     }
 
     /// Redirects to the identity provider.
-    async fn begin(&self) -> Result<Response> {
+    async fn begin_provider_login(&self) -> Result<Response> {
         let request = BeginProviderLoginRequest {};
         let attempt = self.client()?.call("log in", request).await?;
         let next_url: String = self
@@ -182,7 +190,7 @@ impl Guest {
     }
 
     /// Handles the browser's return from the identity provider.
-    async fn finish(&self) -> Result<Response> {
+    async fn finish_provider_login(&self) -> Result<Response> {
         if self.query.get("code").is_empty() {
             // Anyone can write this URL, so it must not put a sentence on the page.
             let code: String = self
@@ -204,11 +212,11 @@ impl Guest {
             code: self.query.get("code").into(),
         };
         let login = self.client()?.call("log in", request).await?;
-        Ok(self.enter(&login, kept.get("next")))
+        Ok(self.start_session(&login, kept.get("next")))
     }
 
     /// Serves `cloudctl login URL`, which knows neither the API's address nor its CA yet.
-    async fn terminal(&self) -> Result<Response> {
+    async fn log_in_terminal(&self) -> Result<Response> {
         let request = LogInTerminalRequest {
             secret: self.form.get("secret").into(),
         };

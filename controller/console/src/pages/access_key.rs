@@ -39,7 +39,7 @@ pub fn routes() -> Vec<Route> {
 async fn list(visit: Visit) -> Result<Page> {
     let request = ListAccessKeysRequest::default();
     let list = visit.list("list access keys", request).await?;
-    let delete = |key: &AccessKey| {
+    let buttons = |key: &AccessKey| {
         let is_own = key.id == visit.who.access_key_id;
         let label = if is_own {
             "Delete this login's key"
@@ -53,7 +53,7 @@ async fn list(visit: Visit) -> Result<Page> {
     };
     let create = Button::new("Create a key", "/access-keys/create");
     let next = "Create a key for each program or person, so that you can revoke one at a time.";
-    let table = Table::with_actions("Access keys", &list.access_keys, delete)
+    let table = Table::with_actions("Access keys", &list.access_keys, buttons)
         .paged(&visit, &list.next_page_token);
     let page = Page::new("Access keys")
         .summary("Keys for this console, `cloudctl` and the API.")
@@ -121,16 +121,16 @@ async fn create_form(visit: Visit) -> Result<Form> {
     let mut form = Form::new("Create an access key", "Create key", "access-key create")
         .summary(summary)
         .parent("Access keys", PATH);
+    // A cluster admin may name another owner, and must if the login is neither a key nor a person.
     if visit.has(Role::ClusterAdmin) {
         let principal = Field::text("principal", "Owner").flag("--principal");
-        form = form.field(
-            match visit.who.access_key_id.is_empty() && visit.who.person.is_none() {
-                true => principal
-                    .required()
-                    .help("The user or service that owns the key."),
-                false => principal.help("The user or service that owns the key. Default: you."),
-            },
-        );
+        let needs_owner = visit.who.access_key_id.is_empty() && visit.who.person.is_none();
+        form = form.field(match needs_owner {
+            true => principal
+                .required()
+                .help("The user or service that owns the key."),
+            false => principal.help("The user or service that owns the key. Default: you."),
+        });
     }
     if is_operator {
         let label = "For the cluster instead of this project";

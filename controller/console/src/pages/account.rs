@@ -143,6 +143,7 @@ async fn change(visit: Visit, totp: Option<bool>) -> Result<Done> {
 }
 
 async fn terminal_form(visit: Visit) -> Result<Form> {
+    // The call only checks that the caller has a personal login.
     get(&visit).await?;
     let warning = "Enter only a code that `cloudctl login` shows you yourself. Its terminal acts as you for 30 days.";
     // A link must not be able to fill in somebody else's code.

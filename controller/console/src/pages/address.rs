@@ -60,17 +60,16 @@ fn actions(visit: &Visit, address: &Address) -> Vec<Button> {
         |label, verb| visit.button(Role::Member, label, format!("{LIST}/{}/{verb}", address.id));
     let disassociate = button("Disassociate", "disassociate");
     let release = button("Release", "release");
-    let mut buttons = match (
-        address.instance_id.as_str(),
-        address.load_balancer_id.as_str(),
-    ) {
-        _ if !address.nat_gateway_id.is_empty() => {
-            vec![disassociate.disabled_if(true, "A NAT gateway uses it")]
-        }
-        ("", "") => vec![button("Associate", "associate"), release],
-        ("", _) => vec![disassociate.disabled_if(true, "A load balancer listens on it")],
-        _ if address.ephemeral => vec![release],
-        _ => vec![button("Move", "associate?move=1"), disassociate],
+    let mut buttons = if !address.nat_gateway_id.is_empty() {
+        vec![disassociate.disabled_if(true, "A NAT gateway uses it")]
+    } else if address.instance_id.is_empty() && address.load_balancer_id.is_empty() {
+        vec![button("Associate", "associate"), release]
+    } else if address.instance_id.is_empty() {
+        vec![disassociate.disabled_if(true, "A load balancer listens on it")]
+    } else if address.ephemeral {
+        vec![release]
+    } else {
+        vec![button("Move", "associate?move=1"), disassociate]
     };
     buttons.push(label::button(visit, "address", &address.id));
     buttons
@@ -119,12 +118,12 @@ async fn allocate(visit: Visit) -> Result<Done> {
 }
 
 async fn associate_form(visit: Visit) -> Result<Form> {
-    let take = Field::checkbox("move", "Move it if another instance has it").flag("--move");
+    let move_field = Field::checkbox("move", "Move it if another instance has it").flag("--move");
     Ok(form(&visit, "Associate", "address associate")
         .await?
         .summary("The instance sends and receives with it. Its security groups still apply.")
         .field(choice::instance(&visit).await?)
-        .field(take))
+        .field(move_field))
 }
 
 async fn associate(visit: Visit) -> Result<Done> {

@@ -20,6 +20,7 @@ use crate::view::{Button, Card, Choice, Command, Field, Page, Part, Table, Tile,
 use crate::visit::Visit;
 
 const MONTHS_OFFERED: usize = 24;
+/// Tables show a smaller positive cost only as less than this, which is 0.0001.
 const LISTED_NANOS_MIN: i64 = 100_000;
 
 pub fn routes() -> Vec<Route> {
@@ -103,7 +104,8 @@ fn is_by_line(visit: &Visit) -> bool {
     visit.get("by") == "line"
 }
 
-/// Returns the choice of months, which counts back from the cluster's time.
+/// Returns the choice of months, counting back from the cluster's time. A chosen month is always
+/// offered, even if it is older.
 fn months(now_ms: u64, chosen: Option<Date>) -> Field {
     let now = Timestamp::from_millisecond(now_ms.cast_signed()).unwrap_or_default();
     let first = now.to_zoned(TimeZone::UTC).date().first_of_month();
@@ -121,13 +123,13 @@ fn totals(report: &Report) -> Part {
     let tile = |label, nanos, detail: &str| {
         Tile::new(label, Value::from(cost(nanos, currency)).detail(detail))
     };
-    let exact = format!("As of {}", minute(report.as_of_ms));
+    let as_of = format!("As of {}", minute(report.as_of_ms));
     let mut tiles = match report.adjustment_nanos {
-        0 => vec![tile("Total", total, &exact)],
+        0 => vec![tile("Total", total, &as_of)],
         adjustment => {
             let after = "After allowances, tiers, caps, discounts and limits";
             let net = tile("Total", total.saturating_add(adjustment), after);
-            vec![net, tile("At list prices", total, &exact)]
+            vec![net, tile("At list prices", total, &as_of)]
         }
     };
     if !report.forecast_days.is_empty() {
@@ -157,6 +159,8 @@ fn name_of(line: &BillLine) -> &str {
     }
 }
 
+/// Returns the row for a sum of lines. One line links to its explanation, and several link to the
+/// list of them.
 fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
     let line = sum.last;
     let (path, days) = match sum.lines {
@@ -165,12 +169,12 @@ fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
             line.day.clone(),
         ),
         count => {
-            // The API filters only by instance.
-            let only = match line.instance_id.as_str() {
+            // The API filters by instance. `lines` applies the filter by resource itself.
+            let filter = match line.instance_id.as_str() {
                 "" => ("resource", line.resource_id.as_str()),
                 id => ("instance", id),
             };
-            let query = [("month", month), ("by", "line"), only];
+            let query = [("month", month), ("by", "line"), filter];
             (with_query("/bill", query), format!("{count} lines"))
         }
     };
@@ -179,22 +183,23 @@ fn line_row(sum: &Sum<'_>, month: &str, currency: &str) -> Vec<Value> {
         seconds => format!("+{} minimum", duration(seconds)),
     };
     let accruing = if sum.open { "accruing" } else { "" };
+    let is_billed_by_time_only = sum.mib_seconds == 0 && !bill::is_traffic(line);
+    let used = match is_billed_by_time_only {
+        true => duration(sum.seconds),
+        false => bill::used(sum),
+    };
     vec![
         Value::link(name_of(line), path).detail(&line.resource_id),
         super::price::resource_title(&line.resource).into(),
         days.into(),
         bill::price(line).into(),
-        Value::from(if sum.mib_seconds == 0 && !bill::is_traffic(line) {
-            duration(sum.seconds)
-        } else {
-            bill::used(sum)
-        })
-        .detail(minimum),
+        Value::from(used).detail(minimum),
         Value::from(listed_cost(sum.amount_nanos, currency)).detail(accruing),
     ]
 }
 
-/// The API returns the whole month, so the page token is the number of rows to skip.
+/// Returns the card with the bill's lines, one row per day or per resource. The API returns the
+/// whole month, so this filters and pages it.
 fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
     let by_line = is_by_line(visit);
     let month = visit.get("month");
@@ -205,9 +210,10 @@ fn lines(visit: &Visit, bill: &Bill) -> Result<Card> {
         false => bill::sums(bill, bill::thing),
     };
     sums.retain(|sum| resource.is_empty() || sum.last.resource_id == resource);
+    // The largest amount comes first. Rows per day are ordered by the newest day before that.
     sums.sort_by_key(|sum| Reverse((by_line.then(|| sum.last.day.clone()), sum.amount_nanos)));
     let row = |sum: &Sum<'_>| line_row(sum, &month, &bill.currency);
-    let (shown, next) = visit.cut(&sums)?;
+    let (shown, next) = visit.paginate(&sums)?;
     let headings = ["Name", "Billed as", "Day", ">Price", ">Used", ">Amount"];
     let advice =
         "Resources appear here as soon as they cost something. You can also choose another month.";

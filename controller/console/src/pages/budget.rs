@@ -17,6 +17,9 @@ use crate::view::{
 use crate::visit::{Role, Visit};
 
 const PATH: &str = "/bill/budget";
+/// Hourly prices have four decimals, so their last digit is worth `HOURLY_STEP_NANOS`.
+const HOURLY_DECIMALS: usize = 4;
+const HOURLY_STEP_NANOS: i64 = 100_000;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -51,8 +54,11 @@ pub fn spending(budget: &Budget) -> Card {
         }
     };
     // The cost is rounded to the four decimals of hourly prices, because storage adds many more.
-    let steps = budget.cost_nanos_per_hour.saturating_add(50_000) / 100_000;
-    let hourly = money(steps.saturating_mul(100_000), 4);
+    let steps = budget
+        .cost_nanos_per_hour
+        .saturating_add(HOURLY_STEP_NANOS / 2)
+        / HOURLY_STEP_NANOS;
+    let hourly = money(steps.saturating_mul(HOURLY_STEP_NANOS), HOURLY_DECIMALS);
     let hourly = Value::from(format!("{hourly} {}", budget.currency));
     card.with(Part::Tiles(vec![
         Tile::new("Cost per hour", hourly.detail("Without traffic")),
@@ -116,7 +122,8 @@ async fn show(visit: Visit) -> Result<Page> {
         .every(30);
     let paid = budget.paid_credit_nanos;
     let granted = budget.granted_credit_nanos;
-    if !budget.prepaid && (paid, granted) == (0, 0) {
+    let has_credit = paid != 0 || granted != 0;
+    if !budget.prepaid && !has_credit {
         return Ok(page);
     }
     let amount = |nanos| Value::from(cost(nanos, &budget.currency));
@@ -234,6 +241,7 @@ async fn delete(visit: Visit) -> Result<Done> {
     Ok(Done::go(PATH, "Removed the budget."))
 }
 
+/// Replaces the budget, unless it has changed since the form was shown. An amount of 0 removes it.
 async fn replace(
     visit: &Visit,
     monthly_nanos: i64,

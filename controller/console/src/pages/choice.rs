@@ -12,7 +12,8 @@ use crate::visit::Visit;
 
 pub const CHOICES_MAX: u32 = 200;
 
-/// Returns a list, or a text field if there are more pages. `none` labels the empty choice.
+/// Returns a field that selects one of `names`, or a text field if they are only the first page of
+/// a longer list. `none` labels the empty choice.
 pub fn field(
     name: &'static str,
     label: &str,

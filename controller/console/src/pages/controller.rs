@@ -19,7 +19,8 @@ pub fn routes() -> Vec<Route> {
     vec![Route::page("/controllers", show).menu(Menu::Cluster, 20, "Controllers")]
 }
 
-/// Gets the API's refusal for a tenant, on operator pages whose own calls would not.
+/// Fails with the API's own refusal unless the caller is an operator. Operator pages call it if
+/// their other calls would succeed for a tenant too.
 pub async fn require_operator(visit: &Visit) -> Result<()> {
     if !visit.has(Role::Operator) {
         let request = GetClusterRequest { stale: true };
@@ -31,13 +32,13 @@ pub async fn require_operator(visit: &Visit) -> Result<()> {
 async fn show(visit: Visit) -> Result<Page> {
     require_operator(&visit).await?;
     let answers = survey::ask_all(&visit.client).await;
-    let silent = || Error::new(Exit::Unavailable, "No controller answered.");
-    let cluster = best_view(&answers).ok_or_else(silent)?;
+    let no_answer = || Error::new(Exit::Unavailable, "No controller answered.");
+    let cluster = best_view(&answers).ok_or_else(no_answer)?;
     let controllers = Controller::all(cluster, |member| standing(&answers, cluster, member));
     let mut details = cluster_details(cluster);
     let headline = details.take(&["leader", "nodes", "instances"]);
     let quorum = known_margin(&answers, cluster);
-    let word = match quorum.verdict {
+    let badge = match quorum.verdict {
         _ if cluster.leader_id == 0 => Value::badge("no leader", Tone::Bad),
         Verdict::Ok => Value::badge("quorum", Tone::Good),
         Verdict::Warn => Value::badge("quorum at risk", Tone::Warning),
@@ -45,7 +46,7 @@ async fn show(visit: Visit) -> Result<Page> {
     };
     let page = Page::new("Controllers")
         .summary(capitalized(&quorum.found) + ".")
-        .status(word);
+        .status(badge);
     Ok(with_advice(page, &[quorum])
         .card(Card::untitled().with(tiles(headline)))
         .card(Card::untitled().with(Table::from_views("Controllers", &controllers)))

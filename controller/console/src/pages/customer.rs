@@ -86,7 +86,7 @@ pub fn totals(list: &ListAccountsResponse) -> Part {
 async fn list(visit: Visit) -> Result<Page> {
     let mut list = accounts(&visit, "").await?;
     select(&mut list.accounts, &visit.get("search"));
-    let (shown, next) = visit.cut(&list.accounts)?;
+    let (shown, next) = visit.paginate(&list.accounts)?;
     let table = Table::from_views("Customers", shown)
         .paged(&visit, &next)
         .or(Part::text("No customer matches."));
@@ -182,7 +182,8 @@ async fn invite(visit: Visit) -> Result<Done> {
         ..Default::default()
     };
     let project = visit.client.call("create project", request).await?;
-    let sent = member::send(&visit, &project.id, AccessRole::Admin, ("Customers", LIST)).await;
+    let sent =
+        member::send_invitation(&visit, &project.id, AccessRole::Admin, ("Customers", LIST)).await;
     sent.map_err(|error| {
         error.hint("The project was created. Invite its admin on its page Members.")
     })
@@ -324,14 +325,15 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
             };
             client.call("suspend", request).await?;
         }
-        Change::Approved(is_approved) => decide(&visit, is_approved).await?,
+        Change::Approved(is_approved) => review_details(&visit, is_approved).await?,
     }
     Ok(Done::go(CUSTOMER, notice))
 }
 
 /// Approves or rejects the customer's pending billing details.
-async fn decide(visit: &Visit, is_approved: bool) -> Result<()> {
+async fn review_details(visit: &Visit, is_approved: bool) -> Result<()> {
     let details = party::get(visit).await?;
+    // An approval submits the pending details as the customer's own. A rejection submits none.
     let buyer = details
         .pending_buyer
         .or(details.buyer)

@@ -34,7 +34,7 @@ fn button(visit: &Visit, group: &SecurityGroup, label: &str, verb: &str) -> Butt
     visit.button(Role::Member, label, format!("{}/{verb}", path(group)))
 }
 
-/// Rules refer to groups by id, so their names come from this list.
+/// Returns the first page of the project's groups, from which rules get the names of their peers.
 pub async fn first_groups(visit: &Visit) -> Result<Vec<SecurityGroup>> {
     let request = ListSecurityGroupsRequest {
         page_size: choice::CHOICES_MAX,
@@ -103,7 +103,7 @@ fn rules(
     groups: &[SecurityGroup],
     direction: TrafficDirection,
 ) -> Card {
-    let (title, word) = match direction {
+    let (title, direction_name) = match direction {
         TrafficDirection::Egress => ("Outbound rules", "outbound"),
         _ => ("Inbound rules", "inbound"),
     };
@@ -117,19 +117,23 @@ fn rules(
             &format!("rules/{}/remove", rule.id),
         )]
     };
-    let next = format!("This group allows no {word} traffic. Add a rule to allow some.");
-    let table =
-        Table::with_actions(title, &rules, remove).or_empty(format!("No {word} rules"), next, None);
+    let next = format!("This group allows no {direction_name} traffic. Add a rule to allow some.");
+    let table = Table::with_actions(title, &rules, remove).or_empty(
+        format!("No {direction_name} rules"),
+        next,
+        None,
+    );
     let add = button(
         visit,
         group,
-        &format!("Add an {word} rule"),
-        &format!("rules/add?direction={word}"),
+        &format!("Add an {direction_name} rule"),
+        &format!("rules/add?direction={direction_name}"),
     );
     Card::new(title).button(add).with(table)
 }
 
-/// The API has no filter by group, so this looks only at the project's first instances.
+/// Returns the card with the group's instances. The API has no filter by group, so this searches
+/// only the project's first instances, and notes if some are missing.
 async fn instances(visit: &Visit, group: &SecurityGroup) -> Result<Card> {
     let mut instances = choice::first_instances(visit).await?.instances;
     instances.retain(|instance| instance.security_groups.contains(&group.name));

@@ -70,9 +70,9 @@ async fn create(visit: Visit) -> Result<Done> {
     Ok(Done::created(LIST, &gateway.id))
 }
 
-async fn form(visit: &Visit, verb: &str, words: &'static str) -> Result<Form> {
+async fn form(visit: &Visit, verb: &str, subcommand: &'static str) -> Result<Form> {
     let id = label::existing(visit, "gateway").await?;
-    let command = Command::new(words).argument(&id);
+    let command = Command::new(subcommand).argument(&id);
     Ok(
         Form::new(format!("{verb} {id}"), format!("{verb} gateway"), command)
             .parent("Gateways", LIST),

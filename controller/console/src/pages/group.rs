@@ -16,7 +16,7 @@ use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
-/// A change of a member's health need not change a watched record.
+/// The page is also refreshed at this interval, because the watch may miss a change of health.
 const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {

@@ -37,16 +37,16 @@ fn badge(verdict: Verdict) -> Value {
 
 /// Adds a card with the suggested fixes, worst first, if there are any.
 pub fn with_advice(page: Page, checks: &[Check]) -> Page {
-    let mut open: Vec<&Check> = checks
+    let mut actionable: Vec<&Check> = checks
         .iter()
         .filter(|check| !check.todo.is_empty())
         .collect();
-    if open.is_empty() {
+    if actionable.is_empty() {
         return page;
     }
-    open.sort_by_key(|check| Reverse(check.verdict));
+    actionable.sort_by_key(|check| Reverse(check.verdict));
     let mut card = Card::new("What to do");
-    for check in open {
+    for check in actionable {
         let text = format!("{}: {}", capitalized(&check.name), check.todo);
         card = card.note(tone(check.verdict), text);
         if !check.commands.is_empty() {

@@ -40,21 +40,17 @@ fn drain_button(host: &Node) -> Button {
     }
 }
 
+/// Returns meters for the vCPUs, memory and disk that are reserved on these hosts together.
 fn capacity(hosts: &[Node]) -> Part {
-    let meter = |label, part: fn(&Node) -> (u64, u64), text: fn(u64) -> String| {
-        let add = |(used, total): (u64, u64), (host_used, host_total): (u64, u64)| {
-            (
-                used.saturating_add(host_used),
-                total.saturating_add(host_total),
-            )
-        };
-        let (used, total) = hosts.iter().map(part).fold((0, 0), add);
-        Meter::new(
-            label,
-            used,
-            Some(total),
-            format!("{} of {}", text(used), text(total)),
-        )
+    let meter = |label, used_and_total: fn(&Node) -> (u64, u64), format: fn(u64) -> String| {
+        let mut used = 0_u64;
+        let mut total = 0_u64;
+        for (host_used, host_total) in hosts.iter().map(used_and_total) {
+            used = used.saturating_add(host_used);
+            total = total.saturating_add(host_total);
+        }
+        let text = format!("{} of {}", format(used), format(total));
+        Meter::new(label, used, Some(total), text)
     };
     Part::Meters(vec![
         meter(
@@ -84,13 +80,14 @@ async fn list(visit: Visit) -> Result<Page> {
         .or_empty("No hosts yet", next, None);
     let mut page = Page::new("Hosts").summary("The hosts that run instances.");
     if !list.nodes.is_empty() {
-        let title = match list.next_page_token.is_empty() && !visit.is_checked("page") {
+        let shows_all_hosts = list.next_page_token.is_empty() && !visit.is_checked("page");
+        let title = match shows_all_hosts {
             true => "Reserved capacity",
             false => "Reserved capacity of the hosts on this page",
         };
         page = page.card(Card::new(title).with(capacity(&list.nodes)));
     }
-    // Problems are not replicated, so the watch does not report them.
+    // The page also polls, because hosts' problems are not replicated and the watch misses them.
     Ok(page
         .card(Card::untitled().with(table))
         .command(Command::new("node list"))
@@ -129,6 +126,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .every(15))
 }
 
+/// Returns the moves away from the host: running ones first, and then the newest.
 async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
     let mut moves = super::operation::all(visit, true).await?;
     moves.retain(|operation| operation.source_node_name == host.name);
@@ -140,15 +138,24 @@ async fn moves(visit: &Visit, host: &Node) -> Result<Table> {
         .in_projects(moves.iter().map(|operation| operation.project_id.as_str())))
 }
 
-/// Returns whether to evacuate, and whether to stop VMs for it.
-fn evacuation(visit: &Visit) -> (bool, bool) {
+/// What the drain form does with the host's instances.
+struct DrainOptions {
+    evacuates: bool,
+    /// Whether VMs are stopped for their move.
+    cold: bool,
+}
+
+fn drain_options(visit: &Visit) -> DrainOptions {
     let chosen = visit.values.get("instances");
-    (matches!(chosen, "move" | "cold"), chosen == "cold")
+    DrainOptions {
+        evacuates: matches!(chosen, "move" | "cold"),
+        cold: chosen == "cold",
+    }
 }
 
 async fn drain_form(visit: Visit) -> Result<Form> {
     let host = get(&visit).await?;
-    let (evacuates, cold) = evacuation(&visit);
+    let DrainOptions { evacuates, cold } = drain_options(&visit);
     let command = Command::new("node drain")
         .argument(&host.name)
         .switch("--evacuate", evacuates)
@@ -171,7 +178,7 @@ async fn drain(visit: Visit) -> Result<Done> {
     let request_id = visit.request_id();
     let node = visit.parameter("id");
     let back = path(&node);
-    let (evacuates, cold) = evacuation(&visit);
+    let DrainOptions { evacuates, cold } = drain_options(&visit);
     if !evacuates {
         let request = ChangeNodeRequest { request_id, node };
         let host = visit.client.call("drain", rpc::DrainNode(request)).await?;

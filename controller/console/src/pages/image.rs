@@ -136,28 +136,30 @@ fn shares(visit: &Visit, image: &Image) -> Card {
             Value::buttons([visit.button(Role::Admin, "Stop sharing", path)]),
         ]
     };
-    let (label, rest, none) = match image.public {
+    let (label, subpath, unshared_text) = match image.public {
         true => ("Unpublish", "/unpublish", "Every project can launch it."),
         false => ("Publish", "/publish", "Only this project can launch it."),
     };
     let table = Table::new("Shares", &["Project", "Actions"])
         .rows(image.shared_with.iter().map(row))
-        .or(Part::text(none));
+        .or(Part::text(unshared_text));
     Card::new("Sharing")
         .button(visit.button(Role::Admin, "Share", path(image, "/share")))
-        .button(visit.button(Role::ClusterAdmin, label, path(image, rest)))
+        .button(visit.button(Role::ClusterAdmin, label, path(image, subpath)))
         .with(table)
 }
 
-/// The command has the id, because a name may stand for several versions.
-async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
+/// Returns a form about the URL's image. Its command has the id, because a name may stand for
+/// several versions.
+async fn form(visit: &Visit, label: &str, subcommand: &'static str) -> Result<Form> {
     let image = get(visit, &visit.parameter("id")).await?;
-    let command = Command::new(words).argument(&image.id);
+    let command = Command::new(subcommand).argument(&image.id);
     let form = Form::new(format!("{label} image {}", title(&image)), label, command);
     Ok(form.parent(title(&image), path(&image, "")))
 }
 
-fn access(is_given: bool) -> Part {
+/// Returns the note on what granting or withdrawing access to an image means.
+fn access_note(is_given: bool) -> Part {
     match is_given {
         true => Part::note(
             Tone::Warning,
@@ -173,7 +175,7 @@ async fn share_form(visit: Visit, shared: bool) -> Result<Form> {
         false => form(&visit, "Stop sharing", "image unshare").await?,
     };
     let project = Field::text("project", "Name of the other project").required();
-    Ok(form.note(access(shared)).field(project.flag("--with")))
+    Ok(form.note(access_note(shared)).field(project.flag("--with")))
 }
 
 async fn share(visit: Visit, shared: bool) -> Result<Done> {
@@ -198,7 +200,7 @@ async fn publish_form(visit: Visit, public: bool) -> Result<Form> {
             .summary("Every project can then launch it."),
         false => form(&visit, "Unpublish", "image unpublish").await?,
     };
-    Ok(form.note(access(public)))
+    Ok(form.note(access_note(public)))
 }
 
 async fn publish(visit: Visit, public: bool) -> Result<Done> {
@@ -217,9 +219,9 @@ async fn publish(visit: Visit, public: bool) -> Result<Done> {
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let lost = "This version's files are lost. An image that instances use cannot be deleted.";
+    let warning = "This version's files are lost. An image that instances use cannot be deleted.";
     let form = form(&visit, "Delete", "image delete").await?;
-    Ok(form.warning(lost).danger())
+    Ok(form.warning(warning).danger())
 }
 
 async fn delete(visit: Visit) -> Result<Done> {

@@ -119,7 +119,8 @@ async fn import(visit: Visit) -> Result<Done> {
     Ok(operation::started(&import))
 }
 
-/// Answers with the URL of the operation's page.
+/// Streams the request's body to the API as an image, and answers with the URL of the operation's
+/// page. The token is that of the upload form.
 async fn upload(visit: Visit, body: Body) -> Result<Response> {
     let token = visit.form_token(&visit.link(UPLOAD), &visit.request_id());
     if !is_same(&visit.get("_token"), &token) {
@@ -132,7 +133,7 @@ async fn upload(visit: Visit, body: Body) -> Result<Response> {
         size_bytes: visit.number("size")?.unwrap_or(0),
         ..Default::default()
     };
-    // After an error, the import reports the missing bytes.
+    // A read error just ends the stream. The import then fails and reports the missing bytes.
     let rest = tokio_stream::StreamExt::map_while(body.into_data_stream(), |data| {
         Some(UploadImageRequest {
             data: data.ok()?,

@@ -38,7 +38,7 @@ const STATES: [InstanceState; 8] = [
 
 pub fn routes() -> Vec<Route> {
     use power::{form, submit};
-    let own = vec![
+    let routes = vec![
         Route::page("/instances", list).menu(Menu::Compute, 10, "Instances"),
         Route::page("/instances/{id}", details::show).shows("instance"),
         Route::page("/instances/{id}/usage", activity::usage),
@@ -79,7 +79,7 @@ pub fn routes() -> Vec<Route> {
             copy::cancel,
         ),
     ];
-    [own, media::routes(), screen::routes(), sleep::routes()]
+    [routes, media::routes(), screen::routes(), sleep::routes()]
         .into_iter()
         .flatten()
         .collect()
@@ -92,7 +92,7 @@ pub fn is_container(instance: &Instance) -> bool {
     )
 }
 
-/// Leads to the instance's page. Its name ends the notice.
+/// Redirects to the instance's page, with a notice that ends in the instance's name.
 pub fn done(instance: &Instance, notice: &str) -> Done {
     Done::go(path(instance, ""), format!("{notice} `{}`.", instance.name))
 }
@@ -123,12 +123,13 @@ fn form(instance: &Instance, label: &str, command: Command) -> Form {
     titled_form(instance, &format!("{label} instance"), label, command)
 }
 
-/// The instance's name ends the title.
+/// Returns a form about an instance, whose name is appended to the title.
 fn titled_form(instance: &Instance, title: &str, submit: &str, command: Command) -> Form {
     Form::new(format!("{title} {}", instance.name), submit, command)
         .parent(&instance.name, path(instance, ""))
 }
 
+/// Returns a button for one of the instance's forms. It is disabled once the instance is deleted.
 fn action(visit: &Visit, instance: &Instance, label: &str, rest: &str) -> Button {
     let is_deleted = instance.desired_state() == DesiredState::Deleted;
     let button = visit.button(Role::Member, label, path(instance, rest));
@@ -183,11 +184,11 @@ async fn list(visit: Visit) -> Result<Page> {
         include_deleted,
         ..Default::default()
     };
-    let is_narrowed = wanted.is_some() || !request.search.is_empty() || visit.is_checked("page");
+    let is_filtered = wanted.is_some() || !request.search.is_empty() || visit.is_checked("page");
     let mut list = visit.list("list instances", request).await?;
     list.instances.sort_by(|a, b| a.name.cmp(&b.name));
     let launch = launch::button(&visit, "Launch an instance", "").primary();
-    let empty = match is_narrowed {
+    let empty = match is_filtered {
         true => {
             let show_all = Button::new("Show all instances", "/instances");
             Part::empty(
@@ -202,7 +203,7 @@ async fn list(visit: Visit) -> Result<Page> {
         }
     };
     let mut card = Card::untitled();
-    if is_narrowed || !list.instances.is_empty() {
+    if is_filtered || !list.instances.is_empty() {
         let search = Field::text("search", "Search").example("Name, id or address");
         let states = Field::select("state", "State", [Choice::new("", "any")])
             .choices(STATES.map(|state| Choice::plain(word(state))));

@@ -69,7 +69,7 @@ async fn create(visit: Visit) -> Result<Done> {
 
 async fn retire_form(visit: Visit, retired: bool) -> Result<Form> {
     require_operator(&visit).await?;
-    let (label, words) = if retired {
+    let (label, subcommand) = if retired {
         ("Retire", "type retire")
     } else {
         ("Offer", "type offer")
@@ -78,7 +78,7 @@ async fn retire_form(visit: Visit, retired: bool) -> Result<Form> {
     Ok(Form::new(
         format!("{label} {name}"),
         label,
-        Command::new(words).argument(&name),
+        Command::new(subcommand).argument(&name),
     )
     .summary("Existing instances keep their type and its price.")
     .parent("Prices", "/prices"))

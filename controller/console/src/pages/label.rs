@@ -15,6 +15,9 @@ use crate::values::segment;
 use crate::view::{Button, Card, Command, Control, Field, Form};
 use crate::visit::{Role, Visit};
 
+/// The longest part of an invalid line that its error quotes.
+const QUOTED_CHARS_MAX: usize = 60;
+
 pub fn routes() -> Vec<Route> {
     vec![Route::action("/labels/{kind}/{id}", edit_form, edit)]
 }
@@ -63,13 +66,14 @@ fn read<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Labels> {
     let mut labels = Labels::new();
     for line in lines {
         labels.extend(label::parse(line).map_err(|rule| {
-            let shown: String = line.chars().take(60).collect();
-            Error::invalid("labels", format!("labels `{shown}`: {rule}"))
+            let quoted: String = line.chars().take(QUOTED_CHARS_MAX).collect();
+            Error::invalid("labels", format!("labels `{quoted}`: {rule}"))
         })?);
     }
     Ok(labels)
 }
 
+/// Formats a label as a line. Commas are escaped, because they would separate labels.
 fn line(key: &str, value: &str) -> String {
     format!("{key}={}", value.replace(',', "\\,"))
 }
@@ -100,6 +104,7 @@ async fn edit_form(visit: Visit) -> Result<Form> {
         .map(|(key, value)| line(key, value))
         .collect();
     let text = text.join("\n");
+    // The command shows the edits so far, as `KEY=VALUE` to set a label and `KEY-` to remove one.
     let (set, remove) = changes(&visit.get("before"), &visit.get("labels")).unwrap_or_default();
     let edits = set.iter().map(|(key, value)| line(key, value));
     let edits = edits.chain(remove.iter().map(|key| format!("{key}-")));

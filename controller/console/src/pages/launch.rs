@@ -26,7 +26,7 @@ pub fn routes() -> Vec<Route> {
     vec![Route::action("/instances/launch", form, launch)]
 }
 
-/// `image` is a name or id, or empty.
+/// Returns a button for the launch form. `image` is a name or id to preselect, or empty.
 pub fn button(visit: &Visit, label: &str, image: &str) -> Button {
     visit.button(
         Role::Member,
@@ -79,7 +79,7 @@ pub fn expiry_field() -> Field {
         .flag("--expires")
 }
 
-/// One instance leads to its page, and several to the list.
+/// Redirects to the instance's page if there is one instance, and otherwise to the list.
 pub fn launched(instances: &[Instance]) -> Done {
     match instances {
         [only] => instance::done(only, "Launched"),
@@ -142,9 +142,10 @@ async fn launch(visit: Visit) -> Result<Done> {
     Ok(launched(&response.instances))
 }
 
-/// If some field is not valid yet, the preview has only the sizes, and the error as its refusal.
+/// Previews the form's launch. If that fails, as for a field that is not valid yet, it previews
+/// only the sizes, and reports the error as the refusal.
 async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
-    let ask = |request: Result<LaunchInstancesRequest>| async move {
+    let call_preview = |request: Result<LaunchInstancesRequest>| async move {
         let request = LaunchInstancesRequest {
             image: image.to_owned(),
             ..request?
@@ -154,7 +155,7 @@ async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
             .call("launch", rpc::PreviewLaunch(request))
             .await
     };
-    let error: Error = match ask(request(visit)).await {
+    let error: Error = match call_preview(request(visit)).await {
         Ok(preview) => return preview,
         Err(error) => error,
     };
@@ -166,7 +167,7 @@ async fn preview(visit: &Visit, image: &str) -> LaunchPreview {
     };
     LaunchPreview {
         refusal: error.lines().collect::<Vec<_>>().join("; "),
-        ..ask(Ok(sizes)).await.unwrap_or_default()
+        ..call_preview(Ok(sizes)).await.unwrap_or_default()
     }
 }
 
@@ -209,6 +210,7 @@ async fn form(visit: Visit) -> Result<Form> {
     let command = Command::new("launch").option("--user-data", file);
     let mut form =
         Form::new("Launch an instance", "Launch", command).parent("Instances", "/instances");
+    // `images` is narrowed down to the versions of the chosen image, which decide the types.
     let mut images = image::launchable(&visit).await?;
     let mut image = Field::select("image", "Image", image::choices(&images))
         .required()
@@ -217,7 +219,7 @@ async fn form(visit: Visit) -> Result<Form> {
     if chosen.is_empty() {
         form = form.note(image::none());
     } else if images.iter().all(|candidate| candidate.name != chosen) {
-        // A link names one version, or the image of a snapshot.
+        // The choice came from a link, which names one version or the image of a snapshot.
         let named = image::get(&visit, &chosen).await.ok();
         let title = named.as_ref().map_or_else(|| chosen.clone(), image::title);
         image = image.choices([Choice::new(&chosen, title)]);
@@ -236,19 +238,23 @@ async fn form(visit: Visit) -> Result<Form> {
         .help("Also the guest's host name. Empty for a generated one.")
         .flag("--name");
     form = form.field(name).field(image).field(size);
-    form = match keys(&visit).await? {
+    form = match keys_field(&visit).await? {
         Some(keys) => form.field(keys),
         None => form.note(ssh_key::offer(
             "Without one, you log in through the terminal only.",
         )),
     };
-    let advanced = advanced(&visit).await?.into_iter().map(Field::advanced);
+    let advanced = advanced_fields(&visit)
+        .await?
+        .into_iter()
+        .map(Field::advanced);
     let form = advanced.fold(form, Form::field);
     Ok(summary(&preview).into_iter().fold(form, Form::preview))
 }
 
-/// Returns the choice of SSH keys, or `None` if the project has no key.
-async fn keys(visit: &Visit) -> Result<Option<Field>> {
+/// Returns the choice of SSH keys, or `None` if the project has no key. All keys start checked,
+/// unless there are more than an instance may have.
+async fn keys_field(visit: &Visit) -> Result<Option<Field>> {
     let keys = ssh_key::all(visit).await?;
     let field = Field::new(Control::Checkboxes, "ssh_keys", "SSH keys")
         .choices(keys.iter().map(ssh_key::choice))
@@ -269,7 +275,7 @@ async fn keys(visit: &Visit) -> Result<Option<Field>> {
     })
 }
 
-async fn advanced(visit: &Visit) -> Result<Vec<Field>> {
+async fn advanced_fields(visit: &Visit) -> Result<Vec<Field>> {
     let request = ListNetworksRequest::default();
     let networks = visit.client.all("list networks", request).await?;
     let networks = networks

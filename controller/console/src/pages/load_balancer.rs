@@ -14,7 +14,7 @@ use crate::visit::{Role, Visit};
 
 const LIST: &str = "/load-balancers";
 const KINDS: &[&str] = &["load_balancer", "instance"];
-/// A change of a target's health need not change a watched record.
+/// The page is also refreshed at this interval, because the watch may miss a change of health.
 const HEALTH_SECONDS: u32 = 5;
 
 pub fn routes() -> Vec<Route> {

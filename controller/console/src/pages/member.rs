@@ -51,38 +51,32 @@ async fn list(visit: Visit) -> Result<Page> {
     let principals = visit.client.all("list members", request).await?.principals;
     let button =
         |label, id: &str, verb| visit.button(Role::Admin, label, format!("{PATH}/{id}/{verb}"));
-    let table = Table::with_actions(
-        "Members",
-        &Member::all(&principals, &visit.who.project_id),
-        |Member(member, _)| {
-            let is_own = visit
-                .who
-                .actor
-                .split_once('/')
-                .is_some_and(|(_, name)| name == member.name);
-            let changes = [
-                button("Change role", &member.id, "role"),
-                button("Remove", &member.id, "remove"),
-            ];
-            let changes = changes.map(|change| {
-                change
-                    .disabled_if(is_own, "Another admin can do this")
-                    .disabled_if(
-                        !member.issuer.is_empty(),
-                        "The identity provider sets this role",
-                    )
-            });
-            let can_reset = visit.has(Role::ClusterAdmin)
-                && !member.email.is_empty()
-                && member.issuer.is_empty();
-            Vec::from_iter(
-                changes
-                    .into_iter()
-                    .chain(can_reset.then(|| button("Reset password", &member.id, "reset")))
-                    .chain(can_reset.then(|| button("Reset codes", &member.id, "reset-codes"))),
-            )
-        },
-    );
+    let actions = |Member(member, _): &Member<'_>| {
+        let is_caller = visit
+            .who
+            .actor
+            .split_once('/')
+            .is_some_and(|(_kind, name)| name == member.name);
+        let is_from_provider = !member.issuer.is_empty();
+        let change_button = |label, verb| {
+            visit
+                .button(Role::Admin, label, format!("{PATH}/{}/{verb}", member.id))
+                .disabled_if(is_caller, "Another admin can do this")
+                .disabled_if(is_from_provider, "The identity provider sets this role")
+        };
+        let mut buttons = vec![
+            change_button("Change role", "role"),
+            change_button("Remove", "remove"),
+        ];
+        let has_password = !member.email.is_empty() && !is_from_provider;
+        if visit.has(Role::ClusterAdmin) && has_password {
+            buttons.push(button("Reset password", &member.id, "reset"));
+            buttons.push(button("Reset codes", &member.id, "reset-codes"));
+        }
+        buttons
+    };
+    let members = Member::all(&principals, &visit.who.project_id);
+    let table = Table::with_actions("Members", &members, actions);
     let page = Page::new("Members")
         .summary("Who can use this project. Only its admins see everybody.")
         .button(
@@ -128,7 +122,7 @@ async fn invite_form(_: Visit) -> Result<Form> {
 }
 
 async fn invite(visit: Visit) -> Result<Done> {
-    send(
+    send_invitation(
         &visit,
         &visit.who.project_id,
         chosen_role(&visit)?,
@@ -138,7 +132,7 @@ async fn invite(visit: Visit) -> Result<Done> {
 }
 
 /// Invites the form's e-mail address to a project. `back` is the label and path to return to.
-pub async fn send(
+pub async fn send_invitation(
     visit: &Visit,
     project: &str,
     role: AccessRole,
@@ -161,12 +155,12 @@ pub async fn send(
             back_path,
             format!("The invitation is on its way to {}.", invitation.email),
         ),
-        url => link(url, invitation.expires_at_ms, back),
+        url => show_link(url, invitation.expires_at_ms, back),
     })
 }
 
 /// Shows a link that was not mailed, so that the caller can pass it on.
-fn link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
+fn show_link(url: &str, expires_at_ms: u64, (label, back): (&str, &str)) -> Done {
     let text = format!(
         "No mail was sent. Pass this link on privately. It works once, until {}.",
         minute(expires_at_ms)
@@ -214,11 +208,11 @@ async fn change_form(visit: Visit, change: Change) -> Result<Form> {
         principal: visit.parameter("id"),
     };
     let member = visit.client.call("show member", request).await?;
-    let form = |label, words| {
+    let form = |label, subcommand| {
         Form::new(
             format!("{label}: {}", title(&member)),
             label,
-            Command::new(words).argument(&member.name),
+            Command::new(subcommand).argument(&member.name),
         )
         .parent("Members", PATH)
     };
@@ -269,7 +263,11 @@ async fn change(visit: Visit, change: Change) -> Result<Done> {
                 principal,
             };
             let reset = visit.client.call("reset", request).await?;
-            return Ok(link(&reset.url, reset.expires_at_ms, ("Members", PATH)));
+            return Ok(show_link(
+                &reset.url,
+                reset.expires_at_ms,
+                ("Members", PATH),
+            ));
         }
     };
     let request = SetRoleRequest {

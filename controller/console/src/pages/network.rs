@@ -14,7 +14,7 @@ use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Value};
 use crate::visit::{Role, Visit};
 
-/// The map has a line for each, and is drawn again after every change.
+/// The map has a line for each instance and is redrawn after every change, so its size is limited.
 const MAPPED_INSTANCES_MAX: u64 = 200;
 const KINDS: &[&str] = &["network", "subnet", "instance", "address", "load_balancer"];
 
@@ -46,7 +46,7 @@ fn button(visit: &Visit, network: &Network, label: &str, verb: &str) -> Button {
     visit.button(Role::Member, label, format!("{}/{verb}", path(network)))
 }
 
-/// `network` is empty for all networks.
+/// Returns the card with the map of a network, or of all networks if `network` is empty.
 async fn map(visit: &Visit, network: &str, instances: u64) -> Result<Card> {
     let card = Card::new("Map");
     if instances > MAPPED_INSTANCES_MAX {
@@ -100,14 +100,15 @@ async fn show(visit: Visit) -> Result<Page> {
         true => button(&visit, &network, "Isolate", "isolate"),
         false => button(&visit, &network, "Connect to the internet", "connect"),
     };
-    let (own, obstacle) = match has_first_subnet(&network) {
+    // A first subnet is deleted with its network, so it is no obstacle.
+    let (subnets_deleted_along, obstacle) = match has_first_subnet(&network) {
         true => (1, "Delete its other subnets first"),
         false => (0, "Delete its subnets first"),
     };
     let delete = button(&visit, &network, "Delete", "delete")
         .disabled_if(network.is_default, "The default network cannot be deleted")
         .disabled_if(network.instances > 0, "Delete its instances first")
-        .disabled_if(network.subnets.len() > own, obstacle);
+        .disabled_if(network.subnets.len() > subnets_deleted_along, obstacle);
     Ok(Page::new(&network.name)
         .parent("Networks", "/networks")
         .status(Value::from_view(resource::network::gateway(&network)))

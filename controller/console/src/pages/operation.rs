@@ -75,7 +75,7 @@ async fn get(visit: &Visit) -> Result<Operation> {
 async fn list(visit: Visit) -> Result<Page> {
     let mut operations = all(&visit, false).await?;
     operations.sort_by_key(|operation| std::cmp::Reverse(operation.created_at_ms));
-    let (shown, next) = visit.cut(&operations)?;
+    let (shown, next) = visit.paginate(&operations)?;
     let table = Table::from_views("Operations", shown).paged(&visit, &next);
     Ok(Page::new("Operations")
         .summary("Imports, copies, backups and moves of the last day.")

@@ -12,6 +12,7 @@ use crate::sitemap::Menu;
 use crate::view::{Button, Card, Command, Page, Part, Table, Tone, Value};
 use crate::visit::{Role, Visit};
 
+/// The number of recent events and of instances on the page.
 const ROWS: usize = 6;
 
 pub fn routes() -> Vec<Route> {
@@ -33,7 +34,7 @@ async fn show(visit: Visit) -> Result<Page> {
         .summary("The costs, instances and recent activity of this project.")
         .button(launch.primary());
     if visit.has(Role::ClusterAdmin) && project.name == "default" {
-        page.cards = match business(&visit).await {
+        page.cards = match owner_cards(&visit).await {
             // `cloudctl web` may talk to an earlier release.
             Err(error) if error.is_unimplemented() => Vec::new(),
             cards => cards?,
@@ -63,7 +64,7 @@ async fn show(visit: Visit) -> Result<Page> {
 }
 
 /// Returns the owner's checklist until it is done, and what customers owe.
-async fn business(visit: &Visit) -> Result<Vec<Card>> {
+async fn owner_cards(visit: &Visit) -> Result<Vec<Card>> {
     let (site, details, images, accounts) = tokio::try_join!(
         site::get(visit),
         party::get(visit),
@@ -98,6 +99,7 @@ async fn business(visit: &Visit) -> Result<Vec<Card>> {
         (
             "Invite a customer",
             "Check the page Prices first.",
+            // The owner's own project has an account too.
             accounts.accounts.len() > 1,
             "/customers/invite",
         ),
@@ -152,7 +154,8 @@ fn first_steps(visit: &Visit, used: Quota) -> Card {
     Card::new("First steps").with(steps)
 }
 
-/// The API lists by id, so only a project that fits one page is known to show its newest.
+/// Returns the newest instances of the list's first page. The API lists by id, so the title calls
+/// them recent only if that page is the whole list.
 async fn instances(visit: &Visit) -> Result<Card> {
     let request = ListInstancesRequest::default();
     let mut list = visit.client.call("list", request).await?;

@@ -72,7 +72,7 @@ pub fn facts(party: Option<Party>) -> Part {
         return Part::text("No name and address are set.");
     };
     party.country = country(&party.country).to_owned();
-    Part::facts(DETAILS.map(|(_, label, _, place)| (label, place(&mut party).into())))
+    Part::facts(DETAILS.map(|(_, label, _, value_in)| (label, value_in(&mut party).into())))
 }
 
 async fn show(visit: Visit) -> Result<Page> {
@@ -124,11 +124,12 @@ async fn show(visit: Visit) -> Result<Page> {
         .watch(&["event"]))
 }
 
+/// Adds a field for each of `DETAILS`, which starts with the party's value.
 fn with_fields(form: Form, party: Option<Party>) -> Form {
     let mut party = party.unwrap_or_default();
     DETAILS
         .into_iter()
-        .fold(form, |form, (name, label, flag, place)| {
+        .fold(form, |form, (name, label, flag, value_in)| {
             let field = match name {
                 "name" | "street" | "city" => Field::text(name, label).required(),
                 "country" => {
@@ -142,14 +143,14 @@ fn with_fields(form: Form, party: Option<Party>) -> Form {
                 "phone" | "registration" | "endpoint" => Field::text(name, label).advanced(),
                 _ => Field::text(name, label),
             };
-            form.field(field.initially(place(&mut party)).flag(flag))
+            form.field(field.initially(value_in(&mut party)).flag(flag))
         })
 }
 
-fn submitted(visit: &Visit) -> Result<Option<Party>> {
+fn submitted_party(visit: &Visit) -> Result<Option<Party>> {
     let mut party = Party::default();
-    for (name, _, _, place) in DETAILS {
-        *place(&mut party) = visit.get(name);
+    for (name, _, _, value_in) in DETAILS {
+        *value_in(&mut party) = visit.get(name);
     }
     party.email = visit
         .parse("email", nube_types::email::parse)?
@@ -170,7 +171,7 @@ async fn buyer_form(visit: Visit) -> Result<Form> {
 async fn set_buyer(visit: Visit) -> Result<Done> {
     let request = SetBuyerRequest {
         request_id: visit.request_id(),
-        buyer: submitted(&visit)?,
+        buyer: submitted_party(&visit)?,
         discard_pending: false,
     };
     visit.client.call("billing details", request).await?;
@@ -211,7 +212,7 @@ async fn seller_form(visit: Visit) -> Result<Form> {
 
 async fn set_seller(visit: Visit) -> Result<Done> {
     let seller = Seller {
-        party: submitted(&visit)?,
+        party: submitted_party(&visit)?,
         vat_basis_points: visit
             .parse("vat_basis_points", parse_basis_points)?
             .unwrap_or(0),

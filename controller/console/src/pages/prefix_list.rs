@@ -80,11 +80,11 @@ async fn create(visit: Visit) -> Result<Done> {
     Ok(Done::created(LIST, &list.name))
 }
 
-async fn form(visit: &Visit, title: &str, words: &'static str) -> Result<Form> {
+async fn form(visit: &Visit, title: &str, subcommand: &'static str) -> Result<Form> {
     Ok(Form::new(
         title,
         title,
-        Command::new(words).argument(label::existing(visit, "prefix_list").await?),
+        Command::new(subcommand).argument(label::existing(visit, "prefix_list").await?),
     )
     .parent(TITLE, LIST))
 }

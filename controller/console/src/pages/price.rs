@@ -30,12 +30,12 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get(visit: &Visit) -> Result<PriceBook> {
+async fn book_for_operator(visit: &Visit) -> Result<PriceBook> {
     require_operator(visit).await?;
-    read(visit).await
+    read_book(visit).await
 }
 
-async fn read(visit: &Visit) -> Result<PriceBook> {
+async fn read_book(visit: &Visit) -> Result<PriceBook> {
     visit.client.call("price", GetPricesRequest {}).await
 }
 
@@ -50,14 +50,15 @@ where
         DRY_RUN_ID.clone_into(request.message().request_id());
         visit.client.call("quote", request).await.map(drop)
     };
-    let added = dry_run.await.err().and_then(|answer| added(&answer));
+    // The API answers a dry run with an error, whose metadata has the cost.
+    let added = dry_run.await.err().and_then(|answer| added_cost(&answer));
     Ok(match added {
         Some(added) => Part::facts([("Adds to the bill", added)]),
-        None => Part::facts([("List price", current(visit, resource).await?)]),
+        None => Part::facts([("List price", current_price(visit, resource).await?)]),
     })
 }
 
-fn added(answer: &Error) -> Option<Value> {
+fn added_cost(answer: &Error) -> Option<Value> {
     let nanos = |key| answer.metadata(key)?.parse::<i64>().ok();
     let currency = answer.metadata("currency")?;
     let hour = format!(
@@ -72,18 +73,16 @@ fn added(answer: &Error) -> Option<Value> {
 }
 
 /// Returns the price in effect, which tenants may read too.
-async fn current(visit: &Visit, resource: &str) -> Result<Value> {
-    let book = read(visit).await?;
-    Ok(
-        match book
-            .versions
-            .first()
-            .and_then(|version| find(version, resource))
-        {
-            None => Value::from("Free"),
-            price => describe(price, &book.currency),
-        },
-    )
+async fn current_price(visit: &Visit, resource: &str) -> Result<Value> {
+    let book = read_book(visit).await?;
+    let price = book
+        .versions
+        .first()
+        .and_then(|version| find(version, resource));
+    Ok(match price {
+        None => Value::from("Free"),
+        Some(_) => describe(price, &book.currency),
+    })
 }
 
 fn find<'a>(version: &'a PriceVersion, resource: &str) -> Option<&'a Price> {
@@ -145,7 +144,7 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
         let labels = ["Change", if size.retired { "Offer" } else { "Retire" }];
         Value::buttons(labels.map(|label| button(label, &size.name)))
     };
-    // A type's own hourly price is discounted, and lacks the book's caps and tiers.
+    // The price comes from the book, because a type's own is discounted and lacks caps and tiers.
     let type_table = Table::from_views("Instance types", &types)
         .column(">Price", types.iter().map(|size| price(&size.name)))
         .column("Actions", types.iter().map(actions));
@@ -158,9 +157,10 @@ async fn tables(visit: &Visit, book: &PriceBook, is_owner: bool) -> Result<[Tabl
     let others = Table::new("Other resources", &["Resource", ">Price", "Actions"])
         .rows(others.map(|name| vec![resource_title(name).into(), price(name), change(name)]));
     Ok([type_table, others].map(|mut table| {
-        table
-            .columns
-            .truncate(table.columns.len() - usize::from(!is_owner));
+        if !is_owner {
+            // The last column has the buttons.
+            table.columns.pop();
+        }
         table
     }))
 }
@@ -178,8 +178,9 @@ pub fn resource_title(resource: &str) -> &str {
 }
 
 async fn price_list(visit: Visit) -> Result<Page> {
-    let book = read(&visit).await?;
+    let book = read_book(&visit).await?;
     let [types, others] = tables(&visit, &book, false).await?;
+    // Customers see all terms but the first, which is the version's number.
     let terms = book.versions.first().into_iter().flat_map(terms).skip(1);
     Ok(super::bill::section()
         .summary("Prices are without VAT, and billed by the second.")
@@ -193,7 +194,7 @@ async fn price_list(visit: Visit) -> Result<Page> {
 }
 
 async fn show(visit: Visit) -> Result<Page> {
-    let book = get(&visit).await?;
+    let book = book_for_operator(&visit).await?;
     let [type_table, others] = tables(&visit, &book, true).await?;
     let current = book.versions.first().cloned().unwrap_or_default();
     let mut page = Page::new("Prices")
@@ -252,6 +253,7 @@ fn scheduled(book: &PriceBook) -> Table {
                 ]);
             }
         }
+        // The first two terms only identify a version, by its number and its start.
         for ((name, before), (_, after)) in terms(old).into_iter().zip(terms(new)).skip(2) {
             if (&before.text, &before.chips) != (&after.text, &after.chips) {
                 rows.push(vec![from.clone(), name.into(), before, after]);
@@ -267,7 +269,7 @@ fn scheduled(book: &PriceBook) -> Table {
 
 /// Returns the newest version with the form's price. Applying the result does not change it, so a
 /// repeated submission sends the same request.
-fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
+fn edited_version(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
     let price = visit.parse("price", Nanos::parse)?;
     let Nanos(price_nanos) =
         price.ok_or_else(|| Error::invalid("price", "A price is required."))?;
@@ -289,7 +291,7 @@ fn edited(visit: &Visit, book: &PriceBook) -> Result<PriceVersion> {
 }
 
 async fn change_form(visit: Visit) -> Result<Form> {
-    let book = get(&visit).await?;
+    let book = book_for_operator(&visit).await?;
     let resource = visit.parameter("id");
     let newest = book.versions.last().cloned().unwrap_or_default();
     let old = find(&newest, &resource);
@@ -321,7 +323,7 @@ async fn change_form(visit: Visit) -> Result<Form> {
         .field(price)
         .field(effective)
         .preview(Part::facts([("Before", describe(old, &book.currency))]));
-    if let Ok(version) = edited(&visit, &book) {
+    if let Ok(version) = edited_version(&visit, &book) {
         let refusal = |error| {
             vec![Part::note(
                 Tone::Warning,
@@ -365,7 +367,7 @@ async fn preview(visit: &Visit, version: PriceVersion) -> Result<Vec<Part>> {
 }
 
 async fn change(visit: Visit) -> Result<Done> {
-    let version = edited(&visit, &get(&visit).await?)?;
+    let version = edited_version(&visit, &book_for_operator(&visit).await?)?;
     let notice = match version.effective_from_ms {
         0 => "Changed the price.".to_owned(),
         from => format!("The price changes at {}.", time(from)),
@@ -380,7 +382,8 @@ async fn change(visit: Visit) -> Result<Done> {
 }
 
 async fn cancel_form(visit: Visit) -> Result<Form> {
-    let changes = scheduled(&get(&visit).await?).or(Part::text("No change is scheduled."));
+    let changes =
+        scheduled(&book_for_operator(&visit).await?).or(Part::text("No change is scheduled."));
     let title = "Cancel the scheduled changes";
     Ok(Form::new(title, "Remove changes", "price cancel")
         .summary("These changes are removed, and the current prices stay.")

@@ -71,7 +71,7 @@ pub async fn get(visit: &Visit, project: String) -> Result<Project> {
     visit.client.call("show project", request).await
 }
 
-fn used(usage: &Usage) -> String {
+fn usage_text(usage: &Usage) -> String {
     let used = (usage.text)(usage.used);
     match usage.limit {
         UNLIMITED => used,
@@ -85,13 +85,13 @@ pub fn meters(project: &Project) -> Part {
             capitalized(usage.name),
             usage.used,
             None,
-            used(&usage) + " used (no limit)",
+            usage_text(&usage) + " used (no limit)",
         ),
         limit => Meter::new(
             capitalized(usage.name),
             usage.used,
             Some(limit),
-            used(&usage),
+            usage_text(&usage),
         ),
     };
     Part::Meters(quota::usage(project).map(meter).into())
@@ -196,8 +196,8 @@ fn is_size(field: &str) -> bool {
 async fn quota_form(visit: Visit) -> Result<Form> {
     require_operator(&visit).await?;
     let project = get(&visit, visit.parameter("id")).await?;
-    let field = |(name, label, flag, place): Limit| {
-        let current = match *place(&mut project.quota.unwrap_or_default()) {
+    let field = |(name, label, flag, limit_in): Limit| {
+        let current = match *limit_in(&mut project.quota.unwrap_or_default()) {
             UNLIMITED => "unlimited".to_owned(),
             limit if is_size(name) => mib(limit),
             limit => limit.to_string(),
@@ -215,14 +215,14 @@ async fn quota_form(visit: Visit) -> Result<Form> {
 async fn set_quota(visit: Visit) -> Result<Done> {
     let project = get(&visit, visit.parameter("id")).await?;
     let mut quota = project.quota.unwrap_or_default();
-    for (name, _, _, place) in LIMITS {
+    for (name, _, _, limit_in) in LIMITS {
         let parser = match name {
             "exposed_ports" | "addresses" => quota::parse_addresses,
             _ if is_size(name) => quota::parse_size,
             _ => quota::parse_count,
         };
         if let Some(limit) = visit.parse(name, parser)? {
-            *place(&mut quota) = limit;
+            *limit_in(&mut quota) = limit;
         }
     }
     let request = SetProjectQuotaRequest {

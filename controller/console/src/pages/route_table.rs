@@ -21,11 +21,15 @@ pub fn routes() -> Vec<Route> {
             .menu(Menu::Network, 40, "Route tables")
             .shows("route_table"),
         Route::action("/route-tables/create", create_form, create),
-        Route::variant("/route-tables/{id}/set-route", true, (route_form, route)),
+        Route::variant(
+            "/route-tables/{id}/set-route",
+            true,
+            (route_form, change_route),
+        ),
         Route::variant(
             "/route-tables/{id}/remove-route",
             false,
-            (route_form, route),
+            (route_form, change_route),
         ),
         Route::action("/route-tables/{id}/associate", associate_form, associate),
         Route::action("/route-tables/{id}/delete", delete_form, delete),
@@ -80,8 +84,8 @@ async fn create(visit: Visit) -> Result<Done> {
     Ok(Done::created(LIST, &table.id))
 }
 
-fn form(table: &RouteTable, title: &str, words: &'static str) -> Form {
-    Form::new(title, title, Command::new(words).argument(&table.id))
+fn form(table: &RouteTable, title: &str, subcommand: &'static str) -> Form {
+    Form::new(title, title, Command::new(subcommand).argument(&table.id))
         .summary(format!(
             "Table {} of network {}.",
             table.id, table.network_name
@@ -112,7 +116,9 @@ async fn route_form(visit: Visit, is_set: bool) -> Result<Form> {
     })
 }
 
-async fn route(visit: Visit, is_set: bool) -> Result<Done> {
+/// Sets or removes the default route. An empty choice in the form means the network's internet
+/// gateway, whereas an empty gateway in the request removes the route.
+async fn change_route(visit: Visit, is_set: bool) -> Result<Done> {
     let table = get(&visit).await?;
     let mut gateway = if is_set {
         visit.get("gateway")

@@ -48,26 +48,23 @@ pub async fn fetch(visit: &Visit, all_projects: bool) -> Result<Vec<Invoice>> {
 }
 
 pub fn table(visit: &Visit, invoices: &[Invoice]) -> Result<Part> {
-    let (shown, next) = visit.cut(invoices)?;
+    let (shown, next) = visit.paginate(invoices)?;
     let actions = |invoice: &Invoice| {
-        let verbs = [
-            (invoice.open_nanos() > 0, "Mark paid", "paid"),
-            (invoice.paid_at_ms > 0, "Mark unpaid", "unpaid"),
-            (
-                invoice.kind() == InvoiceKind::Invoice,
-                "Credit note",
-                "credit",
-            ),
-        ];
-        Value::buttons(verbs.iter().filter(|(is_offered, _, _)| *is_offered).map(
-            |(_, label, verb)| {
-                visit.button(
-                    Role::ClusterAdmin,
-                    label,
-                    format!("{PATH}/{}/{verb}", invoice.number),
-                )
-            },
-        ))
+        let button = |label: &str, verb: &str| {
+            let path = format!("{PATH}/{}/{verb}", invoice.number);
+            visit.button(Role::ClusterAdmin, label, path)
+        };
+        let mut buttons = Vec::new();
+        if invoice.open_nanos() > 0 {
+            buttons.push(button("Mark paid", "paid"));
+        }
+        if invoice.paid_at_ms > 0 {
+            buttons.push(button("Mark unpaid", "unpaid"));
+        }
+        if invoice.kind() == InvoiceKind::Invoice {
+            buttons.push(button("Credit note", "credit"));
+        }
+        Value::buttons(buttons)
     };
     let table = Table::from_views("Invoices", shown)
         .column(
@@ -123,7 +120,7 @@ async fn csv(visit: Visit) -> Result<Download> {
     })
 }
 
-async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
+async fn form(visit: &Visit, label: &str, subcommand: &'static str) -> Result<Form> {
     require_operator(visit).await?;
     let invoice = super::invoice::get(visit).await?;
     let summary = format!(
@@ -136,19 +133,19 @@ async fn form(visit: &Visit, label: &str, words: &'static str) -> Result<Form> {
     Ok(Form::new(
         format!("{label}: {}", invoice.number),
         label,
-        Command::new(words).argument(&invoice.number),
+        Command::new(subcommand).argument(&invoice.number),
     )
     .summary(summary)
     .parent("Invoices", PATH))
 }
 
 async fn paid_form(visit: Visit, paid: bool) -> Result<Form> {
-    let (label, words) = if paid {
+    let (label, subcommand) = if paid {
         ("Mark paid", "invoice paid")
     } else {
         ("Mark unpaid", "invoice paid --undo")
     };
-    form(&visit, label, words).await
+    form(&visit, label, subcommand).await
 }
 
 async fn set_paid(visit: Visit, paid: bool) -> Result<Done> {
@@ -215,12 +212,9 @@ async fn instances(visit: Visit) -> Result<Page> {
     let projects = visit.client.all("list projects", request).await?.projects;
     let names = BTreeMap::from_iter(projects.iter().map(|project| (&project.id, &project.name)));
     let owners = list.instances.iter().map(|instance| {
-        Value::link(
-            names
-                .get(&instance.project_id)
-                .unwrap_or(&&instance.project_id),
-            "/customer",
-        )
+        let project_id = &instance.project_id;
+        let name = names.get(project_id).copied().unwrap_or(project_id);
+        Value::link(name, "/customer")
     });
     let table = Table::from_views("All instances", &list.instances)
         .column("Customer", owners)

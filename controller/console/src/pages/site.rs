@@ -37,12 +37,20 @@ pub fn routes() -> Vec<Route> {
         Route::variant("/site/profile", Section::Profile, (form, save)),
         Route::variant("/site/mail", Section::Mail, (form, save)),
         Route::variant("/site/provider", Section::Provider, (form, save)),
-        Route::variant("/site/mail/test", MailAction::Test, (mail_form, act)),
-        Route::variant("/site/mail/{id}/retry", MailAction::Retry, (mail_form, act)),
+        Route::variant(
+            "/site/mail/test",
+            MailAction::Test,
+            (mail_form, submit_mail),
+        ),
+        Route::variant(
+            "/site/mail/{id}/retry",
+            MailAction::Retry,
+            (mail_form, submit_mail),
+        ),
         Route::variant(
             "/site/mail/{id}/discard",
             MailAction::Discard,
-            (mail_form, act),
+            (mail_form, submit_mail),
         ),
     ]
 }
@@ -226,6 +234,7 @@ async fn save(visit: Visit, section: Section) -> Result<Done> {
             request.acme = Some(visit.get("acme"));
             let logo = hex::decode(visit.get("logo"))
                 .map_err(|_| Error::invalid("logo", "Choose the file again."))?;
+            // `None` keeps the logo, and an empty one removes it.
             request.logo = (!logo.is_empty() || visit.is_checked("no_logo")).then(|| logo.into());
         }
         Section::Mail => {
@@ -256,8 +265,9 @@ async fn save(visit: Visit, section: Section) -> Result<Done> {
 }
 
 async fn mail_form(visit: Visit, action: MailAction) -> Result<Form> {
+    // The call only checks that the caller may see the site's settings.
     get(&visit).await?;
-    let about = |words| Command::new(words).argument(visit.parameter("id"));
+    let about = |subcommand| Command::new(subcommand).argument(visit.parameter("id"));
     let form = match action {
         MailAction::Test => {
             Form::new("Send a test message", "Send", "mail test").field(member::email_field())
@@ -271,7 +281,7 @@ async fn mail_form(visit: Visit, action: MailAction) -> Result<Form> {
     Ok(form.parent(TITLE, PATH))
 }
 
-async fn act(visit: Visit, action: MailAction) -> Result<Done> {
+async fn submit_mail(visit: Visit, action: MailAction) -> Result<Done> {
     let client = &visit.client;
     let request_id = visit.request_id();
     let mail = visit.parameter("id");

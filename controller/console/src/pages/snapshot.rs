@@ -68,26 +68,26 @@ fn actions(visit: &Visit, snapshot: &Snapshot) -> [Button; 4] {
 async fn form(
     visit: &Visit,
     label: &str,
-    words: &'static str,
-    lost: fn(&Snapshot) -> String,
+    subcommand: &'static str,
+    warning: fn(&Snapshot) -> String,
 ) -> Result<Form> {
     let request = GetSnapshotRequest {
         snapshot: visit.parameter("id"),
     };
     let snapshot = visit.client.call("show snapshot", request).await?;
-    let command = Command::new(words).argument(&snapshot.name);
+    let command = Command::new(subcommand).argument(&snapshot.name);
     Ok(Form::new(
         format!("{label} snapshot {}", snapshot.name),
         label,
         command,
     )
     .parent("Snapshots", "/snapshots")
-    .warning(lost(&snapshot))
+    .warning(warning(&snapshot))
     .danger())
 }
 
 async fn restore_form(visit: Visit) -> Result<Form> {
-    let lost = |snapshot: &Snapshot| {
+    let warning = |snapshot: &Snapshot| {
         format!(
             "Everything written to the disk of `{}` since {} is lost. If it runs, it is \
              powered off and boots again.",
@@ -95,7 +95,7 @@ async fn restore_form(visit: Visit) -> Result<Form> {
             time(snapshot.created_at_ms)
         )
     };
-    form(&visit, "Restore", "snapshot restore", lost).await
+    form(&visit, "Restore", "snapshot restore", warning).await
 }
 
 async fn restore(visit: Visit) -> Result<Done> {
@@ -107,10 +107,10 @@ async fn restore(visit: Visit) -> Result<Done> {
 }
 
 async fn delete_form(visit: Visit) -> Result<Form> {
-    let lost = |_: &Snapshot| {
+    let warning = |_: &Snapshot| {
         "The snapshot is lost. An instance that was restored from it keeps its disk.".to_owned()
     };
-    form(&visit, "Delete", "snapshot delete", lost).await
+    form(&visit, "Delete", "snapshot delete", warning).await
 }
 
 async fn delete(visit: Visit) -> Result<Done> {

@@ -71,6 +71,7 @@ pub fn for_browser(text: &str) -> String {
     text
 }
 
+/// Replaces the first match of `phrase` with `advice`. Returns `None` if there is no match.
 fn replaced(text: &str, phrase: &str, advice: &str) -> Option<String> {
     let (start, end) = phrase.split_once('*').unwrap_or((phrase, ""));
     let (before, rest) = text.split_once(start)?;

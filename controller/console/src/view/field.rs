@@ -164,6 +164,7 @@ impl Field {
         self.flag("")
     }
 
+    /// Makes the field an argument that the command needs, although the form may leave it empty.
     pub fn needed_argument(self) -> Self {
         Self {
             is_needed_by_command: true,

@@ -42,15 +42,18 @@ impl Command {
         self
     }
 
-    fn with(self, field: &Field) -> Self {
+    /// Appends each line of the field's value, as an argument or an option according to its flag.
+    /// A needed value that is still empty appears as a placeholder, such as `NAME`.
+    fn with_field(self, field: &Field) -> Self {
         let lines = field.values.iter().flat_map(|value| value.lines());
         let given: Vec<&str> = lines
             .map(str::trim)
             .filter(|line| !line.is_empty())
             .collect();
-        // Sizes are typed with a unit, and a bare number is GiB.
+        // The placeholder leaves out `_mib`, because sizes are typed with a unit or in GiB.
         let placeholder = field.name.trim_end_matches("_mib").to_uppercase();
-        let values = match given.is_empty() && (field.is_required || field.is_needed_by_command) {
+        let is_needed = field.is_required || field.is_needed_by_command;
+        let values = match given.is_empty() && is_needed {
             true => vec![placeholder.as_str()],
             false => given,
         };
@@ -172,13 +175,14 @@ impl Form {
         self
     }
 
+    /// Fills in the visit's values, and lays the form out beside its preview and its command.
     pub fn page(self, visit: &Visit, request_id: &str, problem: Option<Problem>) -> Page {
         let fields: Vec<Field> = self
             .fields
             .into_iter()
             .map(|field| field.filled(visit))
             .collect();
-        let command = fields.iter().fold(self.command, Command::with);
+        let command = fields.iter().fold(self.command, Command::with_field);
         let action = visit.link(&visit.path);
         let filled = Filled {
             token: visit.form_token(&action, request_id),
@@ -223,6 +227,7 @@ impl Filled {
         self.fields.iter().any(|field| field.is_advanced)
     }
 
+    /// Returns whether "More options" starts open: one of its fields is changed or has the error.
     pub fn shows_advanced(&self) -> bool {
         let mut advanced = self.fields.iter().filter(|field| field.is_advanced);
         advanced.any(|field| field.is_changed || self.blames(field))

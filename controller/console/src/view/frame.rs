@@ -23,8 +23,9 @@ impl Frame<'_> {
         sitemap::menu(self.visit.has(Role::Operator))
     }
 
+    /// Returns whether the page lies at or below the path of a menu entry.
     fn is_in(&self, section: &str) -> bool {
-        // The labels form serves all sections.
+        // The labels form serves all sections, so it counts as part of its parent page.
         let path = match &self.page.parent {
             Some(parent) if self.visit.path.starts_with("/labels/") => &parent.path,
             _ => &self.visit.path,
@@ -45,6 +46,7 @@ impl Frame<'_> {
         }
     }
 
+    /// Returns the URL of the event stream that refreshes this page.
     fn events(&self) -> String {
         let kinds = self.page.kinds.iter().map(|kind| ("kind", *kind));
         let all = ("all", if self.page.all_projects { "1" } else { "" });
@@ -72,6 +74,8 @@ impl Frame<'_> {
     }
 }
 
+/// Renders a page in its frame. It relaxes the content security policy for a terminal or a screen,
+/// and clears the cookie of a notice that the page shows.
 pub fn respond(visit: &Visit, status: StatusCode, page: &Page) -> Response {
     let frame = Frame {
         visit,

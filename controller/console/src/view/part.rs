@@ -108,6 +108,7 @@ impl Part {
     }
 }
 
+/// Returns the CSS class of a tone.
 pub fn class(tone: &Tone) -> String {
     format!("{tone:?}").to_lowercase()
 }
@@ -218,12 +219,15 @@ pub struct Meter {
 }
 
 impl Meter {
+    /// The share of a limit that is used up. A limit of zero counts as used up.
+    const FULL: u64 = 1000;
+
     pub fn new(label: impl Display, used: u64, limit: Option<u64>, text: impl Display) -> Self {
         let share = |limit| {
-            used.saturating_mul(1000)
+            used.saturating_mul(Self::FULL)
                 .checked_div(limit)
-                .unwrap_or(1000)
-                .min(1000)
+                .unwrap_or(Self::FULL)
+                .min(Self::FULL)
         };
         Self {
             label: label.to_string(),

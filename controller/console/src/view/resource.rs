@@ -12,14 +12,14 @@ const MESSAGES: [&str; 2] = ["Problem", "ACL"];
 impl Value {
     pub fn from_view(value: view::Value) -> Self {
         let text = value.brief.unwrap_or(value.text);
-        // A dash is how a terminal shows that there is no value.
-        let is_shown = text != "-" && value.items.is_empty();
+        // A terminal shows a dash for no value, and the console nothing. Items become chips.
+        let has_text = text != "-" && value.items.is_empty();
         Self {
-            text: if is_shown { text } else { String::new() },
+            text: if has_text { text } else { String::new() },
             path: value.link.map(|(kind, id)| place_of(kind, &id)),
             badge: value.tone,
             is_code: value.is_code,
-            // Below a state is its reason. Other details can be a user's text.
+            // The detail of a badge is Nube's message and is reworded. Others may be a user's text.
             detail: match value.tone {
                 Some(_) => super::for_browser(&value.detail),
                 None => value.detail,
@@ -53,11 +53,12 @@ impl Table {
     fn from_list(label: &str, list: List) -> Self {
         let mut table = Self::new(label, &[]);
         for row in list.rows {
-            let shown = row.0.into_iter().filter_map(|(heading, value)| {
+            let fields = row.0.into_iter().filter_map(|(heading, value)| {
                 let class = if heading.has(">") { "number" } else { "" };
                 Some(((heading.label()?, class), Value::from_view(value)))
             });
-            let (columns, values) = shown.unzip();
+            // Every row has the same headings, so any row can supply the columns.
+            let (columns, values) = fields.unzip();
             table.columns = columns;
             table.rows.push(values);
         }

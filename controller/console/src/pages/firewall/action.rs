@@ -17,7 +17,8 @@ use crate::route::Route;
 use crate::view::{Choice, Command, Control, Field, Form};
 use crate::visit::Visit;
 
-/// A rule's protocol and peer are copied for each port range before the API checks them.
+/// Limits a rule's protocol and peer, which are copied for each port range before the API checks
+/// them.
 const WORD_BYTES_MAX: usize = 255;
 
 pub fn routes() -> Vec<Route> {
@@ -101,12 +102,12 @@ async fn add_rule_form(visit: Visit) -> Result<Form> {
 
 async fn add_rule(visit: Visit) -> Result<Done> {
     let ports = visit.parse("ports", parse_ranges)?;
-    let word = |text: &str| match text.len() {
+    let limit_length = |text: &str| match text.len() {
         ..=WORD_BYTES_MAX => Ok(text.to_owned()),
         _ => Err(format!("at most {WORD_BYTES_MAX} bytes")),
     };
-    let protocol = visit.parse("protocol", word)?.unwrap_or_default();
-    let peer = visit.parse("peer", word)?.unwrap_or_default();
+    let protocol = visit.parse("protocol", limit_length)?.unwrap_or_default();
+    let peer = visit.parse("peer", limit_length)?.unwrap_or_default();
     let rules = rules(direction(&visit), &protocol, ports, &peer);
     let request_id = |step: &str| visit.request_id_of(step);
     let group = calls::add_rules(&visit.client, &visit.parameter("id"), &rules, request_id).await?;
@@ -138,14 +139,14 @@ async fn remove_rule(visit: Visit) -> Result<Done> {
 async fn instance_form(visit: &Visit, verb: &str, command: &'static str) -> Result<Form> {
     let group = get(visit).await?;
     // The command takes the instance before the group, but the arguments of fields come last.
-    let last = Field::new(Control::Hidden, "group", "Group")
+    let group_argument = Field::new(Control::Hidden, "group", "Group")
         .initially(&group.name)
         .argument();
     let title = format!("{verb} {}", group.name);
     let submit = format!("{verb} group");
     Ok(form(&group, &title, &submit, Command::new(command))
         .field(choice::instance(visit).await?)
-        .field(last))
+        .field(group_argument))
 }
 
 async fn apply_form(visit: Visit) -> Result<Form> {
@@ -161,6 +162,7 @@ async fn remove_form(visit: Visit) -> Result<Form> {
     Ok(form.warning(warning).danger())
 }
 
+/// Adds the URL's group to the security groups of the form's instance, or removes it from them.
 async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
     let group = get(&visit).await?;
     let request = GetInstanceRequest {
@@ -172,7 +174,8 @@ async fn set_applied(visit: Visit, is_applied: bool) -> Result<Done> {
     let mut security_groups = instance.security_groups;
     security_groups.retain(|name| *name != group.name);
     security_groups.extend(is_applied.then(|| group.name.clone()));
-    // A repeated submission reads the default group, and must make the same request.
+    // An empty list stands for the default group. A repeated removal finds that group on the
+    // instance, and must still send the same request as the first one.
     if security_groups == [default_name(&network)] {
         security_groups.clear();
     }

@@ -37,8 +37,8 @@ fn size_field() -> Field {
     Field::new(Control::Number, "desired", "Number of members")
 }
 
-/// Returns the number that is typed, if it is one.
-fn typed(visit: &Visit, name: &str) -> Option<u32> {
+/// Returns a field's number, or `None` if the field is empty or invalid.
+fn valid_number(visit: &Visit, name: &str) -> Option<u32> {
     visit.number(name).ok().flatten()
 }
 
@@ -53,7 +53,7 @@ fn with_user_data(command: Command, visit: &Visit) -> Command {
 }
 
 /// Returns what a member's price depends on, as the form has it.
-fn member(visit: &Visit) -> LaunchInstancesRequest {
+fn new_member_template(visit: &Visit) -> LaunchInstancesRequest {
     LaunchInstancesRequest {
         image: visit.get("image"),
         instance_type: visit.get("instance_type"),
@@ -63,7 +63,7 @@ fn member(visit: &Visit) -> LaunchInstancesRequest {
 }
 
 /// Returns what a member's price depends on, with the group's values for the form's empty fields.
-fn member_of(visit: &Visit, group: &ScalingGroup) -> LaunchInstancesRequest {
+fn changed_member_template(visit: &Visit, group: &ScalingGroup) -> LaunchInstancesRequest {
     let current = group.template.clone().unwrap_or_default();
     let given = |name| visit.is_checked(name).then(|| visit.get(name));
     LaunchInstancesRequest {
@@ -77,7 +77,8 @@ fn member_of(visit: &Visit, group: &ScalingGroup) -> LaunchInstancesRequest {
 
 async fn create_form(visit: Visit) -> Result<Form> {
     let command = with_user_data(Command::new("scaling-group create"), &visit);
-    let size = typed(&visit, "desired").unwrap_or(typed(&visit, "min").unwrap_or(0).max(1));
+    let default_size = valid_number(&visit, "min").unwrap_or(0).max(1);
+    let size = valid_number(&visit, "desired").unwrap_or(default_size);
     let form = Form::new("Create a scaling group", "Create group", command)
         .summary("Unhealthy members are replaced, and lose their disks. Keep data elsewhere.")
         .parent("Scaling groups", "/groups")
@@ -107,7 +108,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
         )
         .field(setting::security_groups(&visit).await?)
         .field(label::field())
-        .preview(setting::price(&visit, member(&visit), size).await);
+        .preview(setting::price(&visit, new_member_template(&visit), size).await);
     Ok(setting::with_policy(form, ScalingPolicy::default()))
 }
 
@@ -117,7 +118,7 @@ async fn create(visit: Visit) -> Result<Done> {
         labels: label::parse(&visit)?,
         network: visit.get("network"),
         security_groups: visit.all("security_groups"),
-        ..member(&visit)
+        ..new_member_template(&visit)
     };
     let request = CreateScalingGroupRequest {
         request_id: visit.request_id(),
@@ -144,7 +145,7 @@ async fn scale_form(visit: Visit) -> Result<Form> {
         "From {}. Members that leave are deleted with their disks.",
         range(&group)
     );
-    let size = typed(&visit, "desired").unwrap_or(group.desired);
+    let size = valid_number(&visit, "desired").unwrap_or(group.desired);
     Ok(form(&group, "Scale", Command::new("scale"))
         .summary("A group with a CPU target changes its size again after the cooldown.")
         .field(
@@ -154,7 +155,7 @@ async fn scale_form(visit: Visit) -> Result<Form> {
                 .help(help)
                 .argument(),
         )
-        .preview(setting::price(&visit, member_of(&visit, &group), size).await))
+        .preview(setting::price(&visit, changed_member_template(&visit, &group), size).await))
 }
 
 async fn change_form(visit: Visit) -> Result<Form> {
@@ -175,11 +176,18 @@ async fn change_form(visit: Visit) -> Result<Form> {
         .field(setting::user_data(
             "Leave it empty to keep the current user-data.",
         ))
-        .preview(setting::price(&visit, member_of(&visit, &group), group.desired).await);
+        .preview(
+            setting::price(
+                &visit,
+                changed_member_template(&visit, &group),
+                group.desired,
+            )
+            .await,
+        );
     Ok(setting::with_policy(form, group.policy.unwrap_or_default()))
 }
 
-/// What the form has no value for stays as it is.
+/// Submits the forms that scale and change a group. An empty or absent field changes nothing.
 async fn update(visit: Visit) -> Result<Done> {
     let request = UpdateScalingGroupRequest {
         request_id: visit.request_id(),

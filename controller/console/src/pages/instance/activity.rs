@@ -15,6 +15,9 @@ use crate::visit::{Role, Visit};
 
 const EVENTS_MAX: usize = 500;
 const LOG_BYTES: u64 = 64 << 10;
+const RANGE_MINUTES_DEFAULT: u16 = 60;
+const MS_PER_MINUTE: u64 = 60_000;
+const MILLICORES_PER_VCPU: u64 = 1000;
 /// The lowest top of a chart of rates, in bytes per second. It keeps idle noise flat.
 const RATE_TOP_MIN: u64 = 64 << 10;
 
@@ -38,7 +41,9 @@ pub async fn usage(visit: Visit) -> Result<Page> {
         let empty = Part::empty("No measurements in the last hour", text, None);
         return Ok(page.card(Card::untitled().with(empty)));
     }
-    let range_ms = u64::from(visit.number::<u16>("minutes")?.unwrap_or(60)) * 60_000;
+    // The range counts back from the newest sample.
+    let range_minutes = visit.number("minutes")?.unwrap_or(RANGE_MINUTES_DEFAULT);
+    let range_ms = u64::from(range_minutes) * MS_PER_MINUTE;
     let end_ms = metrics.history.last().map_or(0, |sample| sample.time_ms);
     metrics
         .history
@@ -86,18 +91,25 @@ fn charts(metrics: &InstanceMetrics) -> [Card; 5] {
     let share = |millicores| percent(millicores, metrics.vcpus);
     let rate = |amount| format!("{}/s", size(amount));
     let mib_to_bytes = |mib: u64| mib.saturating_mul(1 << 20);
-    let touched = "Measured on the host. Memory that a VM has used counts until the VM stops.";
-    let written = "Measured on the host, without the image.";
+    let memory_note = "Measured on the host. Memory that a VM has used counts until the VM stops.";
+    let space_note = "Measured on the host, without the image.";
     [
-        chart("CPU", &cpu, u64::from(metrics.vcpus) * 1000, &share),
-        chart("Memory", &memory, mib_to_bytes(metrics.memory_mib), &size).with(Part::text(touched)),
+        chart(
+            "CPU",
+            &cpu,
+            u64::from(metrics.vcpus) * MILLICORES_PER_VCPU,
+            &share,
+        ),
+        chart("Memory", &memory, mib_to_bytes(metrics.memory_mib), &size)
+            .with(Part::text(memory_note)),
         chart("Network", &network, RATE_TOP_MIN, &rate),
         chart("Disk transfer", &disk, RATE_TOP_MIN, &rate),
         chart("Disk space", &space, mib_to_bytes(metrics.disk_mib), &size)
-            .with(Part::text(written)),
+            .with(Part::text(space_note)),
     ]
 }
 
+/// Formats a number of bytes, without decimals if they are zero.
 fn size(count: u64) -> String {
     bytes(count).replace(".00 ", " ")
 }

@@ -14,6 +14,9 @@ use crate::pages::{image, launch, ssh_key};
 use crate::view::{Choice, Command, Field, Form, Part, Tone, Value};
 use crate::visit::Visit;
 
+/// The hop limit of the metadata service for an instance that sets none.
+const HOP_LIMIT_DEFAULT: u32 = 1;
+
 pub async fn resize_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let planned = match instance.next_instance_type.as_str() {
@@ -36,6 +39,7 @@ pub async fn resize_form(visit: Visit) -> Result<Form> {
         .preview(resize_quote(&visit, planned).await))
 }
 
+/// Returns the disk size and prices after the form's resize, or the reason why it is refused.
 async fn resize_quote(visit: &Visit, planned_type: &str) -> Part {
     let preview = async {
         let mut request = resize_request(visit)?;
@@ -99,10 +103,10 @@ pub async fn rebuild_form(visit: Visit) -> Result<Form> {
     images.retain(|image| image::is_for_containers(image) == super::is_container(&instance));
     let current = Choice::new("", format!("Its current image, {}", instance.image_name));
     let image = Field::select("image", "Image", [current]).choices(image::choices(&images));
-    let lost = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
+    let warning = "All data on its disk is lost. Name, addresses, keys and labels stay. A running \
                 instance restarts, and its user-data runs again.";
     Ok(form(&instance, "Rebuild", command("rebuild", &instance))
-        .warning(lost)
+        .warning(warning)
         .field(image.argument())
         .danger())
 }
@@ -121,8 +125,9 @@ pub async fn rebuild(visit: Visit) -> Result<Done> {
 pub async fn edit_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let is_protected = instance.delete_protection;
-    let lifts = is_protected && visit.is_posted && !visit.is_checked("delete_protection");
-    let command = command("update", &instance).switch("--unprotect", lifts);
+    let removes_protection =
+        is_protected && visit.is_posted && !visit.is_checked("delete_protection");
+    let command = command("update", &instance).switch("--unprotect", removes_protection);
     let name = Field::text("name", "Name")
         .required()
         .initially(&instance.name)
@@ -196,10 +201,10 @@ pub async fn detach_form(visit: Visit) -> Result<Form> {
         .argument(key)
         .argument(&instance.name);
     let force = Field::checkbox("force", "Even if it is the last key").flag("--force");
-    let lost = "The key can no longer log in to this instance. Open sessions continue.";
+    let warning = "The key can no longer log in to this instance. Open sessions continue.";
     let title = format!("Remove key {key} from");
     Ok(titled_form(&instance, &title, "Remove key", command)
-        .warning(lost)
+        .warning(warning)
         .field(force)
         .danger())
 }
@@ -227,11 +232,8 @@ pub async fn update(
 fn behavior_fields(instance: &nube_proto::v1::Instance) -> [Field; 3] {
     let behavior = instance.behavior.unwrap_or_default();
     let either = |name, label, [no, yes]: [&str; 2], is_yes| {
-        Field::select(name, label, [no, yes].map(Choice::plain)).initially(if is_yes {
-            yes
-        } else {
-            no
-        })
+        let current = if is_yes { yes } else { no };
+        Field::select(name, label, [no, yes].map(Choice::plain)).initially(current)
     };
     [
         either(
@@ -242,7 +244,7 @@ fn behavior_fields(instance: &nube_proto::v1::Instance) -> [Field; 3] {
         )
         .flag("--metadata-tokens"),
         Field::text("hops", "Hop limit of the metadata service")
-            .initially(behavior.metadata_hop_limit.unwrap_or(1))
+            .initially(behavior.metadata_hop_limit.unwrap_or(HOP_LIMIT_DEFAULT))
             .flag("--metadata-hops"),
         either(
             "shutdown",
@@ -258,17 +260,17 @@ fn behavior_fields(instance: &nube_proto::v1::Instance) -> [Field; 3] {
 /// Returns only the settings that change, so that the form also works during an upgrade.
 async fn behavior(visit: &Visit) -> Result<Option<InstanceBehavior>> {
     let old = get(visit).await?.behavior.unwrap_or_default();
-    let changed = |name, yes: &str, old| {
-        Some(visit.get(name))
-            .filter(|choice| !choice.is_empty())
-            .map(|choice| choice == yes)
-            .filter(|is_yes| *is_yes != old)
+    // A choice between two values is `true` if it equals `yes`, and `None` if it is unchanged.
+    let changed = |name, yes: &str, was_yes: bool| {
+        let choice = visit.get(name);
+        let is_yes = choice == yes;
+        (!choice.is_empty() && is_yes != was_yes).then_some(is_yes)
     };
     let new = InstanceBehavior {
         metadata_without_token: changed("tokens", "optional", old.metadata_without_token()),
         metadata_hop_limit: visit
             .number("hops")?
-            .filter(|hops| *hops != old.metadata_hop_limit.unwrap_or(1)),
+            .filter(|hops| *hops != old.metadata_hop_limit.unwrap_or(HOP_LIMIT_DEFAULT)),
         delete_on_shutdown: changed("shutdown", "delete", old.delete_on_shutdown()),
     };
     Ok((new != InstanceBehavior::default()).then_some(new))

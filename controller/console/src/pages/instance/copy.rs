@@ -14,14 +14,15 @@ use crate::values::segment;
 use crate::view::{Command, Field, Form, Part, Tone};
 use crate::visit::{Role, Visit};
 
-const PATIENCE: &str = "A running instance keeps running. The disk is copied in the background.";
+const BACKGROUND_NOTE: &str =
+    "A running instance keeps running. The disk is copied in the background.";
 
 pub async fn clone_form(visit: Visit) -> Result<Form> {
     let instance = get(&visit).await?;
     let size = launch::size::field_for_instance(&visit, &instance).await?;
     Ok(form(&instance, "Clone", command("clone", &instance))
         .summary("A clone has a copy of the disk, and its own name, addresses and host key.")
-        .note(Part::note(Tone::Neutral, PATIENCE))
+        .note(Part::note(Tone::Neutral, BACKGROUND_NOTE))
         .field(Field::new_name("web-copy").initially(format!("{}-copy", instance.name)))
         .field(size.initially(&instance.instance_type))
         .field(launch::count_field()))
@@ -46,7 +47,7 @@ pub async fn snapshot_form(visit: Visit) -> Result<Form> {
     Ok(
         titled_form(&instance, "Take a snapshot of", "Take snapshot", command)
             .summary("A copy of the disk that you can restore or launch. Its storage is billed.")
-            .note(Part::note(Tone::Neutral, PATIENCE))
+            .note(Part::note(Tone::Neutral, BACKGROUND_NOTE))
             .field(Field::new_name("before-upgrade")),
     )
 }
@@ -97,13 +98,13 @@ pub async fn begin_move(visit: Visit) -> Result<Done> {
 
 /// Returns the path's instance, if the path's operation is its move. The move may have ended, so
 /// that a form can be submitted again.
-async fn moved(visit: &Visit) -> Result<Instance> {
+async fn instance_of_move(visit: &Visit) -> Result<Instance> {
     let instance = get(visit).await?;
     let request = GetOperationRequest {
         operation: visit.parameter("operation"),
     };
-    let named = visit.client.call("show move", request).await?;
-    match is_move_of(&named, &instance.id) {
+    let operation = visit.client.call("show move", request).await?;
+    match is_move_of(&operation, &instance.id) {
         true => Ok(instance),
         false => Err(Error::new(Exit::NotFound, "The instance has no such move.")),
     }
@@ -114,7 +115,7 @@ fn is_move_of(operation: &Operation, instance_id: &str) -> bool {
 }
 
 pub async fn cancel_form(visit: Visit) -> Result<Form> {
-    let instance = moved(&visit).await?;
+    let instance = instance_of_move(&visit).await?;
     let command = Command::new("operation cancel").argument(visit.parameter("operation"));
     Ok(
         titled_form(&instance, "Cancel the move of", "End the move", command)
@@ -123,7 +124,7 @@ pub async fn cancel_form(visit: Visit) -> Result<Form> {
 }
 
 pub async fn cancel(visit: Visit) -> Result<Done> {
-    moved(&visit).await?;
+    instance_of_move(&visit).await?;
     let request = CancelOperationRequest {
         request_id: visit.request_id(),
         operation: visit.parameter("operation"),

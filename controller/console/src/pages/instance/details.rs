@@ -32,14 +32,15 @@ pub async fn show(visit: Visit) -> Result<Page> {
         page =
             page.card(Card::untitled().note(Tone::Warning, nube_present::text::capitalized(&note)));
     }
-    // Neither the progress of a move nor that of user-data has a revision.
+    // The watch reports the progress of neither a move nor user-data, so the page polls for them.
     if !instance.move_operation_id.is_empty() {
-        page = page.card(moving(&visit, &instance).await?).every(2);
+        page = page.card(move_card(&visit, &instance).await?).every(2);
     } else if instance.has_user_data {
         page = page.every(10);
     }
+    // The network and login cards take their facts out of the details, and the rest remains.
     let mut details = instance.details();
-    let network = [
+    let network_facts = [
         "address",
         "network",
         "ipv6",
@@ -50,7 +51,9 @@ pub async fn show(visit: Visit) -> Result<Page> {
         "internet",
         "mac",
     ];
-    let mut network = Card::new("Network").half().with(details.take(&network));
+    let mut network = Card::new("Network")
+        .half()
+        .with(details.take(&network_facts));
     if instance.elastic_address.is_empty() {
         network = network.button(super::super::exposed_port::button(&visit, &instance.name));
         network = network.button(Button::new("Associate an address", "/addresses"));
@@ -76,7 +79,7 @@ pub async fn show(visit: Visit) -> Result<Page> {
         .watch(&["volume", "ssh_key"]))
 }
 
-async fn moving(visit: &Visit, instance: &Instance) -> Result<Card> {
+async fn move_card(visit: &Visit, instance: &Instance) -> Result<Card> {
     let operation = instance.move_operation_id.clone();
     let cancel = format!("/move/{}/cancel", segment(&operation));
     let request = GetOperationRequest { operation };
@@ -140,7 +143,7 @@ fn manage(visit: &Visit, instance: &Instance) -> Card {
         offer("Clone", "/clone"),
         rebuild.danger(),
     ];
-    let place = [
+    let size_and_host = [
         offer("Resize", "/resize"),
         offer("Move", "/move").disabled_if(is_moving, "It is being moved"),
     ];
@@ -153,7 +156,7 @@ fn manage(visit: &Visit, instance: &Instance) -> Card {
         .into_iter()
         .chain(disk);
     Card::new("Manage").with(Part::facts([
-        ("Size and host", Value::buttons(place)),
+        ("Size and host", Value::buttons(size_and_host)),
         ("Disk", Value::buttons(disk)),
     ]))
 }

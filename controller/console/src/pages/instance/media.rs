@@ -95,6 +95,7 @@ async fn submit(visit: Visit, change: Change) -> Result<Done> {
     let instance = visit.parameter("id");
     let image = visit.get("image");
     let force = visit.is_checked("force");
+    // A rescue has no drive in its URL, so only the changes that need one return this error.
     let drive = visit
         .parameter("drive")
         .parse()

@@ -36,10 +36,10 @@ pub async fn form(visit: Visit, action: PowerAction) -> Result<Form> {
             .summary("The guest shuts down and boots again. Its disk and addresses are kept.")
             .field(force),
         PowerAction::Delete => {
-            let lost = "This cannot be undone. All data is lost on its disk, and on volumes \
+            let warning = "This cannot be undone. All data is lost on its disk, and on volumes \
                         that are set to be deleted with it. Other volumes and its snapshots are \
                         kept, and are still billed.";
-            form("Delete").warning(lost).danger()
+            form("Delete").warning(warning).danger()
         }
     })
 }

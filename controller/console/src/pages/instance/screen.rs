@@ -15,7 +15,7 @@ use crate::visit::{Role, Visit};
 
 /// The thumbnail has twice its width on the page, for dense displays.
 const THUMBNAIL_WIDTH_MAX: u32 = 640;
-/// A page has not finished loading before its pictures have.
+/// The wait for a screenshot is short, because the page is loading until its pictures arrive.
 const THUMBNAIL_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 const BLANK: &str = r#"<svg xmlns="http://www.w3.org/2000/svg"/>"#;
 
@@ -31,10 +31,10 @@ pub fn routes() -> Vec<Route> {
 
 /// Returns the reason why the caller cannot see the screen, if there is one.
 fn obstacle(visit: &Visit, instance: &Instance) -> Option<Part> {
-    let is_old = instance.hardware.unwrap_or_default().version < VERSION_DEVICES;
+    let lacks_screen = instance.hardware.unwrap_or_default().version < VERSION_DEVICES;
     let text = if !visit.has(Role::Member) {
         "The screen needs the member role in this project."
-    } else if is_old && instance.rescue_image_id.is_empty() {
+    } else if lacks_screen && instance.rescue_image_id.is_empty() {
         "Only VMs with hardware version 2 have one. Stop an older VM, and update its version."
     } else {
         return None;
@@ -65,21 +65,20 @@ async fn screen(visit: Visit) -> Result<Page> {
         .fixed())
 }
 
-/// Returns a blank picture while the VM reboots or sleeps, or its host does not answer.
+/// Returns a screenshot, or a blank picture while the VM reboots or sleeps, or its host does not
+/// answer.
 async fn thumbnail(visit: Visit) -> Result<Response> {
     let request = GetScreenshotRequest {
         instance: visit.parameter("id"),
         width_max: THUMBNAIL_WIDTH_MAX,
         jpeg: false,
     };
+    let is_temporary = |error: &nube_client::error::Error| {
+        error.exit() == Exit::Unavailable || matches!(error.reason(), "NOT_RUNNING" | "ASLEEP")
+    };
     match tokio::time::timeout(THUMBNAIL_WAIT, guest::screenshot(&visit.client, request)).await {
         Ok(Ok(picture)) => Ok(([(CONTENT_TYPE, "image/png")], picture.data).into_response()),
-        Ok(Err(error))
-            if error.exit() != Exit::Unavailable
-                && !matches!(error.reason(), "NOT_RUNNING" | "ASLEEP") =>
-        {
-            Err(error)
-        }
+        Ok(Err(error)) if !is_temporary(&error) => Err(error),
         _ => Ok(([(CONTENT_TYPE, "image/svg+xml")], BLANK).into_response()),
     }
 }

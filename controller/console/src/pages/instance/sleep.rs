@@ -107,6 +107,7 @@ async fn policy_form(visit: Visit) -> Result<Form> {
 }
 
 async fn set_policy(visit: Visit) -> Result<Done> {
+    // An empty field is sent as 0 or as empty text, because `None` would keep the old setting.
     let policy = SleepPolicy {
         after_seconds: visit.parse("sleep_after", parse_after)?.or(Some(0)),
         cpu_percent: visit.number("cpu")?.or(Some(0)),

@@ -19,6 +19,7 @@ pub async fn field_for_launch(
     count: u32,
 ) -> Result<Field> {
     let chosen = visit.get("instance_type");
+    // Each type is checked against the newest version of its kind, which is container or VM.
     let offer = |size: &InstanceType| {
         let suits = |version: &&Image| image::is_for_containers(version) == is_for_containers(size);
         let image = versions
@@ -33,7 +34,7 @@ pub async fn field_for_launch(
                 "The image needs {} of memory",
                 mib(image.memory_mib_min)
             )),
-            Some(image) => beyond(quota, size, image.disk_mib_min, count),
+            Some(image) => exceeded_quota(quota, size, image.disk_mib_min, count),
         };
         Some(Choice {
             obstacle,
@@ -49,7 +50,7 @@ pub async fn field_for_launch(
     Ok(field([automatic].into_iter().chain(offered)))
 }
 
-/// Returns the types of an instance's kind.
+/// Returns the instance's own type, and the types of its kind that are not retired.
 pub async fn field_for_instance(visit: &Visit, instance: &Instance) -> Result<Field> {
     let mut sizes = all(visit).await?;
     sizes.retain(|size| {
@@ -94,7 +95,7 @@ fn choice(size: &InstanceType) -> Choice {
 }
 
 /// Names the first quota that `count` instances of this type would exceed.
-fn beyond(
+fn exceeded_quota(
     quota: &[QuotaLeft],
     size: &InstanceType,
     disk_mib_min: u64,

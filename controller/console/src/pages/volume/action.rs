@@ -76,7 +76,7 @@ async fn create_form(visit: Visit) -> Result<Form> {
     )
 }
 
-/// `backup` is empty unless it is restored.
+/// Returns the request for the form's volume. `backup` names the backup to restore, or is empty.
 pub fn create_request(visit: &Visit, backup: String) -> Result<CreateVolumeRequest> {
     let backend = visit.parse("backend", |text| match text {
         "local" => Ok(VolumeBackend::Local),
@@ -178,14 +178,14 @@ async fn edit_form(visit: Visit) -> Result<Form> {
         Choice::new("false", "Keep the volume"),
         Choice::new("true", "Delete the volume too"),
     ];
-    let fate = Field::select(
+    let on_deletion = Field::select(
         "delete_with_instance",
         "When its instance is deleted",
         choices,
     )
     .initially(volume.delete_with_instance.to_string())
     .flag("--delete-with-instance");
-    Ok(form(&volume, "Edit", "volume set").field(fate))
+    Ok(form(&volume, "Edit", "volume set").field(on_deletion))
 }
 
 async fn edit(visit: Visit) -> Result<Done> {

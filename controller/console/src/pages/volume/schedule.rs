@@ -14,6 +14,7 @@ use crate::visit::{Role, Visit};
 
 pub const PATH: &str = "/volumes/schedules";
 
+/// Returns the source that the id of a volume or of an instance names.
 fn source(id: String) -> BackupSource {
     match id.starts_with(VolumeId::PREFIX) {
         true => BackupSource {
@@ -27,8 +28,8 @@ fn source(id: String) -> BackupSource {
     }
 }
 
-fn command(words: &'static str, id: &str) -> Command {
-    Command::new(words)
+fn command(subcommand: &'static str, id: &str) -> Command {
+    Command::new(subcommand)
         .switch("--volume", id.starts_with(VolumeId::PREFIX))
         .argument(id)
 }
