@@ -76,7 +76,7 @@ fn obtain(out: &Path, name: &str, file: &str, sha512: &str) -> Result<PathBuf> {
             .map_err(|error| format!("{OFFLINE}: {error}\nnext: put {url} there"))?;
         return Ok(given);
     }
-    // The cache is TARGET/npm, four levels above OUT_DIR, which is TARGET/PROFILE/build/PACKAGE/out.
+    // The cache is TARGET/npm. OUT_DIR is TARGET/PROFILE/build/PACKAGE/out, four levels down.
     let cache = out.ancestors().nth(4).unwrap_or(out).join("npm");
     let cached = cache.join(file);
     let partial = out.join(file);

@@ -74,7 +74,9 @@ fn changes(visit: Visit, watch: WatchRequest) -> impl Stream<Item = Result<Event
             loop {
                 match changes.next().await.map_err(|error| last_event_name(&error))? {
                     News::Message(batch) if batch.changes.is_empty() && !batch.initial => {}
-                    News::Message(batch) => yield named_event("change").id(batch.revision.to_string()),
+                    News::Message(batch) => {
+                        yield named_event("change").id(batch.revision.to_string());
+                    }
                     // The script reloads the page's content, and watches from its revision.
                     News::Compacted { .. } => Err("compacted")?,
                 }

@@ -170,7 +170,9 @@ async fn bridge(visit: &Visit, socket: &mut WebSocket) -> Result<std::convert::I
                         unshown = unshown.saturating_sub(1);
                         continue;
                     }
-                    Message::Text(text) => Input::Size(parse_size(&text).ok_or_else(invalid_message)?),
+                    Message::Text(text) => {
+                        Input::Size(parse_size(&text).ok_or_else(invalid_message)?)
+                    }
                     Message::Ping(_) | Message::Pong(_) => continue,
                     Message::Close(_) => return Err(End::Lost),
                 };

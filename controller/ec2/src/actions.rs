@@ -36,9 +36,12 @@ use crate::xml::Xml;
 
 type Handler<T> = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<T>>;
 
+/// How an action is performed.
 #[derive(Clone, Copy)]
 pub enum Work {
+    /// The handler returns the whole result.
     Do(Handler<Xml>),
+    /// The handler returns all items, which are then selected, filtered and paged.
     List(&'static Listing, Handler<Vec<Xml>>),
 }
 
@@ -178,8 +181,8 @@ actions! {
     RevokeSecurityGroupEgress rule::revoke;
     DescribeSecurityGroupRules rule::describe_all [RULES];
     ModifySecurityGroupRules rule::modify;
-    UpdateSecurityGroupRuleDescriptionsIngress rule::describe;
-    UpdateSecurityGroupRuleDescriptionsEgress rule::describe;
+    UpdateSecurityGroupRuleDescriptionsIngress rule::update_descriptions;
+    UpdateSecurityGroupRuleDescriptionsEgress rule::update_descriptions;
     DescribeNetworkInterfaces interface::describe_all [INTERFACES] "The primary interface of each instance.";
     ModifyNetworkInterfaceAttribute interface::modify "Only the groups.";
     AllocateAddress address::allocate;
@@ -223,11 +226,9 @@ pub async fn run<'a>(call: &'a Call<'a>, service: &str) -> Result<Xml> {
     if fault.is_from_api() && fault.status() == 400 {
         fault.message = crate::wording::with_ids(call, &fault.message).await;
     }
-    if service == "autoscaling"
-        && ["Invalid", "Missing"]
-            .iter()
-            .any(|prefix| fault.code.starts_with(prefix))
-    {
+    // Auto Scaling has one code for all invalid and missing parameters.
+    let is_bad_parameter = fault.code.starts_with("Invalid") || fault.code.starts_with("Missing");
+    if service == "autoscaling" && is_bad_parameter {
         fault.code = "ValidationError";
     }
     Err(fault)

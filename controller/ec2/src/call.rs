@@ -64,7 +64,7 @@ impl<'a> Call<'a> {
         self.form.check_all_read()
     }
 
-    /// Returns sixteen digits that are the same for each retry of this request.
+    /// Returns sixteen hexadecimal digits that are the same for each retry of this request.
     pub fn digits(&self) -> String {
         let (_, low_bits) = self.id.as_u64_pair();
         format!("{low_bits:016x}")
@@ -110,14 +110,16 @@ impl<'a> Call<'a> {
         F: Future<Output = Result<T>>,
     {
         let mut results = Vec::new();
-        let needs_no_rehearsal = items.len() < 2;
-        for is_rehearsal in [true, false]
-            .into_iter()
-            .skip(usize::from(needs_no_rehearsal))
-        {
+        let passes: &[bool] = if items.len() > 1 {
+            &[true, false]
+        } else {
+            &[false]
+        };
+        for &is_rehearsal in passes {
             self.rehearse(is_rehearsal);
             for item in items {
                 match change(item).await {
+                    // A dry run reports its success as an error.
                     Err(fault) if is_rehearsal && fault.is_dry_run() => {}
                     result => results.push(result?),
                 }
@@ -126,11 +128,14 @@ impl<'a> Call<'a> {
         Ok(results)
     }
 
-    /// Returns the request id for the next mutation.
+    /// Returns the request id for the next mutation. A retry of the request gets the same sequence
+    /// of ids. It fails if a parameter is unread, so that an unsupported request changes nothing.
     pub fn request_id(&self) -> Result<String> {
         self.check_all_read()?;
+        if self.is_rehearsal.load(Ordering::Relaxed) {
+            return Ok(DRY_RUN_ID.to_owned());
+        }
         let id = match self.steps.load(Ordering::Relaxed) {
-            _ if self.is_rehearsal.load(Ordering::Relaxed) => return Ok(DRY_RUN_ID.to_owned()),
             0 => self.id,
             step => derive_id(self.id.as_bytes(), &step.to_be_bytes()),
         };

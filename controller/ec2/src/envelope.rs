@@ -18,21 +18,19 @@ pub enum Protocol {
 }
 
 impl Protocol {
+    /// Returns the protocol of the service that the request is signed for. It also covers services
+    /// that Nube lacks, so that their clients can read the error.
     pub fn for_request(service: &str, request: &Parts) -> Self {
         let content_type = request.headers.get(header::CONTENT_TYPE);
+        let is_form = content_type
+            .is_some_and(|value| value.as_bytes().starts_with(b"application/x-www-form"));
         match service {
             "ec2" => Self::Ec2,
             "s3" => Self::S3,
             "sts" => Self::Query("https://sts.amazonaws.com/doc/2011-06-15/"),
             "autoscaling" => Self::Query("http://autoscaling.amazonaws.com/doc/2011-01-01/"),
             "route53" | "cloudfront" => Self::Query(""),
-            _ if service != "ssm"
-                && content_type.is_some_and(|value| {
-                    value.as_bytes().starts_with(b"application/x-www-form")
-                }) =>
-            {
-                Self::Query("")
-            }
+            _ if service != "ssm" && is_form => Self::Query(""),
             _ => Self::Json,
         }
     }

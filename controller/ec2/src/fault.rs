@@ -84,6 +84,7 @@ impl Fault {
 }
 
 impl From<Error> for Fault {
+    /// A resource that is not found gets its kind's code. Any other error gets one by its reason.
     fn from(error: Error) -> Self {
         let cause = match error.field() {
             "" => error.reason(),

@@ -4,6 +4,8 @@ use crate::fault::{Fault, Result, shortened};
 
 /// The number of hexadecimal digits in an id of the API.
 pub const ID_DIGITS: usize = 16;
+/// The numbers of digits in AWS's old and new ids.
+const AWS_ID_DIGITS: [usize; 2] = [8, 17];
 
 /// A kind of resource, with its names and id prefixes in EC2 and in the API.
 #[derive(PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub struct Kind {
     malformed: &'static str,
 }
 
+/// Each entry has the constant, EC2's name and prefix, `=`, the API's name and prefix, and the
+/// stems of the error codes for an absent resource and for a malformed id.
 macro_rules! kinds {
     ($($constant:ident $name:literal $prefix:literal = $native:literal $native_prefix:literal,
         $absent:literal $malformed:literal;)*) => {
@@ -80,7 +84,7 @@ impl Kind {
         match id.strip_prefix(self.prefix).filter(is_hex) {
             Some(digits) if digits.len() == ID_DIGITS => Ok([self.native_prefix, digits].concat()),
             // Ids of AWS's own lengths are well-formed, but never exist here.
-            Some(digits) if matches!(digits.len(), 8 | 17) => Err(self.absent(id)),
+            Some(digits) if AWS_ID_DIGITS.contains(&digits.len()) => Err(self.absent(id)),
             _ => {
                 let id = shortened(id);
                 let prefix = self.prefix;
@@ -129,6 +133,7 @@ pub fn absent(kind: &str, reference: &str) -> Option<Fault> {
 /// Returns a name for the API that stands for EC2's free text. Equal texts in one scope give equal
 /// names, so that the API refuses a duplicate.
 pub fn native_name(text: &str, scope: &str) -> String {
+    // A valid name is kept. Any other text becomes its words and a hash, as in `my-key.0123456789`.
     let looks_like_id = digits(text).len() == ID_DIGITS;
     if scope.is_empty() && !looks_like_id && nube_types::Name::general(text).is_ok() {
         return text.to_owned();

@@ -12,6 +12,19 @@ const VALUES_MAX: usize = 200;
 /// The most comparisons of wildcards in one request. They take a fraction of a second.
 const STEPS_MAX: u64 = 20_000_000;
 const PAGE_ITEMS_MAX: usize = 1_000;
+/// The smallest `MaxResults` that EC2 accepts for most lists.
+const PAGE_ITEMS_MIN: usize = 5;
+
+/// How a request selects the items of a list by name.
+#[derive(Clone, Copy)]
+pub struct NameSelector {
+    /// The parameter that lists the names.
+    parameter: &'static str,
+    /// The field that has an item's name.
+    field: &'static str,
+    /// The error code for a name that no item has.
+    unknown: &'static str,
+}
 
 /// Describes a list. An item with `_omit: true` exists, but is not shown.
 pub struct Listing {
@@ -19,10 +32,9 @@ pub struct Listing {
     pub set: &'static str,
     /// The field that is unique, by which items are ordered.
     pub key: &'static str,
-    /// The parameter that lists ids.
+    /// The parameter that lists ids, and the kind of these ids.
     pub ids: Option<(&'static str, &'static Kind)>,
-    /// The parameter that lists names, the field that has them, and the code for an unknown one.
-    pub names: Option<(&'static str, &'static str, &'static str)>,
+    pub names: Option<NameSelector>,
     /// The filters, separated by spaces. Each is `NAME=PATH`, or only `NAME` if the path is the
     /// name in camel case.
     pub filters: &'static str,
@@ -42,7 +54,7 @@ impl Listing {
             names: None,
             filters,
             has_tags: false,
-            page_min: 5,
+            page_min: PAGE_ITEMS_MIN,
             arrange: std::convert::identity,
         }
     }
@@ -63,7 +75,11 @@ impl Listing {
         field: &'static str,
         unknown: &'static str,
     ) -> Self {
-        self.names = Some((parameter, field, unknown));
+        self.names = Some(NameSelector {
+            parameter,
+            field,
+            unknown,
+        });
         self
     }
 
@@ -107,17 +123,17 @@ fn camel_case(name: &str) -> String {
 enum Part {
     Letter(char),
     /// The wildcard `?`.
-    One,
+    AnyLetter,
     /// The wildcard `*`.
-    Many,
+    AnyText,
 }
 
-fn pattern(text: &str) -> Vec<Part> {
+fn parse_pattern(text: &str) -> Vec<Part> {
     let mut letters = text.chars();
     let next = || {
         Some(match letters.next()? {
-            '*' => Part::Many,
-            '?' => Part::One,
+            '*' => Part::AnyText,
+            '?' => Part::AnyLetter,
             '\\' => Part::Letter(letters.next().unwrap_or('\\')),
             letter => Part::Letter(letter),
         })
@@ -125,27 +141,28 @@ fn pattern(text: &str) -> Vec<Part> {
     std::iter::from_fn(next).collect()
 }
 
-/// Returns whether the pattern matches the whole text, or false once `steps` is used up. After a
-/// mismatch, the last `*` takes one more letter.
+/// Returns whether the pattern matches the whole text, or false once `steps` is used up.
 fn matches(pattern: &[Part], text: &str, steps: &mut u64) -> bool {
     let mut parts = pattern.iter();
     let mut letters = text.chars();
-    let mut retry = None;
+    // These are the parts after the last `*`, and the letters that this `*` has not consumed.
+    let mut backtrack = None;
     while *steps > 0 {
         *steps -= 1;
         let part = parts.next();
-        if part == Some(&Part::Many) {
-            retry = Some((parts.clone(), letters.clone()));
+        if part == Some(&Part::AnyText) {
+            backtrack = Some((parts.clone(), letters.clone()));
             continue;
         }
-        match (part, letters.next(), &mut retry) {
+        match (part, letters.next(), &mut backtrack) {
             (None, None, _) => return true,
-            (Some(Part::One), Some(_), _) => {}
-            (Some(Part::Letter(own)), Some(letter), _) if *own == letter => {}
-            (_, Some(_), Some((after, rest))) => {
-                rest.next();
-                parts = after.clone();
-                letters = rest.clone();
+            (Some(Part::AnyLetter), Some(_), _) => {}
+            (Some(Part::Letter(expected)), Some(letter), _) if *expected == letter => {}
+            // After a mismatch, the last `*` consumes one more letter, and matching resumes there.
+            (_, Some(_), Some((parts_after_star, unconsumed))) => {
+                unconsumed.next();
+                parts = parts_after_star.clone();
+                letters = unconsumed.clone();
             }
             _ => break,
         }
@@ -165,6 +182,7 @@ struct Filter<'a> {
     patterns: Vec<Vec<Part>>,
 }
 
+/// The selection, filters and page that a request asks of a list.
 pub struct Query<'a> {
     listing: &'a Listing,
     ids: Vec<&'a str>,
@@ -195,7 +213,7 @@ fn unknown_filter(action: &str, name: &str) -> Fault {
     }
 }
 
-fn filters<'a>(listing: &Listing, params: &Params<'a>) -> Result<Vec<Filter<'a>>> {
+fn read_filters<'a>(listing: &Listing, params: &Params<'a>) -> Result<Vec<Filter<'a>>> {
     let mut filters = Vec::new();
     let mut count = 0;
     for filter in params.structures("Filter") {
@@ -212,7 +230,7 @@ fn filters<'a>(listing: &Listing, params: &Params<'a>) -> Result<Vec<Filter<'a>>
             let text = format!("A request has at most {VALUES_MAX} filter values");
             return Err(Fault::new("FilterLimitExceeded", text));
         }
-        let patterns = values.into_iter().map(pattern).collect();
+        let patterns = values.into_iter().map(parse_pattern).collect();
         filters.push(Filter { subject, patterns });
     }
     Ok(filters)
@@ -233,6 +251,7 @@ impl<'a> Query<'a> {
             let text = "A list of ids cannot be used with the parameter MaxResults";
             return Err(Fault::combination(text));
         }
+        // A token is the list's name and the last key of the previous page, in base64.
         let after = params.text("NextToken").map(|token| {
             let text = URL_SAFE_NO_PAD
                 .decode(token)
@@ -247,9 +266,9 @@ impl<'a> Query<'a> {
             ids,
             names: listing
                 .names
-                .map(|(name, ..)| params.list(name))
+                .map(|selector| params.list(selector.parameter))
                 .unwrap_or_default(),
-            filters: filters(listing, params)?,
+            filters: read_filters(listing, params)?,
             size,
             after: after.transpose()?,
         })
@@ -269,51 +288,44 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// Keeps the items that were named. Each must exist.
+    /// Keeps the items that the request selects by id or name. Each of those must exist.
     fn select(&self, items: &mut Vec<Xml>) -> Result<()> {
-        let listing = self.listing;
-        let field = listing.names.map_or("", |(_, field, _)| field);
         if self.ids.is_empty() && self.names.is_empty() {
             return Ok(());
         }
+        let listing = self.listing;
+        let name_field = listing.names.map_or("", |selector| selector.field);
         let ids: std::collections::BTreeSet<_> = self.ids.iter().copied().collect();
         items.retain(|item| {
             ids.contains(item.get(listing.key).text())
-                || self.names.contains(&item.get(field).text())
+                || self.names.contains(&item.get(name_field).text())
         });
+
         let lacks = |field, wanted: &str| items.iter().all(|item| item.get(field).text() != wanted);
-        if let Some((id, (_, kind))) = ids
-            .iter()
-            .find(|id| lacks(listing.key, id))
-            .zip(listing.ids)
+        if let Some((_, kind)) = listing.ids
+            && let Some(id) = ids.iter().find(|id| lacks(listing.key, id))
         {
             return Err(kind.absent(id));
         }
-        match self
-            .names
-            .iter()
-            .find(|name| lacks(field, name))
-            .zip(listing.names)
+        if let Some(selector) = listing.names
+            && let Some(name) = self.names.iter().find(|name| lacks(name_field, name))
         {
-            Some((name, (.., code))) => Err(Fault::new(
-                code,
-                format!("'{}' does not exist", shortened(name)),
-            )),
-            None => Ok(()),
+            let text = format!("'{}' does not exist", shortened(name));
+            return Err(Fault::new(selector.unknown, text));
         }
+        Ok(())
     }
 
+    /// Returns the requested page of the items that pass, and the token of the next page.
     pub fn answer(&self, mut items: Vec<Xml>) -> Result<Xml> {
         self.select(&mut items)?;
         let Listing { set, key, .. } = *self.listing;
         let mut steps = STEPS_MAX;
+        let after = self.after.as_deref();
         items.retain(|item| {
-            item.get("_omit").text() != "true"
-                && self
-                    .after
-                    .as_deref()
-                    .is_none_or(|after| item.get(key).text() > after)
-                && self.passes(item, &mut steps)
+            let is_omitted = item.get("_omit").text() == "true";
+            let is_on_earlier_page = after.is_some_and(|last_key| item.get(key).text() <= last_key);
+            !is_omitted && !is_on_earlier_page && self.passes(item, &mut steps)
         });
         if steps == 0 {
             let text = "The filters need too many comparisons; use fewer values and wildcards";
@@ -338,11 +350,15 @@ mod test {
 
     #[test]
     fn wildcards_match_whole_texts_within_their_budget() {
-        let is = |text: &str, value| matches(&pattern(text), value, &mut 1_000);
+        let is = |text: &str, value| matches(&parse_pattern(text), value, &mut 1_000);
         assert!(is("*", "") && is("a*b*c", "abxbcbc") && is("?é", "éé") && is(r"\*", "*"));
         assert!(!is("a*b", "abc") && !is("?", "") && !is(r"\*", "a") && !is("a", "ab"));
         let mut steps = 100;
-        assert!(!matches(&pattern("*aaaaab"), &"a".repeat(255), &mut steps));
+        assert!(!matches(
+            &parse_pattern("*aaaaab"),
+            &"a".repeat(255),
+            &mut steps
+        ));
         assert_eq!(steps, 0);
     }
 }

@@ -20,8 +20,22 @@ const LINE_CHARS_MAX: usize = 255;
 /// Parameters by their full names.
 pub type Values = BTreeMap<String, String>;
 
-/// Maps each parameter's full name to its value, and to whether it has been read.
-pub struct Form(BTreeMap<String, (String, AtomicBool)>);
+/// A request's parameters by their full names.
+pub struct Form(BTreeMap<String, Parameter>);
+
+struct Parameter {
+    value: String,
+    was_read: AtomicBool,
+}
+
+impl Parameter {
+    fn unread(value: String) -> Self {
+        Self {
+            value,
+            was_read: AtomicBool::new(false),
+        }
+    }
+}
 
 /// The parameters below a prefix such as `Filter.1.`.
 #[derive(Clone)]
@@ -73,7 +87,7 @@ impl Form {
                     shortened(&name)
                 )));
             }
-            parameters.insert(name, (value, AtomicBool::new(false)));
+            parameters.insert(name, Parameter::unread(value));
         }
         Ok(Self(parameters))
     }
@@ -82,7 +96,7 @@ impl Form {
         Self(
             values
                 .into_iter()
-                .map(|(name, value)| (name, (value, AtomicBool::new(false))))
+                .map(|(name, value)| (name, Parameter::unread(value)))
                 .collect(),
         )
     }
@@ -98,17 +112,17 @@ impl Form {
                 .map_or_else(|| value.to_string(), str::to_owned)
         };
         for (name, value) in &object {
-            match value
+            // A list becomes `NAME.1`, `NAME.2` and so on. The limits on the number of items and on
+            // the repeated name bound the memory. A list beyond the limit stays one JSON text.
+            let items = value
                 .as_array()
-                .filter(|items| values.len() + items.len() <= COUNT_MAX)
-            {
-                Some(items) => values.extend(
-                    items
-                        .iter()
-                        .zip(1..)
-                        .map(|(item, index)| (format!("{name:.80}.{index}"), text(item))),
-                ),
-                None => drop(values.insert(name.clone(), text(value))),
+                .filter(|items| values.len() + items.len() <= COUNT_MAX);
+            if let Some(items) = items {
+                for (item, index) in items.iter().zip(1..) {
+                    values.insert(format!("{name:.80}.{index}"), text(item));
+                }
+            } else {
+                values.insert(name.clone(), text(value));
             }
         }
         values.insert(
@@ -126,8 +140,9 @@ impl Form {
     /// Refuses a parameter that was not read. An empty one passes: it stands for an omitted one.
     pub fn check_all_read(&self) -> Result<()> {
         let mut parameters = self.0.iter();
-        let unread = parameters
-            .find(|(_, (value, read))| !value.is_empty() && !read.load(Ordering::Relaxed));
+        let unread = parameters.find(|(_, parameter)| {
+            !parameter.value.is_empty() && !parameter.was_read.load(Ordering::Relaxed)
+        });
         unread.map_or(Ok(()), |(name, _)| {
             let name = shortened(name);
             let text = format!("Nube does not support the parameter {name} here; leave it out");
@@ -143,14 +158,15 @@ impl<'a> Params<'a> {
 
     /// Reads all parameters below the prefix that are still unread. The names lose the prefix.
     pub fn rest(&self) -> Values {
-        let below =
-            self.form.0.iter().filter_map(|(name, parameter)| {
-                Some((name.strip_prefix(&self.prefix)?, parameter))
-            });
-        let unread = below.filter(|(_, (_, read))| !read.swap(true, Ordering::Relaxed));
+        let mut unread = Values::new();
+        for (name, parameter) in &self.form.0 {
+            if let Some(name) = name.strip_prefix(&self.prefix)
+                && !parameter.was_read.swap(true, Ordering::Relaxed)
+            {
+                unread.insert(name.to_owned(), parameter.value.clone());
+            }
+        }
         unread
-            .map(|(name, (value, _))| (name.to_owned(), value.clone()))
-            .collect()
     }
 
     /// Reads a range of addresses. Like EC2, it clears the host bits.
@@ -165,20 +181,19 @@ impl<'a> Params<'a> {
 
     /// Reads a parameter that has only two values, and returns whether it is `yes`.
     pub fn either(&self, name: &str, no: &str, yes: &str) -> Result<Option<bool>> {
-        match self
-            .text(name)
-            .map(|text| [no, yes].map(|word| text.eq_ignore_ascii_case(word)))
-        {
-            Some([false, false]) => Err(self.invalid(name, &format!("{no} or {yes}"))),
-            matches => Ok(matches.map(|[_, is_yes]| is_yes)),
+        match self.text(name) {
+            None => Ok(None),
+            Some(text) if text.eq_ignore_ascii_case(yes) => Ok(Some(true)),
+            Some(text) if text.eq_ignore_ascii_case(no) => Ok(Some(false)),
+            Some(_) => Err(self.invalid(name, &format!("{no} or {yes}"))),
         }
     }
 
     /// Returns the value, even an empty one.
     pub fn raw(&self, name: &str) -> Option<&'a str> {
-        let (value, read) = self.form.0.get(&self.name(name))?;
-        read.store(true, Ordering::Relaxed);
-        Some(value)
+        let parameter = self.form.0.get(&self.name(name))?;
+        parameter.was_read.store(true, Ordering::Relaxed);
+        Some(&parameter.value)
     }
 
     /// Returns the value, unless it is empty.
@@ -264,7 +279,8 @@ impl<'a> Params<'a> {
         Ok(self.line(name)?.unwrap_or_default().to_owned())
     }
 
-    /// Accepts each parameter only with the values, separated by `|`, that describe what Nube does.
+    /// Refuses each of these parameters unless it is absent or has one of its allowed values, which
+    /// are separated by `|`. Actions use it for options that Nube supports in only some settings.
     pub fn allow_only(&self, allowed: &[(&str, &str)]) -> Result<()> {
         for (name, values) in allowed {
             let is_known = |value: &str| {
@@ -301,6 +317,7 @@ impl<'a> Params<'a> {
         self.text(name).into_iter().chain(indexed).collect()
     }
 
+    /// Returns the parameters whose names start with `NAME.`.
     pub fn below(&self, name: &str) -> Self {
         let prefix = format!("{}.", self.name(name));
         Self { prefix, ..*self }

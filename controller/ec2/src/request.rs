@@ -24,18 +24,23 @@ const BODY_BYTES_MAX: usize = 256 << 10;
 const SMALL_BODY_BYTES: u64 = 16 << 10;
 const BODY_WAIT: Duration = Duration::from_secs(10);
 const CLIENT_TOKEN_BYTES_MAX: usize = 64;
-/// Bounds the memory of bodies whose signature is not verified yet. The listener puts the address
-/// into each request.
-static LARGE_BODIES: LazyLock<Queue<Option<IpAddr>>> = LazyLock::new(|| Queue::new(48, 16));
+const LARGE_BODY_SLOTS: usize = 48;
+/// Further slots, which only a client address without any may take.
+const LARGE_BODY_SPARE_SLOTS: usize = 16;
+/// Bounds the memory of bodies whose signature is not verified yet. Slots are shared out by the
+/// client address, which the listener puts into each request.
+static LARGE_BODIES: LazyLock<Queue<Option<IpAddr>>> =
+    LazyLock::new(|| Queue::new(LARGE_BODY_SLOTS, LARGE_BODY_SPARE_SLOTS));
 
 /// Returns whether a request is for this endpoint and not for the console, which has no form at
 /// `/`, no parameter `Action`, and no signed requests.
 pub fn is_for_endpoint<B>(request: &Request<B>) -> bool {
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let signature = request.headers().get(header::AUTHORIZATION);
-    signature.is_some_and(|value| value.as_bytes().starts_with(b"AWS4-"))
-        || request.uri().path() == "/"
-            && (request.method() == Method::POST || query.any(|pair| pair.starts_with("Action=")))
+    let is_signed = signature.is_some_and(|value| value.as_bytes().starts_with(b"AWS4-"));
+    let may_have_action =
+        request.method() == Method::POST || query.any(|pair| pair.starts_with("Action="));
+    is_signed || (request.uri().path() == "/" && may_have_action)
 }
 
 pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
@@ -70,7 +75,7 @@ pub async fn serve(keys: &dyn Keys, request: Request<Body>) -> Response<Body> {
     response
 }
 
-async fn read(body: Body, address: Option<IpAddr>) -> Result<axum::body::Bytes> {
+async fn read_body(body: Body, address: Option<IpAddr>) -> Result<axum::body::Bytes> {
     let is_small = body
         .size_hint()
         .upper()
@@ -110,6 +115,7 @@ fn refused(refusal: &Refused) -> Fault {
     }
 }
 
+/// Authenticates the request and runs its action. It fills in `envelope` as it learns more.
 async fn answer(
     keys: &dyn Keys,
     request: &Parts,
@@ -117,7 +123,9 @@ async fn answer(
     envelope: &mut Envelope,
 ) -> Result<Xml> {
     // The body is read first: a response before its end can reach the client as a reset.
-    let body = read(body, request.extensions.get().copied()).await?;
+    let body = read_body(body, request.extensions.get().copied()).await?;
+
+    // Authenticate the request.
     let signature = Signature::read(request, jiff::Timestamp::now())?;
     envelope.protocol = Protocol::for_request(signature.service, request);
     if !actions::all().any(|action| action.service == signature.service) {
@@ -132,6 +140,8 @@ async fn answer(
         .map_err(|_| refused(&Refused::Unknown))?;
     let signer = keys.find(key).await.map_err(|refusal| refused(&refusal))?;
     signature.verify(&signer.secret, request, &body)?;
+
+    // Read the parameters that all actions have.
     let target = request
         .headers
         .get("x-amz-target")
@@ -143,14 +153,16 @@ async fn answer(
     let params = form.root();
     let action = params.text("Action");
     let action = action.ok_or_else(|| Fault::new("MissingAction", "The request has no Action"))?;
-    // Every version gets the answers of 2016-11-15.
+    // The version is only marked as read. Every version gets the answers of 2016-11-15.
     params.text("Version");
     envelope.action = shortened(action);
     let token = params.text("ClientToken");
     if token.is_some_and(|token| token.len() > CLIENT_TOKEN_BYTES_MAX || !token.is_ascii()) {
         return Err(params.invalid("ClientToken", "at most 64 ASCII characters"));
     }
-    // The SDKs send the same invocation id with each retry.
+
+    // A retry must get the same request id, so that the API applies it once. Without a client
+    // token, the id derives from the invocation id, which the SDKs repeat in each retry.
     let invocation = request
         .headers
         .get("amz-sdk-invocation-id")

@@ -51,12 +51,15 @@ impl<'a> Signature<'a> {
                         Version 4 that signs the Host header";
             Fault::new("IncompleteSignature", text)
         })?;
-        let at = jiff::civil::DateTime::strptime("%Y%m%dT%H%M%SZ", signature.time).ok();
-        let at = at.and_then(|at| jiff::tz::Offset::UTC.to_timestamp(at).ok());
-        let at = at.filter(|_| signature.time.split('T').next() == Some(signature.day));
-        let at = at.ok_or_else(|| mismatch("X-Amz-Date is not a time on the credential's day"))?;
-        if at.as_second().abs_diff(now.as_second()) > SKEW_SECONDS_MAX {
-            let text = format!("Request has expired: it is dated {at}, and the time is {now:.0}");
+        let local_time = jiff::civil::DateTime::strptime("%Y%m%dT%H%M%SZ", signature.time).ok();
+        let is_on_credential_day = signature.time.split('T').next() == Some(signature.day);
+        let signed_at = local_time
+            .and_then(|time| jiff::tz::Offset::UTC.to_timestamp(time).ok())
+            .filter(|_| is_on_credential_day)
+            .ok_or_else(|| mismatch("X-Amz-Date is not a time on the credential's day"))?;
+        if signed_at.as_second().abs_diff(now.as_second()) > SKEW_SECONDS_MAX {
+            let text =
+                format!("Request has expired: it is dated {signed_at}, and the time is {now:.0}");
             return Err(Fault::new("RequestExpired", text));
         }
         Ok(signature)
@@ -122,15 +125,13 @@ impl<'a> Signature<'a> {
     pub fn verify(&self, secret: &str, request: &Parts, body: &[u8]) -> Result<()> {
         let scope = [self.day, self.region, self.service, "aws4_request"];
         let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
-        let first = key(format!("AWS4{secret}").as_bytes());
+        // The signing key is a chain of HMACs over the scope's parts, starting from the secret.
+        let secret_key = key(format!("AWS4{secret}").as_bytes());
         let derive = |from, part: &&str| key(hmac::sign(&from, part.as_bytes()).as_ref());
+        let signing_key = scope.iter().fold(secret_key, derive);
         let hash = sha256(self.canonical(request, body).as_bytes());
-        let text = format!("{ALGORITHM}\n{}\n{}\n{hash}", self.time, scope.join("/"));
-        let verified = hmac::verify(
-            &scope.iter().fold(first, derive),
-            text.as_bytes(),
-            &self.value,
-        );
+        let string_to_sign = format!("{ALGORITHM}\n{}\n{}\n{hash}", self.time, scope.join("/"));
+        let verified = hmac::verify(&signing_key, string_to_sign.as_bytes(), &self.value);
         verified.map_err(|_| {
             mismatch("The signature does not match the request; check the secret access key")
         })

@@ -63,6 +63,7 @@ pub fn for_new(
     specified(&call.params, kind, attributes)
 }
 
+/// Like [`for_new`], for parameters that need not be those of the call, such as a template's.
 pub fn specified(
     params: &Params<'_>,
     kind: &Kind,

@@ -10,6 +10,8 @@ const LOOKUPS_MAX: usize = 8;
 
 /// Looks up a resource's id. A failure gives `None`: the message is still useful with the name.
 async fn id_of(call: &Call<'_>, name: &str, is_group: bool) -> Option<String> {
+    // A generated name shows its kind. `vm-` starts that of an instance, or with a dot that of one
+    // of its volumes. Other names start with the prefix of their kind's ids.
     let kind = match name.starts_with("vm-") {
         _ if is_group => &GROUP,
         true if name.contains('.') => &VOLUME,
@@ -37,6 +39,7 @@ async fn id_of(call: &Call<'_>, name: &str, is_group: bool) -> Option<String> {
 /// Replaces the names and ids that the message has in backticks with EC2's ids.
 pub async fn with_ids(call: &Call<'_>, message: &str) -> String {
     let mut parts = Vec::from_iter(message.split('`').map(str::to_owned));
+    // Every second part was between backticks.
     for name in parts.iter_mut().skip(1).step_by(2).take(LOOKUPS_MAX) {
         if let Some(id) = crate::id::translated(name) {
             *name = id;

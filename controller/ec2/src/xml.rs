@@ -101,7 +101,7 @@ impl Xml {
         let Self::Fields(fields) = self else {
             return &Self::Absent;
         };
-        let field = fields.iter().find(|(own, _)| *own == name);
+        let field = fields.iter().find(|(field_name, _)| *field_name == name);
         field.map_or(&Self::Absent, |(_, value)| value)
     }
 
@@ -119,7 +119,7 @@ impl Xml {
         }
     }
 
-    /// EC2 leaves out some lists if they are empty.
+    /// Makes an empty list absent, because EC2 leaves out some lists if they are empty.
     pub fn unless_empty(self) -> Self {
         if self.items().is_empty() {
             Self::Absent
@@ -130,8 +130,8 @@ impl Xml {
 
     /// Returns these fields, followed by those of `more`.
     pub fn and(mut self, more: Self) -> Self {
-        if let (Self::Fields(own), Self::Fields(more)) = (&mut self, more) {
-            own.extend(more);
+        if let (Self::Fields(fields), Self::Fields(more)) = (&mut self, more) {
+            fields.extend(more);
         }
         self
     }
@@ -142,9 +142,12 @@ impl Xml {
             (Self::List(items), _) => items.iter().any(|item| item.any(path, test)),
             (Self::Text(text), None) => test(text),
             // Filters name a list without its suffix `Set`.
-            (Self::Fields(fields), Some((name, rest))) => fields.iter().any(|(own, value)| {
-                matches!(own.strip_prefix(name.as_str()), Some("" | "Set")) && value.any(rest, test)
-            }),
+            (Self::Fields(fields), Some((name, rest))) => {
+                fields.iter().any(|(field_name, value)| {
+                    matches!(field_name.strip_prefix(name.as_str()), Some("" | "Set"))
+                        && value.any(rest, test)
+                })
+            }
             _ => false,
         }
     }

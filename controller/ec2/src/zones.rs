@@ -12,8 +12,8 @@ pub const GIVEN: &str = "aws:zone";
 
 #[derive(Default)]
 pub struct Zones {
-    /// The zones' own names.
-    own: Vec<String>,
+    /// The zones' names in the API.
+    native_names: Vec<String>,
     /// Pairs of an alias and the zone that it stands for.
     aliases: Vec<(String, String)>,
     pub settings: v1::AwsSettings,
@@ -39,28 +39,31 @@ impl Zones {
         });
         let mut aliases =
             Vec::from_iter(effective.map(|(alias, zone)| (full_name(alias), zone.clone())));
+        // An alias must lead to a zone that exists, and must not hide one.
         aliases
             .retain(|(alias, zone)| offered.zones.contains(zone) && !offered.zones.contains(alias));
         Ok(Self {
-            own: offered.zones,
+            native_names: offered.zones,
             aliases,
             settings,
         })
     }
 
-    /// Returns every alias and every own name, each with its zone.
+    /// Returns every alias and every native name, each with its zone.
     pub fn all(&self) -> impl Iterator<Item = (&String, &String)> {
         self.aliases
             .iter()
             .map(|(alias, zone)| (alias, zone))
-            .chain(self.own.iter().zip(&self.own))
+            .chain(self.native_names.iter().zip(&self.native_names))
     }
 
-    /// Returns whether lists show the zone under this name. They show its aliases or its own name.
+    /// Returns whether lists show the zone under this name. They show its aliases if the operator
+    /// has chosen that and it has any, and otherwise its native name.
     pub fn is_listed(&self, name: &str, zone: &str) -> bool {
         let is_alias = name != zone;
         let has_alias = self.aliases.iter().any(|(_, target)| target == zone);
-        is_alias == (self.settings.lists_zone_aliases() && has_alias)
+        let shows_aliases = self.settings.lists_zone_aliases() && has_alias;
+        is_alias == shows_aliases
     }
 
     pub fn listed(&self) -> impl Iterator<Item = &String> {
@@ -91,23 +94,26 @@ impl Zones {
 
     /// Returns a resource's zone fields. A resource without a zone shows the first one.
     pub fn show(&self, labels: &Labels, zone: &str) -> Xml {
+        // The zone is the one that the client named, or else the resource's, or else the first.
         let given = labels.get(GIVEN);
         let given_zone = self
             .all()
             .find(|(name, _)| Some(*name) == given)
             .map(|(_, zone)| zone);
         let zone = given_zone
-            .or(self.own.first().filter(|_| zone.is_empty()))
+            .or(self.native_names.first().filter(|_| zone.is_empty()))
             .map_or(zone, String::as_str);
         let names = || {
             self.all()
                 .filter(|(_, target)| *target == zone)
                 .map(|(name, _)| name)
         };
+        // It is shown under the client's name for it, or else under the one that lists show.
         let name = given
             .or_else(|| names().find(|name| self.is_listed(name, zone)))
             .map_or(zone, String::as_str);
-        // Filters do not find a resource that was given an alias under the zone's other aliases.
+        // Filters match the shown name and the native one. They match the zone's other aliases
+        // only if the client did not choose an alias.
         let matching =
             names().filter(|name| *name == zone || given.is_none_or(|given| given == zone));
         xml! {

@@ -120,16 +120,14 @@ pub async fn set(call: &Call<'_>) -> Result<Xml> {
         .acl
         .iter()
         .any(|other| (other.egress, other.number) == (entry.egress, number));
-    if exists == call.action.starts_with("Create") {
-        let (code, has) = if exists {
-            ("NetworkAclEntryAlreadyExists", "an")
-        } else {
-            ("InvalidNetworkAclEntry.NotFound", "no")
-        };
-        return Err(Fault::new(
-            code,
-            format!("The ACL has {has} entry {number} in this direction"),
-        ));
+    let is_creation = call.action.starts_with("Create");
+    if is_creation && exists {
+        let text = format!("The ACL has an entry {number} in this direction");
+        return Err(Fault::new("NetworkAclEntryAlreadyExists", text));
+    }
+    if !is_creation && !exists {
+        let text = format!("The ACL has no entry {number} in this direction");
+        return Err(Fault::new("InvalidNetworkAclEntry.NotFound", text));
     }
     call.change(v1::SetAclEntryRequest {
         network: network.id,
@@ -142,6 +140,7 @@ pub async fn set(call: &Call<'_>) -> Result<Xml> {
     Ok(done())
 }
 
+/// Changes nothing, because a VPC has one ACL. It only checks that the association is that ACL's.
 pub async fn associate(call: &Call<'_>) -> Result<Xml> {
     let id = call.params.required("AssociationId")?;
     let network = requested(call).await?;

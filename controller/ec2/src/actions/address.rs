@@ -28,16 +28,17 @@ pub async fn addresses(call: &Call<'_>) -> Result<Vec<v1::Address>> {
 
 /// Returns the id of the address's association with an instance or a NAT gateway.
 pub fn association_id(address: &v1::Address) -> Option<String> {
-    let user = non_empty(&address.instance_id).or(non_empty(&address.nat_gateway_id))?;
-    association(&address.id, &user)
+    let holder = non_empty(&address.instance_id).or(non_empty(&address.nat_gateway_id))?;
+    association(&address.id, &holder)
 }
 
-/// Derives an association's id. It depends on the user, so an old id cannot end a later one.
-pub fn association(address: &str, user: &str) -> Option<String> {
+/// Derives an association's id from those of the address and of its holder, which is an instance
+/// or a NAT gateway. So an old id cannot end an association with another holder.
+pub fn association(address: &str, holder: &str) -> Option<String> {
     let number = |id| u64::from_str_radix(digits(id), 16).ok();
     Some(format!(
         "eipassoc-{:016x}",
-        number(address)? ^ number(user)?
+        number(address)? ^ number(holder)?
     ))
 }
 

@@ -75,6 +75,7 @@ fn parameter(call: &Call<'_>, name: &str) -> String {
     }
 }
 
+/// Changes the type of a stopped instance, and keeps the size of its disk if the cluster can.
 async fn resize(call: &Call<'_>, instance: String, size: &str) -> Result<()> {
     let state = instance::get(call, instance.clone()).await?.state();
     if !matches!(state, InstanceState::Stopped | InstanceState::Failed) {
@@ -126,14 +127,14 @@ async fn volume_updates(call: &Call<'_>, instance: &str) -> Result<Vec<v1::Updat
         };
         let id = match volumes.iter().find(has_name) {
             Some(volume) => {
-                let wanted = mapping
-                    .flag("Ebs.DeleteOnTermination")?
-                    .filter(|wanted| *wanted != volume.delete_with_instance);
-                changes.extend(wanted.map(|_| v1::UpdateVolumeRequest {
-                    volume: volume.id.clone(),
-                    delete_with_instance: wanted,
-                    ..Default::default()
-                }));
+                let wanted = mapping.flag("Ebs.DeleteOnTermination")?;
+                if wanted.is_some_and(|wanted| wanted != volume.delete_with_instance) {
+                    changes.push(v1::UpdateVolumeRequest {
+                        volume: volume.id.clone(),
+                        delete_with_instance: wanted,
+                        ..Default::default()
+                    });
+                }
                 volume.id.clone()
             }
             None if volume::ROOT_DEVICES.contains(&device) => {
@@ -147,6 +148,7 @@ async fn volume_updates(call: &Call<'_>, instance: &str) -> Result<Vec<v1::Updat
     Ok(changes)
 }
 
+/// Reads every attribute that Nube can change, and changes the one that the request has.
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let params = &call.params;
     let instance = params.id("InstanceId", &INSTANCE)?;
@@ -170,6 +172,8 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let user_data = params.bytes(&parameter(call, "UserData"))?.map(Into::into);
     let delete_protection = params.flag(&parameter(call, "DisableApiTermination"))?;
     let groups = params.ids("GroupId", &GROUP)?;
+
+    // An unread parameter is the value of an attribute that Nube cannot change.
     if let (Some(name), Err(_)) = (params.text("Attribute"), call.check_all_read()) {
         return Err(Fault::unsupported(format!(
             "Nube cannot change the attribute {}",
@@ -184,12 +188,11 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         optimized.is_some(),
         !volumes.is_empty(),
     ];
-    if changes
+    let change_count = changes
         .into_iter()
         .filter(|is_requested| *is_requested)
-        .count()
-        > 1
-    {
+        .count();
+    if change_count > 1 {
         return Err(Fault::combination("Change one attribute at a time"));
     }
     if let Some(size) = size {
@@ -208,6 +211,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     } else if optimized.is_some() {
         option::set(call, &instance, option::OPTIMIZED, optimized.as_deref()).await?;
     } else {
+        // The read checks that the instance exists, even if no volume changes.
         instance::get(call, instance).await?;
         call.change_each(&volumes, |update| call.change(update.clone()))
             .await?;

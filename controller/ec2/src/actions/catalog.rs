@@ -47,7 +47,9 @@ pub async fn who_am_i(call: &Call<'_>) -> Result<v1::WhoAmIResponse> {
 /// Returns the value of [`ALIAS`] for a type or an alias.
 pub async fn alias(call: &Call<'_>, name: &str) -> Result<String> {
     let types = offered(call).await?.instance_types;
-    let size = types.iter().find(|size| names(size).any(|own| own == name));
+    let size = types
+        .iter()
+        .find(|size| names(size).any(|candidate| candidate == name));
     let size = size.ok_or_else(|| {
         let rule = "DescribeInstanceTypes lists the types, and the operator can add an alias with \
                     `cloudctl type alias`";
@@ -140,6 +142,7 @@ pub async fn offerings(call: &Call<'_>) -> Result<Vec<Xml>> {
 
 pub async fn regions(call: &Call<'_>) -> Result<Vec<Xml>> {
     call.params.flag("AllRegions")?;
+    // The call only makes the API check the access key.
     who_am_i(call).await?;
     Ok(vec![xml! {
         regionName: call.region.to_owned(),
@@ -153,10 +156,9 @@ pub async fn zones(call: &Call<'_>) -> Result<Vec<Xml>> {
     let region = call.region.to_owned();
     let ids = call.params.list("ZoneId");
     let zones = Zones::load(call).await?;
+    let filters = call.params.structures("Filter");
     let by_name = !call.params.list("ZoneName").is_empty()
-        || call
-            .params
-            .structures("Filter")
+        || filters
             .iter()
             .any(|filter| filter.text("Name") == Some("zone-name"));
     let show = |(name, zone): (&String, &String)| {

@@ -30,6 +30,7 @@ pub async fn groups(call: &Call<'_>) -> Result<Vec<v1::SecurityGroup>> {
         .await
 }
 
+/// Returns whether this is the project's default group, or a network's, which has its digits.
 fn is_default(group: &v1::SecurityGroup) -> bool {
     group.is_default || digits(&group.id) == digits(&group.network_id)
 }
@@ -90,10 +91,11 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     };
     let mut groups = groups(call).await?;
     let ids = call.params.list("GroupId");
-    // A name means a group of the default VPC.
+    // A request by name sees only the default VPC's groups, and those that it lists by id.
     if !call.params.list("GroupName").is_empty() {
         groups.retain(|group| {
-            ["", &default].contains(&group.network_id.as_str()) || ids.contains(&group.id.as_str())
+            let is_in_default_vpc = group.network_id.is_empty() || group.network_id == default;
+            is_in_default_vpc || ids.contains(&group.id.as_str())
         });
     }
     Ok(groups.iter().map(show).collect())

@@ -77,14 +77,17 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
             .map(ProjectId::account)
             .unwrap_or_default();
         let is_own = image.offered_by.is_empty();
+        // The owner's names are its account number and, for a public image, its aliases.
         let names = aliases
             .iter()
             .filter(|(_, project)| image.public && **project == image.project_id)
             .map(|(alias, _)| alias)
             .chain([&owner]);
         let alias = names.clone().find(|name| name.parse::<u64>().is_err());
-        let is_owner =
-            |wanted: &&str| names.clone().any(|name| name == wanted) || is_own && is_caller(wanted);
+        let is_owner = |wanted: &&str| {
+            names.clone().any(|name| name == wanted) || (is_own && is_caller(wanted))
+        };
+        // `ExecutableBy` selects public images with `all`, and others' images with the caller.
         let is_user = |user: &&str| {
             if *user == "all" {
                 image.public
@@ -92,8 +95,9 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
                 !is_own && is_caller(user)
             }
         };
-        let is_wanted = (owners.is_empty() || owners.iter().any(is_owner))
-            && (users.is_empty() || users.iter().any(is_user));
+        let matches_owner = owners.is_empty() || owners.iter().any(is_owner);
+        let matches_user = users.is_empty() || users.iter().any(is_user);
+        let is_wanted = matches_owner && matches_user;
         // The image of a clone or a snapshot is shown only to those who ask for it by id.
         let is_internal = !image.clones_of.is_empty() && call.params.list("ImageId").is_empty();
         show(image, &owner).and(

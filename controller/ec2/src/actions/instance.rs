@@ -104,7 +104,7 @@ pub fn is_terminated(instance: &v1::Instance) -> bool {
     instance.state() == InstanceState::Deleted
 }
 
-/// Returns EC2's state code and name for a sleep. One that traffic ends counts as running.
+/// Returns EC2's state code and name for a sleep, or `None` if the instance counts as running.
 fn hibernation(instance: &v1::Instance) -> Option<(&'static str, &'static str)> {
     let sleep = instance
         .sleep
@@ -139,14 +139,14 @@ pub fn state(instance: &v1::Instance) -> Xml {
 pub fn type_name(instance: &v1::Instance) -> String {
     let next = non_empty(&instance.next_instance_type)
         .filter(|_| instance.state() != InstanceState::Running);
-    let own = next.as_ref().unwrap_or(&instance.instance_type);
+    let native_name = next.as_ref().unwrap_or(&instance.instance_type);
     let given = instance
         .labels
         .get(catalog::ALIAS)
         .and_then(|label| label.split_once('='));
     given
-        .filter(|(_, name)| name == own)
-        .map_or(own.as_str(), |(alias, _)| alias)
+        .filter(|(_, name)| name == native_name)
+        .map_or(native_name.as_str(), |(alias, _)| alias)
         .to_owned()
 }
 
@@ -174,9 +174,10 @@ impl Related {
                 .iter()
                 .map(|group| (group.id.clone(), group::name(group))),
         );
-        if instances.iter().any(|instance| {
+        let needs_key_name = |instance: &v1::Instance| {
             !instance.ssh_key_ids.is_empty() && !instance.labels.contains_key(KEY_NAME)
-        }) {
+        };
+        if instances.iter().any(needs_key_name) {
             let keys = key_pair::keys(call).await?;
             related
                 .keys
@@ -206,16 +207,12 @@ impl Related {
     }
 
     fn boot_mode(&self, instance: &v1::Instance) -> &'static str {
-        match instance.hardware.unwrap_or_default().firmware() {
-            v1::HardwareFirmware::Uefi => "uefi",
-            firmware
-                if firmware != v1::HardwareFirmware::Bios
-                    && self.uefi_images.contains(&instance.image_id) =>
-            {
-                "uefi"
-            }
-            _ => "legacy-bios",
-        }
+        let is_uefi = match instance.hardware.unwrap_or_default().firmware() {
+            v1::HardwareFirmware::Uefi => true,
+            v1::HardwareFirmware::Bios => false,
+            _ => self.uefi_images.contains(&instance.image_id),
+        };
+        if is_uefi { "uefi" } else { "legacy-bios" }
     }
 
     /// Tools connect to this name, so it is the address unless the operator publishes a domain.
@@ -239,8 +236,9 @@ impl Related {
             .volume_ids
             .iter()
             .filter_map(|id| self.volumes.get(id));
-        let has_own = !is_terminated(instance) && !volumes.clone().any(|volume| volume.is_root);
-        let root = has_own.then(|| volume::root_attachment(instance));
+        let has_own_disk =
+            !is_terminated(instance) && !volumes.clone().any(|volume| volume.is_root);
+        let root = has_own_disk.then(|| volume::root_attachment(instance));
         let attachments = root
             .into_iter()
             .chain(volumes.filter_map(volume::attachment));
@@ -263,22 +261,18 @@ fn reasons(instance: &v1::Instance) -> Xml {
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let at = at.unwrap_or_default().strftime("%Y-%m-%d %H:%M:%S GMT");
+    let sleep = instance.sleep.as_ref();
+    let is_hibernated = sleep.is_some_and(|sleep| sleep.until_woken);
     let (code, text, cause) = match instance.state() {
         InstanceState::Failed => {
             let failure = xml! { code: "Server.InternalError", message: &instance.reason };
             return xml! { reason: &instance.reason, stateReason: failure };
         }
-        _ if instance
-            .sleep
-            .as_ref()
-            .is_some_and(|sleep| sleep.until_woken) =>
-        {
-            (
-                "Client.UserInitiatedHibernate",
-                "User initiated hibernate",
-                "User initiated",
-            )
-        }
+        _ if is_hibernated => (
+            "Client.UserInitiatedHibernate",
+            "User initiated hibernate",
+            "User initiated",
+        ),
         _ if instance.desired_state() == DesiredState::Running => {
             return xml! { reason: &instance.reason };
         }
@@ -304,7 +298,7 @@ fn reasons(instance: &v1::Instance) -> Xml {
     }
 }
 
-/// The instances of one launch are named `vm-DIGITS-1` and so on.
+/// Returns the position in its launch, from 0. Instances are named `vm-DIGITS-1` and so on.
 fn launch_index(instance: &v1::Instance) -> Option<u32> {
     instance.labels.get(RESERVATION)?;
     let (_, number) = instance.name.strip_prefix("vm-")?.split_once('-')?;
@@ -318,7 +312,7 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         .labels
         .get(RESERVATION)
         .map_or(digits(&instance.id), String::as_str);
-    let own = xml! {
+    let fields = xml! {
         instanceId: &instance.id,
         _reservation: format!("r-{reservation}"),
         _owner: &call.account,
@@ -339,14 +333,15 @@ pub fn show(call: &Call<'_>, instance: &v1::Instance, related: &Related) -> Xml 
         dnsName: related.public_name(instance),
         tagSet: tags::show(&instance.labels).unless_empty(),
     };
-    let own = own
+    let fields = fields
         .and(reasons(instance))
         .and(option::show(instance))
         .and(super::image::platform(instance.hardware));
     if is_terminated(instance) {
-        return own.and(xml! { privateDnsName: "", groupSet: EMPTY, networkInterfaceSet: EMPTY });
+        return fields
+            .and(xml! { privateDnsName: "", groupSet: EMPTY, networkInterfaceSet: EMPTY });
     }
-    own.and(xml! {
+    fields.and(xml! {
         vpcId: VPC.ec2_id(&instance.network_id),
         subnetId: &instance.subnet_id,
         privateIpAddress: &instance.private_ip,
@@ -407,7 +402,7 @@ pub async fn statuses(call: &Call<'_>) -> Result<Vec<Xml>> {
     Ok(instances.iter().map(show).collect())
 }
 
-async fn power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
+async fn change_power(call: &Call<'_>, id: &str, force: bool) -> Result<v1::Instance> {
     let request = v1::ChangeInstanceRequest {
         instance: id.to_owned(),
         force,
@@ -448,7 +443,9 @@ async fn change_all(call: &Call<'_>, force: bool) -> Result<Xml> {
         }
         before.push(instance);
     }
-    let after = call.change_each(&ids, |id| power(call, id, force)).await?;
+    let after = call
+        .change_each(&ids, |id| change_power(call, id, force))
+        .await?;
     let changes = before.iter().zip(&after).map(|(before, after)| {
         xml! { instanceId: &after.id, currentState: state(after), previousState: state(before) }
     });

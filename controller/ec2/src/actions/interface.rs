@@ -47,7 +47,7 @@ pub fn show(
         privateDnsName: dns_name(instance),
         association: association,
     };
-    let own = xml! {
+    let interface = xml! {
         networkInterfaceId: INTERFACE.ec2_id(&instance.id),
         subnetId: &instance.subnet_id,
         vpcId: VPC.ec2_id(&instance.network_id),
@@ -71,7 +71,7 @@ pub fn show(
         },
         privateIpAddressesSet: list([address.clone().and(xml! { primary: true })]),
     };
-    own.and(address)
+    interface.and(address)
 }
 
 pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {

@@ -50,6 +50,8 @@ fn with_colons(digest: &[u8]) -> String {
     Vec::from_iter(digest.iter().map(|byte| format!("{byte:02x}"))).join(":")
 }
 
+/// Returns the fingerprint as EC2 does. An RSA key has the one stored at its creation, or else the
+/// MD5 of its public half. Other keys have their SHA-256 in padded base64.
 fn fingerprint(key: &v1::SshKey) -> String {
     match super::vm::rsa_key(&key.public_key).and_then(|key| key.to_public_key_der().ok()) {
         Some(der) => tags::attribute(
@@ -148,12 +150,10 @@ fn generate_rsa() -> Option<RsaKeyPair> {
 pub async fn create(call: &Call<'_>) -> Result<Xml> {
     call.params
         .allow_only(&[("KeyType", "rsa|ed25519"), ("KeyFormat", "pem")])?;
-    if call.is_dry_run
-        || call
-            .params
-            .text("KeyType")
-            .is_some_and(|key_type| !key_type.eq_ignore_ascii_case("rsa"))
-    {
+    // The API generates only Ed25519 keys, so RSA keys are generated here. A dry run needs no key.
+    let key_type = call.params.text("KeyType");
+    let is_rsa = key_type.is_none_or(|key_type| key_type.eq_ignore_ascii_case("rsa"));
+    if call.is_dry_run || !is_rsa {
         let (key, private) = register(call, None, None).await?;
         return Ok(show(&key).and(xml! { keyMaterial: private }));
     }

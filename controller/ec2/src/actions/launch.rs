@@ -74,14 +74,14 @@ fn read_port(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Resul
 
 /// Reads the device mappings. A later one for a device replaces an earlier one, the template's.
 fn read_disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
-    let mut further = BTreeMap::new();
+    let mut volumes_by_device = BTreeMap::new();
     let common = tags::specified(params, &VOLUME, &[])?;
     request.root_disk_labels.clone_from(&common);
     for mapping in params.structures("BlockDeviceMapping") {
         let device = mapping.required("DeviceName")?;
         let ebs = mapping.below("Ebs");
         if mapping.raw("NoDevice").is_some() {
-            further.remove(device);
+            volumes_by_device.remove(device);
             continue;
         }
         if mapping.text("VirtualName").is_some() {
@@ -116,14 +116,14 @@ fn read_disks(params: &Params<'_>, request: &mut LaunchInstancesRequest) -> Resu
             mib_per_second: ebs.number("Throughput")?.unwrap_or_default(),
             delete_with_instance: ebs.flag("DeleteOnTermination")? != Some(false),
         };
-        further.insert(device, volume);
-        if further.len() > VOLUMES_PER_INSTANCE_MAX.into() {
+        volumes_by_device.insert(device, volume);
+        if volumes_by_device.len() > VOLUMES_PER_INSTANCE_MAX.into() {
             return Err(Fault::unsupported(format!(
                 "An instance has at most {VOLUMES_PER_INSTANCE_MAX} further disks in Nube"
             )));
         }
     }
-    request.new_volumes = further.into_values().collect();
+    request.new_volumes = volumes_by_device.into_values().collect();
     Ok(())
 }
 
@@ -160,11 +160,12 @@ pub fn read(form: &Form) -> Result<LaunchInstancesRequest> {
 /// Resolves the zone, and labels the instance and its volumes with the name that chose it.
 async fn resolve_zone(call: &Call<'_>, request: &mut LaunchInstancesRequest) -> Result<()> {
     let given = if !request.zone.is_empty() {
-        let own = Zones::load(call)
+        let native_name = Zones::load(call)
             .await?
             .resolve("Placement.AvailabilityZone", &request.zone)?;
-        Some(std::mem::replace(&mut request.zone, own))
+        Some(std::mem::replace(&mut request.zone, native_name))
     } else if !request.subnet.is_empty() {
+        // Without a zone of its own, the instance takes the name that its subnet was given.
         super::tag::get(call, (SUBNET.native, &request.subnet))
             .await?
             .remove(zones::GIVEN)
@@ -236,7 +237,8 @@ async fn launch_as_many_as_fit(
     min: u32,
     mut count: u32,
 ) -> Result<v1::LaunchInstancesResponse> {
-    // A retry counts down to what its first attempt launched, hence `REQUEST_ID_REUSED`.
+    // These causes may go away with fewer instances. A retry of a request gets `REQUEST_ID_REUSED`
+    // until it has counted down to what its first attempt launched.
     let causes = [
         "NO_CAPACITY",
         "QUOTA_EXCEEDED",
@@ -250,14 +252,13 @@ async fn launch_as_many_as_fit(
             Err(fault) if count > min && causes.iter().any(|cause| fault.is(cause)) => count -= 1,
             // Packer sends `HttpTokens=optional` by default. While an upgrade is pending, the
             // launch is repeated without it.
-            Err(fault)
-                if fault.is("UPGRADE_PENDING")
-                    && request
-                        .behavior
-                        .get_or_insert_default()
-                        .metadata_without_token
-                        .take()
-                        .is_some() => {}
+            Err(fault) if fault.is("UPGRADE_PENDING") => {
+                let behavior = request.behavior.get_or_insert_default();
+                let had_token_setting = behavior.metadata_without_token.take().is_some();
+                if !had_token_setting {
+                    return Err(fault);
+                }
+            }
             other => return other,
         }
     }
@@ -266,6 +267,7 @@ async fn launch_as_many_as_fit(
 pub async fn run(call: &Call<'_>) -> Result<Xml> {
     let (min, max) = counts(call)?;
     let params = &call.params;
+    // The request's own parameters override those of its launch template.
     let (stored, labels) = match template::named(call, &params.below("LaunchTemplate")).await? {
         Some(source) => {
             template::data(call, &source, params.text("LaunchTemplate.Version")).await?

@@ -42,7 +42,7 @@ fn primary_ipv6(params: &Params<'_>) -> Result<Option<&'static str>> {
     Ok(params.text("EnablePrimaryIpv6").map(|_| "false"))
 }
 
-/// In EC2, an instance's own `Ipv6Address` is its primary one.
+/// Returns whether the instance shows an `Ipv6Address`, which in EC2 means a primary address.
 pub fn has_primary_ipv6(instance: &v1::Instance) -> bool {
     instance.public_ipv6 && tags::parsed(&instance.labels, PRIMARY_IPV6) != Some(false)
 }
@@ -89,6 +89,7 @@ fn monitoring(is_on: bool) -> Xml {
     xml! { state: if is_on { "enabled" } else { "disabled" } }
 }
 
+/// Returns the fields for the instance's options. Those without an effect are shown too, because
 /// Terraform replaces an instance that does not show what its launch asked for.
 pub fn show(instance: &v1::Instance) -> Xml {
     xml! {

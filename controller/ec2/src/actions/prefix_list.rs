@@ -33,7 +33,7 @@ async fn requested(call: &Call<'_>) -> Result<v1::PrefixList> {
     PREFIX_LIST.find(lists(call).await?, &id, |list| &list.id)
 }
 
-fn max(labels: &Labels) -> usize {
+fn max_entries(labels: &Labels) -> usize {
     tags::parsed(labels, MAX).unwrap_or(RULES_PER_SECURITY_GROUP_MAX)
 }
 
@@ -44,7 +44,7 @@ fn show(call: &Call<'_>, list: &v1::PrefixList) -> Xml {
         prefixListName: tags::attribute(&list.labels, tags::NAME, &list.name),
         addressFamily: if list.ipv6 { "IPv6" } else { "IPv4" },
         state: tags::attribute(&list.labels, STATE, "create-complete"),
-        maxEntries: max(&list.labels).to_string(),
+        maxEntries: max_entries(&list.labels).to_string(),
         version: list.version,
         ownerId: &call.account,
         tagSet: tags::show(&list.labels),
@@ -102,6 +102,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     if entries.keys().any(|range| range.contains(':') != ipv6) {
         return Err(params.invalid("AddressFamily", "an entry has the other one"));
     }
+    // `MaxEntries` is required here, so the fallback of 0 never applies.
     check_size(call, entries.len(), 0)?;
     let labels = tags::for_new(
         call,
@@ -130,9 +131,14 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let mut list = requested(call).await?;
     let add = read_entries(call, "AddEntry")?;
     let remove = read_entries(call, "RemoveEntry")?;
+    // Only the entries that the request neither removes nor replaces count besides the added ones.
     list.entries
         .retain(|range, _| !remove.contains_key(range) && !add.contains_key(range));
-    check_size(call, list.entries.len() + add.len(), max(&list.labels))?;
+    check_size(
+        call,
+        list.entries.len() + add.len(),
+        max_entries(&list.labels),
+    )?;
     let labels = tags::attributes(&[
         (tags::NAME, params.line("PrefixListName")?),
         (MAX, params.text("MaxEntries")),

@@ -77,11 +77,11 @@ fn show(call: &Call<'_>, table: &v1::RouteTable, network: &v1::Network) -> Xml {
         .iter()
         .map(|subnet| (association_id(subnet), Some(subnet)));
     let association = |(id, subnet): (String, Option<&String>)| {
-        let own = xml! {
+        let fields = xml! {
             routeTableAssociationId: id, routeTableId: &table.id, subnetId: subnet,
             main: subnet.is_none(),
         };
-        own.and(associated())
+        fields.and(associated())
     };
     xml! {
         routeTableId: &table.id,
@@ -132,9 +132,9 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     Ok(done())
 }
 
-/// Sets a table's default route, or removes it if the gateway is empty. `exists` is whether the
-/// action expects the table to have that route already.
-async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Result<Xml> {
+/// Sets a table's default route, or removes it if the gateway is empty. `expects_route` is whether
+/// the action needs the table to have that route already, or not to have it.
+async fn set_route(call: &Call<'_>, gateway: Option<String>, expects_route: bool) -> Result<Xml> {
     let params = &call.params;
     let route_table = params.id("RouteTableId", &ROUTE_TABLE)?;
     params.allow_only(&[("DestinationCidrBlock", EVERYWHERE)])?;
@@ -143,16 +143,13 @@ async fn set_route(call: &Call<'_>, gateway: Option<String>, exists: bool) -> Re
     params.required("DestinationCidrBlock")?;
     let gateway = gateway.ok_or_else(|| params.missing("GatewayId"))?;
     let table = ROUTE_TABLE.find(tables(call).await?, &route_table, |table| &table.id)?;
-    if has_route(&table) != exists {
-        let (code, has) = if exists {
-            ("InvalidRoute.NotFound", "no")
-        } else {
-            ("RouteAlreadyExists", "a")
-        };
-        return Err(Fault::new(
-            code,
-            format!("{route_table} has {has} route to {EVERYWHERE}"),
-        ));
+    if expects_route && !has_route(&table) {
+        let text = format!("{route_table} has no route to {EVERYWHERE}");
+        return Err(Fault::new("InvalidRoute.NotFound", text));
+    }
+    if !expects_route && has_route(&table) {
+        let text = format!("{route_table} has a route to {EVERYWHERE}");
+        return Err(Fault::new("RouteAlreadyExists", text));
     }
     call.change(v1::SetDefaultRouteRequest {
         route_table,

@@ -49,6 +49,7 @@ fn is_equivalent(a: &SecurityRule, b: &SecurityRule) -> bool {
         && traffic(a) == traffic(b)
 }
 
+/// Returns the group's permissions: one for each protocol and port range, with all its peers.
 pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDirection) -> Xml {
     let mut joined: BTreeMap<_, Vec<&SecurityRule>> = BTreeMap::new();
     for rule in group
@@ -88,7 +89,7 @@ pub fn permissions(call: &Call<'_>, group: &SecurityGroup, direction: TrafficDir
 
 fn show(call: &Call<'_>, group: &SecurityGroup, rule: &SecurityRule) -> Xml {
     let peer = non_empty(&rule.group).map(|id| xml! { groupId: id, userId: &call.account });
-    brief(group, rule).and(xml! {
+    basic_fields(group, rule).and(xml! {
         securityGroupRuleArn: call.arn("security-group-rule", &rule.id),
         groupOwnerId: &call.account,
         referencedGroupInfo: peer,
@@ -96,7 +97,7 @@ fn show(call: &Call<'_>, group: &SecurityGroup, rule: &SecurityRule) -> Xml {
     })
 }
 
-fn brief(group: &SecurityGroup, rule: &SecurityRule) -> Xml {
+fn basic_fields(group: &SecurityGroup, rule: &SecurityRule) -> Xml {
     let (protocol, numbers) = traffic(rule);
     let (from, to) = numbers.unwrap_or((-1, -1));
     xml! {
@@ -126,6 +127,8 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
     let from = params.number::<i64>("FromPort")?;
     let to = params.number::<i64>("ToPort")?;
     let protocol = params.required("IpProtocol")?.to_ascii_lowercase();
+    // The API's `icmp` is the ICMP of the peer's family. The other family's has its own name, which
+    // is `icmpv4` with an IPv6 peer, and the protocol number 58 with an IPv4 peer.
     rule.protocol = match protocol.as_str() {
         "-1" | "all" => "any".to_owned(),
         "6" => "tcp".to_owned(),
@@ -136,6 +139,7 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
         "icmpv6" => "58".to_owned(),
         _ => protocol,
     };
+    // EC2 writes -1 for any number.
     let number = |name, value: Option<i64>| {
         let value = value
             .filter(|number| *number != -1)
@@ -146,6 +150,7 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
     let numbers = (number("FromPort", from)?, number("ToPort", to)?);
     match (rule.protocol.as_str(), numbers) {
         ("icmp" | "icmpv4", _) => (rule.icmp_type, rule.icmp_code) = numbers,
+        // The API has no ports for the whole range.
         ("tcp" | "udp", (Some(0), Some(65_535))) => {}
         ("tcp" | "udp", (Some(0), Some(_))) => {
             return Err(Fault::unsupported(
@@ -165,7 +170,7 @@ fn with_traffic(params: &Params<'_>, mut rule: SecurityRule) -> Result<SecurityR
 }
 
 /// Returns a rule that has only the range in `name` and a description, if the range is given.
-fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
+fn range_rule(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
     let Some(range) = params.range(name)? else {
         return Ok(None);
     };
@@ -173,11 +178,11 @@ fn range(params: &Params<'_>, name: &str) -> Result<Option<SecurityRule>> {
         cidr: range,
         ..Default::default()
     };
-    described(params, rule).map(Some)
+    with_description(params, rule).map(Some)
 }
 
-/// Like [`range`], for `PrefixListId`.
-fn listed(params: &Params<'_>, lists: &[v1::PrefixList]) -> Result<Option<SecurityRule>> {
+/// Like [`range_rule`], for `PrefixListId`.
+fn prefix_list_rule(params: &Params<'_>, lists: &[v1::PrefixList]) -> Result<Option<SecurityRule>> {
     let Some(prefix_list) = params.optional_id("PrefixListId", &PREFIX_LIST)? else {
         return Ok(None);
     };
@@ -187,17 +192,17 @@ fn listed(params: &Params<'_>, lists: &[v1::PrefixList]) -> Result<Option<Securi
         prefix_list_ipv6,
         ..Default::default()
     };
-    described(params, rule).map(Some)
+    with_description(params, rule).map(Some)
 }
 
-fn for_group(group: String) -> SecurityRule {
+fn group_rule(group: String) -> SecurityRule {
     SecurityRule {
         group,
         ..Default::default()
     }
 }
 
-fn described(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
+fn with_description(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
     let description = params.line_or_empty("Description")?;
     Ok(SecurityRule {
         description,
@@ -209,9 +214,9 @@ fn described(params: &Params<'_>, rule: SecurityRule) -> Result<SecurityRule> {
 async fn requested_rules(
     call: &Call<'_>,
     groups: &[SecurityGroup],
-    own: &SecurityGroup,
+    target: &SecurityGroup,
 ) -> Result<Vec<SecurityRule>> {
-    let by_name = |name| Ok::<_, Fault>(group::named(groups, &own.network_id, name)?.id.clone());
+    let by_name = |name| Ok::<_, Fault>(group::named(groups, &target.network_id, name)?.id.clone());
     let lists = prefix_list::lists(call).await?;
     let mut rules = Vec::new();
     // The oldest form has one permission at the top level.
@@ -221,17 +226,19 @@ async fn requested_rules(
         .into_iter()
         .chain([call.params.clone()])
     {
-        let mut peers = Vec::from_iter(range(&params, "CidrIp")?);
+        let mut peers = Vec::from_iter(range_rule(&params, "CidrIp")?);
         for (set, name) in [("IpRanges", "CidrIp"), ("Ipv6Ranges", "CidrIpv6")] {
             for peer in params.structures(set) {
-                peers.push(range(&peer, name)?.ok_or_else(|| peer.missing(name))?);
+                peers.push(range_rule(&peer, name)?.ok_or_else(|| peer.missing(name))?);
             }
         }
         for peer in params.structures("PrefixListIds") {
-            peers.push(listed(&peer, &lists)?.ok_or_else(|| peer.missing("PrefixListId"))?);
+            peers.push(
+                prefix_list_rule(&peer, &lists)?.ok_or_else(|| peer.missing("PrefixListId"))?,
+            );
         }
         if let Some(name) = params.text("SourceSecurityGroupName") {
-            peers.push(for_group(by_name(name)?));
+            peers.push(group_rule(by_name(name)?));
         }
         for peer in params.structures("Groups") {
             peer.allow_only(&[("UserId", &call.account)])?;
@@ -239,8 +246,9 @@ async fn requested_rules(
                 (Some(id), _) => id,
                 (None, name) => by_name(name.ok_or_else(|| peer.missing("GroupId"))?)?,
             };
-            peers.push(described(&peer, for_group(group))?);
+            peers.push(with_description(&peer, group_rule(group))?);
         }
+        // Each peer becomes one rule with the permission's protocol and ports.
         for mut rule in peers {
             rule.set_direction(match call.action.ends_with("Egress") {
                 true => TrafficDirection::Egress,
@@ -252,6 +260,7 @@ async fn requested_rules(
     Ok(rules)
 }
 
+/// Removes, replaces and adds rules in one mutation, and returns the changed group.
 pub async fn apply(
     call: &Call<'_>,
     group: &SecurityGroup,
@@ -288,12 +297,12 @@ fn with_id<'a>(group: &'a SecurityGroup, params: &Params<'_>) -> Result<&'a Secu
 
 pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let own = group::requested(call, &groups)?;
+    let target = group::requested(call, &groups)?;
     let labels = tags::for_new(call, &RULE, &[])?;
-    let mut add = requested_rules(call, &groups, own).await?;
+    let mut add = requested_rules(call, &groups, target).await?;
     add.iter_mut()
         .for_each(|rule| rule.labels.clone_from(&labels));
-    let group = apply(call, own, Vec::new(), Vec::new(), add.clone()).await?;
+    let group = apply(call, target, Vec::new(), Vec::new(), add.clone()).await?;
     let added = add
         .iter()
         .filter_map(|rule| find_equivalent(&group, rule).ok());
@@ -303,52 +312,53 @@ pub async fn authorize(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn revoke(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let own = group::requested(call, &groups)?;
+    let target = group::requested(call, &groups)?;
     let mut remove = call.params.ids("SecurityGroupRuleId", &RULE)?;
-    for rule in requested_rules(call, &groups, own).await? {
-        remove.push(find_equivalent(own, &rule)?.id.clone());
+    for rule in requested_rules(call, &groups, target).await? {
+        remove.push(find_equivalent(target, &rule)?.id.clone());
     }
-    let revoked = own.rules.iter().filter(|rule| remove.contains(&rule.id));
-    let revoked = list(
-        revoked
-            .map(|rule| brief(own, rule).and(xml! { referencedGroupId: non_empty(&rule.group) })),
-    );
-    apply(call, own, remove, Vec::new(), Vec::new()).await?;
+    let revoked = target.rules.iter().filter(|rule| remove.contains(&rule.id));
+    let revoked = list(revoked.map(|rule| {
+        basic_fields(target, rule).and(xml! { referencedGroupId: non_empty(&rule.group) })
+    }));
+    apply(call, target, remove, Vec::new(), Vec::new()).await?;
     Ok(done().and(xml! { revokedSecurityGroupRuleSet: revoked }))
 }
 
-/// Changes the descriptions of rules.
-pub async fn describe(call: &Call<'_>) -> Result<Xml> {
+pub async fn update_descriptions(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let own = group::requested(call, &groups)?;
+    let target = group::requested(call, &groups)?;
     let mut replace = Vec::new();
-    for rule in requested_rules(call, &groups, own).await? {
-        let id = find_equivalent(own, &rule)?.id.clone();
+    for rule in requested_rules(call, &groups, target).await? {
+        let id = find_equivalent(target, &rule)?.id.clone();
         replace.push(SecurityRule { id, ..rule });
     }
     for params in call.params.structures("SecurityGroupRuleDescription") {
-        replace.push(described(&params, with_id(own, &params)?.clone())?);
+        replace.push(with_description(
+            &params,
+            with_id(target, &params)?.clone(),
+        )?);
     }
-    apply(call, own, Vec::new(), replace, Vec::new()).await?;
+    apply(call, target, Vec::new(), replace, Vec::new()).await?;
     Ok(done())
 }
 
 pub async fn modify(call: &Call<'_>) -> Result<Xml> {
     let groups = group::groups(call).await?;
-    let own = group::requested(call, &groups)?;
+    let target = group::requested(call, &groups)?;
     let mut replace = Vec::new();
     let lists = prefix_list::lists(call).await?;
     for update in call.params.structures("SecurityGroupRule") {
-        let before = with_id(own, &update)?;
+        let before = with_id(target, &update)?;
         let params = update.below("SecurityGroupRule");
         let group = params.optional_id("ReferencedGroupId", &GROUP)?;
         let group = group
-            .map(|id| described(&params, for_group(id)))
+            .map(|id| with_description(&params, group_rule(id)))
             .transpose()?;
         let mut peers = [
-            range(&params, "CidrIpv4")?,
-            range(&params, "CidrIpv6")?,
-            listed(&params, &lists)?,
+            range_rule(&params, "CidrIpv4")?,
+            range_rule(&params, "CidrIpv6")?,
+            prefix_list_rule(&params, &lists)?,
             group,
         ]
         .into_iter()
@@ -363,6 +373,6 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
         };
         replace.push(with_traffic(&params, rule)?);
     }
-    apply(call, own, Vec::new(), replace, Vec::new()).await?;
+    apply(call, target, Vec::new(), replace, Vec::new()).await?;
     Ok(done())
 }

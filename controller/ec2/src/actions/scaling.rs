@@ -87,6 +87,7 @@ fn unpropagated(key: &str) -> String {
     )
 }
 
+/// Adds the tags to a group's labels, and marks those that its members must not get.
 fn set_tags(tags: &[Params<'_>], group: &str, labels: &mut Labels) -> Result<()> {
     labels.extend(tags::pairs(tags)?);
     for tag in tags {
@@ -152,6 +153,8 @@ async fn read_settings(
 ) -> Result<v1::UpdateScalingGroupRequest> {
     let params = &call.params;
     params.allow_only(FIXED)?;
+
+    // Record the grace period and the launch template as the client gave them.
     let grace = params.number::<u32>("HealthCheckGracePeriod")?;
     let mut labels =
         tags::attributes(&[(GRACE, grace.map(|seconds| seconds.to_string()).as_deref())]);
@@ -165,6 +168,8 @@ async fn read_settings(
             (STALE, Some("")),
         ]));
     }
+
+    // The places are subnets if there are any, and otherwise zones.
     let zones = Zones::load(call).await?;
     let zone_names = params.list("AvailabilityZones.member");
     let subnet_ids = params.text("VPCZoneIdentifier");
@@ -190,11 +195,15 @@ async fn read_settings(
     let places = places?;
     let desired = params.number("DesiredCapacity")?;
     call.check_all_read()?;
-    labels.extend((!places.is_empty()).then(|| (ZONES.to_owned(), given_zones)));
+
+    // The members' template is built from the labels, so these are updated first.
+    if !places.is_empty() {
+        labels.insert(ZONES.to_owned(), given_zones);
+    }
     group.labels.extend(labels.clone());
     let mut request = v1::UpdateScalingGroupRequest::default();
     if source.is_some() || !places.is_empty() {
-        request = rebuilt(call, group).await?;
+        request = template_update(call, group).await?;
     }
     if !places.is_empty() {
         request.places = places;
@@ -209,12 +218,15 @@ async fn read_settings(
 }
 
 /// Returns the update that builds the group's template again, and keeps its places.
-async fn rebuilt(call: &Call<'_>, group: &ScalingGroup) -> Result<v1::UpdateScalingGroupRequest> {
-    let places = match group
+async fn template_update(
+    call: &Call<'_>,
+    group: &ScalingGroup,
+) -> Result<v1::UpdateScalingGroupRequest> {
+    let has_zones = group
         .labels
         .get(ZONES)
-        .is_some_and(|names| !names.is_empty())
-    {
+        .is_some_and(|names| !names.is_empty());
+    let places = match has_zones {
         true => group
             .template
             .iter()
@@ -238,10 +250,9 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
         name: given_name.to_owned(),
         ..Default::default()
     };
-    if Name::new(given_name).is_err()
-        || given_name.len() > NAME_BYTES_MAX
-        || digits(given_name).len() == crate::id::ID_DIGITS
-    {
+    // A name that the API would refuse or take for an id is replaced, and is kept in a label.
+    let looks_like_id = digits(given_name).len() == crate::id::ID_DIGITS;
+    if Name::new(given_name).is_err() || given_name.len() > NAME_BYTES_MAX || looks_like_id {
         let general = native_name(given_name, "group").to_ascii_lowercase();
         let (stem, hash) = general.split_once('.').unwrap_or_default();
         group.name = format!("g-{stem:.40}-{hash}");
@@ -298,20 +309,21 @@ pub async fn update(call: &Call<'_>) -> Result<Xml> {
 pub async fn follow(call: &Call<'_>, template: &v1::LaunchTemplate) -> Result<Vec<Fault>> {
     let mut faults = Vec::new();
     for group in groups(call).await? {
-        if group.labels.get(TEMPLATE) != Some(&template.id)
-            || tags::parsed::<u32>(&group.labels, VERSION).is_some()
-        {
+        let uses_template = group.labels.get(TEMPLATE) == Some(&template.id);
+        let has_fixed_version = tags::parsed::<u32>(&group.labels, VERSION).is_some();
+        if !uses_template || has_fixed_version {
             continue;
         }
         let labels = tags::attributes(&[(STALE, Some(""))]);
         let update = async {
             call.change(v1::UpdateScalingGroupRequest {
                 labels,
-                ..rebuilt(call, &group).await?
+                ..template_update(call, &group).await?
             })
             .await
         };
         match update.await {
+            // A refusal is recorded in the group's label. A server error fails the whole request.
             Err(mut fault) if fault.status() < 500 => {
                 fault.message = format!(
                     "Group {:.60} keeps its version: {:.160}",
@@ -345,9 +357,11 @@ pub async fn tag(call: &Call<'_>) -> Result<Xml> {
                 .retain(|label, _| label != key && *label != unpropagated(key));
         }
     }
+    // Members get the tags through the template, so it is built again.
     if group.labels.contains_key(TEMPLATE) {
-        call.change(rebuilt(call, &group).await?).await?;
+        call.change(template_update(call, &group).await?).await?;
     }
+    // Only the labels that were removed or changed are sent.
     let remove = before
         .keys()
         .filter(|label| !group.labels.contains_key(*label))

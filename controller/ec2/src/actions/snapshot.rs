@@ -32,6 +32,7 @@ fn common(call: &Call<'_>, id: &str, source: &str, labels: &Labels) -> Xml {
 }
 
 fn unfinished(call: &Call<'_>, operation: &v1::Operation, labels: &Labels) -> Xml {
+    // The progress stays below 100% until the backup exists.
     let percent = operation.done_bytes.saturating_mul(99) / operation.total_bytes.max(1);
     common(call, &operation.id, &operation.resource_id, labels).and(xml! {
         status: if operation.state() == OperationState::Failed { "error" } else { "pending" },
@@ -50,19 +51,20 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     // In this order, a backup that finishes meanwhile is in at least one of the lists.
     let operations = call.read_all(v1::ListOperationsRequest::default()).await?;
     let backups = call.read_all(v1::ListBackupsRequest::default()).await?;
-    let is_named = !call.params.list("SnapshotId").is_empty();
+    let is_by_id = !call.params.list("SnapshotId").is_empty();
     let mut items = Vec::new();
     for operation in operations
         .iter()
         .filter(|operation| operation.kind() == OperationKind::Backup)
     {
+        // A backup has the digits of the operation that made it.
+        let has_backup = backups
+            .iter()
+            .any(|backup| digits(&backup.id) == digits(&operation.id));
+        if has_backup {
+            continue;
+        }
         let labels = match operation.state() {
-            _ if backups
-                .iter()
-                .any(|backup| digits(&backup.id) == digits(&operation.id)) =>
-            {
-                continue;
-            }
             OperationState::Running => {
                 let id = SNAPSHOT.parse(&SNAPSHOT.ec2_id(&operation.id))?;
                 match tag::get(call, (SNAPSHOT.native, &id)).await {
@@ -71,7 +73,7 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
                 }
             }
             // A failed snapshot cannot be deleted, so it is shown only to requests by id.
-            OperationState::Failed if is_named => Labels::new(),
+            OperationState::Failed if is_by_id => Labels::new(),
             _ => continue,
         };
         let size_gib = match volume::find(call, &VOLUME.ec2_id(&operation.resource_id)).await {
@@ -118,6 +120,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     Ok(unfinished(call, &started, &labels).and(xml! { volumeSize: size_gib }))
 }
 
+/// Cancels a snapshot that is still being taken, or deletes its backup.
 pub async fn delete(call: &Call<'_>) -> Result<Xml> {
     let backup = call.params.id("SnapshotId", &SNAPSHOT)?;
     let operation = format!("op-{}", digits(&backup));
@@ -137,6 +140,7 @@ pub async fn delete(call: &Call<'_>) -> Result<Xml> {
                 ..Default::default()
             })
             .await?;
+        // There is a backup to delete only if the operation succeeded before the cancellation.
         if ended.state() != OperationState::Succeeded {
             return Ok(done());
         }

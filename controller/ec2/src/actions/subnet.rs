@@ -82,6 +82,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
             ..Default::default()
         })
         .await;
+    // The API has one error for a bad range, but EC2 distinguishes one that overlaps a subnet.
     if result.as_ref().is_err_and(|fault| fault.is("cidr")) {
         let range = |text: &str| text.parse::<Ipv4Prefix>().ok();
         let overlaps = |subnet: &v1::Subnet| {
@@ -131,6 +132,7 @@ pub async fn modify(call: &Call<'_>) -> Result<Xml> {
             .await
         }
         None => {
+            // Nothing changes, and the read only checks that the subnet exists.
             call.read(v1::GetSubnetRequest {
                 subnet,
                 ..Default::default()

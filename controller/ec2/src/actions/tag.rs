@@ -52,6 +52,7 @@ pub async fn set_attribute(
     set(call, target, tags::attributes(&[(key, value)]), Vec::new()).await
 }
 
+/// Returns the API's kind and id for each `ResourceId`. A volume may be an instance's root disk.
 async fn targets(call: &Call<'_>) -> Result<Vec<(&'static str, String)>> {
     let mut targets = Vec::new();
     for id in call.params.list("ResourceId") {
@@ -129,8 +130,9 @@ fn is_wanted(call: &Call<'_>, kind: &Kind) -> bool {
     })
 }
 
+/// Collects the tags from the lists of all kinds that have any.
 pub async fn describe_all<'a>(call: &'a Call<'a>) -> Result<Vec<Xml>> {
-    // The other lists must not see parameters that are meant for them.
+    // Unknown parameters are refused first, because one of those lists might read them as its own.
     call.check_all_read()?;
     let mut tags = Vec::new();
     for action in ACTIONS {
@@ -152,8 +154,8 @@ pub async fn describe_all<'a>(call: &'a Call<'a>) -> Result<Vec<Xml>> {
             let id = item.get(listing.key);
             tags.extend(item.get("tagSet").items().iter().map(|tag| {
                 let key = format!("{} {}", id.text(), tag.get("key").text());
-                let own = xml! { resourceId: id.clone(), resourceType: kind.name, _key: key };
-                own.and(tag.clone())
+                let resource = xml! { resourceId: id.clone(), resourceType: kind.name, _key: key };
+                resource.and(tag.clone())
             }));
         }
     }

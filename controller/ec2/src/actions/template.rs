@@ -81,6 +81,7 @@ fn no_version(text: &str) -> Fault {
     )
 }
 
+/// Returns the version number that a text stands for.
 fn number(template: &LaunchTemplate, text: &str) -> Result<u32> {
     match text {
         "$Default" => Ok(template.default_version),
@@ -94,7 +95,7 @@ fn number(template: &LaunchTemplate, text: &str) -> Result<u32> {
 }
 
 /// Returns the version with this number, or all versions if it is 0.
-async fn stored(
+async fn read_versions(
     call: &Call<'_>,
     template: &LaunchTemplate,
     number: u32,
@@ -113,7 +114,7 @@ async fn version(
     text: Option<&str>,
 ) -> Result<v1::LaunchTemplateVersion> {
     let text = text.unwrap_or("$Default");
-    stored(call, template, number(template, text)?)
+    read_versions(call, template, number(template, text)?)
         .await?
         .pop()
         .ok_or_else(|| no_version(text))
@@ -136,37 +137,35 @@ pub async fn data(
     Ok((version.parameters, labels))
 }
 
-/// Returns `base` with the parameters of `over`. A list of `over` replaces the whole list of
-/// `base`, or is appended to it if its name is in `joined`.
-pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
+/// Returns `base` with the parameters of `overrides`. A list of `overrides` replaces the whole list
+/// of `base`, or is appended to it if its name is in `appended_lists`.
+pub fn merged(mut base: Values, overrides: Values, appended_lists: &[&str]) -> Values {
     if base.is_empty() {
-        return over;
+        return overrides;
     }
     let mut new = Values::new();
     // An item for a device that `base` maps changes that mapping's fields.
-    let same_device = |base: &Values, head: &str, index: u16| {
-        let device = over.get(&format!("{head}.{index}.DeviceName"))?;
+    let item_with_same_device = |base: &Values, list_name: &str, index: u16| {
+        let device = overrides.get(&format!("{list_name}.{index}.DeviceName"))?;
         base.iter()
             .filter(|(_, value)| *value == device)
             .find_map(|(name, _)| name.strip_suffix(".DeviceName"))
             .map(str::to_owned)
     };
-    for (name, value) in over.clone() {
-        let mut parts = name.splitn(3, '.');
-        let head = parts.next().unwrap_or_default();
-        let index = parts.next().and_then(|part| part.parse::<u16>().ok());
-        match index {
-            Some(index) if joined.contains(&head) => {
-                // A new item gets an index above any that a request can have.
-                let item = same_device(&base, head, index)
-                    .unwrap_or_else(|| format!("{head}.1{index:05}"));
-                new.insert(
-                    format!("{item}.{}", parts.next().unwrap_or_default()),
-                    value,
-                );
+    for (name, value) in overrides.clone() {
+        // The name of a list's parameter is `LIST.INDEX.FIELD`, where `FIELD` may contain dots.
+        let (list_name, rest) = name.split_once('.').unwrap_or((name.as_str(), ""));
+        let (index, field) = rest.split_once('.').unwrap_or((rest, ""));
+        match index.parse::<u16>().ok() {
+            Some(index) if appended_lists.contains(&list_name) => {
+                // A new item gets the index 100000 + `index`, above any that a request can have.
+                let item = item_with_same_device(&base, list_name, index)
+                    .unwrap_or_else(|| format!("{list_name}.1{index:05}"));
+                new.insert(format!("{item}.{field}"), value);
                 continue;
             }
-            Some(_) => base.retain(|name, _| name.split('.').next() != Some(head)),
+            Some(_) => base.retain(|name, _| name.split('.').next() != Some(list_name)),
+            // An empty parameter counts as omitted.
             None if value.is_empty() => continue,
             None => {}
         }
@@ -178,12 +177,13 @@ pub fn merged(mut base: Values, over: Values, joined: &[&str]) -> Values {
 
 /// Nests parameters by the parts of their names, as the response has them.
 fn tree(values: Vec<(&str, &String)>, depth: usize) -> Xml {
+    // Group the parameters by the first part of their names. Indices sort as numbers.
     let mut children = BTreeMap::<_, Vec<_>>::new();
-    let mut own = Xml::Absent;
+    let mut leaf = Xml::Absent;
     for (name, value) in values {
         let (head, rest) = name.split_once('.').unwrap_or((name, ""));
         if name.is_empty() {
-            own = value.into();
+            leaf = value.into();
         } else if depth < DEPTH_MAX {
             children
                 .entry((head.parse::<u32>().ok(), head))
@@ -192,23 +192,26 @@ fn tree(values: Vec<(&str, &String)>, depth: usize) -> Xml {
         }
     }
     if children.is_empty() {
-        return own;
+        return leaf;
     }
     if children.keys().all(|(index, _)| index.is_some()) {
         return list(children.into_values().map(|item| tree(item, depth + 1)));
     }
+    // A response's names start in lower case, and those of lists end in `Set`. A name that is not
+    // a plain capitalized word is left out, because element names are not escaped.
     let field = |((_, name), below): ((_, &str), _)| {
         let (first, rest) = name.split_at_checked(1)?;
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric())
             && first.bytes().all(|byte| byte.is_ascii_uppercase());
-        let own = first.to_ascii_lowercase() + rest;
+        let element = first.to_ascii_lowercase() + rest;
         is_plain.then(|| match tree(below, depth + 1) {
+            // The groups of a network interface have a form of their own.
             Xml::List(ids) if depth > 0 && name == "SecurityGroupId" => (
                 "groupSet".to_owned(),
                 Xml::Fields(ids.into_iter().map(|id| ("groupId", id)).collect()),
             ),
-            items @ Xml::List(_) => (own + "Set", items),
-            other => (own, other),
+            items @ Xml::List(_) => (element + "Set", items),
+            other => (element, other),
         })
     };
     Xml::Named(children.into_iter().filter_map(field).collect())
@@ -265,7 +268,7 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
 }
 
 /// Returns the versions that the request lists, or all if it lists none.
-async fn listed(
+async fn requested_versions(
     call: &Call<'_>,
     template: &LaunchTemplate,
 ) -> Result<Vec<v1::LaunchTemplateVersion>> {
@@ -279,7 +282,7 @@ async fn listed(
         &[only] => only,
         _ => 0,
     };
-    let mut versions = stored(call, template, only_number).await?;
+    let mut versions = read_versions(call, template, only_number).await?;
     versions.retain(|version| wanted.is_empty() || wanted.contains(&version.number));
     match wanted
         .iter()
@@ -306,7 +309,7 @@ pub async fn versions(call: &Call<'_>) -> Result<Vec<Xml>> {
     params.allow_only(&[("ResolveAlias", "false")])?;
     let range = params.number("MinVersion")?.unwrap_or(0)
         ..=params.number("MaxVersion")?.unwrap_or(u32::MAX);
-    Ok(listed(call, &template)
+    Ok(requested_versions(call, &template)
         .await?
         .iter()
         .filter(|version| range.contains(&version.number))
@@ -314,6 +317,7 @@ pub async fn versions(call: &Call<'_>) -> Result<Vec<Xml>> {
         .collect())
 }
 
+/// Returns `base` with the request's parameters as a version, if they would be a valid launch.
 fn new_version(call: &Call<'_>, base: Values) -> Result<Option<v1::LaunchTemplateVersion>> {
     let parameters = merged(base, call.params.below("LaunchTemplateData").rest(), &[]);
     launch::read(&Form::from_values(parameters.clone()))?;
@@ -397,16 +401,17 @@ pub async fn delete_versions(call: &Call<'_>) -> Result<Xml> {
         return Err(call.params.missing("LaunchTemplateVersion"));
     }
     let remove = Vec::from_iter(
-        listed(call, &template)
+        requested_versions(call, &template)
             .await?
             .iter()
             .map(|version| version.number),
     );
-    let own = xml! { launchTemplateId: &template.id, launchTemplateName: name(&template) };
-    let gone = list(
+    let template_fields =
+        xml! { launchTemplateId: &template.id, launchTemplateName: name(&template) };
+    let deleted = list(
         remove
             .iter()
-            .map(|number| own.clone().and(xml! { versionNumber: *number })),
+            .map(|number| template_fields.clone().and(xml! { versionNumber: *number })),
     );
     let request = v1::UpdateLaunchTemplateRequest {
         launch_template: template.id,
@@ -415,7 +420,7 @@ pub async fn delete_versions(call: &Call<'_>) -> Result<Xml> {
     };
     update(call, request).await?;
     Ok(xml! {
-        successfullyDeletedLaunchTemplateVersionSet: gone,
+        successfullyDeletedLaunchTemplateVersionSet: deleted,
         unsuccessfullyDeletedLaunchTemplateVersionSet: EMPTY,
     })
 }

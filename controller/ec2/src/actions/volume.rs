@@ -55,6 +55,7 @@ pub async fn volumes(call: &Call<'_>) -> Result<Vec<v1::Volume>> {
     call.read_all(v1::ListVolumesRequest::default()).await
 }
 
+/// Returns the volume with this id, or else the own disk of the instance that has its digits.
 pub async fn find(call: &Call<'_>, id: &str) -> Result<Disk> {
     match call
         .read(v1::GetVolumeRequest {
@@ -87,6 +88,7 @@ async fn requested(call: &Call<'_>, code: &'static str) -> Result<v1::Volume> {
     }
 }
 
+/// Reads the volume type, and refuses encryption.
 pub fn kind<'a>(params: &Params<'a>) -> Result<Option<&'a str>> {
     if params.is_true("Encrypted")? {
         return Err(Fault::unsupported(
@@ -145,7 +147,7 @@ fn show(disk: &Disk, zones: &Zones) -> Xml {
         Disk::Root(instance) => zones.show(&instance.labels, &instance.zone),
         Disk::Volume(volume) => zones.show(&volume.labels, &volume.zone),
     };
-    let (labels, own) = match disk {
+    let (labels, fields) = match disk {
         Disk::Root(instance) => (
             &instance.root_disk_labels,
             xml! {
@@ -178,7 +180,7 @@ fn show(disk: &Disk, zones: &Zones) -> Xml {
             },
         ),
     };
-    own.and(zone).and(xml! {
+    fields.and(zone).and(xml! {
         volumeType: tags::attribute(labels, KIND, "gp3"),
         snapshotId: tags::attribute(labels, SOURCE, ""),
         encrypted: false,
@@ -193,13 +195,15 @@ pub async fn describe_all(call: &Call<'_>) -> Result<Vec<Xml>> {
     let ids = call.params.ids("VolumeId", &VOLUME)?;
     let mut instances =
         instance::including(call, ids.iter().map(|id| INSTANCE.ec2_id(id)).collect()).await?;
-    let booted: Vec<_> = volumes
+    // An instance that boots from a volume has no disk of its own.
+    let booted_from_volume: Vec<_> = volumes
         .iter()
         .filter(|volume| volume.is_root)
         .map(|volume| &volume.instance_id)
         .collect();
-    instances
-        .retain(|instance| !instance::is_terminated(instance) && !booted.contains(&&instance.id));
+    instances.retain(|instance| {
+        !instance::is_terminated(instance) && !booted_from_volume.contains(&&instance.id)
+    });
     let roots = instances
         .into_iter()
         .map(|instance| Disk::Root(Box::new(instance)));
@@ -282,9 +286,9 @@ pub async fn attach(call: &Call<'_>) -> Result<Xml> {
         .into_iter()
         .filter(|other| other.instance_id == instance && other.id != volume);
     let root = root_device(&instance::get(call, instance.clone()).await?);
-    if device == root
-        || others.any(|other| other.labels.get(DEVICE).is_some_and(|name| name == device))
-    {
+    let has_device =
+        |other: v1::Volume| other.labels.get(DEVICE).is_some_and(|name| name == device);
+    if device == root || others.any(has_device) {
         return Err(params.invalid("Device", "the instance has a volume of this name"));
     }
     let attached = call

@@ -30,7 +30,7 @@ pub const ENDPOINTS: Listing = Listing {
 
 const HOSTNAMES: &str = "aws:dns-hostnames";
 
-/// Terraform asks for these before it waits for a subnet or a VPC that is still in use.
+/// Returns no endpoints. Terraform lists them before it waits for a subnet or a VPC that is in use.
 pub async fn endpoints(call: &Call<'_>) -> Result<Vec<Xml>> {
     // The API checks the caller's role.
     networks(call).await.map(|_| Vec::new())
@@ -49,7 +49,7 @@ pub async fn default(call: &Call<'_>) -> Result<String> {
     Ok(get(call, "default".to_owned()).await?.id)
 }
 
-/// A network with a first subnet has no range of its own, so each subnet counts as one.
+/// Returns the network's range, or those of its subnets if it has no range of its own.
 pub fn ranges(network: &v1::Network) -> Vec<&String> {
     match network.cidr.as_str() {
         "" => network.subnets.iter().map(|subnet| &subnet.cidr).collect(),
@@ -107,6 +107,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
     ])?;
     let name = call.name("vpc");
     let cidr = range(call)?;
+    // The API refuses a length outside /16 to /28 itself, which gives `InvalidVpc.Range`.
     if cidr
         .parse::<nube_types::net::Ipv4Prefix>()
         .is_ok_and(|range| !range.address().is_private() && (16..=28).contains(&range.length()))
@@ -133,6 +134,7 @@ pub async fn create(call: &Call<'_>) -> Result<Xml> {
 
 pub async fn attribute(call: &Call<'_>) -> Result<Xml> {
     let network = get(call, call.params.id("VpcId", &VPC)?).await?;
+    // Without the label, it is true only for a network without a range, which EC2 did not create.
     let hostnames = tags::attribute(
         &network.labels,
         HOSTNAMES,

@@ -75,6 +75,7 @@ async fn instances(
     })))
 }
 
+/// Returns the group's zones and subnets. A group that names neither shows all listed zones.
 fn places(group: &ScalingGroup, zones: &Zones, networks: &[v1::Network]) -> Xml {
     if let Some(given) = group.labels.get(ZONES).filter(|names| !names.is_empty()) {
         let names = given.split(',').map(str::to_owned);
@@ -154,6 +155,7 @@ pub async fn describe(call: &Call<'_>) -> Result<Xml> {
     let mut descriptions = Vec::new();
     for group in &groups {
         match instances(call, group, &zones, &all_instances).await {
+            // The group was deleted after it was listed.
             Err(fault) if fault.is("NOT_FOUND") => {}
             result => descriptions.push(
                 show(call, group)
