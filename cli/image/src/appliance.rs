@@ -16,6 +16,8 @@ use crate::unpack;
 use crate::workspace::Workspace;
 
 const DESCRIPTOR_BYTES_MAX: usize = 1 << 20;
+/// An error lists at most this many file names.
+const LISTED_FILES_MAX: usize = 10;
 /// The descriptors in the order of preference, because an exported VM's folder may hold several.
 const DESCRIPTORS: [(&str, Descriptor); 3] = [
     (".ovf", Descriptor::Ovf),
@@ -26,7 +28,7 @@ const DESCRIPTORS: [(&str, Descriptor); 3] = [
 const INCUS_DISK: &str = "rootfs.img";
 const INCUS_BACKUP_DISK: &str = "backup/virtual-machine.img";
 
-/// The one file to import, and its VM if something describes it.
+/// Returns the one file to import, and its VM's settings if a descriptor or metadata states them.
 pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Machine>)> {
     // A backup has links among its other files, which `names` refuses.
     if files.has(INCUS_BACKUP_DISK) {
@@ -40,6 +42,7 @@ pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Mac
             (disk, Some(machine))
         }
         None => {
+            // Without a descriptor, try a Vagrant box's first disk, then Incus's disk.
             let first = vagrant.as_ref().and_then(|vagrant| vagrant.disks.first());
             let listed = first.map(|disk| &*disk.path).into_iter();
             match listed.chain([INCUS_DISK]).find(|name| files.has(name)) {
@@ -57,6 +60,7 @@ pub fn find(work: &Workspace<'_>, files: &Container) -> Result<(Part, Option<Mac
     Ok((disk, machine))
 }
 
+/// Returns the name and kind of the preferred descriptor. Two of that kind are an error.
 fn descriptor<'a>(files: &Container, names: &'a [String]) -> Result<Option<(&'a str, Descriptor)>> {
     for (ending, kind) in DESCRIPTORS {
         let has_ending = |name: &&String| name.to_ascii_lowercase().ends_with(ending);
@@ -69,7 +73,7 @@ fn descriptor<'a>(files: &Container, names: &'a [String]) -> Result<Option<(&'a 
     Ok(None)
 }
 
-/// The boot disk that the descriptor `name` refers to.
+/// Returns the boot disk and the VM settings that the descriptor `name` refers to.
 pub fn described(
     work: &Workspace<'_>,
     files: &Container,
@@ -113,7 +117,13 @@ fn sibling(files: &Container, descriptor: &Part, name: &str, reference: &str) ->
     };
     match is_plain && files.has(&path) {
         true => Ok(path),
-        false => Err(Refused::NotBeside(reference.chars().take(200).collect())).in_file(descriptor),
+        false => Err(Refused::NotBeside(
+            reference
+                .chars()
+                .take(crate::archive::QUOTED_NAME_LEN_MAX)
+                .collect(),
+        ))
+        .in_file(descriptor),
     }
 }
 
@@ -131,7 +141,7 @@ fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Resu
             _ => {}
         }
     }
-    // The other files are then its extents.
+    // If there is a VMDK descriptor, the other files are its extents.
     let candidates = if descriptors.is_empty() {
         images
     } else {
@@ -144,7 +154,7 @@ fn only_image(work: &Workspace<'_>, files: &Container, names: &[String]) -> Resu
             let hint = "import the other file of the export: .squashfs, .qcow2 or rootfs.tar.xz";
             Err(Error::failed(text).hint(hint))
         }
-        // Its own error is the most useful, and --format may identify it.
+        // The only file is passed on: its own error is the most useful, and --format may help.
         ([], [name]) => files.file(work, name),
         ([], _) => {
             let hint = match files {
@@ -173,17 +183,23 @@ fn needs_kernel_options(files: &Container, kernel: &str, others: &[&String]) -> 
     let error = Error::failed(format!(
         "{files} holds the kernel `{kernel}`, and these files"
     ));
-    let error = others.iter().take(10).fold(error, Error::detail);
+    let error = others
+        .iter()
+        .take(LISTED_FILES_MAX)
+        .fold(error, Error::detail);
     error.hint("import the disk by its own path, with --kernel FILE and --initrd FILE")
 }
 
 fn ambiguous(files: &Container, names: &[&String]) -> Error {
     let error = Error::failed(format!("{files} holds {} images", names.len()));
-    let error = names.iter().take(10).fold(error, Error::detail);
+    let error = names
+        .iter()
+        .take(LISTED_FILES_MAX)
+        .fold(error, Error::detail);
     error.hint("import one of them by its own path; unpack an archive first")
 }
 
-/// The first of the two files of a split Incus or LXD image.
+/// Returns whether this is the metadata file of a split Incus or LXD image.
 fn is_incus_metadata(name: &str) -> bool {
     let mut starts = ["meta-", "meta.", "incus.tar", "lxd.tar"].iter();
     name.contains(".tar") && starts.any(|start| name.starts_with(start))
@@ -220,6 +236,7 @@ struct VagrantDisk {
     path: String,
 }
 
+/// Reads a Vagrant box's metadata, and drops the disks that are hidden or in another folder.
 fn vagrant(work: &Workspace<'_>, files: &Container) -> Result<Option<Vagrant>> {
     if !files.has("metadata.json") {
         return Ok(None);
@@ -237,6 +254,7 @@ fn vagrant(work: &Workspace<'_>, files: &Container) -> Result<Option<Vagrant>> {
 }
 
 impl Vagrant {
+    /// Adds the box's settings to `machine`. A descriptor's size and architecture take precedence.
     fn apply(self, machine: &mut Machine) {
         let size = &self.virtual_size;
         let gib = size.as_u64().or_else(|| size.as_str()?.parse().ok());

@@ -14,6 +14,8 @@ use crate::workspace::unreadable;
 
 /// Linux's PATH_MAX.
 pub const PATH_BYTES_MAX: usize = 4096;
+/// An error quotes at most this much of an untrusted name.
+pub const QUOTED_NAME_LEN_MAX: usize = 200;
 const BLOCK_BYTES: u64 = 512;
 
 pub struct Member<'a, R: Read> {
@@ -24,10 +26,11 @@ pub struct Member<'a, R: Read> {
 }
 
 impl<R: Read> Member<'_, R> {
+    /// Returns the value of a PAX record. If the key is repeated, the last one counts.
     pub fn pax(&self, key: &str) -> Option<&[u8]> {
         let mut records = self.records.iter();
-        let record = records.rfind(|(found, _)| found == key)?;
-        Some(&record.1)
+        let (_, value) = records.rfind(|(record_key, _)| record_key == key)?;
+        Some(value)
     }
 }
 
@@ -44,9 +47,9 @@ pub fn each_member(
     archive: &Part,
     mut visit: impl FnMut(&mut Member<'_, Stream<Reader>>) -> Result<()>,
 ) -> Result<bool> {
-    let cut = || Error::refused(archive, &Refused::Cut("a member of the archive"));
-    // The library's messages quote raw header bytes, and have no kinds.
-    let broken = |error: io::Error| match error.to_string() {
+    let truncated = || Error::refused(archive, &Refused::Cut("a member of the archive"));
+    // The tar library's errors have no kinds and quote raw header bytes, so they are replaced.
+    let translate_error = |error: io::Error| match error.to_string() {
         text if text.contains("checksum") || text.contains("cksum") => {
             let refused = Refused::Archive("the checksum of a member is wrong");
             Error::refused(archive, &refused).hint(crate::error::COPY_AGAIN)
@@ -55,22 +58,22 @@ pub fn each_member(
             .iter()
             .any(|phrase| text.contains(phrase)) =>
         {
-            cut()
+            truncated()
         }
         _ => unreadable(archive, &error),
     };
     let (stream, records) = Stream::of_file(archive.reader());
     let mut tar = Archive::new(stream);
     let mut end = 0;
-    for entry in records.bound(tar.entries_with_seek().map_err(broken)?) {
-        let entry = entry.map_err(broken)?;
+    for entry in records.bound(tar.entries_with_seek().map_err(translate_error)?) {
+        let entry = entry.map_err(translate_error)?;
         let len = match entry.header().entry_type() {
-            EntryType::GNUSparse => entry.header().entry_size().map_err(broken)?,
+            EntryType::GNUSparse => entry.header().entry_size().map_err(translate_error)?,
             _ => entry.size(),
         };
         // The entry's own position would be wrong: for a sparse file, it is that of its map.
         let at = records.position();
-        let data = archive.slice(at, len).ok_or_else(cut)?;
+        let data = archive.slice(at, len).ok_or_else(truncated)?;
         end = (at + len).next_multiple_of(BLOCK_BYTES);
         if !entry.header().entry_type().is_pax_global_extensions() {
             let records = records.pax();
@@ -95,7 +98,8 @@ pub fn normalize(path: &[u8]) -> Option<Vec<u8>> {
 
 /// As [`normalize`], with an error that names the archive.
 pub fn path_in(archive: impl std::fmt::Display, path: &[u8]) -> Result<Vec<u8>> {
-    let shown = || String::from_utf8_lossy(&path[..path.len().min(200)]).into_owned();
+    let shown =
+        || String::from_utf8_lossy(&path[..path.len().min(QUOTED_NAME_LEN_MAX)]).into_owned();
     let path = normalize(path).ok_or_else(|| Refused::MemberName(shown()));
     path.in_file(archive)
 }
@@ -114,7 +118,7 @@ pub fn copy(
     };
     let attributes = records.iter().filter(|(key, _)| is_attribute(key));
     to.append_pax_extensions(attributes.map(|(key, value)| (key.as_str(), &value[..])))?;
-    // The library does not clear it when the new path is short.
+    // The library leaves the old path's prefix field in place when the new path is short.
     if let Some(ustar) = header.as_ustar_mut() {
         ustar.prefix.fill(0);
     }

@@ -47,20 +47,22 @@ impl Scratch {
 }
 
 /// How long a download is kept for another attempt.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
+const DOWNLOAD_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Removes the leftovers of killed processes, and expired downloads.
 fn sweep(cache: &Path) {
     for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
+        // Scratch and layer directories are removed only if no process holds their lock.
         let is_scratch = entry.file_name().to_string_lossy().starts_with(SCRATCH);
         let path = entry.path();
         let written = entry.metadata().and_then(|file| file.modified());
-        let is_old = written.is_ok_and(|at| at.elapsed().is_ok_and(|passed| passed > KEPT));
+        let is_expired =
+            written.is_ok_and(|at| at.elapsed().is_ok_and(|passed| passed > DOWNLOAD_LIFETIME));
         let suffix = path.extension().and_then(|suffix| suffix.to_str());
-        if is_old && suffix.is_some_and(|suffix| download::SUFFIXES.contains(&suffix)) {
+        if is_expired && suffix.is_some_and(|suffix| download::SUFFIXES.contains(&suffix)) {
             let _ = fs::remove_file(&path);
         }
-        let is_abandoned = is_scratch || (is_old && suffix == Some("layers"));
+        let is_abandoned = is_scratch || (is_expired && suffix == Some("layers"));
         if is_abandoned && File::open(&path).is_ok_and(|dir| dir.try_lock().is_ok()) {
             // A failure only wastes space, and the next import retries.
             let _ = fs::remove_dir_all(&path);

@@ -8,7 +8,7 @@ use nube_disk::checksums::{self, Checksum};
 use nube_proto::{image, v1};
 use serde::{Deserialize, Serialize};
 
-use crate::download::{self, PATIENCE};
+use crate::download::{self, TIMEOUTS};
 use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::progress::Progress;
@@ -195,7 +195,7 @@ impl Catalog {
             .transpose()?
             .unwrap_or_default();
         let resolve = |name: &str| match name.contains('*') {
-            true => highest(&String::from_utf8_lossy(&index), name)
+            true => newest_match(&String::from_utf8_lossy(&index), name)
                 .ok_or_else(|| not_on_mirror(format!("`{directory}` lists no `{name}`"))),
             false => Ok(name.to_owned()),
         };
@@ -237,10 +237,10 @@ fn fetch(url: &str, progress: &dyn Progress) -> Result<Option<Vec<u8>>> {
     let agent = download::agent(
         url.to_ascii_lowercase().starts_with("https"),
         None,
-        PATIENCE,
+        TIMEOUTS,
     )?;
     let name = format!("`{url}`");
-    download::patiently(PATIENCE, &name, progress, || {
+    download::with_retries(TIMEOUTS, &name, progress, || {
         let mut response = agent.get(url).call()?;
         match response.status().as_u16() {
             200 => download::text(&mut response, TEXT_BYTES_MAX).map(Some),
@@ -252,12 +252,13 @@ fn fetch(url: &str, progress: &dyn Progress) -> Result<Option<Vec<u8>>> {
 
 /// Returns the name in a directory's index that matches `pattern` and has the highest version. A
 /// `*` matches digits and dots only, so that it never picks another variant.
-fn highest(index: &str, pattern: &str) -> Option<String> {
+fn newest_match(index: &str, pattern: &str) -> Option<String> {
     let is_version = |character: char| character.is_ascii_digit() || character == '.';
     let matches = |name: &&str| {
         let mut parts = pattern.split('*');
         let start = name.strip_prefix(parts.next().unwrap_or_default());
         let rest = parts.fold(start, |rest, part| {
+            // The text before the next literal part is what the `*` matches.
             let (version, rest) = match part {
                 "" => (rest?, ""),
                 part => rest?.split_once(part)?,
@@ -334,9 +335,9 @@ mod test {
             names.map(|name| format!("<a href=\"./{name}\">{name:.9}..&gt;</a>\n")),
         );
         assert_eq!(
-            highest(&index, "a-3.*-x-r*.img").as_deref(),
+            newest_match(&index, "a-3.*-x-r*.img").as_deref(),
             Some("a-3.10-x-r2.img")
         );
-        assert_eq!(highest(&index, "b-*"), None);
+        assert_eq!(newest_match(&index, "b-*"), None);
     }
 }

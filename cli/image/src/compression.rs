@@ -65,6 +65,7 @@ impl<R: BufRead> Read for Gzip<R> {
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
             }
+            // This member has ended. Another follows only if gzip's magic number comes next.
             let has_more = matches!(member.get_mut().fill_buf()?, [0x1f] | [0x1f, 0x8b, ..]);
             let rest = self.0.take().filter(|_| has_more);
             self.0 = rest.map(|member| GzDecoder::new(member.into_inner()));

@@ -50,11 +50,12 @@ impl Container {
         Ok((folder, name.into_owned()))
     }
 
-    /// The regular files, in order; of a folder only those directly in it.
+    /// Returns the sorted names of the regular, visible files. A folder's subfolders are skipped.
     pub fn names(&self) -> Result<Vec<String>> {
         let mut names = match self {
             Self::Folder(path) => {
                 let mut names = Vec::new();
+                // One more than the limit is read, so that an excess is noticed below.
                 for entry in std::fs::read_dir(path).context(self)?.take(FILES_MAX + 1) {
                     let entry = entry.context(self)?;
                     if entry.file_type().context(self)?.is_file() {
@@ -117,19 +118,20 @@ impl Container {
         if !self.has(name) {
             return Ok(None);
         }
-        let shown = format!("`{name}` in {self}");
+        let display_name = format!("`{name}` in {self}");
         match self {
             Self::Folder(path) => {
                 let file = Part::open(&path.join(name))?;
                 work.add_folder_input(&file);
                 Ok(Some(file))
             }
-            Self::Tar(files) => files.open(work, name, &shown),
-            Self::Zip(files) => files.extract(work, name, &shown).map(Some),
+            Self::Tar(files) => files.open(work, name, &display_name),
+            Self::Zip(files) => files.extract(work, name, &display_name).map(Some),
         }
     }
 }
 
+/// Returns the path of `name` in the folder, or `None` if the name is absolute or has `..`.
 fn inside(folder: &Path, name: &str) -> Option<PathBuf> {
     let mut parts = Path::new(name).components();
     let is_below = parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir));

@@ -15,14 +15,17 @@ use crate::progress::{Meter, Progress};
 use crate::workspace::{DATA_RATIO_MAX, Workspace};
 use crate::{cache, sandbox};
 
+/// Any input may grow to this size, whatever the ratio.
 const GROWTH_FREE_BYTES: u64 = 1 << 30;
+/// The unit of disk sizes in QEMU, and of a file's allocated blocks.
+pub const SECTOR_BYTES: u64 = 512;
 /// Base timeout of a run, which gets ten more minutes per GiB of input. Files crafted to make
 /// `qemu-img` loop are small, so they fail within half a minute.
-const PATIENCE: Duration = Duration::from_secs(25);
-const PATIENCE_PER_GIB_MS: u64 = 600_000;
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// How much of its standard error is read.
-const COMPLAINT_BYTES_MAX: u64 = 4096;
+const TIMEOUT: Duration = Duration::from_secs(25);
+const TIMEOUT_PER_GIB_MS: u64 = 600_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How much of the standard error of `qemu-img` is read.
+const STDERR_BYTES_MAX: u64 = 4096;
 
 /// The disk as a sparse raw file.
 pub fn to_raw(work: &Workspace<'_>, disk: &Part, format: Format, disk_bytes: u64) -> Result<Part> {
@@ -75,9 +78,10 @@ impl Job<'_> {
         let (part, format) = self.input;
         let mut file = json!({"driver": "file", "filename": sandbox::INPUT});
         if part.path().is_none() {
-            // QEMU counts in sectors; tar pads its members to them.
-            let offset = part.file().1;
-            let size = part.len().next_multiple_of(512);
+            // The input is a member of an archive, so QEMU gets a window into the file.
+            // QEMU counts in sectors, and tar pads its members to them.
+            let (_, offset) = part.file();
+            let size = part.len().next_multiple_of(SECTOR_BYTES);
             file = json!({"driver": "raw", "offset": offset, "size": size, "file": file});
         }
         let mut node = json!({"driver": format.qemu_driver(), "file": file});
@@ -98,24 +102,27 @@ impl Job<'_> {
         format!("json:{node}")
     }
 
+    /// Runs `qemu-img` in the sandbox, writes the result to `to`, and reports the progress.
     pub fn run(&self, to: &Path, progress: &dyn Progress) -> Result<()> {
         let source = self.source();
         let arguments = [&["convert", "-p"], self.output, &[&source]].concat();
+        // The file size limit leaves room for the output format's metadata.
         let file_bytes = self.disk_bytes + self.disk_bytes / 8 + (64 << 20);
         let mut command = sandbox::command(sandbox::QEMU_IMG, file_bytes, &arguments)?;
-        let input = self.input.0;
+        let (input, _) = self.input;
+        let (input_file, _) = input.file();
         command
             .arg(to)
-            .stdin(input.file().0.try_clone().context(input)?);
+            .stdin(input_file.try_clone().context(input)?);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("start qemu-img")?;
         let meter = progress.meter(self.what, self.disk_bytes);
         let stdout = child.stdout.take().expect("piped");
         let stderr = child.stderr.take().expect("piped");
         let (ended, text) = std::thread::scope(|scope| {
-            scope.spawn(|| follow(stdout, self.disk_bytes, &*meter));
+            scope.spawn(|| report_progress(stdout, self.disk_bytes, &*meter));
             // Beyond the limit it may block, and is then killed at its deadline.
-            let text = scope.spawn(|| std::io::read_to_string(stderr.take(COMPLAINT_BYTES_MAX)));
+            let text = scope.spawn(|| std::io::read_to_string(stderr.take(STDERR_BYTES_MAX)));
             let ended = self.watch(&mut child, to);
             // The exit status is reported even without a text.
             (
@@ -133,30 +140,30 @@ impl Job<'_> {
         }
     }
 
-    fn patience(&self) -> Result<Duration> {
+    fn timeout(&self) -> Result<Duration> {
         let mut bytes = self.input.0.allocated()?;
         if let Some((base, _)) = self.base {
             bytes += Part::open(base)?.allocated()?;
         }
-        Ok(PATIENCE + Duration::from_millis(bytes.saturating_mul(PATIENCE_PER_GIB_MS) >> 30))
+        Ok(TIMEOUT + Duration::from_millis(bytes.saturating_mul(TIMEOUT_PER_GIB_MS) >> 30))
     }
 
     /// Waits for the process, and kills it if it fills the disk or times out.
     fn watch(&self, child: &mut Child, to: &Path) -> Result<std::process::ExitStatus> {
         let begun = Instant::now();
-        let patience = self.patience()?;
+        let timeout = self.timeout()?;
         loop {
             if let Some(status) = child.try_wait().context("wait for qemu-img")? {
                 return Ok(status);
             }
-            let used = std::fs::metadata(to).map_or(0, |file| file.blocks() * 512);
+            let used = std::fs::metadata(to).map_or(0, |file| file.blocks() * SECTOR_BYTES);
             let refusal = if used > self.space_bytes {
                 let text =
                     format!("its disk is more than {DATA_RATIO_MAX} times as large as the file");
                 Some(Error::failed(format!("{}: {text}", self.input.0)))
-            } else if begun.elapsed() > patience {
+            } else if begun.elapsed() > timeout {
                 let what = self.what;
-                let seconds = patience.as_secs();
+                let seconds = timeout.as_secs();
                 Some(Error::failed(format!(
                     "{what} the disk took more than {seconds} s"
                 )))
@@ -168,13 +175,13 @@ impl Job<'_> {
                 child.wait().context("end qemu-img")?;
                 return Err(refusal);
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// Reads its progress, as `    (12.34/100%)` and a carriage return.
-fn follow(mut out: impl Read, total: u64, meter: &dyn Meter) {
+/// Updates the meter from the progress lines of `qemu-img`, such as `    (12.34/100%)`.
+fn report_progress(mut out: impl Read, total: u64, meter: &dyn Meter) {
     let mut buffer = [0; 256];
     while let Ok(len @ 1..) = out.read(&mut buffer) {
         let text = String::from_utf8_lossy(&buffer[..len]);

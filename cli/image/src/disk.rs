@@ -21,6 +21,9 @@ use crate::system::{self, Obstacle, System};
 use crate::workspace::Workspace;
 use crate::{convert, hardware};
 
+/// The default memory of an image that boots with UEFI or with an initramfs.
+const LARGE_BOOT_MEMORY_MIB: u64 = 512;
+
 /// A VM's boot disk, and what its descriptor says about the VM.
 pub struct Vm {
     pub disk: Part,
@@ -36,7 +39,11 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
         let format = options.format.map_or_else(|| format::detect(pieces), Ok)?;
         let bytes = nube_disk::inspect(format, pieces, IMAGE_DISK_BYTES_MAX)?;
         let has_snapshots = format == Format::Qcow2 && qcow2::has_snapshots(pieces.head);
-        Ok((format, bytes.next_multiple_of(512), has_snapshots))
+        Ok((
+            format,
+            bytes.next_multiple_of(convert::SECTOR_BYTES),
+            has_snapshots,
+        ))
     })?;
     tables::check(format, &disk).in_file(&disk)?;
     print(&format!(
@@ -53,8 +60,9 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
         Format::Raw => disk.clone(),
         _ => convert::to_raw(work, &disk, format, bytes)?,
     };
-    let mut image = describe(options, &machine, &system::of_disk(&raw)?, work.progress)?;
+    let mut image = describe(options, &machine, &system::inspect(&raw)?, work.progress)?;
     image.virtual_size_bytes = bytes;
+    // A descriptor may ask for a larger disk than the file holds.
     if let Some(wanted) = machine.disk_bytes.filter(|wanted| *wanted > bytes) {
         if wanted > IMAGE_DISK_BYTES_MAX {
             return Err(Refused::TooLarge {
@@ -65,7 +73,8 @@ pub fn convert(work: &Workspace<'_>, vm: Vm, options: &Options) -> Result<Conver
         }
         image.disk_mib_min = wanted.div_ceil(1 << 20);
     }
-    // Compressing a compressed qcow2 again gains nothing. Hosts refuse snapshots.
+    // A qcow2 below 70% of its data counts as compressed, and packing it again would gain nothing.
+    // One with snapshots is always packed again, because hosts refuse it.
     let is_compressed = format == Format::Qcow2 && disk.len() < raw.allocated()? / 10 * 7;
     if is_compressed && !has_snapshots {
         return Ok((image, disk));
@@ -79,7 +88,7 @@ pub fn convert_data(work: &Workspace<'_>, disk: &Part) -> Result<(Part, u64)> {
     let (format, bytes) = disk.inspect(|pieces| {
         let format = format::detect(pieces)?;
         let bytes = nube_disk::inspect(format, pieces, IMAGE_DISK_BYTES_MAX)?;
-        Ok((format, bytes.next_multiple_of(512)))
+        Ok((format, bytes.next_multiple_of(convert::SECTOR_BYTES)))
     })?;
     tables::check(format, disk).in_file(disk)?;
     let raw = match format {
@@ -89,6 +98,8 @@ pub fn convert_data(work: &Workspace<'_>, disk: &Part) -> Result<(Part, u64)> {
     Ok((convert::to_qcow2(work, &raw, bytes)?, bytes))
 }
 
+/// Decides the image's firmware, login user, devices and defaults. The user's options take
+/// precedence over what the descriptor and the disk show.
 fn describe(
     options: &Options,
     machine: &Machine,
@@ -128,9 +139,9 @@ fn describe(
         )
     })?;
     let is_uefi = firmware == Firmware::Uefi;
-    // In the smallest type, neither UEFI's GRUB nor a distribution's initramfs has room.
+    // Neither UEFI's GRUB nor a distribution's initramfs fits into the smallest type's memory.
     let is_large = is_uefi || system.drivers.initramfs.is_some();
-    let usual_mib = if is_large { 512 } else { 0 };
+    let usual_mib = if is_large { LARGE_BOOT_MEMORY_MIB } else { 0 };
     let devices = hardware::choose(machine, system, is_uefi, options.hardware, progress)?;
     let datasource = options.datasource.unwrap_or(v1::Datasource::Nocloud);
     let obstacle = system
@@ -148,7 +159,7 @@ fn describe(
         datasource: datasource.into(),
         hardware: Some(devices.into()),
         uefi_variables: variables.into(),
-        firmware: wire(firmware).into(),
+        firmware: firmware_to_api(firmware).into(),
         default_memory_mib: machine
             .memory_bytes
             .map_or(usual_mib, |bytes| bytes.div_ceil(1 << 20)),
@@ -223,7 +234,7 @@ fn explain(obstacle: &Obstacle, datasource: v1::Datasource) -> Option<String> {
 }
 
 /// Converts the firmware to the API's type.
-pub fn wire(firmware: Firmware) -> v1::Firmware {
+pub fn firmware_to_api(firmware: Firmware) -> v1::Firmware {
     match firmware {
         Firmware::Bios => v1::Firmware::Bios,
         Firmware::Uefi => v1::Firmware::Uefi,

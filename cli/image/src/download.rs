@@ -29,7 +29,7 @@ const CHUNK: usize = 256 * 1024;
 /// Minimum data per [`SILENCE_MAX`]: 2 KiB/s. At that rate, 1 GiB takes almost a week.
 const PACE_BYTES: u64 = 60 << 10;
 /// The default timeouts.
-pub const PATIENCE: Patience = Patience {
+pub const TIMEOUTS: Timeouts = Timeouts {
     silence_max: SILENCE_MAX,
     pause: Duration::from_secs(1),
 };
@@ -37,7 +37,7 @@ pub const PATIENCE: Patience = Patience {
 pub const SUFFIXES: [&str; 2] = ["download", "tag"];
 
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct Timeouts {
     /// The connection is dropped after this long without data.
     pub silence_max: Duration,
     /// Delay before a retry.
@@ -72,6 +72,7 @@ impl Download {
         self.kept = true;
     }
 
+    /// Deletes the file or directory.
     pub fn forget(mut self) {
         self.kept = false;
     }
@@ -87,17 +88,17 @@ impl Drop for Download {
             let _ = fs::remove_dir_all(&self.path);
             return;
         }
-        let _ = fs::remove_file(tag_of(&self.path));
+        let _ = fs::remove_file(validator_path(&self.path));
         let _ = fs::remove_file(&self.path);
     }
 }
 
 /// The file that stores the download's validator.
-fn tag_of(path: &Path) -> PathBuf {
+fn validator_path(path: &Path) -> PathBuf {
     path.with_extension(SUFFIXES[1])
 }
 
-/// The cache file name for a source.
+/// Returns the cache file name for a source: the first half of its SHA-256 digest.
 pub fn name(source: &str) -> String {
     digest::sha256(source.as_bytes())[..32].to_owned()
 }
@@ -107,13 +108,13 @@ pub fn fetch(url: &str, progress: &dyn Progress) -> Result<Download> {
     let path = cache::directory()?
         .join(name(url))
         .with_extension(SUFFIXES[0]);
-    let agent = agent(url[..5].eq_ignore_ascii_case("https"), None, PATIENCE)?;
-    let wanted = Wanted {
+    let agent = agent(url[..5].eq_ignore_ascii_case("https"), None, TIMEOUTS)?;
+    let wanted = RemoteFile {
         name: &format!("`{url}`"),
         label: "download",
         bytes_max: IMAGE_FILE_BYTES_MAX,
-        patience: PATIENCE,
-        ask: &|rest| Ok(rest.ask(agent.get(url)).call()?),
+        timeouts: TIMEOUTS,
+        send: &|rest| Ok(rest.add_headers(agent.get(url)).call()?),
     };
     let mut download = Download {
         path,
@@ -129,25 +130,27 @@ pub fn fetch(url: &str, progress: &dyn Progress) -> Result<Download> {
 }
 
 /// A file on a server.
-pub struct Wanted<'a> {
+pub struct RemoteFile<'a> {
     /// Shown in errors.
     pub name: &'a str,
     /// Shown next to the progress meter.
     pub label: &'a str,
     pub bytes_max: u64,
-    pub patience: Patience,
-    pub ask: &'a dyn Fn(&Rest) -> Result<Response<Body>, Broken>,
+    pub timeouts: Timeouts,
+    /// Sends the request for the missing range.
+    pub send: &'a dyn Fn(&MissingRange) -> Result<Response<Body>, AttemptError>,
 }
 
-/// What is missing of a file.
-pub struct Rest {
+/// The range of a file that is still to be downloaded.
+pub struct MissingRange {
     start: u64,
+    /// The validator (ETag or Last-Modified) of the bytes before `start`.
     version: String,
 }
 
-impl Rest {
+impl MissingRange {
     /// Requests only the missing range, provided that the file has not changed.
-    pub fn ask(&self, request: RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody> {
+    pub fn add_headers(&self, request: RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody> {
         match self.start {
             0 => request,
             start => request
@@ -157,51 +160,54 @@ impl Rest {
     }
 }
 
-impl Rest {
+impl MissingRange {
     /// Whether the response holds exactly this range of the same version.
-    fn is_in<T>(&self, answer: &Response<T>) -> bool {
-        let Some((Some(start), total)) = content_range(answer) else {
+    fn is_served_by<T>(&self, response: &Response<T>) -> bool {
+        let Some((Some(start), total)) = content_range(response) else {
             return false;
         };
-        let fits = |total| content_length(answer).is_none_or(|rest| start + rest == total);
-        let version = version_of(answer);
+        let fits = |total| content_length(response).is_none_or(|rest| start + rest == total);
+        let version = validator(response);
         let is_same = version.is_empty() || version == self.version;
         start > 0 && start == self.start && total.is_none_or(fits) && is_same
     }
 }
 
 /// Downloads a file to `path`, resuming after connection failures.
-pub fn receive(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<()> {
-    let attempt = || part(wanted, path, progress);
-    patiently(wanted.patience, wanted.name, progress, attempt)
+pub fn receive(wanted: &RemoteFile<'_>, path: &Path, progress: &dyn Progress) -> Result<()> {
+    let attempt = || download_rest(wanted, path, progress);
+    with_retries(wanted.timeouts, wanted.name, progress, attempt)
 }
 
 /// Tries again when the connection breaks.
-pub fn patiently<T>(
-    patience: Patience,
+pub fn with_retries<T>(
+    timeouts: Timeouts,
     name: &str,
     progress: &dyn Progress,
-    mut attempt: impl FnMut() -> Result<T, Broken>,
+    mut attempt: impl FnMut() -> Result<T, AttemptError>,
 ) -> Result<T> {
-    let mut last = String::new();
+    let mut last_cause = String::new();
     for number in 0..ATTEMPTS {
         if number > 0 {
             progress.print("the connection broke; retrying");
-            std::thread::sleep(patience.pause);
+            std::thread::sleep(timeouts.pause);
         }
         match attempt() {
             Ok(done) => return Ok(done),
-            Err(Broken::Refused(error)) => return Err(error),
-            Err(Broken::Connection(cause)) => last = cause,
+            Err(AttemptError::Refused(error)) => return Err(error),
+            Err(AttemptError::Connection(cause)) => last_cause = cause,
         }
     }
-    let error = Error::new(Kind::Unavailable, format!("cannot download {name}: {last}"));
+    let error = Error::new(
+        Kind::Unavailable,
+        format!("cannot download {name}: {last_cause}"),
+    );
     Err(error.hint("run the same command again to resume"))
 }
 
-/// `registry` is a host whose own CA certificates are trusted as well.
-pub fn agent(https_only: bool, registry: Option<&str>, patience: Patience) -> Result<Agent> {
-    let silence_max = Some(patience.silence_max);
+/// Returns an HTTP client. `registry` is a host whose own CA certificates are trusted as well.
+pub fn agent(https_only: bool, registry: Option<&str>, timeouts: Timeouts) -> Result<Agent> {
+    let silence_max = Some(timeouts.silence_max);
     let config = Agent::config_builder()
         .tls_config(trust::config(registry)?)
         // A redirect must not lead out of TLS.
@@ -221,19 +227,20 @@ pub fn agent(https_only: bool, registry: Option<&str>, patience: Patience) -> Re
     ))
 }
 
-pub enum Broken {
+/// Why one attempt at a download failed.
+pub enum AttemptError {
     /// Another attempt may help.
     Connection(String),
     Refused(Error),
 }
 
-impl From<Error> for Broken {
+impl From<Error> for AttemptError {
     fn from(error: Error) -> Self {
         Self::Refused(error)
     }
 }
 
-impl From<ureq::Error> for Broken {
+impl From<ureq::Error> for AttemptError {
     fn from(error: ureq::Error) -> Self {
         use ureq::Error::{BadUri, Http, RequireHttpsOnly, TooManyRedirects};
         if let Some(refusal) = trust::refusal(&error) {
@@ -255,49 +262,54 @@ impl From<ureq::Error> for Broken {
 }
 
 /// Maps an HTTP error status to a retryable or a final error.
-pub fn refusal(name: impl std::fmt::Display, status: u16) -> Broken {
+pub fn refusal(name: impl std::fmt::Display, status: u16) -> AttemptError {
     match status {
-        408 | 429 | 500..=599 => Broken::Connection(format!("the server answers {status}")),
+        408 | 429 | 500..=599 => AttemptError::Connection(format!("the server answers {status}")),
         _ => Error::failed(format!("{name}: the server answers {status}")).into(),
     }
 }
 
-/// Fetches what is missing of the file.
-fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(), Broken> {
-    let version = fs::read_to_string(tag_of(path)).unwrap_or_default();
+/// Makes one attempt to download the rest of the file.
+fn download_rest(
+    wanted: &RemoteFile<'_>,
+    path: &Path,
+    progress: &dyn Progress,
+) -> Result<(), AttemptError> {
+    let version = fs::read_to_string(validator_path(path)).unwrap_or_default();
     let downloaded_bytes = match version.is_empty() {
         // Without a validator, resuming could mix two versions of the file.
         true => 0,
         false => fs::metadata(path).map_or(0, |file| file.len()),
     };
-    let rest = Rest {
+    let rest = MissingRange {
         start: downloaded_bytes,
         version,
     };
-    let answer = (wanted.ask)(&rest)?;
-    let (start, total) = match answer.status().as_u16() {
-        200 => (0, content_length(&answer)),
-        206 if rest.is_in(&answer) => (
+    let response = (wanted.send)(&rest)?;
+    let (start, total) = match response.status().as_u16() {
+        200 => (0, content_length(&response)),
+        206 if rest.is_served_by(&response) => (
             downloaded_bytes,
-            content_length(&answer).map(|rest| downloaded_bytes + rest),
+            content_length(&response).map(|rest| downloaded_bytes + rest),
         ),
         // The range starts at the end of the file, so the download is complete.
         416 if downloaded_bytes > 0
-            && content_range(&answer) == Some((None, Some(downloaded_bytes))) =>
+            && content_range(&response) == Some((None, Some(downloaded_bytes))) =>
         {
             return Ok(());
         }
         206 | 416 => {
             // Without its tag the next attempt asks for all of it.
-            let _ = fs::remove_file(tag_of(path));
+            let _ = fs::remove_file(validator_path(path));
             let text = "the server answers with another part than was asked for";
-            return Err(Broken::Connection(text.to_owned()));
+            return Err(AttemptError::Connection(text.to_owned()));
         }
         status => return Err(refusal(wanted.name, status)),
     };
     if total.is_some_and(|total| total > wanted.bytes_max) {
         return Err(too_long(wanted).into());
     }
+    // The file keeps its first `start` bytes, and the body is appended to them.
     cache::check_space(path, total.unwrap_or(0).saturating_sub(start))?;
     let mut options = OpenOptions::new();
     let mut file = options
@@ -308,41 +320,45 @@ fn part(wanted: &Wanted<'_>, path: &Path, progress: &dyn Progress) -> Result<(),
         .context(path.display())?;
     file.set_len(start).context(path.display())?;
     file.seek(SeekFrom::Start(start)).context(path.display())?;
-    fs::write(tag_of(path), version_of(&answer)).context(path.display())?;
+    fs::write(validator_path(path), validator(&response)).context(path.display())?;
     let meter = progress.meter(wanted.label, total.unwrap_or_default());
-    let came = copy(answer, (file, path), start, wanted, &*meter);
-    match (came?, total) {
-        (came, Some(total)) if came < total => Err(Broken::Connection(format!(
-            "received {came} of {total} bytes"
+    let received = copy(response, (file, path), start, wanted, &*meter);
+    match (received?, total) {
+        (received, Some(total)) if received < total => Err(AttemptError::Connection(format!(
+            "received {received} of {total} bytes"
         ))),
         _ => Ok(()),
     }
 }
 
-fn too_long(wanted: &Wanted<'_>) -> Error {
-    let Wanted {
+fn too_long(wanted: &RemoteFile<'_>) -> Error {
+    let RemoteFile {
         name, bytes_max, ..
     } = wanted;
     Error::failed(format!("{name}: received more than {bytes_max} bytes"))
 }
 
 /// The start offset of the response's range, if any, and the total file size.
-fn content_range<T>(answer: &Response<T>) -> Option<(Option<u64>, Option<u64>)> {
-    let range = answer.headers().get(header::CONTENT_RANGE)?.to_str().ok()?;
+fn content_range<T>(response: &Response<T>) -> Option<(Option<u64>, Option<u64>)> {
+    let range = response
+        .headers()
+        .get(header::CONTENT_RANGE)?
+        .to_str()
+        .ok()?;
     let (part, total) = range.strip_prefix("bytes ")?.split_once('/')?;
     let start = part.split_once('-').map(|(start, _)| start.parse());
     Some((start.transpose().ok()?, total.parse().ok()))
 }
 
-fn content_length<T>(answer: &Response<T>) -> Option<u64> {
-    let length = answer.headers().get(header::CONTENT_LENGTH)?;
+fn content_length<T>(response: &Response<T>) -> Option<u64> {
+    let length = response.headers().get(header::CONTENT_LENGTH)?;
     length.to_str().ok()?.parse().ok()
 }
 
 /// A strong ETag, or else Last-Modified. `If-Range` does not allow weak ETags.
-fn version_of<T>(answer: &Response<T>) -> String {
+fn validator<T>(response: &Response<T>) -> String {
     let text = |name| {
-        let value = answer.headers().get(name)?.to_str().ok()?;
+        let value = response.headers().get(name)?.to_str().ok()?;
         (!value.starts_with("W/")).then(|| value.to_owned())
     };
     let version = text(header::ETAG).or_else(|| text(header::LAST_MODIFIED));
@@ -363,7 +379,7 @@ impl Pace {
     }
 
     /// Counts `bytes`, and returns whether the minimum rate is met.
-    fn is_kept(&mut self, now: Instant, bytes: u64) -> bool {
+    fn record(&mut self, now: Instant, bytes: u64) -> bool {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {
             *self = Self::new(now);
@@ -372,16 +388,16 @@ impl Pace {
     }
 }
 
-/// Writes the body to the file, and fails if the server stalls.
+/// Writes the body to the file, and returns the file's length. It fails if the server stalls.
 fn copy(
-    answer: Response<Body>,
+    response: Response<Body>,
     (mut file, path): (File, &Path),
     start: u64,
-    wanted: &Wanted<'_>,
+    wanted: &RemoteFile<'_>,
     meter: &dyn Meter,
-) -> Result<u64, Broken> {
+) -> Result<u64, AttemptError> {
     let mut at = start;
-    let mut body = answer.into_body().into_reader();
+    let mut body = response.into_body().into_reader();
     let mut chunk = vec![0; CHUNK];
     let mut pace = Pace::new(Instant::now());
     loop {
@@ -390,10 +406,10 @@ fn copy(
         if count == 0 {
             return Ok(at);
         }
-        if !pace.is_kept(Instant::now(), count as u64) {
+        if !pace.record(Instant::now(), count as u64) {
             let silence = SILENCE_MAX.as_secs();
             let text = format!("the server sends next to nothing for {silence} s");
-            return Err(Broken::Connection(text));
+            return Err(AttemptError::Connection(text));
         }
         // The server may not have sent a Content-Length.
         cache::check_space(path, 0)?;
@@ -408,9 +424,10 @@ fn copy(
 }
 
 /// Reads a short response into memory.
-pub fn text(answer: &mut Response<Body>, bytes_max: u64) -> Result<Vec<u8>, Broken> {
+pub fn text(response: &mut Response<Body>, bytes_max: u64) -> Result<Vec<u8>, AttemptError> {
     let deadline = Instant::now() + TEXT_TIME_MAX;
-    let mut body = answer.body_mut().as_reader().take(bytes_max + 1);
+    // One more byte than the limit is read, so that an excess is noticed.
+    let mut body = response.body_mut().as_reader().take(bytes_max + 1);
     let mut text = Vec::new();
     let mut chunk = vec![0; 16 << 10];
     loop {
@@ -426,7 +443,9 @@ pub fn text(answer: &mut Response<Body>, bytes_max: u64) -> Result<Vec<u8>, Brok
         match count {
             0 => return Ok(text),
             _ if Instant::now() > deadline => {
-                return Err(Broken::Connection("the server is too slow".to_owned()));
+                return Err(AttemptError::Connection(
+                    "the server is too slow".to_owned(),
+                ));
             }
             _ => {}
         }
@@ -442,10 +461,10 @@ mod test {
         let begun = Instant::now();
         let late = begun + SILENCE_MAX - Duration::from_secs(1);
         let mut pace = Pace::new(begun);
-        assert!(pace.is_kept(late, 1));
-        assert!(!pace.is_kept(begun + SILENCE_MAX, 1));
+        assert!(pace.record(late, 1));
+        assert!(!pace.record(begun + SILENCE_MAX, 1));
         let mut pace = Pace::new(begun);
-        assert!(pace.is_kept(late, PACE_BYTES));
-        assert!(pace.is_kept(begun + SILENCE_MAX, 1));
+        assert!(pace.record(late, PACE_BYTES));
+        assert!(pace.record(begun + SILENCE_MAX, 1));
     }
 }

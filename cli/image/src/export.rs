@@ -19,7 +19,7 @@ pub enum Target {
     Ova,
 }
 
-/// Writes one flat disk from the stored disk and its layer. `to` appears in one step, when it is complete.
+/// Writes one flat disk from the stored disk and its layer. `to` appears only when it is complete.
 pub fn write(
     image: &Image,
     (stored, layer): (&Path, Option<&Path>),
@@ -47,17 +47,18 @@ pub fn write(
         disk_bytes: image.virtual_size_bytes,
         space_bytes: u64::MAX,
     };
-    let place = std::path::absolute(to).context("resolve the output path")?;
-    let place = place.parent().unwrap_or(&place);
+    // The output is written next to `to`, so that a rename can put it in place.
+    let parent = std::path::absolute(to).context("resolve the output path")?;
+    let parent = parent.parent().unwrap_or(&parent);
     let folder = tempfile::Builder::new()
         .prefix(".export-")
-        .tempdir_in(place);
-    let folder = folder.context(format!("`{}`", place.display()))?;
-    let whole = folder.path().join("disk");
+        .tempdir_in(parent);
+    let folder = folder.context(format!("`{}`", parent.display()))?;
+    let unfinished = folder.path().join("disk");
     if target == Target::Ova {
-        let disk = whole.with_extension("vmdk");
+        let disk = unfinished.with_extension("vmdk");
         job.run(&disk, progress)?;
-        ova::write(image, &disk, &whole)?;
+        ova::write(image, &disk, &unfinished)?;
         let (_, controller, card) = ova::substitutes(devices(image));
         progress.print(&format!(
             "hardware: {controller} controller, {card} network card"
@@ -66,12 +67,12 @@ pub fn write(
             progress.print("VirtualBox has no VmxNet3; choose its virtio-net adapter there");
         }
     } else {
-        job.run(&whole, progress)?;
+        job.run(&unfinished, progress)?;
     }
     for what in left_out(image, target) {
         progress.print(&format!("left out: {what}"));
     }
-    std::fs::rename(&whole, to).context(format!("`{}`", to.display()))
+    std::fs::rename(&unfinished, to).context(format!("`{}`", to.display()))
 }
 
 fn devices(image: &Image) -> Devices {

@@ -43,20 +43,21 @@ fn has_any(name: &str, parts: &[&str]) -> bool {
 pub fn family(machine: &Machine, system: &System, choice: Choice) -> Os {
     let name = normalize(machine.system.as_deref().unwrap_or_default());
     if let Some(os) = choice.os {
-        os
-    } else if ["sol1", "oihipster"]
+        return os;
+    }
+    let is_solaris = ["sol1", "oihipster"]
         .iter()
         .any(|prefix| name.starts_with(prefix))
         || has_any(
             &name,
             &["solaris", "illumos", "openindiana", "omnios", "smartos"],
-        )
-    {
-        Os::Solaris
-    } else if name.starts_with("win")
+        );
+    let is_windows = name.starts_with("win")
         || has_any(&name, &["windows", "longhorn", "x64fre"])
-        || system.is_windows
-    {
+        || system.is_windows;
+    if is_solaris {
+        Os::Solaris
+    } else if is_windows {
         Os::Windows
     } else {
         Os::Other
@@ -93,6 +94,7 @@ fn card_named(model: &str) -> Result<NetworkCard, NetworkCard> {
     }
 }
 
+/// Chooses the disk bus from the drivers that the system has at boot and the `source`'s bus.
 fn choose_bus(source: Option<DiskBus>, drivers: &Drivers, is_uefi: bool) -> DiskBus {
     let usable = || {
         BUSES
@@ -104,8 +106,10 @@ fn choose_bus(source: Option<DiskBus>, drivers: &Drivers, is_uefi: bool) -> Disk
         .map(|(bus, _)| *bus)
         .collect();
     let has_virtio = drivers.has_at_boot("virtio_blk") && drivers.has_at_boot("virtio_pci");
+    // Virtio would rename the disks in `/etc/fstab`, so another supported bus is better then.
+    let must_keep_names = drivers.names_disks && !supported.is_empty();
     match (source, supported.first()) {
-        (_, other) if has_virtio && !(drivers.names_disks && other.is_some()) => DiskBus::Virtio,
+        _ if has_virtio && !must_keep_names => DiskBus::Virtio,
         (Some(bus), _) if supported.contains(&bus) => bus,
         (_, Some(other)) if drivers.is_complete() => *other,
         (Some(bus), other) if is_uefi && !bus.can_boot_uefi() => *other.unwrap_or(&DiskBus::Sata),
@@ -155,11 +159,9 @@ fn detect(
     let disk_bus = choose_bus(source_bus.or(usual_bus), drivers, is_uefi);
     let disk_bus = choice.disk_bus.unwrap_or(disk_bus);
     let network_card = choose_card(source_card.or(usual_card), drivers);
-    let is_i440fx = disk_bus == DiskBus::Ide
-        || family == Os::Solaris
-        || machine.is_i440fx
-            && disk_bus != DiskBus::Virtio
-            && machine.has_secure_boot != Some(true);
+    let keeps_i440fx =
+        machine.is_i440fx && disk_bus != DiskBus::Virtio && machine.has_secure_boot != Some(true);
+    let is_i440fx = disk_bus == DiskBus::Ide || family == Os::Solaris || keeps_i440fx;
     let is_local = machine.has_local_clock.unwrap_or(family == Os::Windows);
     let devices = Devices {
         disk_bus,
@@ -172,7 +174,8 @@ fn detect(
         clock: if is_local { Clock::Local } else { Clock::Utc },
         ..family.devices()
     };
-    // The image itself names its firmware.
+    // The descriptor's exact settings, and then the user's, override what was detected. They are
+    // applied with the real firmware, and the result leaves the firmware to the image.
     let firmware = Some(if is_uefi {
         Firmware::Uefi
     } else {
@@ -271,28 +274,28 @@ fn substitution_warnings(
         .network_card
         .as_deref()
         .map(|name| (name, card_named(name)));
-    let mut notes = Vec::new();
+    let mut warnings = Vec::new();
     let lacks = |name: &str| format!("Nube has no `{:.40}`", name.escape_debug().to_string());
-    let is_sure = disk_bus == DiskBus::Virtio && drivers.has_at_boot("virtio_blk");
-    let reason = match had_bus.filter(|_| choice.disk_bus.is_none() && !is_sure) {
+    let boots_from_virtio = disk_bus == DiskBus::Virtio && drivers.has_at_boot("virtio_blk");
+    let reason = match had_bus.filter(|_| choice.disk_bus.is_none() && !boots_from_virtio) {
         Some((name, Err(_))) => Some(lacks(name)),
         Some((_, Ok(bus))) if is_uefi && !bus.can_boot_uefi() => {
             Some(format!("the UEFI firmware cannot boot from {bus}"))
         }
         _ => None,
     };
-    notes.extend(reason.map(|why| {
+    warnings.extend(reason.map(|why| {
         format!("{why}, so the disk is on {disk_bus}; if the system does not find it, try another --disk-bus")
     }));
     if let Some((name, Err(_))) =
         had_card.filter(|_| choice.network_card.is_none() && network_card != NetworkCard::Virtio)
     {
-        notes.push(format!(
+        warnings.push(format!(
             "{}, so the network card is {network_card}; if the system has no driver for it, try another --network-card",
             lacks(name)
         ));
     }
-    notes
+    warnings
 }
 
 /// Chooses the devices and prints them.
@@ -303,10 +306,10 @@ pub fn choose(
     choice: Choice,
     progress: &dyn Progress,
 ) -> Result<Devices> {
-    let (devices, notes) = detect(machine, system, is_uefi, choice);
+    let (devices, warnings) = detect(machine, system, is_uefi, choice);
     devices.check(is_uefi).map_err(Error::usage)?;
     progress.print(&format!("hardware: {devices}"));
-    notes
+    warnings
         .iter()
         .for_each(|note| progress.print(&format!("warning: {note}")));
     for description in left_out(machine, devices, choice) {

@@ -24,6 +24,9 @@ use crate::unpack::{self, Content};
 use crate::workspace::Workspace;
 use crate::{digest, disk, installer, layers, rootfs, sandbox};
 
+/// A file with more holes than this is hashed only if the user gives a digest.
+const HASHED_HOLE_BYTES_MAX: u64 = 4 << 30;
+
 /// An image, and the file to upload before it is registered.
 pub struct Prepared {
     pub image: v1::Image,
@@ -167,13 +170,13 @@ impl Import<'_> {
         Ok((image, file))
     }
 
-    /// The digest is checked before anything parses the file.
+    /// Verifies the file's digests, and only then parses and unpacks it.
     fn unpack(&mut self, file: Part) -> Result<Content> {
         if let Some(listed) = &self.options.checksum {
             self.verify(&file, listed)?;
         }
         // Hashing the holes of a thin disk would take longer than the import.
-        let is_thin = file.len() - file.allocated()? > 4 << 30;
+        let is_thin = file.len() - file.allocated()? > HASHED_HOLE_BYTES_MAX;
         if self.options.sha256.is_some() || !is_thin {
             let actual = digest::of_part(&file, &SHA256, self.work.progress)?;
             if let Some(wanted) = self
@@ -217,6 +220,7 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Fails if `--sha256` was given. It is called for sources that are not a single file.
     fn refuse_digest(&self, hint: &str) -> Result<()> {
         match self.options.sha256 {
             Some(_) => Err(Error::usage("--sha256 is for single files").hint(hint)),
@@ -224,12 +228,14 @@ impl Import<'_> {
         }
     }
 
+    /// Returns the part as a whole file, with its path and its digest and size for the upload.
     fn blob(&self, file: &Part) -> Result<(Part, PathBuf, v1::Blob)> {
         let size_bytes = file.len();
         if size_bytes > IMAGE_FILE_BYTES_MAX {
             let size_gib = size_bytes.div_ceil(1 << 30);
-            let most = IMAGE_FILE_BYTES_MAX >> 30;
-            let text = format!("{file} needs {size_gib} GiB; an image stores at most {most} GiB");
+            let gib_max = IMAGE_FILE_BYTES_MAX >> 30;
+            let text =
+                format!("{file} needs {size_gib} GiB; an image stores at most {gib_max} GiB");
             let hint = "remove data from it and run `fstrim -a` in the guest, then export it again";
             return Err(Error::failed(text).hint(hint));
         }

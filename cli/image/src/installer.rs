@@ -36,7 +36,7 @@ pub fn describe(work: &Workspace<'_>, iso: Part, options: &Options) -> Result<Co
         // The installed system needs at least as much space.
         virtual_size_bytes: iso.len(),
         datasource: options.datasource.unwrap_or(v1::Datasource::Nocloud).into(),
-        firmware: disk::wire(firmware).into(),
+        firmware: disk::firmware_to_api(firmware).into(),
         hardware: Some(devices.into()),
         ..v1::Image::default()
     };

@@ -35,17 +35,20 @@ use crate::progress::Meter;
 use crate::workspace::{Workspace, unreadable};
 use crate::{archive, compression, rootfs};
 
+/// Makes an application's image by merging the bundle's layers into one archive.
 pub fn convert(work: &Workspace<'_>, bundle: &Bundle<'_>, options: &Options) -> Result<Converted> {
-    let mut image = rootfs::describe(v1::DiskFormat::Application, options)?;
+    let mut image = rootfs::container_image(v1::DiskFormat::Application, options)?;
     work.progress
         .print("an application's layers: its instances are containers");
     let mut to = BufWriter::with_capacity(1 << 20, work.create("the image")?);
     image.exposed_ports = flatten(work, bundle, &mut to)?.exposed_ports;
     let file = to.into_inner().context("write the archive")?.finish()?;
+    // The unpacked size is estimated as a quarter more than the archive.
     image.virtual_size_bytes = file.len() + file.len() / 4;
     Ok((image, file))
 }
 
+/// Writes the merged layers and the process description to `to`, as one tar archive.
 fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<Application> {
     let image = bundle.image(work)?;
     if image.config.rootfs.diff_ids.len() != image.layers.len() {
@@ -58,6 +61,8 @@ fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<
         let what = format!("{what} layer {}/{}", index + 1, image.layers.len());
         work.progress.meter(&what, image.layers[index].len())
     };
+
+    // The first pass verifies each layer, and builds the tree of the files that remain.
     let mut budget = Budget::new(work.input_bytes());
     let mut tree = Tree::default();
     for (index, digest) in image.config.rootfs.diff_ids.iter().enumerate() {
@@ -71,6 +76,8 @@ fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<
     for path in directories {
         tree.ensure_directory(&archive::path_in("the image's config", path.as_bytes())?)?;
     }
+
+    // The second pass copies the entries that remain.
     let mut to = Builder::new(to);
     let mut plan = tree.plan();
     for (index, layer) in image.layers.iter().enumerate() {
@@ -88,6 +95,8 @@ fn flatten(work: &Workspace<'_>, bundle: &Bundle<'_>, to: impl Write) -> Result<
         let added = to.append_data(&mut header, path, &[][..]);
         added.context("write the archive")?;
     }
+
+    // The description of the process is the last member.
     let text = application.encode_to_vec();
     let mut header = archive::header(EntryType::Regular, 0o644, text.len() as u64);
     let added = to.append_data(&mut header, FILE, &text[..]);

@@ -97,7 +97,9 @@ impl Part {
     /// The length without holes, as far as the file system reports them.
     pub fn allocated(&self) -> Result<u64> {
         let blocks = self.backing.file.metadata().context(self)?.blocks();
-        Ok(self.len.min(blocks.saturating_mul(512)))
+        Ok(self
+            .len
+            .min(blocks.saturating_mul(crate::convert::SECTOR_BYTES)))
     }
 
     /// The file, and the offset of this part in it.
@@ -120,7 +122,7 @@ impl Part {
         Ok(bytes)
     }
 
-    /// All of a descriptor or manifest.
+    /// Reads the whole part into memory, and fails if it is longer than `bytes_max`.
     pub fn text(&self, bytes_max: usize) -> Result<Vec<u8>> {
         if self.len > bytes_max as u64 {
             let text = format!("{self} is longer than {bytes_max} bytes");
@@ -180,9 +182,9 @@ impl Read for Reader {
         if rest == 0 {
             return Ok(0);
         }
-        let most = usize::try_from(rest).map_or(buffer.len(), |rest| rest.min(buffer.len()));
+        let len = usize::try_from(rest).map_or(buffer.len(), |rest| rest.min(buffer.len()));
         let (file, at) = self.part.file();
-        let count = file.read_at(&mut buffer[..most], at + self.position)?;
+        let count = file.read_at(&mut buffer[..len], at + self.position)?;
         self.position += count as u64;
         Ok(count)
     }

@@ -19,7 +19,7 @@ use nube_types::limits::IMAGE_FILE_BYTES_MAX;
 pub use self::reference::Reference;
 
 use self::session::Session;
-use crate::download::{self, Download, PATIENCE, Patience, Wanted};
+use crate::download::{self, Download, RemoteFile, TIMEOUTS, Timeouts};
 use crate::error::{Context, Error, Kind, Result};
 use crate::layers::description::{Descriptor, Index};
 use crate::layers::{TEXT_BYTES_MAX, check, member_of};
@@ -27,17 +27,21 @@ use crate::options::Options;
 use crate::progress::Progress;
 use crate::{cache, digest};
 
+const SHA256_HEX_DIGITS: usize = 64;
+/// Progress messages name a layer by this many digits of its digest.
+const LABEL_DIGITS: usize = 12;
+
 /// An image that is being fetched.
 pub struct Registry<'a> {
     session: Session,
     reference: Reference,
     directory: PathBuf,
-    patience: Patience,
+    timeouts: Timeouts,
     progress: &'a dyn Progress,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum BlobKind {
     Manifest,
     Config,
     Layer,
@@ -55,7 +59,7 @@ impl<'a> Registry<'a> {
             None => login::stored(reference)?,
         };
         let is_plain = reference.is_local() || options.plain_http;
-        let session = Session::new(reference.clone(), login, is_plain, PATIENCE)?;
+        let session = Session::new(reference.clone(), login, is_plain, TIMEOUTS)?;
         let name = download::name(&reference.to_string());
         let directory = cache::directory()?.join(format!("{name}.layers"));
         fs::create_dir_all(directory.join("blobs/sha256")).context(directory.display())?;
@@ -75,13 +79,13 @@ impl<'a> Registry<'a> {
             session,
             reference: reference.clone(),
             directory: directory.clone(),
-            patience: PATIENCE,
+            timeouts: TIMEOUTS,
             progress,
         };
         Ok((registry, Download::locked(directory, lock)))
     }
 
-    /// An OCI layout without its index.
+    /// Returns the cache directory, which is an OCI layout without its index.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -90,10 +94,10 @@ impl<'a> Registry<'a> {
     pub fn index(&self) -> Result<Index> {
         let which = &self.reference.which;
         let name = self.reference.to_string();
-        let text = download::patiently(self.patience, &name, self.progress, || {
-            let mut answer = self.session.get("manifests", which, |request| request)?;
-            match answer.status().as_u16() {
-                200 => download::text(&mut answer, TEXT_BYTES_MAX as u64),
+        let text = download::with_retries(self.timeouts, &name, self.progress, || {
+            let mut response = self.session.get("manifests", which, |request| request)?;
+            match response.status().as_u16() {
+                200 => download::text(&mut response, TEXT_BYTES_MAX as u64),
                 status => Err(download::refusal(&self.reference, status)),
             }
         })?;
@@ -118,7 +122,7 @@ impl<'a> Registry<'a> {
     }
 
     /// Downloads a blob into the directory, unless it is already there.
-    pub fn fetch(&self, what: What, wanted: &Descriptor, member: &str) -> Result<()> {
+    pub fn fetch(&self, what: BlobKind, wanted: &Descriptor, member: &str) -> Result<()> {
         let path = self.directory.join(member);
         if path.exists() {
             return Ok(());
@@ -131,21 +135,27 @@ impl<'a> Registry<'a> {
             return Err(Error::failed(text));
         }
         let kind = match what {
-            What::Manifest => "manifests",
-            What::Config | What::Layer => "blobs",
+            BlobKind::Manifest => "manifests",
+            BlobKind::Config | BlobKind::Layer => "blobs",
         };
-        let short = format!("layer {}", &member[member.len() - 64..][..12]);
+        let layer_label = format!(
+            "layer {}",
+            &member[member.len() - SHA256_HEX_DIGITS..][..LABEL_DIGITS]
+        );
         let unfinished = path.with_extension("part");
-        let wanted = Wanted {
+        let wanted = RemoteFile {
             name: &format!("`{name}` of {}", self.reference.host),
-            label: if what == What::Layer {
-                &short
+            label: if what == BlobKind::Layer {
+                &layer_label
             } else {
                 "description"
             },
             bytes_max: *size,
-            patience: self.patience,
-            ask: &|rest| self.session.get(kind, name, |request| rest.ask(request)),
+            timeouts: self.timeouts,
+            send: &|rest| {
+                self.session
+                    .get(kind, name, |request| rest.add_headers(request))
+            },
         };
         download::receive(&wanted, &unfinished, self.progress)?;
         let (found, len) = digest::of_file(&unfinished)?;
@@ -158,8 +168,8 @@ impl<'a> Registry<'a> {
                 .hint("contact the registry's operator"));
         }
         fs::rename(&unfinished, &path).context(path.display())?;
-        if what == What::Layer {
-            self.progress.print(&format!("{short}: {size} bytes"));
+        if what == BlobKind::Layer {
+            self.progress.print(&format!("{layer_label}: {size} bytes"));
         }
         Ok(())
     }
@@ -193,7 +203,7 @@ mod test {
     fn a_stalled_registry_fails_with_a_clear_error() {
         let directory = tempfile::tempdir().expect("a directory");
         let progress = crate::progress::Silent;
-        let patience = Patience {
+        let timeouts = Timeouts {
             silence_max: Duration::from_millis(30),
             pause: Duration::ZERO,
         };
@@ -205,11 +215,11 @@ mod test {
                 .expect("a name")
                 .expect("an image");
             let registry = Registry {
-                session: Session::new(reference.clone(), None, is_plain, patience)
+                session: Session::new(reference.clone(), None, is_plain, timeouts)
                     .expect("a client"),
                 reference,
                 directory: directory.path().to_owned(),
-                patience,
+                timeouts,
                 progress: &progress,
             };
             let error = registry.index().err().expect("nothing came");

@@ -31,7 +31,7 @@ pub(crate) const INPUT: &str = "/proc/self/fd/0";
 pub(crate) const QEMU_IMG: (&str, &str) = ("qemu-img", "qemu-utils");
 pub(crate) const SQFS2TAR: (&str, &str) = ("sqfs2tar", "squashfs-tools-ng");
 
-/// A tool that may write files of `file_bytes` at most.
+/// Returns the command that runs a tool in the sandbox. It may write files of `file_bytes` at most.
 pub(crate) fn command(
     (program, package): (&str, &str),
     file_bytes: u64,
@@ -43,8 +43,8 @@ pub(crate) fn command(
         ))
         .hint(format!("apt-get install {package}"))
     })?;
-    let own = std::env::current_exe().context("find this program")?;
-    let mut command = Command::new(own);
+    let this_program = std::env::current_exe().context("find this program")?;
+    let mut command = Command::new(this_program);
     command.arg(WORD).arg(file_bytes.to_string()).arg(program);
     command.args(arguments).env_clear().env("LC_ALL", "C");
     Ok(command)
@@ -58,12 +58,13 @@ pub fn enter() -> Option<u8> {
     }
     let file_bytes = arguments.next()?.to_str()?.parse().ok()?;
     let program = arguments.next()?;
-    let error = restricted(file_bytes, Path::new(&program), arguments.collect());
+    let error = exec_restricted(file_bytes, Path::new(&program), arguments.collect());
     eprintln!("{}: {error}", program.display());
     Some(1)
 }
 
-fn restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std::io::Error {
+/// Applies the limits and replaces this process with the program. It returns only on failure.
+fn exec_restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std::io::Error {
     let cpu = CPU_SECONDS + CPU_SECONDS_PER_GIB * (file_bytes >> 30);
     let limits = [
         (Resource::Data, MEMORY_BYTES),
@@ -85,7 +86,7 @@ fn restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std:
     if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
         return error.into();
     }
-    without_network();
+    leave_network();
     if let Err(error) = rustix::thread::set_no_new_privs(true) {
         return error.into();
     }
@@ -96,14 +97,14 @@ fn restricted(file_bytes: u64, program: &Path, arguments: Vec<OsString>) -> std:
 /// import instead of exhausting the machine.
 pub(crate) fn bound_memory() -> Result<()> {
     let mut limit = rustix::process::getrlimit(Resource::Data);
-    let now = limit.current.unwrap_or(u64::MAX);
-    limit.current = Some(now.min(MEMORY_BYTES));
+    let current = limit.current.unwrap_or(u64::MAX);
+    limit.current = Some(current.min(MEMORY_BYTES));
     setrlimit(Resource::Data, limit).context("bound the memory")
 }
 
 /// Enters an empty network namespace, best effort: unprivileged users need a user namespace, which
 /// some systems forbid. The header was inspected in any case.
-fn without_network() {
+fn leave_network() {
     let network = UnshareFlags::NEWNET | UnshareFlags::NEWIPC;
     for flags in [network, network | UnshareFlags::NEWUSER] {
         // SAFETY: only FILES would change what other threads see, and there are none.

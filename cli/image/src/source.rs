@@ -92,12 +92,12 @@ pub fn name_of_file(url: &str) -> Result<String> {
 
 /// Removes the last extension, or for a compressed file all extensions that name a format.
 fn stem(file: &str) -> &str {
-    let is_in = |list: &[&str], ending: &str| list.contains(&&*ending.to_ascii_lowercase());
-    let Some((mut stem, ending)) = file.rsplit_once('.') else {
+    let is_in = |list: &[&str], extension: &str| list.contains(&&*extension.to_ascii_lowercase());
+    let Some((mut stem, extension)) = file.rsplit_once('.') else {
         return file;
     };
     while let Some((rest, inner)) = stem.rsplit_once('.')
-        && is_in(&COMPRESSED, ending)
+        && is_in(&COMPRESSED, extension)
         && (is_in(&COMPRESSED, inner) || is_in(&CONTENT, inner))
     {
         stem = rest;

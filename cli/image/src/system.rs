@@ -25,7 +25,7 @@ const CLOUD_INIT_DISABLED: &str = "etc/cloud/cloud-init.disabled";
 const IGNITION_MARK: &str = "ignition.firstboot";
 const IGNITION_USER: &str = "core";
 /// Files that indicate how a system handles user-data. The first that exists decides.
-pub const USER_DATA_SIGNS: [(&str, UserDataSupport); 3] = [
+pub const USER_DATA_MARKERS: [(&str, UserDataSupport); 3] = [
     (CLOUD_CFG, UserDataSupport::CloudInit),
     ("usr/lib/nube/finish", UserDataSupport::Scripts),
     ("etc/passwd", UserDataSupport::None),
@@ -43,6 +43,8 @@ pub const PROGRAMS: [&str; 6] = [
 const READ_BYTES_MAX: u64 = 256 << 20;
 /// The directories of an EFI system partition are near its start.
 const ESP_BYTES_MAX: usize = 16 << 20;
+/// An NTFS boot sector starts with a jump of 3 bytes and a signature of 8.
+const NTFS_SIGNATURE_END: usize = 11;
 
 #[derive(Debug, Default)]
 pub struct System {
@@ -66,19 +68,21 @@ pub enum Obstacle {
     Datasources(String, Vec<String>),
 }
 
-/// Refuses a disk that ends inside a partition, or is for another architecture.
-pub fn of_disk(raw: &Part) -> Result<System> {
+/// Inspects a raw disk. It refuses one that ends inside a partition, or is for another
+/// architecture.
+pub fn inspect(raw: &Part) -> Result<System> {
     let start = raw.read(0, boot::BYTES)?;
     let mut volumes = Vec::new();
-    let mut named = Vec::new();
+    let mut architectures = Vec::new();
     let mut system = System::default();
+    // The partition table and the EFI partition give the volumes, architectures and loaders.
     for partition in boot::partitions(&start) {
         let at = partition.bytes.start;
         let end = partition.bytes.end;
         let volume = raw.slice(at, end.saturating_sub(at));
         let volume = volume.ok_or(nube_disk::Refused::Cut("the end of a partition"));
         let volume = volume.in_file(raw)?;
-        named.extend(match partition.is_esp() {
+        architectures.extend(match partition.is_esp() {
             true => architecture::of_esp(&volume.read(0, ESP_BYTES_MAX)?),
             false => architecture::of_partition(&partition.guid),
         });
@@ -89,25 +93,30 @@ pub fn of_disk(raw: &Part) -> Result<System> {
         volumes.push(volume);
     }
     if volumes.is_empty() {
+        // Without partitions, the whole disk may be one file system.
         boot::check_ext4_size(&start, raw.len()).in_file(raw)?;
         volumes.push(raw.clone());
     }
     // A disk with systems for several architectures is good if one of them is ours.
-    if !named.iter().any(|name| architecture::is_supported(name)) {
-        check_architecture(raw, named.first().copied())?;
+    if !architectures
+        .iter()
+        .any(|name| architecture::is_supported(name))
+    {
+        check_architecture(raw, architectures.first().copied())?;
     }
+    // The file systems give the rest. The first to show a user, marker or obstacle decides it.
     let mut has_ntfs = false;
     let mut has_ext4 = false;
     let mut user_data = None;
     for volume in volumes {
-        has_ntfs |= volume.read(0, 11)?.ends_with(b"NTFS    ");
-        // Other file systems than ext4 are not inspected.
-        let Ok(root) = Ext4::load(Box::new(View(volume, READ_BYTES_MAX))) else {
+        has_ntfs |= volume.read(0, NTFS_SIGNATURE_END)?.ends_with(b"NTFS    ");
+        // Only ext4 file systems are inspected.
+        let Some(root) = open_ext4(volume) else {
             continue;
         };
         has_ext4 = true;
         let of_program = |path| architecture::of_elf(&read(&root, path, architecture::ELF_BYTES)?);
-        if named.is_empty() {
+        if architectures.is_empty() {
             check_architecture(raw, PROGRAMS.into_iter().find_map(of_program))?;
         }
         let config = cloud_config(&root);
@@ -117,7 +126,7 @@ pub fn of_disk(raw: &Part) -> Result<System> {
             .user
             .or_else(|| login_user(&config))
             .or_else(ignition);
-        user_data = user_data.or(USER_DATA_SIGNS.into_iter().find(|(path, _)| exists(path)));
+        user_data = user_data.or(USER_DATA_MARKERS.into_iter().find(|(path, _)| exists(path)));
         let disabled =
             (exists(CLOUD_CFG) && exists(CLOUD_INIT_DISABLED)).then_some(Obstacle::Disabled);
         system.obstacle = system
@@ -134,7 +143,16 @@ pub fn of_disk(raw: &Part) -> Result<System> {
     })
 }
 
-/// The last `datasource_list`, unless it has NoCloud.
+/// Opens an ext4 file system, with a limit on how much is read of it.
+fn open_ext4(partition: Part) -> Option<Ext4> {
+    let bounded = BoundedPartition {
+        partition,
+        bytes_left: READ_BYTES_MAX,
+    };
+    Ext4::load(Box::new(bounded)).ok()
+}
+
+/// Returns an obstacle if the last `datasource_list` in the configuration lacks NoCloud.
 fn datasources(files: &BTreeMap<String, Vec<u8>>) -> Option<Obstacle> {
     let (path, list) = files.iter().rev().find_map(|(path, text)| {
         let config = serde_yaml_ng::from_slice::<Value>(text).ok()?;
@@ -144,8 +162,8 @@ fn datasources(files: &BTreeMap<String, Vec<u8>>) -> Option<Obstacle> {
             Vec::from_iter(names.filter_map(Value::as_str).map(str::to_owned)),
         ))
     })?;
-    let has_ours = list.iter().any(|name| name.eq_ignore_ascii_case("NoCloud"));
-    (!has_ours).then(|| Obstacle::Datasources(path.clone(), list))
+    let has_nocloud = list.iter().any(|name| name.eq_ignore_ascii_case("NoCloud"));
+    (!has_nocloud).then(|| Obstacle::Datasources(path.clone(), list))
 }
 
 pub fn check_architecture(file: impl Display, architecture: Option<&str>) -> Result<()> {
@@ -210,17 +228,23 @@ fn read(root: &Ext4, path: &str, len: usize) -> Option<Vec<u8>> {
 }
 
 /// A partition, and how many bytes may still be read of it.
-struct View(Part, u64);
+struct BoundedPartition {
+    partition: Part,
+    bytes_left: u64,
+}
 
-impl Ext4Read for View {
+impl Ext4Read for BoundedPartition {
     fn read(
         &mut self,
         at: u64,
         to: &mut [u8],
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let len = to.len() as u64;
-        self.1 = self.1.checked_sub(len).ok_or("it reads too much")?;
-        let range = self.0.slice(at, len).ok_or("it reads too far")?;
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(len)
+            .ok_or("it reads too much")?;
+        let range = self.partition.slice(at, len).ok_or("it reads too far")?;
         Ok(range.read_at(0, to)?)
     }
 }

@@ -115,6 +115,7 @@ impl<'a> Unpacker<'a> {
         self.work.store(file, head.chain(content))
     }
 
+    /// Opens one archive or descriptor. A disk that a descriptor names must not be another one.
     fn unwrap(&mut self, file: Part, wrapper: Wrapper) -> Result<Level> {
         if self.machine.is_some() {
             return Err(Refused::Archive("its disk is an archive again")).in_file(&file);
@@ -155,6 +156,7 @@ impl<'a> Unpacker<'a> {
         if !files.has(MANIFEST) {
             return Ok(false);
         }
+        // The first character after any white space tells the two apart.
         let head = files.head(self.work, MANIFEST, 64)?;
         Ok(!head.trim_ascii_start().starts_with(b"{"))
     }

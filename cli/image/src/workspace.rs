@@ -18,8 +18,9 @@ use crate::error::{COPY_AGAIN, Context, Error, Result};
 use crate::part::Part;
 use crate::progress::Progress;
 
-/// Operating systems compress to about a fifth.
+/// The most that data may expand. Operating systems compress to about a fifth.
 pub const DATA_RATIO_MAX: u64 = 64;
+/// This much data is allowed on top of the ratio, so that small inputs pass.
 const DATA_FREE_BYTES: u64 = 256 << 20;
 /// Zeros take time but no space. gzip and zip reach a ratio of 1032 on them.
 const TOTAL_RATIO_MAX: u64 = 1100;
@@ -35,9 +36,11 @@ pub struct Workspace<'a> {
     pub data_disks_max: usize,
     pub data_disks: RefCell<Vec<Part>>,
     input_bytes: Cell<u64>,
+    /// The files of a folder that `input_bytes` already includes.
     counted: RefCell<BTreeSet<Option<PathBuf>>>,
-    /// Written, without and with zeros.
+    /// The bytes written so far, without the runs of zeros.
     data_bytes: Cell<u64>,
+    /// The bytes written so far, with the runs of zeros.
     total_bytes: Cell<u64>,
     files: Cell<u32>,
 }
@@ -117,6 +120,7 @@ impl<'a> Workspace<'a> {
         self.store(part, part.metered(&*meter))
     }
 
+    /// Counts written bytes, without and with zeros, and fails if either sum passes its limit.
     fn spend(&self, name: &str, data: u64, total: u64) -> Result<()> {
         self.data_bytes.update(|sum| sum + data);
         self.total_bytes.update(|sum| sum + total);
@@ -156,8 +160,8 @@ impl Writer<'_> {
 
     pub fn seek(&mut self, to: u64) -> Result<()> {
         if to > IMAGE_DISK_BYTES_MAX {
-            let most = IMAGE_DISK_BYTES_MAX >> 40;
-            let text = format!("{} is larger than {most} TiB", self.name);
+            let tib_max = IMAGE_DISK_BYTES_MAX >> 40;
+            let text = format!("{} is larger than {tib_max} TiB", self.name);
             return Err(Error::failed(text));
         }
         self.position = to;
@@ -177,9 +181,11 @@ impl Writer<'_> {
         }
     }
 
+    /// Writes at the current position, and leaves holes for blocks of zeros.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let start = self.position;
         self.seek(start + bytes.len() as u64)?;
+        // Adjacent blocks with data are joined into runs, which take one write each.
         let mut runs: Vec<std::ops::Range<usize>> = Vec::new();
         for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             if block == &[0; BLOCK_BYTES][..block.len()] {

@@ -13,16 +13,17 @@ use crate::error::{COPY_AGAIN, Error, InFile, Result};
 use crate::part::Part;
 use crate::workspace::Workspace;
 
+/// Returns the boot disk and the VM settings. The wanted data disks are added to `work`.
 pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part, Machine)> {
     let manifest = Manifest::beside(work, files, name)?;
-    let verified = |name: &str| {
+    let open_verified = |name: &str| {
         let file = files.file(work, name)?;
         manifest
             .iter()
             .try_for_each(|manifest| manifest.verify(work, name, &file))?;
         Ok::<_, Error>(file)
     };
-    let descriptor = verified(name)?;
+    let descriptor = open_verified(name)?;
     let text = descriptor.text(DESCRIPTOR_BYTES_MAX)?;
     let (file, mut machine) = ovf::read(&text).in_file(&descriptor)?;
     let locate = |reference: &str| {
@@ -31,18 +32,19 @@ pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part
         sibling(files, &descriptor, name, reference)
             .or_else(|_| sibling(files, &descriptor, name, &decoded))
     };
-    let open = |file: &ovf::File| -> Result<Part> {
-        let (stored, disk) = match file.is_chunked {
+    let open_disk = |file: &ovf::File| -> Result<Part> {
+        let (stored, unchunked_name) = match file.is_chunked {
             false => {
                 let name = locate(&file.href)?;
-                (verified(&name)?, Some(name))
+                (open_verified(&name)?, Some(name))
             }
             true => {
+                // A large file is split into `NAME.000000000` and so on. The first must exist.
                 let chunk = |number: u32| locate(&format!("{}.{number:09}", file.href));
                 let mut joined = work.create(format!("`{}` in {files}", file.href))?;
                 chunk(0)?;
                 for name in (0..).map_while(|number| chunk(number).ok()) {
-                    joined.copy(verified(&name)?.reader())?;
+                    joined.copy(open_verified(&name)?.reader())?;
                 }
                 (joined.finish()?, None)
             }
@@ -51,14 +53,14 @@ pub fn open(work: &Workspace<'_>, files: &Container, name: &str) -> Result<(Part
             let refused = Refused::Cut("part of what the OVF descriptor lists");
             return Err(refused).in_file(&stored);
         }
-        match disk {
+        match unchunked_name {
             Some(name) => disk_file(work, files, &name),
             None => Ok(stored),
         }
     };
-    let boot = open(&file)?;
+    let boot = open_disk(&file)?;
     for file in ovf::data_files(&text, work.data_disks_max).in_file(&descriptor)? {
-        work.data_disks.borrow_mut().push(open(&file)?);
+        work.data_disks.borrow_mut().push(open_disk(&file)?);
         machine.more_disks -= 1;
     }
     Ok((boot, machine))
@@ -70,7 +72,7 @@ struct Manifest {
 }
 
 impl Manifest {
-    /// `NAME.mf` for `NAME.ovf`; in an archive, any manifest.
+    /// Reads the manifest, which is `NAME.mf` for `NAME.ovf`. In an archive, any manifest will do.
     fn beside(work: &Workspace<'_>, files: &Container, descriptor: &str) -> Result<Option<Self>> {
         let stem = descriptor
             .rsplit_once('.')
@@ -88,10 +90,11 @@ impl Manifest {
         Ok(Some(Self { name, checksums }))
     }
 
+    /// Checks a file against its line in the manifest. A file that is not listed passes.
     fn verify(&self, work: &Workspace<'_>, name: &str, file: &Part) -> Result<()> {
-        let last = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
+        let base_name = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
         let mut listed = self.checksums.iter();
-        let Some(wanted) = listed.find(|line| last(&line.file) == last(name)) else {
+        let Some(wanted) = listed.find(|line| base_name(&line.file) == base_name(name)) else {
             return Ok(());
         };
         let algorithm = match wanted.algorithm {

@@ -51,6 +51,7 @@ pub fn join(
     disk.finish()
 }
 
+/// Copies the allocated grains of a sparse extent of `bytes` to the disk's current position.
 fn copy_grains(extent: &Part, bytes: u64, disk: &mut Writer<'_>) -> Result<()> {
     let start = disk.position();
     for grain in tables::vmdk_grains(extent).in_file(extent)? {

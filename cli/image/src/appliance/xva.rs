@@ -14,11 +14,14 @@ use crate::error::{COPY_AGAIN, Error, InFile, Result};
 use crate::part::Part;
 use crate::workspace::{Workspace, Writer};
 
-/// It lists every object that the VM refers to.
+/// The size limit of `ova.xml`, which lists every object that the VM refers to.
 const METADATA_BYTES_MAX: usize = 8 << 20;
-/// Blocks have 1 MiB.
+/// The size limit of a block. Real blocks have 1 MiB.
 const BLOCK_BYTES_MAX: usize = 16 << 20;
+/// The size limit of a checksum file, which holds at most 40 digits and some white space.
+const CHECKSUM_BYTES_MAX: usize = 128;
 
+/// Joins the blocks of the boot disk into a raw disk, and returns it with the VM settings.
 pub fn assemble(work: &Workspace<'_>, file: &Part) -> Result<(Part, Machine)> {
     let meter = work.progress.meter("unpacking", file.len());
     let mut blocks = Blocks {
@@ -33,12 +36,13 @@ pub fn assemble(work: &Workspace<'_>, file: &Part) -> Result<(Part, Machine)> {
         let path = archive::path_in(file, &member.entry.path_bytes())?;
         let path = String::from_utf8_lossy(&path);
         let data = member.data.clone().named(format!("`{path}` in {file}"));
-        let Some((disk, _)) = &described else {
+        // The first member is `ova.xml`. It names the folder with the boot disk's blocks.
+        let Some((disk_folder, _)) = &described else {
             described = Some(xva::read(&data.text(METADATA_BYTES_MAX)?).in_file(file)?);
             return Ok(());
         };
         match path.split_once('/') {
-            Some((folder, name)) if folder == disk => blocks.add(name, &data),
+            Some((folder, name)) if folder == disk_folder => blocks.add(name, &data),
             _ => Ok(()),
         }
     })?;
@@ -55,24 +59,27 @@ pub fn assemble(work: &Workspace<'_>, file: &Part) -> Result<(Part, Machine)> {
 
 struct Blocks<'a> {
     disk: Writer<'a>,
+    /// The size of the largest block so far, which is also that of a missing one.
     block_bytes: u64,
+    /// The number of the next block if none is missing.
     next: u64,
     /// The block that the next checksum is for.
     last: Vec<u8>,
 }
 
 impl Blocks<'_> {
+    /// Writes the block `NUMBER`, or checks the last one against `NUMBER.checksum` or `.xxhash`.
     fn add(&mut self, name: &str, data: &Part) -> Result<()> {
-        let found = match name.split_once('.') {
+        let actual = match name.split_once('.') {
             None => return self.write(name, data),
             Some((_, "checksum")) => hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.last)),
             Some((_, "xxhash")) => format!("{:016x}", xxh64(&self.last, 0)),
             Some(_) => return Ok(()),
         };
         if data
-            .text(128)?
+            .text(CHECKSUM_BYTES_MAX)?
             .trim_ascii()
-            .eq_ignore_ascii_case(found.as_bytes())
+            .eq_ignore_ascii_case(actual.as_bytes())
         {
             return Ok(());
         }

@@ -28,8 +28,9 @@ pub enum Scan {
 pub struct Files {
     pub archive: Part,
     members: BTreeMap<String, Stored>,
-    /// The first thing that an export of a VM would not have.
+    /// Why `names` refuses the archive: the first member that an export of a VM would not have.
     oddity: Option<Refused>,
+    /// The sparse members that have been written out, by name.
     expanded: RefCell<BTreeMap<String, Part>>,
 }
 
@@ -43,6 +44,7 @@ enum Stored {
     Link(String),
 }
 
+/// Determines whether the archive is a root file system, and otherwise indexes its files.
 pub fn scan(archive: &Part) -> Result<Scan> {
     let mut files = Files {
         archive: archive.clone(),
@@ -52,7 +54,7 @@ pub fn scan(archive: &Part) -> Result<Scan> {
     };
     let mut finder = RootFinder::default();
     let has_end = archive::each_member(archive, |member| {
-        finder.see(member)?;
+        finder.inspect(member)?;
         // A root file system has far more members, and needs no index.
         if files.members.len() <= FILES_MAX {
             files.add(member)?;
@@ -70,6 +72,7 @@ pub fn scan(archive: &Part) -> Result<Scan> {
 }
 
 impl Files {
+    /// Adds a member to the index, and records whether a VM's export could not contain it.
     fn add(&mut self, member: &Member<'_, impl Read>) -> Result<()> {
         let pax = |key: &str| member.pax(key).map(String::from_utf8_lossy);
         let path = String::from_utf8_lossy(&member.entry.path_bytes()).into_owned();
@@ -99,7 +102,7 @@ impl Files {
                 let rest = self.archive.slice(at, self.archive.len() - at);
                 rest.map(Stored::GnuSparse)
             }
-            (EntryType::Symlink, _) => beside(&name, &target).map(Stored::Link),
+            (EntryType::Symlink, _) => symlink_target(&name, &target).map(Stored::Link),
             (EntryType::Link, _) => plain_name(&target).ok().map(Stored::Link),
             _ => None,
         };
@@ -129,8 +132,13 @@ impl Files {
         matches!(self.members.get(name), Some(Stored::Link(_)))
     }
 
-    /// `None`: a link without a target.
-    pub fn open(&self, work: &Workspace<'_>, name: &str, shown: &str) -> Result<Option<Part>> {
+    /// Opens a member, following links and expanding sparse files. A broken link gives `None`.
+    pub fn open(
+        &self,
+        work: &Workspace<'_>,
+        name: &str,
+        display_name: &str,
+    ) -> Result<Option<Part>> {
         if let Some(file) = self.expanded.borrow().get(name) {
             return Ok(Some(file.clone()));
         }
@@ -142,25 +150,28 @@ impl Files {
         }
         let file = match member {
             None | Some(Stored::Link(_)) => return Ok(None),
-            Some(Stored::Plain(data)) => return Ok(Some(data.clone().named(shown))),
-            Some(Stored::GnuSparse(rest)) => expand_gnu(work, rest, shown)?,
-            Some(Stored::PaxSparse(data, len)) => expand_pax(work, data, *len, shown)?,
+            Some(Stored::Plain(data)) => return Ok(Some(data.clone().named(display_name))),
+            Some(Stored::GnuSparse(rest)) => expand_gnu(work, rest, display_name)?,
+            Some(Stored::PaxSparse(data, len)) => expand_pax(work, data, *len, display_name)?,
         };
         let mut expanded = self.expanded.borrow_mut();
         Ok(Some(expanded.entry(name.into()).or_insert(file).clone()))
     }
 }
 
-fn expand_gnu(work: &Workspace<'_>, rest: &Part, shown: &str) -> Result<Part> {
-    let broken = |error| workspace::unreadable(shown, &error);
+fn expand_gnu(work: &Workspace<'_>, rest: &Part, display_name: &str) -> Result<Part> {
+    let broken = |error| workspace::unreadable(display_name, &error);
     let meter = work.progress.meter("unpacking", rest.len());
     let mut archive = Archive::new(BufReader::with_capacity(1 << 20, rest.metered(&*meter)));
     let entry = archive.entries().map_err(broken)?.next();
-    let mut entry = entry.ok_or("no header").context(shown)?.map_err(broken)?;
+    let mut entry = entry
+        .ok_or("no header")
+        .context(display_name)?
+        .map_err(broken)?;
     if entry.size() > IMAGE_DISK_BYTES_MAX {
         let bytes = entry.size();
         let bytes_max = IMAGE_DISK_BYTES_MAX;
-        return Err(Refused::TooLarge { bytes, bytes_max }).in_file(shown);
+        return Err(Refused::TooLarge { bytes, bytes_max }).in_file(display_name);
     }
     let path = work.new_path();
     let data_bytes = entry.header().entry_size().map_err(broken)?;
@@ -168,21 +179,21 @@ fn expand_gnu(work: &Workspace<'_>, rest: &Part, shown: &str) -> Result<Part> {
     // Unlike reading, this seeks over the holes.
     entry.unpack(&path).map_err(broken)?;
     let readable = std::os::unix::fs::PermissionsExt::from_mode(0o600);
-    std::fs::set_permissions(&path, readable).context(shown)?;
-    Part::temporary(&path, shown)
+    std::fs::set_permissions(&path, readable).context(display_name)?;
+    Part::temporary(&path, display_name)
 }
 
-fn expand_pax(work: &Workspace<'_>, data: &Part, len: u64, shown: &str) -> Result<Part> {
+fn expand_pax(work: &Workspace<'_>, data: &Part, len: u64, display_name: &str) -> Result<Part> {
     let head = data.read(0, nube_disk::records::RECORDS_BYTES_MAX as usize)?;
-    let map = Map::parse(&head, len).in_file(shown)?;
+    let map = Map::parse(&head, len).in_file(display_name)?;
     let meter = work.progress.meter("unpacking", data.len());
-    let mut file = work.create(shown)?;
+    let mut file = work.create(display_name)?;
     let mut at = map.data_at;
     for range in map.ranges {
         let piece = data.slice(at, range.end - range.start);
         let piece = piece
             .ok_or(Refused::Cut("a sparse member"))
-            .in_file(shown)?;
+            .in_file(display_name)?;
         file.seek(range.start)?;
         at += file.copy(piece.reader())?;
         meter.set(at);
@@ -195,12 +206,14 @@ fn expand_pax(work: &Workspace<'_>, data: &Part, len: u64, shown: &str) -> Resul
 /// that would leave its folder is not trusted.
 pub fn plain_name(name: &str) -> Result<String, Refused> {
     let plain = archive::normalize(name.as_bytes()).filter(|_| !name.starts_with('/'));
-    let plain = plain.ok_or_else(|| Refused::MemberName(name.chars().take(200).collect()))?;
+    let plain = plain.ok_or_else(|| {
+        Refused::MemberName(name.chars().take(archive::QUOTED_NAME_LEN_MAX).collect())
+    })?;
     Ok(String::from_utf8_lossy(&plain).into_owned())
 }
 
-/// The target of a symbolic link; `None` if it is outside the archive.
-fn beside(link: &str, target: &str) -> Option<String> {
+/// Returns the member that a symbolic link points to, or `None` if it is outside the archive.
+fn symlink_target(link: &str, target: &str) -> Option<String> {
     if target.starts_with('/') || target.len() > archive::PATH_BYTES_MAX {
         return None;
     }

@@ -25,20 +25,21 @@ pub struct Files {
 
 impl Files {
     pub fn open(archive: Part) -> Result<Self> {
-        let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+        let bytes_left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
         let mut zip = ZipArchive::new(Bounded {
             reader: archive.reader(),
-            bytes_left: Rc::clone(&left),
+            bytes_left: Rc::clone(&bytes_left),
         })
         .map_err(|_| {
-            let most = DIRECTORY_BYTES_MAX >> 20;
+            let mib_max = DIRECTORY_BYTES_MAX >> 20;
             Error::failed(format!(
                 "{archive}: the zip archive is cut off, or its directory is damaged or larger \
-                 than {most} MiB"
+                 than {mib_max} MiB"
             ))
             .hint(COPY_AGAIN)
         })?;
-        left.set(u64::MAX);
+        // The limit applies only to the central directory, which has now been read.
+        bytes_left.set(u64::MAX);
         if zip.len() > super::FILES_MAX {
             return Err(super::too_many(&archive));
         }
@@ -82,7 +83,7 @@ impl Files {
         Ok(head)
     }
 
-    pub fn extract(&self, work: &Workspace<'_>, name: &str, shown: &str) -> Result<Part> {
+    pub fn extract(&self, work: &Workspace<'_>, name: &str, display_name: &str) -> Result<Part> {
         let index = self.members[name];
         if let Some(file) = self.extracted.borrow().get(&index) {
             return Ok(file.clone());
@@ -91,7 +92,7 @@ impl Files {
         let member = zip.by_index(index);
         let member = member.map_err(|error| refusal(&self.archive, error))?;
         let meter = work.progress.meter("unpacking", member.size());
-        let file = work.store(shown, crate::progress::Counted::new(member, &*meter))?;
+        let file = work.store(display_name, crate::progress::Counted::new(member, &*meter))?;
         self.extracted.borrow_mut().insert(index, file.clone());
         Ok(file)
     }

@@ -8,11 +8,14 @@ use crate::container::Container;
 use crate::digest;
 use crate::error::{Context, Error, Result};
 use crate::part::Part;
-use crate::registry::{Registry, What};
+use crate::registry::{BlobKind, Registry};
 use crate::workspace::Workspace;
 
 /// The largest manifest that registries accept.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
+
+/// At most this many indexes may lie between the top index and a manifest.
+const NESTED_INDEXES_MAX: u32 = 2;
 
 pub struct Bundle<'a> {
     files: Container,
@@ -47,6 +50,7 @@ impl<'a> Bundle<'a> {
         }
     }
 
+    /// Selects the image and opens its layers by Docker's `manifest.json` or the OCI index.
     pub fn image(&self, work: &Workspace<'_>) -> Result<Image> {
         if self.registry.is_none() && self.files.has("manifest.json") {
             let saved: Vec<Saved> = self.parse(work, "manifest.json")?;
@@ -62,32 +66,34 @@ impl<'a> Bundle<'a> {
             None => self.parse(work, "index.json")?,
         };
         let manifest = self.manifest(work, index.choose(self.tag)?, 0)?;
-        let config = self.description(work, What::Config, &manifest.config)?;
+        let config = self.read_verified(work, BlobKind::Config, &manifest.config)?;
         let config: Config = serde_json::from_slice(&config).context("the image's config")?;
         // Check before downloading the layers.
         config.check_platform()?;
         let layers = manifest.layers.iter();
-        let layers = layers.map(|layer| self.blob(work, What::Layer, layer));
+        let layers = layers.map(|layer| self.blob(work, BlobKind::Layer, layer));
         let layers = layers.collect::<Result<_>>()?;
         Ok(Image { config, layers })
     }
 
-    /// An index may lead to another one, which lists architectures.
+    /// Reads a manifest, following nested indexes such as one that lists architectures.
     fn manifest(
         &self,
         work: &Workspace<'_>,
         descriptor: &Descriptor,
         depth: u32,
     ) -> Result<Manifest> {
-        let text = self.description(work, What::Manifest, descriptor)?;
+        let text = self.read_verified(work, BlobKind::Manifest, descriptor)?;
         match serde_json::from_slice::<Index>(&text) {
-            Ok(next) if depth < 2 => self.manifest(work, next.choose(None)?, depth + 1),
+            Ok(next) if depth < NESTED_INDEXES_MAX => {
+                self.manifest(work, next.choose(None)?, depth + 1)
+            }
             _ => serde_json::from_slice(&text).context("the image's manifest"),
         }
     }
 
     /// Opens a blob, and checks its size against the descriptor.
-    fn blob(&self, work: &Workspace<'_>, what: What, descriptor: &Descriptor) -> Result<Part> {
+    fn blob(&self, work: &Workspace<'_>, what: BlobKind, descriptor: &Descriptor) -> Result<Part> {
         let member = member_of(&descriptor.digest)?;
         if let Some(registry) = &self.registry {
             registry.fetch(what, descriptor, &member)?;
@@ -104,10 +110,11 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    fn description(
+    /// Reads a manifest, an index or a config into memory, and verifies its digest.
+    fn read_verified(
         &self,
         work: &Workspace<'_>,
-        what: What,
+        what: BlobKind,
         descriptor: &Descriptor,
     ) -> Result<Vec<u8>> {
         let file = self.blob(work, what, descriptor)?;

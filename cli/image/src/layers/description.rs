@@ -7,6 +7,9 @@ use serde::de::IgnoredAny;
 
 use crate::error::{Error, Result};
 
+/// An error lists at most this many tags or platforms.
+const LISTED_NAMES_MAX: usize = 20;
+
 /// An entry of the `manifest.json` that `docker save` writes.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -74,7 +77,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// What Docker creates if no layer has it.
+    /// Returns the volumes and the working directory, which Docker creates if no layer has them.
     pub fn directories(&self) -> Vec<String> {
         let volumes = self.volumes.iter().flat_map(BTreeMap::keys);
         volumes.chain([&self.working_dir]).cloned().collect()
@@ -82,7 +85,7 @@ impl Process {
 }
 
 /// Whether an image with these names is the one that the user asked for, if any.
-fn is_meant<'a>(mut names: impl Iterator<Item = &'a String>, tag: Option<&str>) -> bool {
+fn matches_tag<'a>(mut names: impl Iterator<Item = &'a String>, tag: Option<&str>) -> bool {
     let Some(tag) = tag else { return true };
     // `1.2`, `web:1.2` and `web` may be short for `docker.io/library/web:1.2` or `web:latest`.
     let endings = [
@@ -97,25 +100,31 @@ fn is_meant<'a>(mut names: impl Iterator<Item = &'a String>, tag: Option<&str>) 
     })
 }
 
-fn not_one<'a>(count: usize, names: impl Iterator<Item = &'a String>, prefix: &str) -> Error {
+/// Returns the error for a tag that selects no image or several, with the names to choose from.
+fn no_unique_image<'a>(
+    count: usize,
+    names: impl Iterator<Item = &'a String>,
+    prefix: &str,
+) -> Error {
     let error = Error::failed(match count {
         0 => "no image has this tag".to_owned(),
         count => format!("there are {count} images"),
     });
-    let error = names.take(20).fold(error, Error::detail);
+    let error = names.take(LISTED_NAMES_MAX).fold(error, Error::detail);
     error.hint(format!("choose one as {prefix}:PATH:TAG"))
 }
 
 impl Saved {
+    /// Selects the image with the tag. Several matches are fine if they have the same config.
     pub fn choose<'a>(images: &'a [Self], tag: Option<&str>) -> Result<&'a Self> {
         let names = |saved: &'a Self| saved.repo_tags.iter().flatten();
-        let meant = images.iter().filter(|saved| is_meant(names(saved), tag));
-        match &meant.collect::<Vec<_>>()[..] {
+        let tagged = images.iter().filter(|saved| matches_tag(names(saved), tag));
+        match &tagged.collect::<Vec<_>>()[..] {
             [first, rest @ ..] if rest.iter().all(|saved| saved.config == first.config) => {
                 Ok(first)
             }
-            meant => Err(not_one(
-                meant.len(),
+            tagged => Err(no_unique_image(
+                tagged.len(),
                 images.iter().flat_map(names),
                 "docker-archive",
             )),
@@ -134,23 +143,23 @@ impl Descriptor {
     }
 }
 
-fn is_ours(architecture: &str, os: &str) -> bool {
+fn is_host_platform(architecture: &str, os: &str) -> bool {
     (architecture, os) == ("amd64", "linux")
 }
 
 impl Index {
     /// Selects the manifest for linux/amd64.
     pub fn choose(&self, tag: Option<&str>) -> Result<&Descriptor> {
-        let meant = self
+        let tagged = self
             .manifests
             .iter()
-            .filter(|manifest| is_meant(manifest.names(), tag));
-        let meant: Vec<_> = meant.collect();
+            .filter(|manifest| matches_tag(manifest.names(), tag));
+        let tagged: Vec<_> = tagged.collect();
         let fits = |descriptor: &&Descriptor| match &descriptor.platform {
-            Some(platform) => is_ours(&platform.architecture, &platform.os),
+            Some(platform) => is_host_platform(&platform.architecture, &platform.os),
             None => true,
         };
-        let fitting: Vec<_> = meant.iter().copied().filter(fits).collect();
+        let fitting: Vec<_> = tagged.iter().copied().filter(fits).collect();
         let all_names = self.manifests.iter().flat_map(Descriptor::names);
         // One image may have several tags. One architecture may have several variants, without
         // tags and the usual one first.
@@ -160,13 +169,17 @@ impl Index {
         };
         match &fitting[..] {
             [first, rest @ ..] if rest.iter().all(|other| is_same(first, other)) => Ok(first),
-            _ if !fitting.is_empty() || meant.is_empty() => {
-                Err(not_one(fitting.len(), all_names, "oci"))
+            _ if !fitting.is_empty() || tagged.is_empty() => {
+                Err(no_unique_image(fitting.len(), all_names, "oci"))
             }
             _ => {
-                let platforms = self.manifests.iter().flat_map(|m| &m.platform);
-                let names = platforms.map(|p| format!("{} on {}", p.os, p.architecture));
-                let names: Vec<String> = names.take(20).collect();
+                let platforms = self
+                    .manifests
+                    .iter()
+                    .flat_map(|manifest| &manifest.platform);
+                let names = platforms
+                    .map(|platform| format!("{} on {}", platform.os, platform.architecture));
+                let names: Vec<String> = names.take(LISTED_NAMES_MAX).collect();
                 Err(Error::failed("the image is for other platforms")
                     .detail(format!("it is for {}", names.join(", ")))
                     .hint("hosts here are linux on amd64"))
@@ -177,7 +190,7 @@ impl Index {
 
 impl Config {
     pub fn check_platform(&self) -> Result<()> {
-        if is_ours(&self.architecture, &self.os) {
+        if is_host_platform(&self.architecture, &self.os) {
             return Ok(());
         }
         let text = format!("the image is for {} on {}", self.os, self.architecture);

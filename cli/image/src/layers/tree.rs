@@ -10,7 +10,9 @@ use super::budget::Names;
 use crate::archive::PATH_BYTES_MAX;
 use crate::error::{Error, Result};
 
+/// An entry `.wh.NAME` deletes `NAME` of the lower layers.
 const WHITEOUT: &[u8] = b".wh.";
+/// An entry of this name deletes all that the lower layers have in its directory.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Symbolic links followed in one path; Linux gives ELOOP after as many.
 const SYMLINKS_MAX: u32 = 40;
@@ -80,6 +82,7 @@ impl Tree {
             budget.spend_bytes(path.len() + target)?;
             self.make_directories(&parent, budget)?;
             if node.kind != Kind::Directory {
+                // Anything but a directory replaces the whole subtree, of this layer too.
                 self.remove_below(&path, u32::MAX);
             }
             self.nodes.insert(path.into(), node);
@@ -100,8 +103,8 @@ impl Tree {
                 let target_node = self.nodes.get(&join(&self.resolve(parent)?, name)[..]);
                 let target_node = target_node.filter(|node| node.kind != Kind::Directory);
                 let target_node = target_node.ok_or_else(|| {
-                    let path = shown(path);
-                    let target = shown(&target);
+                    let path = display_path(path);
+                    let target = display_path(&target);
                     Error::failed(format!(
                         "`{path}` is a hard link to `{target}`, which is not a file"
                     ))
@@ -131,6 +134,7 @@ impl Tree {
         self.make_directories(&path, &mut Names::new())
     }
 
+    /// Creates the directory and its parents, and marks them as written by the current layer.
     fn make_directories(&mut self, path: &[u8], budget: &mut Names) -> Result<()> {
         let layer = self.layer;
         for path in ancestors(path) {
@@ -139,6 +143,7 @@ impl Tree {
                 .get_mut(path)
                 .filter(|node| node.kind == Kind::Directory)
             {
+                // The parents of a marked directory are marked already.
                 Some(node) if node.layer == layer => break,
                 Some(node) => node.layer = layer,
                 None => {
@@ -165,12 +170,16 @@ impl Tree {
         {
             return Ok(path.to_vec());
         }
+        // This is a stack, with the next component on top.
         let mut rest: Vec<&[u8]> = path.rsplit(|byte| *byte == b'/').collect();
         let mut resolved = Vec::new();
         let mut links = 0;
         while let Some(name) = rest.pop() {
             if links > SYMLINKS_MAX || resolved.len() > PATH_BYTES_MAX {
-                let text = format!("`{}` leads through too many symbolic links", shown(path));
+                let text = format!(
+                    "`{}` leads through too many symbolic links",
+                    display_path(path)
+                );
                 return Err(Error::failed(text));
             }
             let next = match name {
@@ -207,6 +216,7 @@ impl Tree {
         removed.for_each(drop);
     }
 
+    /// Decides which entries are copied, to which paths, and which of them become hard links.
     pub fn plan(&self) -> Plan<'_> {
         let nodes = self.nodes.iter().map(|(path, node)| (&**path, node));
         let nodes = nodes.filter(|(_, node)| node.kind != Kind::Device && node.entry != IMPLIED);
@@ -215,7 +225,7 @@ impl Tree {
         let mut places = Vec::with_capacity(nodes.len());
         let mut links = HashMap::new();
         // Of the names of one file, the oldest that remains gets the content.
-        for names in nodes.chunk_by(|a, b| a.1.content == b.1.content) {
+        for names in nodes.chunk_by(|(_, left), (_, right)| left.content == right.content) {
             let (first, node) = names[0];
             places.push((node.content, first));
             for (path, node) in &names[1..] {
@@ -236,8 +246,9 @@ impl Tree {
 /// What becomes of each entry of the layers.
 pub struct Plan<'a> {
     tree: &'a Tree,
-    /// Last entry first.
+    /// The number and path of each entry that is copied, the last entry first.
     places: Vec<(u32, &'a [u8])>,
+    /// The link target of each entry that becomes a hard link.
     links: HashMap<u32, &'a [u8]>,
     entries: u32,
 }
@@ -279,6 +290,7 @@ fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     paths.take_while(|path| !path.is_empty())
 }
 
+/// Splits a path into its parent and its last component.
 fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(at) => (&path[..at], &path[at + 1..]),
@@ -293,6 +305,6 @@ fn join(parent: &[u8], name: &[u8]) -> Vec<u8> {
     }
 }
 
-fn shown(path: &[u8]) -> std::borrow::Cow<'_, str> {
+fn display_path(path: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(path)
 }

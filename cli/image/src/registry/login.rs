@@ -11,9 +11,9 @@ use super::reference::Reference;
 use crate::error::{Context, Error, Result};
 use crate::options::Login;
 
-/// `None`: anonymous, which is enough for public images.
+/// Returns the first stored login for the registry. Public images need none.
 pub fn stored(reference: &Reference) -> Result<Option<Login>> {
-    for path in kept() {
+    for path in login_files() {
         for name in reference.login_names() {
             if let Some(login) = look_up(&path, name)? {
                 return Ok(Some(login));
@@ -43,18 +43,19 @@ fn look_up(path: &Path, name: &str) -> Result<Option<Login>> {
     }
 }
 
-/// Files with logins: Podman's and skopeo's, then Docker's.
-fn kept() -> Vec<PathBuf> {
-    let at = |name: &str, rest: &str| {
+/// Returns the files that may hold logins: Podman's and skopeo's, then Docker's.
+fn login_files() -> Vec<PathBuf> {
+    let below_variable = |name: &str, rest: &str| {
         let directory = env::var_os(name).filter(|directory| !directory.is_empty())?;
         Some(Path::new(&directory).join(rest))
     };
     let podman = [
         env::var_os("REGISTRY_AUTH_FILE").map(PathBuf::from),
-        at("XDG_RUNTIME_DIR", "containers/auth.json"),
-        at("XDG_CONFIG_HOME", "containers/auth.json")
-            .or_else(|| at("HOME", ".config/containers/auth.json")),
+        below_variable("XDG_RUNTIME_DIR", "containers/auth.json"),
+        below_variable("XDG_CONFIG_HOME", "containers/auth.json")
+            .or_else(|| below_variable("HOME", ".config/containers/auth.json")),
     ];
-    let docker = at("DOCKER_CONFIG", "config.json").or_else(|| at("HOME", ".docker/config.json"));
+    let docker = below_variable("DOCKER_CONFIG", "config.json")
+        .or_else(|| below_variable("HOME", ".docker/config.json"));
     podman.into_iter().flatten().chain(docker).collect()
 }

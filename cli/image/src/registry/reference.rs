@@ -12,6 +12,8 @@ const SCHEME: &str = "docker://";
 /// The registry of short names.
 const DOCKER_HUB: &str = "docker.io";
 const LATEST: &str = "latest";
+const TAG_BYTES_MAX: usize = 128;
+const REPOSITORY_BYTES_MAX: usize = 255;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
@@ -57,17 +59,18 @@ impl Reference {
             true => format!("library/{path}"),
             false => path,
         };
-        let is_part = |part: &str| {
-            let is_known = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
-            part.bytes().all(is_known) && !matches!(part, "" | "." | "..")
+        let is_component = |part: &str| {
+            let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
+            part.bytes().all(is_allowed) && !matches!(part, "" | "." | "..")
         };
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        let is_tag = |tag: &str| (1..=128).contains(&tag.len()) && tag.bytes().all(is_letter);
-        let is_good = repository.split('/').all(is_part)
-            && repository.len() <= 255
+        let is_tag_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let is_tag =
+            |tag: &str| (1..=TAG_BYTES_MAX).contains(&tag.len()) && tag.bytes().all(is_tag_byte);
+        let is_valid = repository.split('/').all(is_component)
+            && repository.len() <= REPOSITORY_BYTES_MAX
             && tag.is_none_or(is_tag)
             && digest.is_none_or(|digest| member_of(digest).is_ok());
-        is_good.then(|| Self {
+        is_valid.then(|| Self {
             host: host.to_owned(),
             repository,
             which: digest.or(tag).unwrap_or(LATEST).to_owned(),
@@ -122,20 +125,20 @@ impl Reference {
 
 /// Applies Docker's rule for a host. Other first parts belong to the name.
 fn is_host(text: &str) -> bool {
-    let is_known = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
-    let is_marked = text == "localhost" || text.contains(['.', ':']);
-    is_marked && text.bytes().all(is_known) && text.contains(|c: char| c.is_alphanumeric())
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
+    let looks_like_host = text == "localhost" || text.contains(['.', ':']);
+    looks_like_host && text.bytes().all(is_allowed) && text.contains(|c: char| c.is_alphanumeric())
 }
 
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let before = if self.is_digest() { '@' } else { ':' };
+        let separator = if self.is_digest() { '@' } else { ':' };
         let Self {
             host,
             repository,
             which,
         } = self;
-        write!(f, "{host}/{repository}{before}{which}")
+        write!(f, "{host}/{repository}{separator}{which}")
     }
 }
 

@@ -14,7 +14,7 @@ use ureq::http::{Response, StatusCode, header};
 use ureq::{Agent, Body, RequestBuilder, typestate::WithoutBody};
 
 use super::reference::Reference;
-use crate::download::{self, Broken, Patience};
+use crate::download::{self, AttemptError, Timeouts};
 use crate::error::{Error, Kind};
 use crate::options::Login;
 
@@ -32,7 +32,7 @@ pub struct Session {
     reference: Reference,
     login: Option<Login>,
     /// The `Authorization` header. Tokens expire after some minutes and are then requested again.
-    proof: RefCell<Option<String>>,
+    authorization: RefCell<Option<String>>,
 }
 
 /// Servers send either field, and Docker Hub sends both.
@@ -47,14 +47,14 @@ impl Session {
         reference: Reference,
         login: Option<Login>,
         is_plain: bool,
-        patience: Patience,
+        timeouts: Timeouts,
     ) -> Result<Self, Error> {
         Ok(Self {
-            agent: download::agent(!is_plain, Some(&reference.host), patience)?,
+            agent: download::agent(!is_plain, Some(&reference.host), timeouts)?,
             is_plain: Cell::new(is_plain),
             reference,
             login,
-            proof: RefCell::default(),
+            authorization: RefCell::default(),
         })
     }
 
@@ -63,52 +63,56 @@ impl Session {
         &self,
         kind: &str,
         which: &str,
-        change: impl Fn(RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody>,
-    ) -> Result<Response<Body>, Broken> {
+        customize: impl Fn(RequestBuilder<WithoutBody>) -> RequestBuilder<WithoutBody>,
+    ) -> Result<Response<Body>, AttemptError> {
         let server = self.reference.server();
         let repository = &self.reference.repository;
-        let ask = || {
+        let send = || {
             let scheme = if self.is_plain.get() { "http" } else { "https" };
             let url = format!("{scheme}://{server}/v2/{repository}/{kind}/{which}");
             let request = self.agent.get(&url).header(header::ACCEPT, MANIFESTS);
-            let request = match &*self.proof.borrow() {
-                Some(proof) => request.header(header::AUTHORIZATION, proof),
+            let request = match &*self.authorization.borrow() {
+                Some(authorization) => request.header(header::AUTHORIZATION, authorization),
                 None => request,
             };
-            Ok::<_, Broken>(change(request).call()?)
+            Ok::<_, AttemptError>(customize(request).call()?)
         };
-        let mut answer = ask()?;
-        // How a TLS server answers plain HTTP. A registry on loopback may use either.
-        if answer.status() == StatusCode::BAD_REQUEST && self.is_plain.replace(false) {
-            answer = ask()?;
+        let mut response = send()?;
+        // A TLS server answers plain HTTP with 400, so TLS is tried next. Loopback may use either.
+        if response.status() == StatusCode::BAD_REQUEST && self.is_plain.replace(false) {
+            response = send()?;
         }
-        if answer.status() == StatusCode::UNAUTHORIZED {
-            let proof = self.prove(&answer)?;
-            self.proof.replace(Some(proof));
-            answer = ask()?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let authorization = self.authorize(&response)?;
+            self.authorization.replace(Some(authorization));
+            response = send()?;
         }
-        match answer.status() {
+        match response.status() {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.refused().into()),
             StatusCode::NOT_FOUND => {
                 let text = format!("the registry has no `{}`", self.reference);
                 Err(Error::new(Kind::NotFound, text).into())
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
-    /// Answers the `WWW-Authenticate` challenge of a 401 response.
-    fn prove(&self, refusal: &Response<Body>) -> Result<String, Broken> {
-        let questions = refusal.headers().get_all(header::WWW_AUTHENTICATE).iter();
-        let questions = questions.filter_map(|question| question.to_str().ok());
-        let questions = questions.filter_map(|text| http_auth::parse_challenges(text).ok());
-        let questions: Vec<ChallengeRef<'_>> = questions.flatten().collect();
-        let asks_for = |scheme: &str| {
-            let mut questions = questions.iter();
-            questions.find(|question| question.scheme.eq_ignore_ascii_case(scheme))
+    /// Returns the `Authorization` header that answers the challenge of a 401 response.
+    fn authorize(&self, refusal: &Response<Body>) -> Result<String, AttemptError> {
+        let challenges = refusal.headers().get_all(header::WWW_AUTHENTICATE).iter();
+        let challenges = challenges.filter_map(|challenge| challenge.to_str().ok());
+        let challenges = challenges.filter_map(|text| http_auth::parse_challenges(text).ok());
+        let challenges: Vec<ChallengeRef<'_>> = challenges.flatten().collect();
+        let find_challenge = |scheme: &str| {
+            let mut challenges = challenges.iter();
+            challenges.find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme))
         };
-        match (asks_for("Bearer"), asks_for("Basic"), &self.login) {
-            (Some(question), _, _) => Ok(format!("Bearer {}", self.token(question)?)),
+        match (
+            find_challenge("Bearer"),
+            find_challenge("Basic"),
+            &self.login,
+        ) {
+            (Some(challenge), _, _) => Ok(format!("Bearer {}", self.token(challenge)?)),
             (None, Some(_), Some(Login::Password { user, password })) => Ok(basic(user, password)),
             _ => Err(self.refused().into()),
         }
@@ -116,17 +120,17 @@ impl Session {
 
     /// Gets a token from the registry's token server. Like Docker, it sends the login there, but
     /// never without TLS if the registry uses TLS.
-    fn token(&self, question: &ChallengeRef<'_>) -> Result<String, Broken> {
-        let word = |name: &str| {
-            let mut words = question.params.iter();
-            let word = words.find(|(word, _)| word.eq_ignore_ascii_case(name));
-            word.map(|(_, value)| value.to_unescaped())
+    fn token(&self, challenge: &ChallengeRef<'_>) -> Result<String, AttemptError> {
+        let parameter = |name: &str| {
+            let mut parameters = challenge.params.iter();
+            let parameter = parameters.find(|(key, _)| key.eq_ignore_ascii_case(name));
+            parameter.map(|(_, value)| value.to_unescaped())
         };
-        let server = word("realm").unwrap_or_default();
-        let service = word("service").unwrap_or_default();
+        let server = parameter("realm").unwrap_or_default();
+        let service = parameter("service").unwrap_or_default();
         let scope = format!("repository:{}:pull", self.reference.repository);
-        let scope = word("scope").unwrap_or(scope);
-        let mut answer = match &self.login {
+        let scope = parameter("scope").unwrap_or(scope);
+        let mut response = match &self.login {
             Some(Login::Token(token)) => self.agent.post(&server).send_form([
                 ("grant_type", "refresh_token"),
                 ("client_id", "cloudctl"),
@@ -139,25 +143,27 @@ impl Session {
                 let request = request.query("service", &service).query("scope", &scope);
                 match login {
                     Some(Login::Password { user, password }) => {
-                        let proof = basic(user, password);
-                        request.header(header::AUTHORIZATION, proof).call()?
+                        let authorization = basic(user, password);
+                        request
+                            .header(header::AUTHORIZATION, authorization)
+                            .call()?
                     }
                     _ => request.call()?,
                 }
             }
         };
-        match answer.status().as_u16() {
+        match response.status().as_u16() {
             200 => {}
             status @ (408 | 429 | 500..=599) => {
                 let text = format!("the token server answers {status}");
-                return Err(Broken::Connection(text));
+                return Err(AttemptError::Connection(text));
             }
             _ => return Err(self.refused().into()),
         }
-        let text = download::text(&mut answer, TOKEN_BYTES_MAX)?;
+        let text = download::text(&mut response, TOKEN_BYTES_MAX)?;
         // The parser's error could quote the token.
-        let answer = serde_json::from_slice::<Token>(&text).ok();
-        let mut tokens = answer
+        let parsed = serde_json::from_slice::<Token>(&text).ok();
+        let mut tokens = parsed
             .into_iter()
             .flat_map(|body| [body.token, body.access_token])
             .flatten();

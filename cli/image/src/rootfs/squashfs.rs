@@ -12,7 +12,7 @@ use crate::progress::Counted;
 use crate::sandbox;
 use crate::workspace::{DATA_RATIO_MAX, Workspace};
 
-const COMPLAINT_BYTES_MAX: u64 = 4096;
+const STDERR_BYTES_MAX: u64 = 4096;
 
 pub fn to_tar(work: &Workspace<'_>, image: &Part) -> Result<Part> {
     image.inspect(format::check_squashfs)?;
@@ -35,15 +35,13 @@ pub fn to_tar(work: &Workspace<'_>, image: &Part) -> Result<Part> {
     if status.success() {
         return Ok(archive);
     }
-    let mut complaint = Vec::new();
+    // The tool failed. The last line that is read of its log becomes the error's detail.
+    let mut stderr = Vec::new();
     let log = Part::temporary(&log, "the output of sqfs2tar")?;
-    let read = log
-        .reader()
-        .take(COMPLAINT_BYTES_MAX)
-        .read_to_end(&mut complaint);
+    let read = log.reader().take(STDERR_BYTES_MAX).read_to_end(&mut stderr);
     read.context(&log)?;
-    let complaint = String::from_utf8_lossy(&complaint);
+    let stderr = String::from_utf8_lossy(&stderr);
     let text = format!("{image}: reading the squashfs failed ({status})");
-    let last = complaint.lines().last().unwrap_or_default();
-    Err(Error::failed(text).detail(last).hint(COPY_AGAIN))
+    let last_line = stderr.lines().last().unwrap_or_default();
+    Err(Error::failed(text).detail(last_line).hint(COPY_AGAIN))
 }

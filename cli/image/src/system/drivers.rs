@@ -118,12 +118,14 @@ fn module(path: &str) -> Option<&'static str> {
         .find(|module| *module == name)
 }
 
+/// Returns the modules that `modules.builtin` or `modules.dep` lists.
 fn in_list(text: &str) -> Names {
     text.lines()
         .filter_map(|line| module(line.split(':').next()?))
         .collect()
 }
 
+/// Returns the modules that a kernel's build configuration compiles in.
 fn in_config(text: &str) -> Names {
     let built_in = text
         .lines()
@@ -159,6 +161,7 @@ fn read_archives(reader: &mut impl BufRead, modules: &mut Names) -> io::Result<b
     loop {
         match reader.fill_buf()? {
             [] => return Ok(false),
+            // A header starts with the magic number `070701`. Zero bytes pad an archive's end.
             [b'0', ..] => {}
             padding @ [0, ..] => {
                 let zeros = padding.iter().take_while(|byte| **byte == 0).count();
@@ -179,6 +182,7 @@ fn read_archives(reader: &mut impl BufRead, modules: &mut Names) -> io::Result<b
         let name_bytes = number(CPIO_NAME_SIZE_OFFSET)?.min(NAME_BYTES_MAX);
         let mut name = Vec::new();
         let header_bytes = CPIO_HEADER_BYTES as u64;
+        // The header and the name together are padded to a multiple of four bytes.
         let padded = (header_bytes + name_bytes).next_multiple_of(4) - header_bytes;
         reader.by_ref().take(padded).read_to_end(&mut name)?;
         modules.extend(module(&String::from_utf8_lossy(&name)));
