@@ -79,14 +79,19 @@ const STATE: &str = "/tmp/state";
 /// The container's name in crun. Each shim has only one.
 const GUEST: &str = "guest";
 
+const KERNEL_SECTOR_BYTES: u64 = 512;
+/// The unit of a block device's `stat` file and of a file's `st_blocks`, on any disk.
+const SECTORS_WRITTEN_FIELD: usize = 6;
+const SECTORS_READ_FIELD: usize = 2;
+/// Positions in a block device's `stat` file of the sectors read and the sectors written.
 /// Whether this host can run containers.
 pub fn is_possible() -> bool {
-    let spaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
+    let namespaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
     let needed = [RUNTIME, disk::MAKER, disk::LOOPS, fuse::DEVICE];
-    let has = |path: &&str| std::path::Path::new(path).exists();
+    let exists = |path: &&str| std::path::Path::new(path).exists();
     // Without cgroups, a restarted agent could not find a container's processes.
     let has_cgroups = || Cgroups::detect("").is_ok_and(|cgroups| cgroups.gauges("").is_some());
-    needed.iter().chain(&spaces).all(has) && has_cgroups()
+    needed.iter().chain(&namespaces).all(exists) && has_cgroups()
 }
 
 #[derive(Debug)]
@@ -125,8 +130,11 @@ impl Runtime for Containers {
         let major = rustix::fs::major(device);
         let minor = rustix::fs::minor(device);
         let text = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
-        let bytes = |at| Some(text.split_whitespace().nth(at)?.parse::<u64>().ok()? * 512);
-        Some([bytes(2)?, bytes(6)?])
+        let bytes = |field| {
+            let sectors: u64 = text.split_whitespace().nth(field)?.parse().ok()?;
+            Some(sectors * KERNEL_SECTOR_BYTES)
+        };
+        Some([bytes(SECTORS_READ_FIELD)?, bytes(SECTORS_WRITTEN_FIELD)?])
     }
 
     async fn create_disk(&self, record: &Record) -> Result<(), DriverError> {
@@ -239,18 +247,20 @@ impl Runtime for Containers {
         disks: &[Option<Disk>],
     ) -> Result<(Vec<std::fs::File>, DiskUse), DriverError> {
         drop(locked);
-        let local = disks.iter().filter_map(|disk| match disk {
+        let local_files = disks.iter().filter_map(|disk| match disk {
             Some(disk) => (!disk.spec.is_ceph).then(|| disk.file.clone()),
             None => Some(self.disk_file(&record.spec)),
         });
         self.host
             .volumes
-            .check_space_for(local)
+            .check_space_for(local_files)
             .map_err(fault("copy disk"))?;
         let mut copies = Vec::new();
         for disk in disks {
             let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
-            copies.push((disk.as_ref().filter(|disk| disk.user.slot.is_some()), to));
+            // Only data volumes have a slot. `copy_still` takes `None` for the root disk.
+            copies.push((data_volume, to));
+            let data_volume = disk.as_ref().filter(|disk| disk.user.slot.is_some());
         }
         self.copy_still(record, relock, copies).await
     }

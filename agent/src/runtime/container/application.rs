@@ -17,6 +17,11 @@ use crate::runtime::exec::merged;
 
 /// No more of a file is read, so that a hostile image cannot fill the memory.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
+const PRIMARY_GROUP_FIELD: usize = 3;
+const ID_FIELD: usize = 2;
+const NAME_FIELD: usize = 0;
+/// the ID in the same positions.
+/// Positions of the fields in a line of `/etc/passwd`. A line of `/etc/group` has the name and
 
 /// The owner's settings for an application, passed as user-data at the launch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -75,11 +80,11 @@ impl Program {
     }
 
     /// The image's variables override the defaults, and the owner's override both.
-    fn env(&self, common: &Value) -> Vec<String> {
-        let common = common.as_array().into_iter().flatten();
-        let own = self.image.env.iter().chain(&self.settings.env);
-        let own = own.map(String::as_str);
-        merged(common.filter_map(Value::as_str).chain(own))
+    fn env(&self, defaults: &Value) -> Vec<String> {
+        let defaults = defaults.as_array().into_iter().flatten();
+        let overrides = self.image.env.iter().chain(&self.settings.env);
+        let overrides = overrides.map(String::as_str);
+        merged(defaults.filter_map(Value::as_str).chain(overrides))
     }
 
     /// Adds what the application needs to `process` in the runtime's configuration.
@@ -123,42 +128,46 @@ fn user(
 ) -> io::Result<(u32, u32, Vec<u32>)> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let user = if user.is_empty() { "0" } else { user };
-    // The fields of the first line whose field `at` is `word`.
-    let find = |list: &str, at: usize, word: &str| -> io::Result<Vec<String>> {
-        let text = read(list)?.unwrap_or_default();
+    // Returns the fields of the file's first line that has `wanted` at this position, or no fields.
+    let find = |file: &str, position: usize, wanted: &str| -> io::Result<Vec<String>> {
+        let text = read(file)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let mut lines = text.lines().map(|line| line.split(':'));
-        let fields = lines.find(|fields| fields.clone().nth(at) == Some(word));
+        let fields = lines.find(|fields| fields.clone().nth(position) == Some(wanted));
         Ok(fields
-            .map(|f| f.map(str::to_owned).collect())
+            .map(|fields| fields.map(str::to_owned).collect())
             .unwrap_or_default())
     };
     let number = |fields: &[String], at: usize| fields.get(at)?.parse::<u32>().ok();
     let missing = |what: &str| io::Error::other(format!("the image has no {what} `{text}`"));
     let (uid, fields) = match user.parse() {
-        Ok(uid) => (uid, find("etc/passwd", 2, user)?),
+        Ok(uid) => (uid, find("etc/passwd", ID_FIELD, user)?),
         Err(_) => {
-            let fields = find("etc/passwd", 0, user)?;
-            (number(&fields, 2).ok_or_else(|| missing("user"))?, fields)
+            let fields = find("etc/passwd", NAME_FIELD, user)?;
+            (
+                number(&fields, ID_FIELD).ok_or_else(|| missing("user"))?,
+                fields,
+            )
         }
     };
     let gid = match (group, group.parse()) {
         // As in Docker, a number that the image does not list belongs to root's group.
-        ("", _) => number(&fields, 3).unwrap_or(0),
+        ("", _) => number(&fields, PRIMARY_GROUP_FIELD).unwrap_or(0),
         (_, Ok(gid)) => gid,
-        _ => number(&find("etc/group", 0, group)?, 2).ok_or_else(|| missing("group"))?,
+        _ => number(&find("etc/group", NAME_FIELD, group)?, ID_FIELD)
+            .ok_or_else(|| missing("group"))?,
     };
     let mut groups = vec![gid];
-    // An explicit group replaces all of the user's own.
+    // The user gets its supplementary groups only if no group was named explicitly.
     if let (Some(name), "") = (fields.first(), group) {
         let list = read("etc/group")?.unwrap_or_default();
         for line in String::from_utf8_lossy(&list).lines() {
-            if let [_, _, other, members] = line.split(':').collect::<Vec<_>>()[..]
+            if let [_, _, group_id, members] = line.split(':').collect::<Vec<_>>()[..]
                 && members.split(',').any(|member| member.trim() == name)
-                && let Ok(other @ ..UIDS) = other.parse()
-                && !groups.contains(&other)
+                && let Ok(group_id @ ..UIDS) = group_id.parse()
+                && !groups.contains(&group_id)
             {
-                groups.push(other);
+                groups.push(group_id);
             }
         }
     }

@@ -31,6 +31,7 @@ fn fault(error: impl std::fmt::Display) -> DriverError {
 }
 
 impl Containers {
+    /// Copies the container's whole root file system, the image with its changes, into an archive.
     pub(super) async fn archive(
         &self,
         record: &Record,
@@ -64,9 +65,9 @@ impl Containers {
     ) -> Result<DiskCopy, DriverError> {
         let (disk, disk_use) = self.copy_root(record, relock, space).await?;
         let metadata = disk.metadata().map_err(fault)?;
-        let mut layer = space(metadata.blocks() * 512).map_err(fault)?;
-        let packing = host::cancellable(move |is_over| {
-            sparse::pack(&disk, &mut layer, |_| {}, is_over)?;
+        let mut layer = space(metadata.blocks() * super::KERNEL_SECTOR_BYTES).map_err(fault)?;
+        let packing = host::cancellable(move |is_cancelled| {
+            sparse::pack(&disk, &mut layer, |_| {}, is_cancelled)?;
             // Release the reserved space that was not needed.
             layer.set_len(layer.metadata()?.len())?;
             Ok(layer)
@@ -101,8 +102,9 @@ impl Containers {
         disks: Vec<(Option<&Disk>, File)>,
     ) -> Result<(Vec<File>, DiskUse), DriverError> {
         // The blocking copy would outlive a cancelled caller, so a drop guard stops it.
-        let left = CancellationToken::new();
-        let _leaves = left.clone().drop_guard();
+        let cancellation = CancellationToken::new();
+        let _cancel_on_drop = cancellation.clone().drop_guard();
+        // The first pass copies each disk while the container may still write to it.
         let mut copies = Vec::new();
         for (data, to) in disks {
             let (path, mount) = match data {
@@ -110,10 +112,10 @@ impl Containers {
                 None => (self.disk_file(&record.spec), root::DISK.to_owned()),
             };
             let is_fuse = data.is_some_and(|disk| disk.spec.is_ceph);
-            let left = left.clone();
-            let first = blocking(STEP, move || {
+            let cancellation = cancellation.clone();
+            let first_pass = blocking(STEP, move || {
                 let from = File::open(path)?;
-                copy::copy(&from, &to, || left.is_cancelled())?;
+                copy::copy(&from, &to, || cancellation.is_cancelled())?;
                 Ok(Copying {
                     from,
                     to,
@@ -121,13 +123,14 @@ impl Containers {
                     is_fuse,
                 })
             });
-            copies.push(first.await?);
+            copies.push(first_pass.await?);
         }
         // From here on the container can be neither stopped nor started.
         let Locked { lock, live } = relock.await?;
         let shim = live.map(|live| live.run);
         let boot_id = self.host.boot_id.clone();
-        let second = blocking(STEP, move || {
+        // The second pass stops all writes, and then copies what has changed since the first.
+        let second_pass = blocking(STEP, move || {
             let _lock = lock;
             let mut frozen = Vec::new();
             for copying in &copies {
@@ -144,13 +147,13 @@ impl Containers {
                 if copying.is_fuse {
                     rustix::fs::fadvise(&copying.from, 0, None, rustix::fs::Advice::DontNeed)?;
                 }
-                copy::copy(&copying.from, &copying.to, || left.is_cancelled())?;
+                copy::copy(&copying.from, &copying.to, || cancellation.is_cancelled())?;
             }
             frozen.into_iter().try_for_each(Frozen::thaw)?;
             let files = copies.into_iter().map(|copying| copying.to).collect();
             Ok((files, shim.map_or(DiskUse::Off, |_| DiskUse::AtRest)))
         });
-        second.await
+        second_pass.await
     }
 }
 
@@ -165,6 +168,6 @@ struct Copying {
 
 /// Estimates the archive's largest size: the container's own data plus its image.
 fn expected_bytes(record: &Record, disk: &File) -> io::Result<u64> {
-    let own = disk.metadata()?.blocks() * 512;
-    Ok(own.saturating_add(std::fs::metadata(&record.disk)?.len()))
+    let data_bytes = disk.metadata()?.blocks() * super::KERNEL_SECTOR_BYTES;
+    Ok(data_bytes.saturating_add(std::fs::metadata(&record.disk)?.len()))
 }

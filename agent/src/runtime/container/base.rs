@@ -37,6 +37,8 @@ const TABLES_BYTES: u64 = 64 << 20;
 const MOUNT_POINT: &str = "/tmp";
 /// The init of a system image. An application image has a configuration file instead.
 const INIT: &str = "sbin/init";
+const ERROR_CHARS_MAX: usize = 300;
+/// How much of a helper process's standard error goes into an error message.
 
 /// Images wait here to be unpacked: one at a time, and each only once.
 struct Queue {
@@ -60,11 +62,12 @@ const SMALL_BYTES_MAX: u64 = 512 << 20;
 /// Returns the path of an archive's file system, and creates it if it is missing. The work
 /// continues if the caller is cancelled, so that a later call finds it finished.
 pub async fn ensure(archive: PathBuf) -> io::Result<PathBuf> {
-    let task = tokio::spawn(async move { make(&archive).await });
+    let task = tokio::spawn(async move { unpack_once(&archive).await });
     task.await.map_err(io::Error::other)?
 }
 
-async fn make(archive: &Path) -> io::Result<PathBuf> {
+/// Unpacks the archive under a temporary name, and renames the result once it is durable.
+async fn unpack_once(archive: &Path) -> io::Result<PathBuf> {
     let path = archive.with_extension("root");
     // An image that is already unpacked skips the queue.
     if path.exists() {
@@ -96,27 +99,29 @@ async fn make(archive: &Path) -> io::Result<PathBuf> {
     let file = target.try_clone()?;
     let formatted = tokio::task::spawn_blocking(move || {
         file.set_len(bytes)?;
+        // One inode per 4 KiB leaves room for many small files. A read-only image needs no journal.
         disk::format(&file, &["-i", "4096", "-O", "^has_journal"])
     });
     formatted.await.map_err(io::Error::other)??;
-    unpack_apart(source, target.try_clone()?, queue.deadline).await?;
+    unpack_in_helper(source, target.try_clone()?, queue.deadline).await?;
     target.sync_all()?;
     std::fs::rename(&unfinished, &path)?;
     path.parent().map_or(Ok(()), durable::sync_directory)?;
     Ok(path)
 }
 
-async fn unpack_apart(source: File, target: File, deadline: Duration) -> io::Result<()> {
+/// Runs the hidden subcommand that unpacks `source` into the file system in `target`.
+async fn unpack_in_helper(source: File, target: File, deadline: Duration) -> io::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg(SUBCOMMAND);
     command.stdin(source).stdout(target);
-    let ended = tokio::time::timeout(deadline, run_apart(command)).await;
+    let ended = tokio::time::timeout(deadline, run_helper(command)).await;
     ended.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
 /// Runs a helper process and waits for it. It is killed if the caller is cancelled. An error
 /// contains its standard error.
-pub(super) async fn run_apart(mut command: Command) -> io::Result<()> {
+pub(super) async fn run_helper(mut command: Command) -> io::Result<()> {
     command.env_clear().current_dir("/").stderr(Stdio::piped());
     let process = command.kill_on_drop(true).spawn()?;
     let ended = process.wait_with_output().await?;
@@ -126,7 +131,7 @@ pub(super) async fn run_apart(mut command: Command) -> io::Result<()> {
             let stderr: String = String::from_utf8_lossy(&ended.stderr)
                 .chars()
                 .map(|c| if c.is_control() { ' ' } else { c })
-                .take(300)
+                .take(ERROR_CHARS_MAX)
                 .collect();
             Err(io::Error::other(stderr.trim().to_owned()))
         }
@@ -138,7 +143,7 @@ pub fn run() -> ExitCode {
     exit_code(unpack_here())
 }
 
-/// Prints an error to standard error, for `run_apart`.
+/// Prints an error to standard error, for `run_helper`.
 pub(super) fn exit_code(done: io::Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -150,13 +155,14 @@ pub(super) fn exit_code(done: io::Result<()>) -> ExitCode {
 }
 
 pub(super) fn limit_memory() -> io::Result<()> {
-    let most = Rlimit {
+    let limit = Rlimit {
         current: Some(MEMORY_BYTES_MAX),
         maximum: Some(MEMORY_BYTES_MAX),
     };
-    Ok(setrlimit(Resource::As, most)?)
+    Ok(setrlimit(Resource::As, limit)?)
 }
 
+/// Mounts the file on standard output, and unpacks standard input into it under `chroot`.
 fn unpack_here() -> io::Result<()> {
     limit_memory()?;
     let archive: OwnedFd = io::stdin().as_fd().try_clone_to_owned()?;
@@ -219,7 +225,7 @@ pub(super) fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
             return Err(io::Error::other("the archive holds a path with `..`"));
         }
         let path = entry.path()?;
-        // It may begin with a slash.
+        // The entry's path may begin with a slash, which would make `join` discard `to`.
         let names = path
             .components()
             .filter(|part| matches!(part, Component::Normal(_)));

@@ -94,7 +94,7 @@ pub enum First<'a> {
 
 /// `config.json` of the runtime's bundle.
 pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
-    let mut config = system(order);
+    let mut config = system_config(order);
     match first {
         First::Program(program) => {
             program.describe(&mut config["process"])?;
@@ -106,7 +106,9 @@ pub fn config(order: &Order, first: First<'_>) -> io::Result<Value> {
         First::Init => {}
         First::Systemd => {
             let mounts = config["mounts"].as_array_mut();
-            mounts.into_iter().for_each(|all| all.extend(for_systemd()));
+            if let Some(mounts) = mounts {
+                mounts.extend(for_systemd());
+            }
         }
     }
     Ok(config)
@@ -129,10 +131,11 @@ fn for_systemd() -> [Value; 2] {
     ]
 }
 
-fn system(order: &Order) -> Value {
-    let space = |kind: &str| json!({ "type": kind });
-    let joined = |kind: &str, number: i32| json!({ "type": kind, "path": format!("/proc/self/fd/{number}") });
-    let map = json!([{ "containerID": 0, "hostID": order.first_uid, "size": UIDS }]);
+/// Returns the configuration for a system image. `config` adapts it to other first processes.
+fn system_config(order: &Order) -> Value {
+    let create = |kind: &str| json!({ "type": kind });
+    let join = |kind: &str, number: i32| json!({ "type": kind, "path": format!("/proc/self/fd/{number}") });
+    let id_map = json!([{ "containerID": 0, "hostID": order.first_uid, "size": UIDS }]);
     json!({
         "ociVersion": "1.0.0",
         "hostname": order.hostname,
@@ -158,11 +161,11 @@ fn system(order: &Order) -> Value {
         },
         "linux": {
             "namespaces": [
-                space("pid"), space("ipc"), space("uts"), space("mount"), space("cgroup"),
-                joined("user", order.files.user), joined("network", order.files.network),
+                create("pid"), create("ipc"), create("uts"), create("mount"), create("cgroup"),
+                join("user", order.files.user), join("network", order.files.network),
             ],
-            "uidMappings": map,
-            "gidMappings": map,
+            "uidMappings": id_map,
+            "gidMappings": id_map,
             "seccomp": seccomp::filter(),
             "maskedPaths": MASKED,
             "readonlyPaths": READ_ONLY,

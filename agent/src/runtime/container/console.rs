@@ -54,7 +54,7 @@ impl Endpoint {
         };
         match client.read(buffer) {
             Ok(count @ 1..) => count,
-            Err(error) if is_later(&error) => 0,
+            Err(error) if is_transient(&error) => 0,
             Ok(_) | Err(_) => {
                 self.client = None;
                 0
@@ -69,7 +69,7 @@ impl Endpoint {
         };
         match client.write(bytes) {
             Ok(count) => count,
-            Err(error) if is_later(&error) => 0,
+            Err(error) if is_transient(&error) => 0,
             Err(_) => {
                 self.client = None;
                 bytes.len()
@@ -78,15 +78,15 @@ impl Endpoint {
     }
 }
 
-fn is_later(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
 /// The master side of the container's terminal.
 struct Terminal {
-    outside: File,
+    master: File,
     /// Keeps the terminal from hanging up while no process in the container has it open.
-    _inside: OwnedFd,
+    _slave: OwnedFd,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -94,19 +94,20 @@ pub enum Event {
     /// The watched process has exited.
     Ended,
     /// The agent sent a command.
-    Asked(Order),
+    Command(Order),
 }
 
 pub struct Console {
     control: Endpoint,
-    asked: Vec<u8>,
+    /// Bytes from the control socket that have not been handled as commands yet.
+    control_input: Vec<u8>,
     serial: Endpoint,
     log: File,
     terminal: Option<Terminal>,
     /// Output that the client has not read yet.
-    printed: Vec<u8>,
+    pending_output: Vec<u8>,
     /// Input that the container has not read yet.
-    typed: Vec<u8>,
+    pending_input: Vec<u8>,
 }
 
 impl Console {
@@ -124,29 +125,29 @@ impl Console {
         };
         Ok(Self {
             control,
-            asked: Vec::new(),
+            control_input: Vec::new(),
             serial,
             log,
             terminal: None,
-            printed: Vec::new(),
-            typed: Vec::new(),
+            pending_output: Vec::new(),
+            pending_input: Vec::new(),
         })
     }
 
     /// Attaches the terminal of a newly started container.
-    pub fn attach(&mut self, outside: OwnedFd) -> io::Result<()> {
+    pub fn attach(&mut self, master: OwnedFd) -> io::Result<()> {
         let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
         // SAFETY: takes flags and gives a descriptor, or fails.
-        let inside = unsafe {
-            match libc::ioctl(outside.as_raw_fd(), libc::TIOCGPTPEER, flags) {
+        let slave = unsafe {
+            match libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) {
                 -1 => return Err(io::Error::last_os_error()),
                 number => OwnedFd::from_raw_fd(number),
             }
         };
-        rustix::fs::fcntl_setfl(&outside, rustix::fs::OFlags::NONBLOCK)?;
+        rustix::fs::fcntl_setfl(&master, rustix::fs::OFlags::NONBLOCK)?;
         self.terminal = Some(Terminal {
-            outside: outside.into(),
-            _inside: inside,
+            master: master.into(),
+            _slave: slave,
         });
         Ok(())
     }
@@ -160,14 +161,14 @@ impl Console {
     pub fn wait(&mut self, process: &OwnedFd, view: &mut View) -> io::Result<Event> {
         loop {
             if let Some(order) = self.next_order() {
-                return Ok(Event::Asked(order));
+                return Ok(Event::Command(order));
             }
             let ready = self.ready(process, view)?;
             if ready.process {
                 // Log the final output, even if the client is not reading.
-                self.printed.clear();
-                while self.print() > 0 {
-                    self.printed.clear();
+                self.pending_output.clear();
+                while self.forward_output() > 0 {
+                    self.pending_output.clear();
                 }
                 return Ok(Event::Ended);
             }
@@ -175,12 +176,12 @@ impl Console {
                 view.answer()?;
             }
             if ready.terminal {
-                self.print();
-                self.type_in();
+                self.forward_output();
+                self.write_input();
             }
             if ready.serial {
                 self.flush();
-                self.listen();
+                self.read_input();
             }
             if ready.control {
                 self.read_control();
@@ -188,19 +189,24 @@ impl Console {
         }
     }
 
+    /// Blocks until a descriptor is ready, and returns which ones are.
     fn ready(&self, process: &OwnedFd, view: &View) -> io::Result<Ready> {
         let when = |wanted, flag| if wanted { flag } else { PollFlags::empty() };
-        let space = when(!self.printed.is_empty(), PollFlags::OUT);
-        let output = when(self.printed.is_empty(), PollFlags::IN);
-        let input = when(!self.typed.is_empty(), PollFlags::OUT);
+        // The terminal is not read while the client has output pending, which slows the container.
+        let client_writable = when(!self.pending_output.is_empty(), PollFlags::OUT);
+        let terminal_readable = when(self.pending_output.is_empty(), PollFlags::IN);
+        let terminal_writable = when(!self.pending_input.is_empty(), PollFlags::OUT);
         let mut files = vec![
             PollFd::new(process, PollFlags::IN),
             PollFd::from_borrowed_fd(self.control.file(), PollFlags::IN),
-            PollFd::from_borrowed_fd(self.serial.file(), PollFlags::IN | space),
+            PollFd::from_borrowed_fd(self.serial.file(), PollFlags::IN | client_writable),
             PollFd::new(view, PollFlags::IN),
         ];
         if let Some(terminal) = &self.terminal {
-            files.push(PollFd::new(&terminal.outside, output | input));
+            files.push(PollFd::new(
+                &terminal.master,
+                terminal_readable | terminal_writable,
+            ));
         }
         loop {
             match poll(&mut files, None) {
@@ -209,69 +215,71 @@ impl Console {
                 Ok(_) => break,
             }
         }
-        let is = |at: usize| files.get(at).is_some_and(|file| !file.revents().is_empty());
+        let is_ready = |at: usize| files.get(at).is_some_and(|file| !file.revents().is_empty());
         Ok(Ready {
-            process: is(0),
-            control: is(1),
-            serial: is(2),
-            view: is(3),
-            terminal: is(4),
+            process: is_ready(0),
+            control: is_ready(1),
+            serial: is_ready(2),
+            view: is_ready(3),
+            terminal: is_ready(4),
         })
     }
 
     /// Copies output to the log and the client. Returns the number of bytes.
-    fn print(&mut self) -> usize {
+    fn forward_output(&mut self) -> usize {
         let Some(terminal) = &mut self.terminal else {
             return 0;
         };
-        if !self.printed.is_empty() {
+        if !self.pending_output.is_empty() {
             return 0;
         }
         let mut chunk = [0; CHUNK_BYTES];
-        let count = terminal.outside.read(&mut chunk).unwrap_or(0);
+        let count = terminal.master.read(&mut chunk).unwrap_or(0);
         // A full log drops the newest output, and its reader marks the gap.
         let _ = self.log.write(&chunk[..count]);
         let taken = self.serial.write(&chunk[..count]);
-        self.printed.extend_from_slice(&chunk[taken..count]);
+        self.pending_output.extend_from_slice(&chunk[taken..count]);
         count
     }
 
+    /// Sends the client as much of the pending output as it accepts.
     fn flush(&mut self) {
-        let taken = self.serial.write(&self.printed);
-        self.printed.drain(..taken);
+        let taken = self.serial.write(&self.pending_output);
+        self.pending_output.drain(..taken);
     }
 
-    fn listen(&mut self) {
+    /// Reads the client's input, and passes it on to the terminal.
+    fn read_input(&mut self) {
         let mut chunk = [0; CHUNK_BYTES];
         let count = self.serial.read(&mut chunk);
-        self.typed.extend_from_slice(&chunk[..count]);
+        self.pending_input.extend_from_slice(&chunk[..count]);
         // As on any terminal, excess input is lost if the program does not read.
-        self.typed.truncate(CHUNK_BYTES);
-        self.type_in();
+        self.pending_input.truncate(CHUNK_BYTES);
+        self.write_input();
     }
 
-    fn type_in(&mut self) {
+    fn write_input(&mut self) {
         if let Some(terminal) = &mut self.terminal
-            && !self.typed.is_empty()
+            && !self.pending_input.is_empty()
         {
-            let taken = terminal.outside.write(&self.typed).unwrap_or(0);
-            self.typed.drain(..taken);
+            let taken = terminal.master.write(&self.pending_input).unwrap_or(0);
+            self.pending_input.drain(..taken);
         }
     }
 
     fn read_control(&mut self) {
         let mut chunk = [0; CHUNK_BYTES];
         let count = self.control.read(&mut chunk);
-        self.asked.extend_from_slice(&chunk[..count]);
-        if self.control.client.is_none() || self.asked.len() > LINE_BYTES_MAX {
-            self.asked.clear();
+        self.control_input.extend_from_slice(&chunk[..count]);
+        if self.control.client.is_none() || self.control_input.len() > LINE_BYTES_MAX {
+            self.control_input.clear();
         }
     }
 
     /// Answers QMP commands up to the first that requires an action.
     fn next_order(&mut self) -> Option<Order> {
-        while let Some(end) = self.asked.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.asked.drain(..=end).collect();
+        while let Some(end) = self.control_input.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = self.control_input.drain(..=end).collect();
             let (answer, order) = control::answer(&line);
             self.control.write(answer.as_bytes());
             if order.is_some() {

@@ -15,8 +15,8 @@ pub enum Order {
 
 /// Returns the reply to one line, and the action that it requires.
 pub fn answer(line: &[u8]) -> (String, Option<Order>) {
-    let question: Value = serde_json::from_slice(line).unwrap_or_default();
-    let (value, order) = match question["execute"].as_str() {
+    let request: Value = serde_json::from_slice(line).unwrap_or_default();
+    let (value, order) = match request["execute"].as_str() {
         Some("qmp_capabilities") => (json!({}), None),
         Some("query-status") => (json!({ "status": "running", "running": true }), None),
         Some("system_powerdown") => (json!({}), Some(Order::PowerButton)),
@@ -24,11 +24,11 @@ pub fn answer(line: &[u8]) -> (String, Option<Order>) {
         _ => {
             let error =
                 json!({ "class": "CommandNotFound", "desc": "containers know no such command" });
-            let answer = json!({ "error": error, "id": question["id"] });
+            let answer = json!({ "error": error, "id": request["id"] });
             return (format!("{answer}\n"), None);
         }
     };
-    let answer = json!({ "return": value, "id": question["id"] });
+    let answer = json!({ "return": value, "id": request["id"] });
     (format!("{answer}\n"), order)
 }
 

@@ -64,7 +64,7 @@ struct Configuration {
     reserved: [u64; 8],
 }
 
-const NOTHING: Info = Info {
+const ZEROED_INFO: Info = Info {
     device: 0,
     inode: 0,
     rdevice: 0,
@@ -146,11 +146,13 @@ pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
 ///
 /// The caller must open the file again for each call. A device that was given this same descriptor
 /// is not detected, and the disk would be mounted twice.
+/// A writable file first waits until no other device has it.
+///
 pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, String)> {
     // A device keeps its file open, so a file that is open only once needs no scan of the devices.
     let is_unused = settled::is_open_once(file).unwrap_or(false);
-    if !is_unused && let Some(found) = wait_for(file, is_read_only)? {
-        return Ok((found.device, found.path));
+    if !is_unused && let Some(shared) = wait_for(file, is_read_only)? {
+        return Ok((shared.device, shared.path));
     }
     let control = File::options().read(true).write(true).open(LOOPS)?;
     for _ in 0..TRIES {
@@ -172,12 +174,16 @@ pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, Str
         let configuration = Configuration {
             file: file.as_raw_fd().cast_unsigned(),
             block_size: SECTOR_BYTES,
-            info: Info { flags, ..NOTHING },
+            info: Info {
+                flags,
+                ..ZEROED_INFO
+            },
             reserved: [0; 8],
         };
         // SAFETY: reads one `struct loop_config`, which outlives the call.
         let code =
             unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, &raw const configuration) };
+        // `EBUSY` means that another process has taken the device since it was reported free.
         match io::Error::last_os_error() {
             _ if code >= 0 => return Ok((device, path)),
             error if error.raw_os_error() == Some(libc::EBUSY) => {}
@@ -195,14 +201,14 @@ pub fn wait_until_free(file: &File) -> io::Result<()> {
 /// Waits until no device has this file, or one that can be shared.
 fn wait_for(file: BorrowedFd<'_>, may_share: bool) -> io::Result<Option<Attached>> {
     let deadline = Instant::now() + RELEASE_DEADLINE;
-    while let Some(found) = attached(file)? {
-        if may_share && found.flags & READ_ONLY != 0 {
-            return Ok(Some(found));
+    while let Some(attachment) = attached(file)? {
+        if may_share && attachment.flags & READ_ONLY != 0 {
+            return Ok(Some(attachment));
         }
         if Instant::now() > deadline {
             return Err(io::Error::other("the disk is still mounted elsewhere"));
         }
-        drop(found);
+        drop(attachment);
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(None)
@@ -225,7 +231,7 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
             Err(error) if is_unused(&error) => continue,
             device => device?,
         };
-        let mut info = NOTHING;
+        let mut info = ZEROED_INFO;
         // SAFETY: writes one `struct loop_info64`, which outlives the call.
         let code =
             unsafe { libc::ioctl(device.as_fd().as_raw_fd(), LOOP_GET_STATUS64, &raw mut info) };
@@ -247,8 +253,8 @@ pub fn attached(file: BorrowedFd<'_>) -> io::Result<Option<Attached>> {
     Ok(None)
 }
 
-/// After any other error the device's file is unknown, and attaching the disk again could mount one
-/// file system twice.
+/// Whether the error means that a loop device is gone or has no file. After any other error its
+/// file is unknown, and attaching the disk again could mount one file system twice.
 fn is_unused(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
@@ -256,7 +262,8 @@ fn is_unused(error: &io::Error) -> bool {
     )
 }
 
-/// The lowest come first, because an image gets its device before its containers do.
+/// Returns the numbers of the host's loop devices. The lowest come first, because an image gets
+/// its device before its containers do.
 fn loop_numbers() -> io::Result<BTreeSet<u32>> {
     let mut numbers = BTreeSet::new();
     for entry in std::fs::read_dir("/sys/block")? {

@@ -29,8 +29,8 @@ use crate::sandbox::record::Record;
 use crate::sandbox::watch::Live;
 use crate::sandbox::{Host, stderr};
 
-/// The runtime needs a few hundredths of a second; a busy host, seconds.
-const BEGIN: Duration = Duration::from_secs(15);
+/// How long crun may take to start a command: hundredths of a second, or seconds on a busy host.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 const STEP: &str = "run command";
 
 /// The shim's namespaces and the container's OCI configuration.
@@ -61,7 +61,7 @@ impl Shim {
 /// A running helper process, and the agent's ends of its channels.
 struct Helper {
     child: Child,
-    line: UnixStream,
+    socket_to_helper: UnixStream,
     input: pipe::Sender,
     output: pipe::Receiver,
     errors: pipe::Receiver,
@@ -78,13 +78,15 @@ pub async fn run(
     let shim = live.and_then(|live| Shim::open(&live.run, &host.boot_id).ok());
     let shim = shim.ok_or_else(|| DriverError::host(STEP, "the container does not run"))?;
     let process = container::command::describe(&shim.config, request).map_err(fault(STEP))?;
-    let attended = spawn_helper(host, record, shim, &process);
-    attended.map_err(fault(STEP))?.begun().await
+    let helper = spawn_helper(host, record, shim, &process);
+    helper.map_err(fault(STEP))?.await_start().await
 }
 
+/// streams become those of the command.
+/// Starts the helper process. It inherits the descriptors that its `Order` names, and its standard
 fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io::Result<Helper> {
-    let (line, far) = Line::pair()?;
-    line.set_nonblocking(true)?;
+    let (socket_to_helper, helper_end) = Line::pair()?;
+    socket_to_helper.set_nonblocking(true)?;
     let terminal = match process["terminal"] == true {
         true => Some(unbound_socket()?),
         false => None,
@@ -92,7 +94,7 @@ fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io
     let mut inherited = Inherited::default();
     let procs_files = host.cgroups.open_procs(&record.spec.instance.hex())?;
     let order = Order {
-        line: inherited.add(far),
+        line: inherited.add(helper_end),
         mounts: inherited.add(shim.mounts),
         processes: inherited.add(shim.processes),
         clocks: inherited.add(shim.clocks),
@@ -111,21 +113,21 @@ fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io
     let (stdout, output) = pipe::pipe()?;
     let (stderr, errors) = pipe::pipe()?;
     let first_uid = namespaces::first_uid(record.uid);
-    let theirs = |file: io::Result<OwnedFd>| give(file?, first_uid, &process["user"]);
+    let for_command = |file: io::Result<OwnedFd>| chown_to_user(file?, first_uid, &process["user"]);
     let numbers: Vec<RawFd> = inherited.0.iter().map(AsRawFd::as_raw_fd).collect();
     let mut helper = Command::new("/proc/self/exe");
     helper
         .args([SUBCOMMAND, &order.to_string()])
         .env_clear()
         .current_dir("/")
-        .stdin(theirs(stdin.into_blocking_fd())?)
-        .stdout(theirs(stdout.into_blocking_fd())?)
-        .stderr(theirs(stderr.into_blocking_fd())?);
+        .stdin(for_command(stdin.into_blocking_fd())?)
+        .stdout(for_command(stdout.into_blocking_fd())?)
+        .stderr(for_command(stderr.into_blocking_fd())?);
     // SAFETY: makes only system calls, on numbers that were collected before the fork.
     unsafe { helper.pre_exec(move || keep_open(&numbers)) };
     Ok(Helper {
         child: helper.spawn()?,
-        line: UnixStream::from_std(line)?,
+        socket_to_helper: UnixStream::from_std(socket_to_helper)?,
         input,
         output,
         errors,
@@ -136,16 +138,16 @@ fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io
 impl Helper {
     /// Waits until the helper reports that the command has started. Otherwise the command is
     /// killed.
-    async fn begun(self) -> Result<Running, Failed> {
+    async fn await_start(self) -> Result<Running, Failed> {
         let mut child = self.child;
-        let mut line = self.line;
+        let mut socket_to_helper = self.socket_to_helper;
         let errors = self.errors;
         // A separate task reaps the helper even if the caller is cancelled.
-        let ended = tokio::spawn(async move { child.wait().await });
-        let word = timeout(BEGIN, line.read_u8()).await;
-        if !matches!(word, Ok(Ok(_))) {
-            drop(line);
-            return Err(Failed::from_message(words(errors).await));
+        let exit = tokio::spawn(async move { child.wait().await });
+        let confirmation = timeout(START_TIMEOUT, socket_to_helper.read_u8()).await;
+        if !matches!(confirmation, Ok(Ok(_))) {
+            drop(socket_to_helper);
+            return Err(Failed::from_message(start_error(errors).await));
         }
         let (terminal, input, output) = match self.terminal {
             Some(socket) => open_terminal(&socket).map_err(fault(STEP))?,
@@ -157,8 +159,9 @@ impl Helper {
             errors,
             terminal,
             ended: Box::pin(async move {
-                let _ends_the_command = line;
-                let status = ended.await.ok().and_then(Result::ok);
+                // The helper kills the command when this socket closes, so the future owns it.
+                let _ends_the_command = socket_to_helper;
+                let status = exit.await.ok().and_then(Result::ok);
                 let code = status.and_then(|status| status.code());
                 let code = code.and_then(|code| u8::try_from(code).ok());
                 Ok(code.unwrap_or(u8::MAX))
@@ -181,13 +184,13 @@ fn open_terminal(
     let (runtime, _) = socket.accept()?;
     let terminal = container::receive(&runtime)?;
     fcntl_setfl(&terminal, OFlags::RDWR | OFlags::NONBLOCK)?;
-    let keys = pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)?;
-    let screen = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
-    Ok((Some(terminal), keys, screen))
+    let input = pipe::Sender::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    let output = pipe::Receiver::from_owned_fd_unchecked(terminal.try_clone()?)?;
+    Ok((Some(terminal), input, output))
 }
 
 /// Changes a pipe's owner to the command's user, who can then open it as `/dev/stdout`.
-fn give(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
+fn chown_to_user(file: OwnedFd, first_uid: u32, user: &Value) -> io::Result<OwnedFd> {
     let id = |name: &str| {
         let id = user[name].as_u64().and_then(|id| u32::try_from(id).ok());
         first_uid + id.filter(|id| *id < namespaces::UIDS).unwrap_or_default()
@@ -209,7 +212,7 @@ pub(super) fn keep_open(numbers: &[RawFd]) -> io::Result<()> {
 }
 
 /// The error message of a crun that exited without starting the command.
-async fn words(errors: pipe::Receiver) -> String {
+async fn start_error(errors: pipe::Receiver) -> String {
     let last_error = match errors.into_nonblocking_fd() {
         Ok(errors) => stderr::last(errors).await,
         Err(error) => error.to_string(),

@@ -68,7 +68,7 @@ pub struct Order {
 
 /// Supervises one command, and exits with its exit code.
 pub fn run(order: RawFd) -> ExitCode {
-    match spawn_helper(order) {
+    match supervise(order) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("{error}");
@@ -77,15 +77,21 @@ pub fn run(order: RawFd) -> ExitCode {
     }
 }
 
-fn spawn_helper(order: RawFd) -> io::Result<u8> {
+/// Kills the command if the agent's socket closes first.
+/// Starts the command through crun, reports the start to the agent, and returns the exit code.
+fn supervise(order: RawFd) -> io::Result<u8> {
     // SAFETY: the agent gave this number for the order, and it is used nowhere else.
     let mut file = unsafe { File::from_raw_fd(order) };
     let mut text = Vec::new();
     file.read_to_end(&mut text)?;
     drop(file);
     let order: Order = serde_json::from_slice(&text)?;
-    let own = [order.line, order.mounts, order.processes, order.clocks];
-    for number in own.iter().chain(&order.cgroups).chain(&order.terminal) {
+    let helper_only = [order.line, order.mounts, order.processes, order.clocks];
+    for number in helper_only
+        .iter()
+        .chain(&order.cgroups)
+        .chain(&order.terminal)
+    {
         fcntl_setfd(borrow(*number), FdFlags::CLOEXEC)?;
     }
     // SAFETY: the agent gave this number for the line alone.
@@ -94,34 +100,35 @@ fn spawn_helper(order: RawFd) -> io::Result<u8> {
     rustix::process::setsid()?;
     let processes = Some(LinkNameSpaceType::ProcessID);
     move_into_link_name_space(borrow(order.processes), processes)?;
-    let (mut runtime, mut begun) = start(order)?;
-    leave_pipes()?;
+    let (mut runtime, mut pid_pipe) = start(order)?;
+    close_standard_pipes()?;
     let id = runtime.id();
     let is_child = move |family: Family| family.parent == id;
     // The container's root can stop the command before it starts.
-    if !comes_before_end(&begun, &line)? {
-        end(&mut runtime, is_child)?;
+    if !await_readable(&pid_pipe, &line)? {
+        terminate(&mut runtime, is_child)?;
         return Ok(CANNOT_START);
     }
     // crun writes the command's pid when it starts, and closes the pipe empty on failure.
-    if begun.read(&mut [0; 32])? == 0 {
+    if pid_pipe.read(&mut [0; 32])? == 0 {
         runtime.wait()?;
         return Ok(CANNOT_START);
     }
     let session = session(&runtime);
     let is_member = move |family: Family| Some(family.session) == session;
+    // Any byte tells the agent that the command has started.
     // An agent that is gone is noticed below.
     let _ = line.write_all(b"+");
     let process = pidfd_open(Pid::from_child(&runtime), PidfdFlags::empty())?;
-    if !comes_before_end(&process, &line)? {
+    if !await_readable(&process, &line)? {
         // The first process may have left the session, but not its parent.
-        end(&mut runtime, |family| is_member(family) || is_child(family))?;
+        terminate(&mut runtime, |family| is_member(family) || is_child(family))?;
     }
     let status = runtime.wait()?;
     if let Some(signal) = status.signal() {
         // crun's memory is charged to the container, so the OOM killer may kill crun and leave the
         // command running.
-        end(&mut runtime, is_member)?;
+        terminate(&mut runtime, is_member)?;
         return Ok(exit_code(BY_SIGNAL + signal));
     }
     Ok(exit_code(status.code().unwrap_or(BY_SIGNAL)))
@@ -139,8 +146,8 @@ fn borrow<'a>(number: RawFd) -> BorrowedFd<'a> {
 
 /// Starts crun. Also returns the pipe on which it reports that the command has started.
 fn start(order: Order) -> io::Result<(Child, io::PipeReader)> {
-    let (begun, tell) = io::pipe()?;
-    fcntl_setfd(&tell, FdFlags::empty())?;
+    let (pid_reader, pid_writer) = io::pipe()?;
+    fcntl_setfd(&pid_writer, FdFlags::empty())?;
     let path = |number: RawFd| format!("/proc/self/fd/{number}");
     let mut command = Command::new(RUNTIME);
     command.args(["--root", STATE, "--cgroup-manager", "disabled"]);
@@ -152,19 +159,19 @@ fn start(order: Order) -> io::Result<(Child, io::PipeReader)> {
     }
     command
         .args(["exec", "--process", &path(order.process)])
-        .args(["--pid-file", &path(tell.as_raw_fd())]);
+        .args(["--pid-file", &path(pid_writer.as_raw_fd())]);
     if order.terminal.is_some() {
         command.args(["--console-socket", &console()]);
     }
     command.arg(GUEST).env_clear();
     // SAFETY: this process has one thread, so the child may do whatever it wants.
     unsafe { command.pre_exec(move || enter(&order)) };
-    Ok((command.spawn()?, begun))
+    Ok((command.spawn()?, pid_reader))
 }
 
 /// Leaves the pipes to the command alone, so that a writer notices when the command closes its
 /// input.
-fn leave_pipes() -> io::Result<()> {
+fn close_standard_pipes() -> io::Result<()> {
     let nothing = File::options().read(true).write(true).open("/dev/null")?;
     for number in [libc::STDIN_FILENO, libc::STDOUT_FILENO] {
         // SAFETY: a plain system call; nothing in this process uses these two.
@@ -187,11 +194,11 @@ fn enter(order: &Order) -> io::Result<()> {
         // `0` means the writing process.
         rustix::io::write(borrow(*procs), b"0")?;
     }
-    let none = Rlimit {
+    let no_core_dumps = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
-    rustix::process::setrlimit(Resource::Core, none)?;
+    rustix::process::setrlimit(Resource::Core, no_core_dumps)?;
     // The runtime passes it on to the command.
     rustix::process::set_parent_process_death_signal(Some(Signal::HUP))?;
     let mounts = Some(LinkNameSpaceType::Mount);
@@ -200,7 +207,7 @@ fn enter(order: &Order) -> io::Result<()> {
     // From another one the time would not match, and crun would consider the container stopped.
     let clocks = Some(LinkNameSpaceType::Time);
     move_into_link_name_space(borrow(order.clocks), clocks)?;
-    shim::see_own_processes()?;
+    shim::mount_proc()?;
     if let Some(socket) = order.terminal {
         // This mount namespace is private to crun, which does not need the image that this hides.
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -219,10 +226,10 @@ fn session(runtime: &Child) -> Option<u32> {
     Some(Family::read(first)?.session)
 }
 
-/// Waits until `something` is readable. False if the agent's socket closes first.
-fn comes_before_end(something: &impl AsFd, line: &UnixStream) -> io::Result<bool> {
+/// Waits until `file` is readable. False if the agent's socket closes first.
+fn await_readable(file: &impl AsFd, line: &UnixStream) -> io::Result<bool> {
     let mut files = [
-        PollFd::new(something, PollFlags::IN),
+        PollFd::new(file, PollFlags::IN),
         // The agent never writes to it, so readable means closed.
         PollFd::new(line, PollFlags::IN),
     ];
@@ -238,20 +245,20 @@ fn comes_before_end(something: &impl AsFd, line: &UnixStream) -> io::Result<bool
 /// Terminates the command and its descendants like a logout: SIGHUP, then SIGKILL. A daemon that
 /// has left the session keeps running. Returns only when crun has exited too, because until then it
 /// may still start a process.
-fn end(runtime: &mut Child, is_meant: impl Fn(Family) -> bool) -> io::Result<()> {
-    let send = |signal| process::signal_families(&is_meant, signal);
+fn terminate(runtime: &mut Child, is_target: impl Fn(Family) -> bool) -> io::Result<()> {
+    let send = |signal| process::signal_families(&is_target, signal);
     let deadline = Instant::now() + GRACE;
-    let mut left = send(Signal::HUP)?;
-    while left > 0 && Instant::now() < deadline {
+    let mut remaining = send(Signal::HUP)?;
+    while remaining > 0 && Instant::now() < deadline {
         std::thread::sleep(PAUSE);
         // A stopped process handles SIGHUP only when it continues.
-        left = send(Signal::CONT)?;
+        remaining = send(Signal::CONT)?;
     }
     let mut pause = PAUSE;
-    while left > 0 || runtime.try_wait()?.is_none() {
+    while remaining > 0 || runtime.try_wait()?.is_none() {
         // Stopped processes cannot fork while the others are killed.
         send(Signal::STOP)?;
-        left = send(Signal::KILL)?;
+        remaining = send(Signal::KILL)?;
         std::thread::sleep(pause);
         // A process that waits for a disk exits only when the disk responds.
         pause = GRACE.min(pause * 2);

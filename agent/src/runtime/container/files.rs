@@ -88,14 +88,14 @@ fn start_copy(
 fn open_spaces(shim: &Run, boot_id: &str) -> io::Result<[File; 2]> {
     let absent = || io::Error::from(io::ErrorKind::NotFound);
     let runtime = process::child_of(shim.pid, |_| true).ok_or_else(absent)?;
-    let first = process::child_of(runtime, process::is_first).ok_or_else(absent)?;
-    let open = |name: &str| File::open(format!("/proc/{first}/ns/{name}"));
+    let init = process::child_of(runtime, process::is_first).ok_or_else(absent)?;
+    let open = |name: &str| File::open(format!("/proc/{init}/ns/{name}"));
     let spaces = [open("mnt")?, open("user")?];
     // Checked after opening, so that neither belongs to a process that reused a pid.
     let is_child = |pid, parent| Family::read(pid).is_some_and(|family| family.parent == parent);
-    let is_it =
-        is_child(first, runtime) && is_child(runtime, shim.pid) && process::is_alive(shim, boot_id);
-    match is_it {
+    let is_unchanged =
+        is_child(init, runtime) && is_child(runtime, shim.pid) && process::is_alive(shim, boot_id);
+    match is_unchanged {
         true => Ok(spaces),
         false => Err(absent()),
     }

@@ -53,22 +53,22 @@ fn copy(order: RawFd) -> io::Result<()> {
     enter(&order)?;
     let archive = |file: BorrowedFd<'_>| file.try_clone_to_owned().map(File::from);
     match order.into {
-        true => take(&order.path, archive(io::stdin().as_fd())?),
-        false => give(&order.path, archive(io::stdout().as_fd())?),
+        true => unpack_into(&order.path, archive(io::stdin().as_fd())?),
+        false => pack_path(&order.path, archive(io::stdout().as_fd())?),
     }
 }
 
 /// Becomes the container's root, and closes the descriptors that lead outside.
 fn enter(order: &Order) -> io::Result<()> {
     // SAFETY: the agent opened these numbers for this process alone.
-    let own = |number: RawFd| unsafe { OwnedFd::from_raw_fd(number) };
+    let take_ownership = |number: RawFd| unsafe { OwnedFd::from_raw_fd(number) };
     for procs in &order.cgroups {
         // `0` means the writing process.
-        rustix::io::write(own(*procs), b"0")?;
+        rustix::io::write(take_ownership(*procs), b"0")?;
     }
     base::limit_memory()?;
-    let mounts = own(order.mounts);
-    let users = own(order.users);
+    let mounts = take_ownership(order.mounts);
+    let users = take_ownership(order.users);
     move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount))?;
     move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User))?;
     rustix::thread::set_thread_gid(Gid::ROOT)?;
@@ -78,29 +78,30 @@ fn enter(order: &Order) -> io::Result<()> {
 }
 
 /// Packs what is at the path.
-fn give(path: &str, archive: File) -> io::Result<()> {
+fn pack_path(path: &str, archive: File) -> io::Result<()> {
     let (directory, name) = split(path);
     let done = pack::write(Path::new(directory), Path::new(name), archive);
-    done.map_err(|error| explain(path, &error))
+    done.map_err(|error| with_path(path, &error))
 }
 
-/// Prints the file type of the path, then unpacks the incoming archive.
-fn take(path: &str, archive: File) -> io::Result<()> {
+/// Prints the file type of the path (`d` for a directory, `f` for any other file, `-` for none).
+/// Then unpacks the incoming archive into the path if it is a directory, or else into its parent.
+fn unpack_into(path: &str, archive: File) -> io::Result<()> {
     let metadata = std::fs::metadata(path);
-    let (to, word) = match &metadata {
-        Ok(found) if found.is_dir() => (path, b"d"),
+    let (to, file_type) = match &metadata {
+        Ok(metadata) if metadata.is_dir() => (path, b"d"),
         Ok(_) => (split(path).0, b"f"),
         Err(_) => (split(path).0, b"-"),
     };
     if !Path::new(to).is_dir() {
         let error = io::Error::from(io::ErrorKind::NotFound);
-        return Err(explain(to, &error));
+        return Err(with_path(to, &error));
     }
-    io::stdout().write_all(word)?;
+    io::stdout().write_all(file_type)?;
     io::stdout().flush()?;
     base::unpack(archive, Path::new(to))
 }
 
-fn explain(path: &str, error: &io::Error) -> io::Error {
+fn with_path(path: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("`{path}`: {error}"))
 }

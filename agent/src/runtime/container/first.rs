@@ -12,14 +12,14 @@ use std::process::Command;
 
 use rustix::process::{Pid, WaitOptions, wait};
 
-use super::shim::{reset_oom_score, see_own_processes};
+use super::shim::{mount_proc, reset_oom_score};
 use super::subtree::Subtree;
 use super::{GUEST, RUNTIME, STATE, root};
 
 /// Added to the signal number in the exit code of a killed container, as crun does.
 pub const BY_SIGNAL: i32 = 128;
 /// crun's pid file for the container's init.
-const NUMBER: &str = "/tmp/first";
+const PID_FILE: &str = "/tmp/first";
 
 /// Forks the process into the namespaces that the caller has created for its children. crun sends
 /// the container's terminal to `socket`. `procs` is `cgroup.procs` of systemd's cgroup.
@@ -28,7 +28,7 @@ pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            let code = begin(socket, procs).unwrap_or_else(|error| {
+            let code = run_runtime(socket, procs).unwrap_or_else(|error| {
                 eprintln!("{error}");
                 libc::EXIT_FAILURE
             });
@@ -39,13 +39,14 @@ pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
     }
 }
 
-fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
+/// Runs in the forked process. With a cgroup for systemd it becomes crun, and returns only an error.
+fn run_runtime(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
     // Dies with the shim.
     // SAFETY: a plain system call.
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) } < 0 {
         return Err(io::Error::last_os_error());
     }
-    see_own_processes()?;
+    mount_proc()?;
     let mut runtime = Command::new(RUNTIME);
     runtime
         .args(["--root", STATE, "--cgroup-manager", "disabled", "run"])
@@ -60,15 +61,15 @@ fn begin(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
             Err(runtime.arg(GUEST).exec())
         }
         None => {
-            runtime.args(["--detach", "--pid-file", NUMBER, GUEST]);
-            stand_in(runtime)
+            runtime.args(["--detach", "--pid-file", PID_FILE, GUEST]);
+            run_detached(runtime)
         }
     }
 }
 
 /// Runs crun detached and waits for the container. Returns the container's exit code, or crun's if
 /// it failed.
-fn stand_in(mut runtime: Command) -> io::Result<i32> {
+fn run_detached(mut runtime: Command) -> io::Result<i32> {
     // SAFETY: writes a file, in a process with one thread.
     unsafe { runtime.pre_exec(reset_oom_score) };
     let runtime = Pid::from_child(&runtime.spawn()?);
@@ -80,10 +81,11 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
             return Err(io::Error::last_os_error());
         }
     }
-    let mut first = None;
-    let mut ended = BTreeMap::new();
+    // The init's pid is known only after crun has exited. Until then, every exit code is kept.
+    let mut init_pid = None;
+    let mut exit_codes = BTreeMap::new();
     loop {
-        if let Some(code) = first.and_then(|first| ended.remove(&first)) {
+        if let Some(code) = init_pid.and_then(|init_pid| exit_codes.remove(&init_pid)) {
             return Ok(code);
         }
         // This also reaps the container's orphans.
@@ -96,11 +98,11 @@ fn stand_in(mut runtime: Command) -> io::Result<i32> {
             if code != 0 {
                 return Ok(code);
             }
-            let number = std::fs::read_to_string(NUMBER)?;
-            first = Some(number.trim().parse().map_err(io::Error::other)?);
-        } else if first.is_none_or(|first| first == pid.as_raw_nonzero().get()) {
+            let number = std::fs::read_to_string(PID_FILE)?;
+            init_pid = Some(number.trim().parse().map_err(io::Error::other)?);
+        } else if init_pid.is_none_or(|init_pid| init_pid == pid.as_raw_nonzero().get()) {
             // The init may exit before crun does.
-            ended.insert(pid.as_raw_nonzero().get(), code);
+            exit_codes.insert(pid.as_raw_nonzero().get(), code);
         }
     }
 }

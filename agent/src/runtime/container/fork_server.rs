@@ -51,11 +51,11 @@ struct ShimRequest {
 /// Starts a shim, whose last inherited descriptor holds its `container::Order`. Returns when it has
 /// started, or with the error of the step that failed.
 pub(super) fn start(_launch: &Launch, orders: SleepSettings, stderr: OwnedFd) -> io::Result<()> {
-    let (mut failure, tell) = io::pipe()?;
+    let (mut failure, failure_writer) = io::pipe()?;
     let request = ShimRequest {
         orders,
         stderr: stderr.as_raw_fd(),
-        failure: tell.as_raw_fd(),
+        failure: failure_writer.as_raw_fd(),
     };
     let mut fork_server = FORK_SERVER.lock().unwrap_or_else(PoisonError::into_inner);
     let server = fork_server.as_ref().ok_or(ErrorKind::NotConnected.into());
@@ -67,12 +67,13 @@ pub(super) fn start(_launch: &Launch, orders: SleepSettings, stderr: OwnedFd) ->
         request.send(&fork_server.insert(ForkServer::start()?).line)?;
     }
     drop(fork_server);
-    drop((stderr, tell));
-    let mut number = Vec::new();
-    failure.read_to_end(&mut number)?;
-    match number.first_chunk() {
+    drop((stderr, failure_writer));
+    // The pipe closes empty if the shim has started.
+    let mut errno = Vec::new();
+    failure.read_to_end(&mut errno)?;
+    match errno.first_chunk() {
         None => Ok(()),
-        Some(number) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(*number))),
+        Some(errno) => Err(io::Error::from_raw_os_error(i32::from_ne_bytes(*errno))),
     }
 }
 
@@ -80,14 +81,14 @@ impl ForkServer {
     fn start() -> io::Result<Self> {
         let family = AddressFamily::UNIX;
         let kind = SocketType::SEQPACKET;
-        let (line, far) = socketpair(family, kind, SocketFlags::CLOEXEC, None)?;
+        let (line, server_end) = socketpair(family, kind, SocketFlags::CLOEXEC, None)?;
         let process = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)
             .env_clear()
             .current_dir("/")
             // Keeps terminal signals for the agent away from it.
             .process_group(0)
-            .stdin(far)
+            .stdin(server_end)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
@@ -107,7 +108,7 @@ pub fn run() -> ExitCode {
     while let Ok((request, files)) = receive() {
         // SAFETY: this process has one thread, so the child may do whatever it wants.
         match unsafe { libc::fork() } {
-            0 => return request.begin(files),
+            0 => return request.become_shim(files),
             -1 => {
                 let number = io::Error::last_os_error()
                     .raw_os_error()
@@ -135,8 +136,8 @@ fn receive() -> io::Result<(ShimRequest, Vec<OwnedFd>)> {
     let received = recvmsg(io::stdin(), parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
     let mut files = Vec::new();
     for message in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(some) = message {
-            files.extend(some);
+        if let RecvAncillaryMessage::ScmRights(descriptors) = message {
+            files.extend(descriptors);
         }
     }
     // When the agent exits, the empty message fails to parse.
@@ -170,8 +171,8 @@ impl ShimRequest {
     }
 
     /// Runs in a child of the fork server. Only the shim, its descendant, gets past `become_guest`.
-    fn begin(&self, files: Vec<OwnedFd>) -> ExitCode {
-        let placed = self.place(files);
+    fn become_shim(&self, files: Vec<OwnedFd>) -> ExitCode {
+        let placed = self.renumber(files);
         if let Err(error) = placed.and_then(|()| self.orders.become_guest()) {
             let number = error.raw_os_error().unwrap_or(libc::EIO);
             // SAFETY: nothing else uses this number.
@@ -193,7 +194,7 @@ impl ShimRequest {
     }
 
     /// Gives the descriptors the numbers that they have in the agent, because `Order` uses those.
-    fn place(&self, files: Vec<OwnedFd>) -> io::Result<()> {
+    fn renumber(&self, files: Vec<OwnedFd>) -> io::Result<()> {
         let numbers = self.numbers();
         let above = numbers.iter().max().map_or(0, |highest| highest + 1);
         // First move them above all target numbers.

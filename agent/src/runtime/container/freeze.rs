@@ -26,6 +26,7 @@ pub const SUBCOMMAND: &str = "thaw";
 /// after that; a shorter time refuses copies of large disks.
 const FROZEN_S_MAX: i64 = 60;
 
+/// The ioctls `FIFREEZE` and `FITHAW`.
 const FREEZE: libc::Ioctl = 0xc004_5877;
 const THAW: libc::Ioctl = 0xc004_5878;
 
@@ -51,7 +52,7 @@ impl Frozen {
             .spawn()?;
         // From here on, any failure thaws.
         let frozen = Self { disk, helper };
-        order(&frozen.disk, FREEZE)?;
+        ioctl_on(&frozen.disk, FREEZE)?;
         nube_failpoint::reach("disk-frozen");
         Ok(frozen)
     }
@@ -59,7 +60,7 @@ impl Frozen {
     /// Fails if the helper has already thawed the file system, in which case the copy is
     /// inconsistent.
     pub fn thaw(self) -> io::Result<()> {
-        order(&self.disk, THAW).map_err(|error| {
+        ioctl_on(&self.disk, THAW).map_err(|error| {
             if error.raw_os_error() != Some(libc::EINVAL) {
                 return error;
             }
@@ -105,7 +106,7 @@ pub fn thaw_left(shim: &Run, boot_id: &str) -> io::Result<()> {
 }
 
 fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
-    match order(disk, THAW) {
+    match ioctl_on(disk, THAW) {
         // It is not frozen.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         thawed => thawed,
@@ -114,19 +115,22 @@ fn ensure_thawed(disk: &impl AsFd) -> io::Result<()> {
 
 /// Runs the hidden subcommand: thaws when the agent has died, is done, or takes too long.
 pub fn run() -> ExitCode {
-    let line = io::stdin();
+    let agent_pipe = io::stdin();
     let disk = io::stdout();
-    let time = Timespec {
+    let timeout = Timespec {
         tv_sec: FROZEN_S_MAX,
         tv_nsec: 0,
     };
-    let _ = poll(&mut [PollFd::new(&line, PollFlags::IN)], Some(&time));
+    let _ = poll(
+        &mut [PollFd::new(&agent_pipe, PollFlags::IN)],
+        Some(&timeout),
+    );
     ensure_thawed(&disk).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-fn order(disk: &impl AsFd, what: libc::Ioctl) -> io::Result<()> {
+fn ioctl_on(disk: &impl AsFd, request: libc::Ioctl) -> io::Result<()> {
     // SAFETY: both ioctls ignore their argument.
-    match unsafe { libc::ioctl(disk.as_fd().as_raw_fd(), what, 0) } {
+    match unsafe { libc::ioctl(disk.as_fd().as_raw_fd(), request, 0) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
     }

@@ -14,16 +14,35 @@ use rustix::mount::MountFlags;
 pub const DEVICE: &str = "/dev/fuse";
 /// The smallest buffer that the kernel accepts.
 const REQUEST_BYTES: usize = 8192;
-const HEADER_BYTES: usize = 40;
-/// Version 7.31 of the protocol; each newer kernel speaks it.
-const VERSION: [u32; 2] = [7, 31];
+/// The version of the protocol. Each newer kernel speaks it too.
+const VERSION_MAJOR: u32 = 7;
+const VERSION_MINOR: u32 = 31;
 /// How long the kernel may cache names and attributes, which never change.
-const REMEMBERED_S: u64 = 1 << 30;
+const CACHE_VALID_S: u64 = 1 << 30;
 /// `FOPEN_DIRECT_IO`: reads bypass the page cache.
-const DIRECT: u32 = 1;
-const DIRECTORY: u32 = 0o040_555;
-const FILE: u32 = 0o100_444;
+const DIRECT_IO: u32 = 1;
+/// File types with read-only permissions for everyone.
+const DIRECTORY_MODE: u32 = 0o040_555;
+const FILE_MODE: u32 = 0o100_444;
+/// The node ID of the directory. The files have the following IDs, in their order.
 const ROOT: u64 = 1;
+const FIRST_FILE_NODE: u64 = ROOT + 1;
+/// The block size that the file system reports.
+const BLOCK_BYTES: u32 = 4096;
+/// The smallest `max_write` that the kernel accepts. Nothing is ever written.
+const WRITE_BYTES_MAX: u32 = 4096;
+const NAME_BYTES_MAX: u32 = 255;
+
+/// The size of `fuse_in_header`, which begins each request, and the offsets of its fields.
+const HEADER_BYTES: usize = 40;
+const OPCODE_AT: usize = 4;
+const UNIQUE_AT: usize = 8;
+const NODE_AT: usize = 16;
+/// The offsets of `offset` and `size` in `fuse_read_in`, the body of a read request.
+const READ_OFFSET_AT: usize = 8;
+const READ_SIZE_AT: usize = 16;
+/// The size of `fuse_out_header`, which begins each reply.
+const REPLY_HEADER_BYTES: usize = 16;
 
 // Opcodes from `fuse.h`.
 const LOOK_UP: u32 = 1;
@@ -48,16 +67,20 @@ pub struct Files {
     texts: Vec<Vec<u8>>,
 }
 
-enum Answer {
+enum Reply {
+    /// The kernel expects no reply.
     Nothing,
+    /// The request fails with this `errno`.
     Refusal(i32),
     Bytes(Vec<u8>),
 }
 
 /// A FUSE request.
-struct Question<'a> {
-    kind: u32,
-    number: u64,
+struct Request<'a> {
+    opcode: u32,
+    /// The kernel's ID for the request, which the reply repeats.
+    unique: u64,
+    /// The file or directory that the request is about.
     node: u64,
     body: &'a [u8],
 }
@@ -82,102 +105,135 @@ impl Files {
         })
     }
 
-    /// Serves one request, if there is one. `make` generates a file's content.
-    pub fn answer(&mut self, make: impl FnOnce(&str) -> io::Result<String>) -> io::Result<()> {
-        let mut request = [0; REQUEST_BYTES];
-        let length = match self.device.read(&mut request) {
+    /// Serves one request, if there is one. `generate` returns the content of the named file.
+    pub fn answer(&mut self, generate: impl FnOnce(&str) -> io::Result<String>) -> io::Result<()> {
+        let mut buffer = [0; REQUEST_BYTES];
+        let length = match self.device.read(&mut buffer) {
             Ok(length) => length,
             // There is no request, or it was interrupted.
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let Some(question) = Question::parse(&request[..length]) else {
+        let Some(request) = Request::parse(&buffer[..length]) else {
             return Ok(());
         };
-        let (error, body) = match self.think(&question, make) {
-            Answer::Nothing => return Ok(()),
-            Answer::Refusal(error) => (-error, Vec::new()),
-            Answer::Bytes(body) => (0, body),
+        let (error, body) = match self.dispatch(&request, generate) {
+            Reply::Nothing => return Ok(()),
+            // The protocol carries error numbers negated.
+            Reply::Refusal(errno) => (-errno, Vec::new()),
+            Reply::Bytes(body) => (0, body),
         };
-        let length = u32::try_from(16 + body.len()).unwrap_or(u32::MAX);
-        let mut answer = Bytes::default().u32(length).u32(error.cast_unsigned());
-        answer = answer.u64(question.number);
-        answer.0.extend(body);
+        let reply_bytes = u32::try_from(REPLY_HEADER_BYTES + body.len()).unwrap_or(u32::MAX);
+        // The reply is a `fuse_out_header`, followed by the body.
+        let mut reply = Bytes::default()
+            .u32(reply_bytes)
+            .u32(error.cast_unsigned())
+            .u64(request.unique);
+        reply.0.extend(body);
         // The request may have been interrupted. A rejected reply fails only that request.
-        let _ = self.device.write(&answer.0);
+        let _ = self.device.write(&reply.0);
         Ok(())
     }
 
-    fn think(
+    /// Returns the reply that the request's opcode calls for.
+    fn dispatch(
         &mut self,
-        question: &Question<'_>,
-        make: impl FnOnce(&str) -> io::Result<String>,
-    ) -> Answer {
-        let answer = match question.kind {
-            // These requests have no reply.
-            FORGET | FORGET_MANY | INTERRUPT => return Answer::Nothing,
-            // No optional features, and the smallest write size.
-            INITIALISE => {
-                let version = Bytes::default().u32(VERSION[0]).u32(VERSION[1]);
-                version.zeros(12).u32(4096).zeros(40)
-            }
-            LOOK_UP => {
-                let name = question.body.split(|byte| *byte == 0).next();
-                let mut files = (ROOT + 1..).zip(&self.files);
-                let file = files.find(|(_, (file_name, _))| Some(file_name.as_bytes()) == name);
-                let Some((node, _)) = file else {
-                    return Answer::Refusal(libc::ENOENT);
-                };
-                let entry = Bytes::default().u64(node).u64(0);
-                let entry = entry.u64(REMEMBERED_S).u64(REMEMBERED_S).zeros(8);
-                self.attributes(entry, node)
-            }
-            GET_ATTRIBUTES => {
-                let valid = Bytes::default().u64(REMEMBERED_S).zeros(8);
-                self.attributes(valid, question.node)
-            }
-            OPEN => Bytes::default().u64(0).u32(DIRECT).zeros(4),
-            READ => return self.read(question, make),
-            // No size, and names of up to 255 bytes.
-            STATFS => Bytes::default().zeros(40).u32(4096).u32(255).zeros(32),
+        request: &Request<'_>,
+        generate: impl FnOnce(&str) -> io::Result<String>,
+    ) -> Reply {
+        let body = match request.opcode {
+            FORGET | FORGET_MANY | INTERRUPT => return Reply::Nothing,
+            INITIALISE => init_out(),
+            LOOK_UP => return self.look_up(request),
+            GET_ATTRIBUTES => self.attr_out(request.node),
+            OPEN => open_out(),
+            READ => return self.read(request, generate),
+            STATFS => statfs_out(),
             RELEASE | DESTROY => Bytes::default(),
-            _ => return Answer::Refusal(libc::ENOSYS),
+            _ => return Reply::Refusal(libc::ENOSYS),
         };
-        Answer::Bytes(answer.0)
+        Reply::Bytes(body.0)
     }
 
+    /// Replies with the `fuse_entry_out` of the file whose NUL-terminated name is in the request.
+    fn look_up(&self, request: &Request<'_>) -> Reply {
+        let wanted = request.body.split(|byte| *byte == 0).next();
+        let mut files = (FIRST_FILE_NODE..).zip(&self.files);
+        let file = files.find(|(_, (name, _))| Some(name.as_bytes()) == wanted);
+        let Some((node, _)) = file else {
+            return Reply::Refusal(libc::ENOENT);
+        };
+        let entry = Bytes::default()
+            .u64(node) // nodeid
+            .u64(0) // generation
+            .u64(CACHE_VALID_S) // entry_valid
+            .u64(CACHE_VALID_S) // attr_valid
+            .zeros(8); // entry_valid_nsec, attr_valid_nsec
+        Reply::Bytes(self.append_attributes(entry, node).0)
+    }
+
+    /// Returns a node's `fuse_attr_out`.
+    fn attr_out(&self, node: u64) -> Bytes {
+        let validity = Bytes::default()
+            .u64(CACHE_VALID_S) // attr_valid
+            .zeros(8); // attr_valid_nsec, padding
+        self.append_attributes(validity, node)
+    }
+
+    /// Replies with the requested part of a file. A read from the start generates new content, and
+    /// later parts come from that same content.
     fn read(
         &mut self,
-        question: &Question<'_>,
-        make: impl FnOnce(&str) -> io::Result<String>,
-    ) -> Answer {
-        let mut files = (ROOT + 1..).zip(self.files.iter().zip(&mut self.texts));
-        let Some((_, ((name, _), text))) = files.find(|(node, _)| *node == question.node) else {
-            return Answer::Refusal(libc::EISDIR);
+        request: &Request<'_>,
+        generate: impl FnOnce(&str) -> io::Result<String>,
+    ) -> Reply {
+        let Some(index) = self.file_index(request.node) else {
+            return Reply::Refusal(libc::EISDIR);
         };
-        let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let from = size(long(question.body, 8));
-        let count = size(short(question.body, 16).into());
-        if from == 0 || text.is_empty() {
-            match make(name) {
-                Ok(new) => *text = new.into_bytes(),
-                Err(_) => return Answer::Refusal(libc::EIO),
+        let (name, _) = self.files[index];
+        let text = &mut self.texts[index];
+        let to_usize = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+        let offset = to_usize(u64_at(request.body, READ_OFFSET_AT));
+        let count = to_usize(u32_at(request.body, READ_SIZE_AT).into());
+        if offset == 0 || text.is_empty() {
+            match generate(name) {
+                Ok(content) => *text = content.into_bytes(),
+                Err(_) => return Reply::Refusal(libc::EIO),
             }
         }
-        let rest = text.get(from..).unwrap_or_default();
-        Answer::Bytes(rest[..count.min(rest.len())].to_vec())
+        let rest = text.get(offset..).unwrap_or_default();
+        Reply::Bytes(rest[..count.min(rest.len())].to_vec())
     }
 
-    /// Appends a `fuse_attr` with read-only modes and zero timestamps.
-    fn attributes(&self, before: Bytes, node: u64) -> Bytes {
-        let mut files = (ROOT + 1..).zip(&self.files);
-        let size = files.find(|(known, _)| *known == node);
-        let size = size.map_or(0, |(_, (_, size))| *size);
-        let mode = if node == ROOT { DIRECTORY } else { FILE };
-        let times = before.u64(node).u64(size).zeros(44);
-        let owned = times.u32(mode).u32(1).u32(self.owner).u32(self.owner);
-        owned.zeros(4).u32(4096).zeros(4)
+    /// Returns the node's position in `files` and `texts`, or `None` if it is not one of the files.
+    fn file_index(&self, node: u64) -> Option<usize> {
+        let index = usize::try_from(node.checked_sub(FIRST_FILE_NODE)?).ok()?;
+        (index < self.files.len()).then_some(index)
+    }
+
+    /// Appends the node's `fuse_attr` to a reply, with read-only modes and zero timestamps.
+    fn append_attributes(&self, reply: Bytes, node: u64) -> Bytes {
+        let file = self.file_index(node).map(|index| self.files[index]);
+        let size = file.map_or(0, |(_, size)| size);
+        let mode = if node == ROOT {
+            DIRECTORY_MODE
+        } else {
+            FILE_MODE
+        };
+        reply
+            .u64(node) // ino
+            .u64(size) // size
+            .u64(0) // blocks
+            .zeros(24) // atime, mtime, ctime
+            .zeros(12) // atimensec, mtimensec, ctimensec
+            .u32(mode) // mode
+            .u32(1) // nlink
+            .u32(self.owner) // uid
+            .u32(self.owner) // gid
+            .u32(0) // rdev
+            .u32(BLOCK_BYTES) // blksize
+            .u32(0) // padding
     }
 }
 
@@ -187,31 +243,60 @@ impl AsFd for Files {
     }
 }
 
-impl<'a> Question<'a> {
-    fn parse(request: &'a [u8]) -> Option<Self> {
-        let body = request.get(HEADER_BYTES..)?;
+impl<'a> Request<'a> {
+    /// Returns `None` if the bytes are shorter than a header.
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let body = bytes.get(HEADER_BYTES..)?;
         Some(Self {
-            kind: short(request, 4),
-            number: long(request, 8),
-            node: long(request, 16),
+            opcode: u32_at(bytes, OPCODE_AT),
+            unique: u64_at(bytes, UNIQUE_AT),
+            node: u64_at(bytes, NODE_AT),
             body,
         })
     }
 }
 
-/// The number at an offset, or 0 beyond the end.
-fn short(bytes: &[u8], at: usize) -> u32 {
-    let four = bytes
-        .get(at..at + 4)
-        .and_then(|bytes| bytes.try_into().ok());
-    four.map_or(0, u32::from_ne_bytes)
+/// Returns a `fuse_init_out` that enables no optional features.
+fn init_out() -> Bytes {
+    Bytes::default()
+        .u32(VERSION_MAJOR)
+        .u32(VERSION_MINOR)
+        .zeros(12) // max_readahead, flags, max_background, congestion_threshold
+        .u32(WRITE_BYTES_MAX) // max_write
+        .zeros(40) // time_gran and all later fields
 }
 
-fn long(bytes: &[u8], at: usize) -> u64 {
-    let eight = bytes
-        .get(at..at + 8)
+/// Returns a `fuse_open_out`. Reads name their file by its node, so no handle is needed.
+fn open_out() -> Bytes {
+    Bytes::default()
+        .u64(0) // fh
+        .u32(DIRECT_IO) // open_flags
+        .zeros(4) // padding
+}
+
+/// Returns the `fuse_statfs_out` of a file system without any capacity.
+fn statfs_out() -> Bytes {
+    Bytes::default()
+        .zeros(40) // blocks, bfree, bavail, files, ffree
+        .u32(BLOCK_BYTES) // bsize
+        .u32(NAME_BYTES_MAX) // namelen
+        .zeros(32) // frsize, padding, spare
+}
+
+/// Returns the 32-bit number at an offset, or 0 beyond the end.
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    let field = bytes
+        .get(offset..offset + size_of::<u32>())
         .and_then(|bytes| bytes.try_into().ok());
-    eight.map_or(0, u64::from_ne_bytes)
+    field.map_or(0, u32::from_ne_bytes)
+}
+
+/// Returns the 64-bit number at an offset, or 0 beyond the end.
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    let field = bytes
+        .get(offset..offset + size_of::<u64>())
+        .and_then(|bytes| bytes.try_into().ok());
+    field.map_or(0, u64::from_ne_bytes)
 }
 
 /// Builds a kernel structure field by field.

@@ -14,6 +14,19 @@ const RESIZER: &str = "/sbin/resize2fs";
 /// ext4 leaves out a last block group that is too small for its own metadata.
 const LEFT_OUT_BYTES: u64 = 4 << 20;
 
+/// The position and size of ext4's superblock.
+const SUPERBLOCK_AT: u64 = 1024;
+const SUPERBLOCK_BYTES: usize = 1024;
+/// The offsets of fields in the superblock.
+const BLOCKS_COUNT_LOW_AT: usize = 0x04;
+const LOG_BLOCK_SIZE_AT: usize = 0x18;
+const FEATURE_INCOMPAT_AT: usize = 0x60;
+const BLOCKS_COUNT_HIGH_AT: usize = 0x150;
+const FEATURE_64BIT: u32 = 0x80;
+/// A block has 2^(10 + `s_log_block_size`) bytes, from 1 KiB to 64 KiB.
+const BLOCK_SHIFT_MIN: u32 = 10;
+const LOG_BLOCK_SIZE_MAX: u32 = 6;
+
 const LOOP_SET_CAPACITY: libc::Ioctl = 0x4c07;
 const EXT4_RESIZE: libc::Ioctl = 0x4008_6610;
 
@@ -41,14 +54,14 @@ pub fn resting(path: &Path, mib: u64) -> io::Result<()> {
     disk::wait_until_free(&file)?;
     lengthen(&file, mib)?;
     // resize2fs requires a check first. Exit code 1 means that e2fsck repaired something.
-    let checked = tool(CHECKER, &["-f", "-p"], &file)?;
+    let checked = run_tool(CHECKER, &["-f", "-p"], &file)?;
     if !matches!(checked.status.code(), Some(0 | 1)) {
-        return Err(complaint(CHECKER, &checked));
+        return Err(tool_error(CHECKER, &checked));
     }
-    let resized = tool(RESIZER, &[], &file)?;
+    let resized = run_tool(RESIZER, &[], &file)?;
     match resized.status.success() {
         true => file.sync_all(),
-        false => Err(complaint(RESIZER, &resized)),
+        false => Err(tool_error(RESIZER, &resized)),
     }
 }
 
@@ -71,13 +84,14 @@ fn lengthen(file: &File, mib: u64) -> io::Result<()> {
     }
 }
 
-fn tool(program: &str, options: &[&str], file: &File) -> io::Result<Output> {
+/// Runs a file system tool on the file, which it gets as its standard input.
+fn run_tool(program: &str, options: &[&str], file: &File) -> io::Result<Output> {
     let mut command = Command::new(program);
     command.args(options).arg("/proc/self/fd/0");
     command.env_clear().stdin(file.try_clone()?).output()
 }
 
-fn complaint(program: &str, output: &Output) -> io::Error {
+fn tool_error(program: &str, output: &Output) -> io::Error {
     let printed = [&output.stderr[..], &output.stdout].concat();
     let printed = String::from_utf8_lossy(&printed);
     io::Error::other(format!("{program}: {}", printed.trim()))
@@ -85,14 +99,19 @@ fn complaint(program: &str, output: &Output) -> io::Error {
 
 /// Reads the file system's size from its superblock.
 fn file_system_bytes(file: &File) -> io::Result<u64> {
-    let mut block = [0; 1024];
-    file.read_exact_at(&mut block, 1024)?;
-    let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| block[at + i]));
+    let mut superblock = [0; SUPERBLOCK_BYTES];
+    file.read_exact_at(&mut superblock, SUPERBLOCK_AT)?;
+    let field = |offset: usize| u32::from_le_bytes(std::array::from_fn(|i| superblock[offset + i]));
     // Only file systems with the `64bit` feature use the upper half of the count.
-    let is_wide = word(0x60) & 0x80 != 0;
-    let upper = if is_wide { word(0x150) } else { 0 };
-    let blocks = u64::from(upper) << 32 | u64::from(word(4));
-    Ok(blocks << (10 + word(24).min(6)))
+    let is_64bit = field(FEATURE_INCOMPAT_AT) & FEATURE_64BIT != 0;
+    let upper = if is_64bit {
+        field(BLOCKS_COUNT_HIGH_AT)
+    } else {
+        0
+    };
+    let blocks = u64::from(upper) << 32 | u64::from(field(BLOCKS_COUNT_LOW_AT));
+    let block_shift = BLOCK_SHIFT_MIN + field(LOG_BLOCK_SIZE_AT).min(LOG_BLOCK_SIZE_MAX);
+    Ok(blocks << block_shift)
 }
 
 #[cfg(test)]

@@ -48,13 +48,15 @@ impl Spaces {
     /// `map` is the text of `uid_map` and `gid_map`.
     pub fn with_map(map: &str) -> io::Result<Self> {
         let mut opened: Option<rustix::io::Result<Self>> = None;
+        // Elements of `u128` give the stack the 16-byte alignment that it needs. It grows downwards.
         let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
         let shared = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
         let flags = shared | libc::CLONE_NEWUSER | libc::CLONE_NEWNET | libc::SIGCHLD;
-        let top = stack.as_mut_ptr_range().end.cast();
+        let stack_top = stack.as_mut_ptr_range().end.cast();
         // SAFETY: this thread is suspended until the child has exited, so the child is the only
         // user of `stack` and `opened`. It neither allocates nor takes locks.
-        let child = unsafe { libc::clone(open_own, top, flags, (&raw mut opened).cast()) };
+        let child =
+            unsafe { libc::clone(open_namespaces, stack_top, flags, (&raw mut opened).cast()) };
         if child < 0 {
             let error = io::Error::last_os_error();
             let text = format!("cannot create a user namespace for the container: {error}");
@@ -69,14 +71,15 @@ impl Spaces {
     }
 }
 
-/// Runs in the child, whose open files are those of its parent.
-extern "C" fn open_own(opened: *mut libc::c_void) -> libc::c_int {
+/// Runs in the child: opens its new namespaces and sets their inotify limits. The child shares its
+/// parent's descriptor table, so the descriptors outlive it.
+extern "C" fn open_namespaces(opened: *mut libc::c_void) -> libc::c_int {
     let open = |path| rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
     let spaces = open(c"/proc/self/ns/user").and_then(|user| {
         let network = open(c"/proc/self/ns/net")?;
-        for (path, most) in INOTIFY_LIMITS {
+        for (path, limit) in INOTIFY_LIMITS {
             let file = rustix::fs::open(path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
-            rustix::io::write(file, most)?;
+            rustix::io::write(file, limit)?;
         }
         Ok(Spaces { user, network })
     });

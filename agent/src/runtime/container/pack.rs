@@ -33,7 +33,7 @@ pub async fn pack(image: &Path, first_uid: u32, disk: File, archive: &File) -> i
         .arg(image)
         .arg(first_uid.to_string());
     command.stdin(disk).stdout(archive.try_clone()?);
-    base::run_apart(command).await
+    base::run_helper(command).await
 }
 
 /// Runs the hidden subcommand.
@@ -41,6 +41,7 @@ pub fn run(image: &Path, first_uid: u32) -> ExitCode {
     base::exit_code(pack_here(image, first_uid))
 }
 
+/// Mounts the container's root, enters it as the container's root user, and packs it.
 fn pack_here(image: &Path, first_uid: u32) -> io::Result<()> {
     let image = File::open(image)?;
     let archive: OwnedFd = io::stdout().as_fd().try_clone_to_owned()?;
@@ -105,7 +106,8 @@ pub(super) fn write(top: &Path, name: &Path, archive: impl Write) -> io::Result<
     builder.into_inner()?.flush()
 }
 
-/// Adds one file. `known` has the first names of files that have several.
+/// Adds the file at `from` under the name `path`. `hard_links` maps device and inode to the first
+/// name of each file that has several, so that later names become links.
 fn add(
     builder: &mut Builder<impl Write>,
     from: &Path,

@@ -74,12 +74,14 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     for path in [ROOT, BASE, DISK, VIEW] {
         fs::create_dir(path)?;
     }
+    // The image is the lower layer. Containers share its device, so it has no I/O limit.
     let (device, path) = disk::attach(layers.base, true)?;
     speed::free(&path)?;
     let read_only = MountFlags::RDONLY | MountFlags::NODEV | MountFlags::NOSUID;
     mount(&path, BASE, "ext4", read_only, "noload")?;
-    show_as(BASE, layers.user)?;
+    remount_idmapped(BASE, layers.user)?;
     drop(device);
+    // The container's own disk is the upper layer.
     let (device, path) = disk::attach(layers.disk, false)?;
     match layers.is_limited {
         true => speed::limit(&path, layers.cgroup)?,
@@ -95,10 +97,12 @@ pub fn build(layers: &Layers<'_>) -> io::Result<()> {
     drop(device);
     let upper = format!("{DISK}/upper");
     let work = format!("{DISK}/work");
-    let stored = lay_out(DISK, layers.first_uid)?;
-    if stored != layers.first_uid {
-        let map = format!("{stored} {} {UIDS}\n0 0 1\n", layers.first_uid);
-        show_as(DISK, Spaces::with_map(&map)?.user.as_fd())?;
+    let stored_first_uid = lay_out(DISK, layers.first_uid)?;
+    if stored_first_uid != layers.first_uid {
+        // The files have the uids of another container. Shift them into this one's range, and keep
+        // the host's root, who owns the overlay's work directory.
+        let map = format!("{stored_first_uid} {} {UIDS}\n0 0 1\n", layers.first_uid);
+        remount_idmapped(DISK, Spaces::with_map(&map)?.user.as_fd())?;
     }
     let options = format!("lowerdir={BASE},upperdir={upper},workdir={work}");
     let flags = MountFlags::NODEV | MountFlags::NOSUID;
@@ -122,6 +126,7 @@ fn lay_out(disk: &str, first_uid: u32) -> io::Result<u32> {
         // Last: after a crash in between all of it is done again.
         fs::create_dir(&work)?;
     }
+    // Round down to the start of the uid range that the owner is in.
     Ok(fs::metadata(&upper)?.uid() / UIDS * UIDS)
 }
 
@@ -155,7 +160,7 @@ pub(super) fn mount(
 }
 
 /// Replaces a mount with an idmapped one, so that the same files serve containers of any uid range.
-pub(super) fn show_as(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
+pub(super) fn remount_idmapped(path: &str, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
     replace(path, path, user_namespace)
 }
 
@@ -212,20 +217,20 @@ pub fn set_machine_id(uuid: &str) -> io::Result<()> {
             | Errno::NAMETOOLONG
             | Errno::NOSPC,
         ) => return Ok(()),
-        found => File::from(found?),
+        opened => File::from(opened?),
     };
-    let own = uuid.replace('-', "");
+    let machine_id = uuid.replace('-', "");
     let metadata = file.metadata()?;
-    if !metadata.is_file() || metadata.len() < own.len() as u64 {
+    if !metadata.is_file() || metadata.len() < machine_id.len() as u64 {
         return Ok(());
     }
-    let mut current = vec![0; own.len()];
+    let mut current = vec![0; machine_id.len()];
     file.read_exact_at(&mut current, 0)?;
-    if current == own.as_bytes() {
+    if current == machine_id.as_bytes() {
         return Ok(());
     }
-    file.write_all_at(format!("{own}\n").as_bytes(), 0)?;
-    file.set_len(own.len() as u64 + 1)
+    file.write_all_at(format!("{machine_id}\n").as_bytes(), 0)?;
+    file.set_len(machine_id.len() as u64 + 1)
 }
 
 /// The target of the link `/sbin/init`. The container controls it, so it is resolved inside the

@@ -89,22 +89,23 @@ const PERSONALITIES: [u32; 5] = [0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
 /// `linux.seccomp` of the runtime's bundle.
 pub fn filter() -> Value {
     let allow = |names: &[&str]| json!({ "names": names, "action": "SCMP_ACT_ALLOW" });
-    let when = |name: &str, argument: Value| {
+    let allow_if = |name: &str, argument: Value| {
         let mut rule = allow(&[name]);
         rule["args"] = json!([argument]);
         rule
     };
-    // The kernel looks at the lower half of these arguments alone.
-    let masked = |mask: u32, value: i32| json!({ "index": 0, "value": mask, "valueTwo": value, "op": "SCMP_CMP_MASKED_EQ" });
+    // The kernel reads only the lower 32 bits of these arguments, so the rules ignore the rest.
+    let first_argument_masked = |mask: u32, value: i32| json!({ "index": 0, "value": mask, "valueTwo": value, "op": "SCMP_CMP_MASKED_EQ" });
     let mut rules = vec![
         allow(&allowed()),
         json!({ "names": REFUSED, "action": "SCMP_ACT_ERRNO", "errnoRet": libc::EPERM }),
-        when("clone", masked(NEW_NAMESPACES, 0)),
+        allow_if("clone", first_argument_masked(NEW_NAMESPACES, 0)),
     ];
-    rules.extend(FAMILIES.map(|family| when("socket", masked(u32::MAX, family))));
+    rules
+        .extend(FAMILIES.map(|family| allow_if("socket", first_argument_masked(u32::MAX, family))));
     rules.extend(PERSONALITIES.map(|persona| {
         let same = json!({ "index": 0, "value": persona, "op": "SCMP_CMP_EQ" });
-        when("personality", same)
+        allow_if("personality", same)
     }));
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",

@@ -31,8 +31,8 @@ use super::view::View;
 use super::{CONFIG, Order, RUNTIME, STATE, bundle, control, root, volume};
 use crate::host::process;
 
-/// The runtime needs a tenth of a second; a busy host, seconds.
-const BEGIN: Duration = Duration::from_secs(15);
+/// How long crun may take to start a container: a tenth of a second, or seconds on a busy host.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay before an application that exited quickly is restarted. It doubles up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ const FIRST_TO_END: &str = "200";
 
 /// Runs a container until it exits. Errors go to standard error, where the agent reads them.
 pub fn run(order: RawFd) -> ExitCode {
-    match keep(order) {
+    match supervise(order) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -54,14 +54,15 @@ pub fn run(order: RawFd) -> ExitCode {
     }
 }
 
-fn keep(order: RawFd) -> io::Result<()> {
+/// Sets up the container's mounts once, then starts it and restarts it until it ends for good.
+fn supervise(order: RawFd) -> io::Result<()> {
     // SAFETY: the agent gave this number for the order, and it is used nowhere else.
     let mut file = unsafe { File::from_raw_fd(order) };
     let mut text = Vec::new();
     file.read_to_end(&mut text)?;
     drop(file);
     let order: Order = serde_json::from_slice(&text)?;
-    settle(&order)?;
+    prepare_process(&order)?;
     // SAFETY: the agent gave these numbers, and they stay open as long as this process
     // lives.
     let file = |number: RawFd| unsafe { BorrowedFd::borrow_raw(number) };
@@ -107,12 +108,12 @@ fn keep(order: RawFd) -> io::Result<()> {
             Container::begin(&mut console, &mut view, program.clone(), subtree.as_ref())?;
         let begun = Instant::now();
         let mut end = container.serve(&mut console, &mut view)?;
-        if container.begins_again(&end) {
+        if container.should_restart(&end) {
             console.send_event(&control::restarted());
-            // Reset the backoff after a long run.
-            let earned = begun.elapsed() > PAUSE_MAX;
-            pause = if earned { PAUSE_MIN } else { pause * 2 }.min(PAUSE_MAX);
-            end = rest(&mut console, &mut view, pause)?;
+            // The delay doubles with each restart, and is reset after a long run.
+            let was_long_run = begun.elapsed() > PAUSE_MAX;
+            pause = if was_long_run { PAUSE_MIN } else { pause * 2 }.min(PAUSE_MAX);
+            end = await_restart(&mut console, &mut view, pause)?;
         }
         match end {
             End::Restarted => console.send_event(&control::restarted()),
@@ -121,7 +122,7 @@ fn keep(order: RawFd) -> io::Result<()> {
                 console.send_event(&control::switched_off());
                 return Ok(());
             }
-            End::Cut => return root::release(),
+            End::Killed => return root::release(),
             End::Failed(reason) => {
                 root::release()?;
                 return Err(io::Error::other(reason));
@@ -149,7 +150,7 @@ fn await_network(order: &Order) -> io::Result<()> {
 }
 
 /// Waits before an application restarts, unless the agent stops it meanwhile.
-fn rest(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<End> {
+fn await_restart(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<End> {
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
     let it_value = Timespec::try_from(pause).map_err(io::Error::other)?;
     let once = Itimerspec {
@@ -159,32 +160,32 @@ fn rest(console: &mut Console, view: &mut View, pause: Duration) -> io::Result<E
     timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
     Ok(match console.wait(&timer, view)? {
         Event::Ended => End::Restarted,
-        Event::Asked(control::Order::PowerButton) => End::SwitchedOff,
-        Event::Asked(control::Order::Quit) => End::Cut,
+        Event::Command(control::Order::PowerButton) => End::SwitchedOff,
+        Event::Command(control::Order::Quit) => End::Killed,
     })
 }
 
 /// Sets up the shim's umask, descriptors, name, OOM score and mount namespace.
-fn settle(order: &Order) -> io::Result<()> {
+fn prepare_process(order: &Order) -> io::Result<()> {
     // Users of the container read files that are made here; an agent that is a service
     // has a stricter mask.
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let files = &order.files;
-    let own = [
+    let shim_only = [
         files.base,
         files.disk,
         files.control,
         files.serial,
         files.serial_log,
     ];
-    for number in own {
+    for number in shim_only {
         // SAFETY: the agent opened these numbers for this process.
         let file = unsafe { BorrowedFd::borrow_raw(number) };
         rustix::io::fcntl_setfd(file, rustix::io::FdFlags::CLOEXEC)?;
     }
     // SAFETY: a plain system call on a constant.
     unsafe { libc::prctl(libc::PR_SET_NAME, c"nube-container".as_ptr()) };
-    spare(getpid())?;
+    protect_from_oom(getpid())?;
     // SAFETY: this process has one thread.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
     Ok(())
@@ -199,8 +200,8 @@ fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     // After a restart from inside, the keys may be newer than the order's. The container controls
     // this file, so it is only moved and never opened.
     let keys = format!("{seed}/{KEYS}");
-    let kept = format!("{top}/{KEYS}");
-    let has_keys = match fs::rename(&keys, &kept) {
+    let saved_keys = format!("{top}/{KEYS}");
+    let has_keys = match fs::rename(&keys, &saved_keys) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         moved => moved.map(|()| true)?,
     };
@@ -221,7 +222,7 @@ fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     }
     if has_keys {
         fs::remove_file(&keys)?;
-        fs::rename(&kept, &keys)?;
+        fs::rename(&saved_keys, &keys)?;
     }
     for (name, _) in bundle::FILES.iter().filter(|(name, _)| *name != "seed") {
         let text = bundle::text(order, name)?;
@@ -232,10 +233,14 @@ fn write_bundle(order: &Order, first: First<'_>) -> io::Result<()> {
     fs::write(CONFIG, serde_json::to_vec(&config)?)
 }
 
+/// How a run of the container has ended.
 enum End {
+    /// The container has shut down.
     SwitchedOff,
+    /// The container is to start again.
     Restarted,
-    Cut,
+    /// The agent has ordered it killed.
+    Killed,
     Failed(String),
 }
 
@@ -245,7 +250,7 @@ struct Container {
     process: OwnedFd,
     program: Option<Program>,
     /// The power button was pressed.
-    is_asked: bool,
+    is_shutting_down: bool,
 }
 
 impl Container {
@@ -260,8 +265,8 @@ impl Container {
         let _ = fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket)?;
         // Children go into a new pid namespace. The previous run's is dead, and must be left first.
-        let own = File::open("/proc/self/ns/pid")?;
-        move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::ProcessID))?;
+        let shim_namespace = File::open("/proc/self/ns/pid")?;
+        move_into_link_name_space(shim_namespace.as_fd(), Some(LinkNameSpaceType::ProcessID))?;
         // SAFETY: this process has one thread.
         unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWPID | UnshareFlags::NEWTIME) }?;
         set_clocks()?;
@@ -272,14 +277,14 @@ impl Container {
         }
         let first = first::start(&socket, subtree.map(Subtree::procs))?;
         let process = pidfd_open(first, PidfdFlags::empty())?;
-        let Some(terminal) = terminal_of(&listener, &process, view)? else {
+        let Some(terminal) = receive_terminal(&listener, &process, view)? else {
             kill_process(first, Signal::KILL)?;
             waitpid(Some(first), WaitOptions::empty())?;
             // crun has printed the cause.
             return Err(io::Error::other("the container did not start"));
         };
         // The container's processes are already forked, so they do not inherit this.
-        spare(first)?;
+        protect_from_oom(first)?;
         // The container's init is still waiting for crun.
         subtree.map_or(Ok(()), |subtree| subtree.leave(first))?;
         console.attach(terminal)?;
@@ -287,34 +292,35 @@ impl Container {
             first,
             process,
             program,
-            is_asked: false,
+            is_shutting_down: false,
         })
     }
 
     /// Whether the application's restart policy applies to this exit.
-    fn begins_again(&self, end: &End) -> bool {
+    fn should_restart(&self, end: &End) -> bool {
         let restart = self
             .program
             .as_ref()
             .map(|program| program.settings.restart);
         match (restart.unwrap_or_default(), end) {
-            _ if self.is_asked => false,
-            (Restart::No, _) | (_, End::Cut | End::Restarted) => false,
+            _ if self.is_shutting_down => false,
+            (Restart::No, _) | (_, End::Killed | End::Restarted) => false,
             (Restart::OnFailure, end) => matches!(end, End::Failed(_)),
             (Restart::Always, _) => true,
         }
     }
 
+    /// Serves the console and the agent's commands until the container exits, and classifies the exit.
     fn serve(&mut self, console: &mut Console, view: &mut View) -> io::Result<End> {
-        let mut is_cut = false;
+        let mut is_killed = false;
         loop {
             match console.wait(&self.process, view)? {
-                Event::Asked(control::Order::PowerButton) => {
-                    self.is_asked = true;
+                Event::Command(control::Order::PowerButton) => {
+                    self.is_shutting_down = true;
                     self.press_power_button();
                 }
-                Event::Asked(control::Order::Quit) => {
-                    is_cut = true;
+                Event::Command(control::Order::Quit) => {
+                    is_killed = true;
                     kill_process(self.first, Signal::KILL)?;
                 }
                 Event::Ended => break,
@@ -324,7 +330,7 @@ impl Container {
         let status = status.map(|(_, status)| status);
         let is_system = self.program.is_none();
         Ok(match status.and_then(WaitStatus::exit_status) {
-            _ if is_cut => End::Cut,
+            _ if is_killed => End::Killed,
             Some(0) => End::SwitchedOff,
             // The kernel reports `poweroff` and `reboot` in a pid namespace as these signals. For
             // applications they are ordinary exit codes.
@@ -339,11 +345,12 @@ impl Container {
         })
     }
 
-    /// Each init has its own shutdown signal.
+    /// Sends the container's first process the signal that makes that program shut down.
     fn press_power_button(&self) {
         let init = root::init_program().unwrap_or_default();
         let signal = match (&self.program, init.rsplit('/').next()) {
             (Some(program), _) => program.stop_signal(),
+            // This signal makes systemd start `poweroff.target`.
             (None, Some(root::SYSTEMD)) => libc::SIGRTMIN() + 4,
             (None, Some("busybox")) => libc::SIGUSR2,
             (None, _) => libc::SIGTERM,
@@ -361,57 +368,57 @@ impl Container {
 /// Starts the new time namespace's clocks at zero, so that the container sees its own uptime and
 /// process start times.
 fn set_clocks() -> io::Result<()> {
-    let since = |name, clock| format!("{name} -{} 0\n", clock_gettime(clock).tv_sec);
-    let monotonic = since("monotonic", ClockId::Monotonic);
-    let offsets = monotonic + &since("boottime", ClockId::Boottime);
+    let offset_line = |name, clock| format!("{name} -{} 0\n", clock_gettime(clock).tv_sec);
+    let monotonic = offset_line("monotonic", ClockId::Monotonic);
+    let offsets = monotonic + &offset_line("boottime", ClockId::Boottime);
     fs::write("/proc/self/timens_offsets", offsets)
 }
 
 /// Receives the terminal from crun; `None` if crun exited or timed out. crun connects long before
 /// it sends the terminal, and accesses the FUSE files in between.
-fn terminal_of(
+fn receive_terminal(
     listener: &UnixListener,
     runtime: &OwnedFd,
     view: &mut View,
 ) -> io::Result<Option<OwnedFd>> {
-    let deadline = Instant::now() + BEGIN;
-    if !comes(listener.as_fd(), runtime, view, deadline)? {
+    let deadline = Instant::now() + START_TIMEOUT;
+    if !await_readable(listener.as_fd(), runtime, view, deadline)? {
         return Ok(None);
     }
     let (stream, _) = listener.accept()?;
-    if !comes(stream.as_fd(), runtime, view, deadline)? {
+    if !await_readable(stream.as_fd(), runtime, view, deadline)? {
         return Ok(None);
     }
     receive(&stream).map(Some)
 }
 
-/// Waits until `file` is readable. Serves the FUSE files meanwhile, because crun and this process
-/// would otherwise deadlock.
-fn comes(
+/// Waits until `file` is readable. False if crun exits or the deadline passes first. Serves the
+/// FUSE files meanwhile, because crun and this process would otherwise deadlock.
+fn await_readable(
     file: BorrowedFd<'_>,
     runtime: &OwnedFd,
     view: &mut View,
     deadline: Instant,
 ) -> io::Result<bool> {
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let left = Timespec::try_from(left).map_err(io::Error::other)?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let timeout = Timespec::try_from(remaining).map_err(io::Error::other)?;
         let mut files = [
             PollFd::new(&file, PollFlags::IN),
             PollFd::new(runtime, PollFlags::IN),
             PollFd::new(view, PollFlags::IN),
         ];
-        let count = poll(&mut files, Some(&left))?;
-        let [is_there, has_ended, _] = files.map(|file| !file.revents().is_empty());
-        if is_there || has_ended || count == 0 {
-            return Ok(is_there);
+        let count = poll(&mut files, Some(&timeout))?;
+        let [is_readable, has_ended, _] = files.map(|file| !file.revents().is_empty());
+        if is_readable || has_ended || count == 0 {
+            return Ok(is_readable);
         }
         view.answer()?;
     }
 }
 
 /// Makes the OOM killer choose other processes first.
-fn spare(pid: Pid) -> io::Result<()> {
+fn protect_from_oom(pid: Pid) -> io::Result<()> {
     let path = format!("/proc/{pid}/oom_score_adj");
     match fs::write(&path, SPARED) {
         // Without CAP_SYS_RESOURCE the others get a higher score instead.
@@ -433,7 +440,7 @@ pub(super) fn reset_oom_score() -> io::Result<()> {
 }
 
 /// After a fork: mounts `/proc` for the process's own pid namespace.
-pub(super) fn see_own_processes() -> io::Result<()> {
+pub(super) fn mount_proc() -> io::Result<()> {
     // SAFETY: the process was just forked and has one thread.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -446,6 +453,7 @@ pub(super) fn see_own_processes() -> io::Result<()> {
 pub fn receive(stream: &UnixStream) -> io::Result<OwnedFd> {
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
+    // The descriptor comes with the terminal's name, which is not needed.
     let mut name = [0; 64];
     let parts = &mut [io::IoSliceMut::new(&mut name)];
     rustix::net::recvmsg(stream, parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;

@@ -11,6 +11,8 @@ use nube_types::limits::{CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_P
 const VERSION_1: &str = "/sys/fs/cgroup/blkio";
 const WRITE_LIMITS: &str = "blkio.throttle.write_bps_device";
 const DEVICES: &str = "/sys/dev/block";
+const LOOP_MAJOR_PREFIX: &str = "7:";
+/// The start of a loop device's `MAJOR:MINOR`.
 
 /// Limits the device of a container's disk. `cgroup` is the container's version 2 cgroup, and the
 /// limit is removed with it.
@@ -30,7 +32,7 @@ pub fn limit_to(
     bytes: u64,
     operations: u64,
 ) -> io::Result<()> {
-    let number = number_of(device)?;
+    let number = device_number(device)?;
     let unified = cgroup.map(|cgroup| cgroup.join("io.max"));
     if let Some(file) = unified.filter(|file| file.exists()) {
         let limits = format!("rbps={bytes} wbps={bytes} riops={operations} wiops={operations}");
@@ -42,13 +44,13 @@ pub fn limit_to(
         ));
     }
     free_unused()?;
-    write(&number, bytes, operations)
+    write_limits(&number, bytes, operations)
 }
 
 /// Removes the limit that an earlier container may have left on a device.
 pub fn free(device: &str) -> io::Result<()> {
     match has_version_1()? {
-        true => write(&number_of(device)?, 0, 0),
+        true => write_limits(&device_number(device)?, 0, 0),
         false => Ok(()),
     }
 }
@@ -57,39 +59,42 @@ fn has_version_1() -> io::Result<bool> {
     fs::exists(Path::new(VERSION_1).join(WRITE_LIMITS))
 }
 
-/// Version 1 keeps the limits of detached devices.
+/// Removes the limits of loop devices without a file, which cgroup version 1 would keep.
 fn free_unused() -> io::Result<()> {
     let limits = fs::read_to_string(Path::new(VERSION_1).join(WRITE_LIMITS))?;
     let numbers = limits.lines().filter_map(|line| line.split(' ').next());
-    for number in numbers.filter(|number| number.starts_with("7:")) {
+    for number in numbers.filter(|number| number.starts_with(LOOP_MAJOR_PREFIX)) {
         if !Path::new(DEVICES).join(number).join("loop").exists() {
-            write(number, 0, 0)?;
+            write_limits(number, 0, 0)?;
         }
     }
     Ok(())
 }
 
-fn number_of(device: &str) -> io::Result<String> {
+/// Returns the device's `MAJOR:MINOR`.
+fn device_number(device: &str) -> io::Result<String> {
     let name = device.rsplit('/').next().unwrap_or_default();
     let number = fs::read_to_string(format!("/sys/block/{name}/dev"))?;
     Ok(number.trim().to_owned())
 }
 
 /// Sets the limit in the agent's cgroup, which is charged for the container's processes, and in the
-/// root cgroup, which is charged for writeback.
-fn write(number: &str, bytes: u64, operations: u64) -> io::Result<()> {
+/// root cgroup, which is charged for writeback. A limit of 0 means none.
+fn write_limits(number: &str, bytes: u64, operations: u64) -> io::Result<()> {
     let top = PathBuf::from(VERSION_1);
-    let own = fs::read_to_string("/proc/self/cgroup")?;
-    let own = own.lines().find_map(|line| line.split_once(":blkio:/"));
+    let memberships = fs::read_to_string("/proc/self/cgroup")?;
+    let blkio = memberships
+        .lines()
+        .find_map(|line| line.split_once(":blkio:/"));
     // An agent that runs in a container sees its own cgroup as the root.
-    let own = own
+    let agent_cgroup = blkio
         .map(|(_, path)| top.join(path))
-        .filter(|own| own.is_dir());
-    for directory in [Some(top), own].into_iter().flatten() {
-        for (kind, most) in [("bps", bytes), ("iops", operations)] {
-            for way in ["read", "write"] {
-                let file = directory.join(format!("blkio.throttle.{way}_{kind}_device"));
-                fs::write(file, format!("{number} {most}"))?;
+        .filter(|directory| directory.is_dir());
+    for directory in [Some(top), agent_cgroup].into_iter().flatten() {
+        for (kind, limit) in [("bps", bytes), ("iops", operations)] {
+            for direction in ["read", "write"] {
+                let file = directory.join(format!("blkio.throttle.{direction}_{kind}_device"));
+                fs::write(file, format!("{number} {limit}"))?;
             }
         }
     }

@@ -22,7 +22,8 @@ use crate::sandbox::{Host, socket};
 pub struct Unconnected {
     /// Its network namespace.
     inside: OwnedFd,
-    tell: PipeWriter,
+    /// The pipe on which the shim waits for its port.
+    connected_writer: PipeWriter,
 }
 
 impl Unconnected {
@@ -32,11 +33,13 @@ impl Unconnected {
             .plug(spec.instance, &spec.port, self.inside)
             .await?;
         // A shim that has exited reports the reason itself.
-        let _ = self.tell.write_all(&[1]);
+        let _ = self.connected_writer.write_all(&[1]);
         Ok(())
     }
 }
 
+/// connected.
+/// Returns how to launch the shim, the buffer for its output, and the network that is still to be
 pub async fn assemble(
     host: &Host,
     record: &Record,
@@ -46,8 +49,10 @@ pub async fn assemble(
     let base = base::ensure(record.disk.clone()).await;
     let base = base.and_then(File::open).map_err(fault("unpack image"))?;
     let disks = host.volumes.disks_of(spec.instance)?;
-    let own = directory.container_disk(spec.epoch);
-    let root = spec.root_volume.map_or(own, |id| host.volumes.file(id));
+    let local_disk = directory.container_disk(spec.epoch);
+    let root = spec
+        .root_volume
+        .map_or(local_disk, |id| host.volumes.file(id));
     // A Ceph volume's file may block.
     let (disk, data) = blocking("open disk", move || {
         let open = |path: &PathBuf| File::options().read(true).write(true).open(path);
@@ -59,7 +64,7 @@ pub async fn assemble(
     let first_uid = namespaces::first_uid(record.uid);
     let spaces = blocking("create namespaces", move || Spaces::create(first_uid)).await?;
     let inside = spaces.network.try_clone().map_err(fault("make port"))?;
-    let (is_connected, tell) = io::pipe().map_err(fault("make port"))?;
+    let (is_connected, connected_writer) = io::pipe().map_err(fault("make port"))?;
     let (buffer, serial_log) = Buffer::create().map_err(fault("make serial log"))?;
     let listen = |name| socket::listen(directory.path(), name);
     let mut inherited = Inherited::default();
@@ -105,7 +110,13 @@ pub async fn assemble(
         fencer: host.config.fencer(spec)?,
         open_files: crate::sandbox::spawn::OPEN_FILES,
     };
-    Ok(((launch, buffer), Unconnected { inside, tell }))
+    Ok((
+        (launch, buffer),
+        Unconnected {
+            inside,
+            connected_writer,
+        },
+    ))
 }
 
 fn order(spec: &GuestSpec, files: Descriptors, first_uid: u32, gauges: Gauges) -> Order {

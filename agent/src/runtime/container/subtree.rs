@@ -39,17 +39,17 @@ impl Subtree {
                         them on the host: mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified";
             io::Error::other(text)
         })?;
-        let above = format!("/proc/self/fd/{}", shim.as_raw_fd());
-        fs::write(format!("{above}/cgroup.max.descendants"), CGROUPS_MAX)?;
-        fs::write(format!("{above}/cgroup.max.depth"), DEPTH_MAX)?;
-        let own = format!("{above}/{NAME}");
-        match fs::create_dir(&own) {
+        let parent = format!("/proc/self/fd/{}", shim.as_raw_fd());
+        fs::write(format!("{parent}/cgroup.max.descendants"), CGROUPS_MAX)?;
+        fs::write(format!("{parent}/cgroup.max.depth"), DEPTH_MAX)?;
+        let delegated = format!("{parent}/{NAME}");
+        match fs::create_dir(&delegated) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        chown(&own, Some(owner), Some(owner))?;
+        chown(&delegated, Some(owner), Some(owner))?;
         for file in OWN_FILES {
-            chown(format!("{own}/{file}"), Some(owner), Some(owner))?;
+            chown(format!("{delegated}/{file}"), Some(owner), Some(owner))?;
         }
         let open = |path: &str| {
             File::options()
@@ -57,8 +57,8 @@ impl Subtree {
                 .open(format!("{path}/cgroup.procs"))
         };
         Ok(Self {
-            inside: open(&own)?,
-            outside: open(&above)?,
+            inside: open(&delegated)?,
+            outside: open(&parent)?,
         })
     }
 

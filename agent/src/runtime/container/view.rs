@@ -146,12 +146,14 @@ impl Texts {
             "cpuinfo" => processors(&self.processor, self.share.vcpus),
             "loadavg" => {
                 let [one, five, fifteen] = self.times.loads;
+                // The line is padded to a fixed length.
                 let line = format!("{one:.2} {five:.2} {fifteen:.2} 1/{tasks} {tasks}");
                 format!("{line:<47}\n")
             }
             "meminfo" => memory(self.share.memory_mib << 20, &usage),
             "stat" => self.times.text(self.share.vcpus, self.begun_at_s, tasks),
             "swaps" => "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n".to_owned(),
+            // The remaining file is `online`, the range of processor numbers.
             _ => match self.share.vcpus {
                 0 | 1 => "0\n".to_owned(),
                 vcpus => format!("0-{}\n", vcpus - 1),
@@ -164,16 +166,17 @@ impl Times {
     /// Adds the time since the last read. The load is assumed to have been even in between,
     /// so that no timer has to measure it.
     fn advance(&mut self, passed: Duration, user: Duration, system: Duration, vcpus: u32) {
-        let worked = (user + system).saturating_sub(self.user + self.system);
-        let since = passed.saturating_sub(self.passed);
-        if since.is_zero() {
+        let cpu_time = (user + system).saturating_sub(self.user + self.system);
+        let interval = passed.saturating_sub(self.passed);
+        if interval.is_zero() {
             return;
         }
-        self.idle += (since * vcpus).saturating_sub(worked);
-        let busy = worked.as_secs_f64() / since.as_secs_f64();
+        self.idle += (interval * vcpus).saturating_sub(cpu_time);
+        let busy_cpus = cpu_time.as_secs_f64() / interval.as_secs_f64();
+        // Each load is an exponential moving average, like the kernel's.
         for (load, minutes) in self.loads.iter_mut().zip([1.0, 5.0, 15.0]) {
-            let kept = (-since.as_secs_f64() / (minutes * MINUTE_S)).exp();
-            *load = *load * kept + busy * (1.0 - kept);
+            let decay = (-interval.as_secs_f64() / (minutes * MINUTE_S)).exp();
+            *load = *load * decay + busy_cpus * (1.0 - decay);
         }
         self.passed = passed;
         self.user = user;
@@ -207,19 +210,19 @@ impl Times {
 }
 
 /// `/proc/cpuinfo`: `vcpus` processors like the host's, in one socket.
-fn processors(one: &str, vcpus: u32) -> String {
+fn processors(host_processor: &str, vcpus: u32) -> String {
     let mut text = String::new();
     for number in 0..vcpus {
-        for line in one.lines() {
+        for line in host_processor.lines() {
             let (key, value) = line.split_once(':').unwrap_or((line, ""));
-            let own = match key.trim_end() {
+            let replacement = match key.trim_end() {
                 "processor" | "core id" | "apicid" | "initial apicid" => Some(number),
                 "siblings" | "cpu cores" => Some(vcpus),
                 "physical id" => Some(0),
                 _ => None,
             };
-            let _ = match own {
-                Some(own) => writeln!(text, "{key}: {own}"),
+            let _ = match replacement {
+                Some(replacement) => writeln!(text, "{key}: {replacement}"),
                 None => writeln!(text, "{key}:{value}"),
             };
         }

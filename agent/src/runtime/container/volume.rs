@@ -31,12 +31,16 @@ const TOP: &str = "/tmp/volumes";
 const IN_ROOT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
+const MOUNT_POINT_FIELD: usize = 4;
+const DEVICE_FIELD: usize = 2;
+/// Positions of the fields in a line of `mountinfo`.
 
 pub fn mount_point(id: VolumeId) -> String {
     format!("{TOP}/{}", id.hex())
 }
 
-fn note(id: VolumeId) -> String {
+/// Returns the path of the file that names the volume's mount point in the container.
+fn path_file(id: VolumeId) -> String {
     mount_point(id) + ".path"
 }
 
@@ -58,7 +62,7 @@ pub fn mounted(prefix: &str) -> io::Result<Vec<(VolumeId, String)>> {
     Ok(volumes)
 }
 
-/// In the shim, before the container starts.
+/// Mounts the order's volumes. Runs in the shim, before the container starts.
 pub fn mount_all(order: &Order, user: BorrowedFd<'_>) -> io::Result<()> {
     fs::create_dir(TOP)?;
     root::mount("tmpfs", TOP, "tmpfs", MountFlags::NODEV, "mode=0711")?;
@@ -83,10 +87,13 @@ pub fn mount_all(order: &Order, user: BorrowedFd<'_>) -> io::Result<()> {
 fn take_owner(volume: impl AsFd, folder: impl AsFd, first_uid: u32) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let top = rustix::fs::openat(volume, ".", flags, Mode::empty())?;
-    let own = rustix::fs::fstat(&top)?;
+    let stat = rustix::fs::fstat(&top)?;
     let folder = rustix::fs::fstat(folder)?;
-    let is_new = (own.st_uid, own.st_gid, own.st_mode & 0o7777) == (first_uid, first_uid, 0o755)
-        && rustix::fs::Dir::read_from(&top)?.nth(2).is_none();
+    let is_owned_by_root = stat.st_uid == first_uid && stat.st_gid == first_uid;
+    let has_default_mode = stat.st_mode & 0o7777 == 0o755;
+    // An empty directory lists only two entries, `.` and `..`.
+    let is_new =
+        is_owned_by_root && has_default_mode && rustix::fs::Dir::read_from(&top)?.nth(2).is_none();
     let is_mapped = |id: u32| {
         id.checked_sub(first_uid)
             .is_some_and(|offset| offset < UIDS)
@@ -112,7 +119,8 @@ pub fn add_binds(config: &mut Value) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs in the shim's namespace. `is_root` means that the file is the root disk of some container.
+/// Mounts a volume for the container's users, and records its `path` in the container. Runs in the
+/// shim's namespace. `is_root` means that the file is the root disk of some container.
 fn mount(
     id: VolumeId,
     (file, is_root): (&File, bool),
@@ -137,15 +145,15 @@ fn mount(
     }
     match is_root {
         true => root::show_changes(&at, first_uid)?,
-        false => root::show_as(&at, user)?,
+        false => root::remount_idmapped(&at, user)?,
     }
     fs::write(format!("{at}.part"), path)?;
-    fs::rename(format!("{at}.part"), note(id))
+    fs::rename(format!("{at}.part"), path_file(id))
 }
 
 /// Runs in the shim's namespace.
 fn unmount(id: VolumeId) -> io::Result<()> {
-    unless_absent(fs::remove_file(note(id)))?;
+    unless_absent(fs::remove_file(path_file(id)))?;
     match rustix::mount::unmount(mount_point(id), UnmountFlags::empty()) {
         // Absent, or not a mount point.
         Ok(()) | Err(Errno::NOENT | Errno::INVAL) => Ok(()),
@@ -154,7 +162,10 @@ fn unmount(id: VolumeId) -> io::Result<()> {
 }
 
 /// Runs `work` on a new thread in a mount namespace, with that namespace's root.
-fn inside<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn in_namespace<T: Send>(
+    namespace: &File,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             // SAFETY: only the root and working directory of this new thread become its own.
@@ -194,7 +205,7 @@ impl Shim {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
                 "an older agent has started the container; reboot it first",
             )),
-            found => found.map(|_| shim),
+            opened => opened.map(|_| shim),
         }
     }
 
@@ -209,13 +220,14 @@ impl Shim {
             mounts: String::from_utf8_lossy(&fs::read(format!("/proc/{init}/mountinfo"))?)
                 .into_owned(),
         };
+        // Looking the init up again shows that its pid was not reused while the files were opened.
         let is_same =
             first.and_then(|first| process::child_of(first, process::is_first)) == Some(init);
         // Until crun has changed its root, it still sees the shim's mounts.
         let has_root = !container
             .mounts
             .lines()
-            .any(|line| line.split(' ').nth(4) == Some(root::DISK));
+            .any(|line| line.split(' ').nth(MOUNT_POINT_FIELD) == Some(root::DISK));
         match is_same && has_root {
             true => Ok(Some(container)),
             false => Err(io::Error::other("the container is starting")),
@@ -224,7 +236,7 @@ impl Shim {
 
     /// The mount in the shim's namespace, if it is complete.
     fn find(&self, id: VolumeId) -> io::Result<Option<File>> {
-        let is_mounted = fs::exists(format!("/proc/{}/root{}", self.run.pid, note(id)))?;
+        let is_mounted = fs::exists(format!("/proc/{}/root{}", self.run.pid, path_file(id)))?;
         let open = || freeze::mount_of(&self.run, &self.boot_id, &mount_point(id));
         is_mounted.then(open).transpose()
     }
@@ -257,16 +269,18 @@ impl Shim {
         Ok(())
     }
 
+    /// step that is already done. Returns the mount in the shim's namespace.
+    /// Mounts a data volume in the shim's namespace, and then in the running container. Skips each
     fn mount(&self, disk: &Disk, first_uid: u32) -> io::Result<File> {
         let id = disk.spec.id;
         let path = disk.user.path.as_str();
         if self.find(id)?.is_none() {
             let user = Spaces::create(first_uid)?.user;
-            inside(&self.namespace, || unmount(id))?;
+            in_namespace(&self.namespace, || unmount(id))?;
             grow::resting(&disk.file, disk.spec.size_mib)?;
             let file = File::options().read(true).write(true).open(&disk.file)?;
             let file = (&file, disk.spec.is_container_root());
-            inside(&self.namespace, || {
+            in_namespace(&self.namespace, || {
                 mount(id, file, path, (user.as_fd(), first_uid))
             })?;
         }
@@ -274,13 +288,14 @@ impl Shim {
         let device = rustix::fs::fstat(&mounted)?.st_dev;
         if let Some(container) = self
             .container()?
-            .filter(|container| container.places_of(device).is_empty())
+            .filter(|container| container.mount_points_of(device).is_empty())
         {
+            // A detached copy of the mount can be carried from one namespace into the other.
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-            let tree = inside(&self.namespace, || {
+            let tree = in_namespace(&self.namespace, || {
                 Ok(rustix::mount::open_tree(CWD, mount_point(id), flags)?)
             })?;
-            inside(&container.namespace, || {
+            in_namespace(&container.namespace, || {
                 let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH
                     | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
                 let folder = make_directory(path, first_uid)?;
@@ -297,31 +312,32 @@ impl Shim {
             let device = rustix::fs::fstat(&mounted)?.st_dev;
             drop(mounted);
             if let Some(container) = self.container()? {
-                for place in container.places_of(device) {
-                    inside(&container.namespace, || {
+                for place in container.mount_points_of(device) {
+                    in_namespace(&container.namespace, || {
                         unmount_in_container(&place, device)
                     })?;
                 }
             }
         }
-        inside(&self.namespace, || unmount(id))
+        in_namespace(&self.namespace, || unmount(id))
     }
 }
 
 impl Container {
     /// The mount points of a device. The container may have renamed the directories above them.
-    fn places_of(&self, device: u64) -> Vec<String> {
+    fn mount_points_of(&self, device: u64) -> Vec<String> {
         let number = format!(
             "{}:{}",
             rustix::fs::major(device),
             rustix::fs::minor(device)
         );
         let place = |line: &str| {
-            let mut fields = line.split(' ');
-            let place = fields
-                .nth(2)
-                .filter(|field| *field == number)
-                .and(fields.nth(1))?;
+            let fields: Vec<&str> = line.split(' ').collect();
+            if *fields.get(DEVICE_FIELD)? != number {
+                return None;
+            }
+            let place = *fields.get(MOUNT_POINT_FIELD)?;
+            // The kernel writes these characters as octal escapes.
             let escapes = [
                 ("\\040", " "),
                 ("\\011", "\t"),
@@ -343,7 +359,8 @@ fn open_directory(at: impl AsFd, path: &str, resolve: ResolveFlags) -> Result<Ow
     rustix::fs::openat2(at, path, flags, Mode::empty(), resolve)
 }
 
-/// Runs in the container's namespace.
+/// Creates a directory and its missing parents for the container's root user, and opens it. Runs
+/// in the container's namespace.
 fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
     let top = open_directory(CWD, "/", ResolveFlags::empty())?;
     let mut parent = top.try_clone()?;
@@ -374,8 +391,8 @@ fn make_directory(path: &str, first_uid: u32) -> io::Result<OwnedFd> {
     Ok(parent)
 }
 
-/// Runs in the container's namespace, which could swap a directory for a link to another of its
-/// mounts.
+/// Unmounts `place` if it is still a mount of this device. Runs in the container's namespace, where
+/// the container could swap a directory for a link to another of its mounts.
 fn unmount_in_container(place: &str, device: u64) -> io::Result<()> {
     let (parent, name) = place.rsplit_once('/').ok_or(io::ErrorKind::InvalidData)?;
     rustix::process::fchdir(open_directory(
