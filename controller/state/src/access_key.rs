@@ -79,6 +79,7 @@ impl crate::Resource for AccessKey {
 }
 
 impl AccessKey {
+    /// Returns whether the principal has seen the secret, as its owner or by rotating the key.
     pub fn is_known_to(&self, principal: PrincipalId) -> bool {
         self.principal == principal || self.rotated_by == Some(principal)
     }
@@ -126,18 +127,19 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     resource::check_room(limit_name, count, ACCESS_KEYS_PER_PRINCIPAL_MAX)?;
     resource::check_id::<AccessKey>(state, &command.id)?;
     let now = state.time;
-    let end = command
+    let requested_expiry = command
         .ttl_ms
         .map(|ttl| TimestampMs(now.0.saturating_add(ttl)));
-    let latest = match command.made_with {
+    // A key expires no later than the key that created it.
+    let creator_expiry = match command.made_with {
         None => None,
         Some(id) => {
-            let maker = resource::get::<AccessKey>(state, &id)?;
+            let creator = resource::get::<AccessKey>(state, &id)?;
             // The key was deleted or has expired since it authenticated the caller.
-            if permissions(state, maker).is_none() {
+            if permissions(state, creator).is_none() {
                 return Err(resource::absent::<AccessKey>(&id));
             }
-            maker.expires_at
+            creator.expires_at
         }
     };
     state.access_keys.put(AccessKey {
@@ -147,7 +149,7 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
         role: command.role,
         secret_hash: command.secret_hash,
         created_at: now,
-        expires_at: end.into_iter().chain(latest).min(),
+        expires_at: requested_expiry.into_iter().chain(creator_expiry).min(),
         revision: state.index,
         made_with: command.made_with,
         rotated_by: None,
@@ -155,7 +157,7 @@ pub(crate) fn create(state: &mut State, command: &CreateAccessKey) -> Result<Out
     Ok(Outcome::AccessKey(command.id))
 }
 
-/// The new key expires no later than the old one.
+/// Replaces the key `old` with a new one, which expires when the old one would have.
 pub(crate) fn rotate(
     state: &mut State,
     old: AccessKeyId,
@@ -202,7 +204,7 @@ pub(crate) fn confirm(state: &mut State, id: AccessKeyId) -> Result<Outcome, Ref
 
 pub(crate) fn delete(state: &mut State, id: AccessKeyId) -> Result<Outcome, Refusal> {
     resource::get::<AccessKey>(state, &id)?;
-    end(state, vec![id]);
+    delete_with_dependents(state, vec![id]);
     Ok(Outcome::Done)
 }
 
@@ -221,8 +223,8 @@ pub fn with_dependents(state: &State, mut pending: Vec<AccessKeyId>) -> BTreeSet
     keys
 }
 
-fn end(state: &mut State, ending: Vec<AccessKeyId>) {
-    for id in with_dependents(state, ending) {
+fn delete_with_dependents(state: &mut State, keys: Vec<AccessKeyId>) {
+    for id in with_dependents(state, keys) {
         state.access_keys.remove(&id);
         state.ended_sessions.remove(&id);
     }
@@ -237,10 +239,11 @@ pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
     forget(state, |key| key.project == Some(project));
 }
 
+/// Deletes the keys that match, and all keys that were created with them.
 pub(crate) fn forget(state: &mut State, must_end: impl Fn(&AccessKey) -> bool) {
     let keys = state.access_keys.iter().filter(|key| must_end(key));
     let ids = keys.map(|key| key.id).collect();
-    end(state, ids);
+    delete_with_dependents(state, ids);
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -139,6 +139,7 @@ pub fn project_name(state: &State, project: ProjectId) -> String {
     name.map_or_else(|| project.to_string(), ToString::to_string)
 }
 
+/// Keeps what the last invoice of a deleted project needs, if the project has a billing history.
 pub(crate) fn forget_project(state: &mut State, project: &Project, admins: Vec<String>) {
     let has_history = ledger::subjects(state, project.id).next().is_some()
         || crate::invoice::of_project(state, project.id)
@@ -162,25 +163,28 @@ pub(crate) fn forget_project(state: &mut State, project: &Project, admins: Vec<S
     }
 }
 
+/// Converts a rule that a party's details violate into a refusal.
 pub(crate) fn broken((field, rule): party::Broken) -> Refusal {
     Refusal::invalid(field, rule)
 }
 
 pub(crate) fn set_seller(state: &mut State, seller: &Seller) -> Result<Outcome, Refusal> {
     seller.check().map_err(broken)?;
-    // Another VAT rate changes what paid credit covers.
+    // Another VAT rate changes what paid credit covers, so the limits of prepaid accounts act
+    // before the change and are reviewed after it.
     let prepaid = state.accounts.iter().filter(|account| account.is_prepaid);
     let prepaid: Vec<_> = prepaid.map(|account| account.project).collect();
     for project in &prepaid {
         budget::act_and_waive(state, *project);
     }
+    // Buyer details that needed no approval under the old seller may lower VAT under the new one.
     let unapproved = state
         .accounts
         .iter()
         .filter(|account| account.is_buyer_unapproved && !account.buyer_lowers_vat(state));
-    let harmless_so_far: Vec<_> = unapproved.map(|account| account.project).collect();
+    let not_lowering_vat: Vec<_> = unapproved.map(|account| account.project).collect();
     books::update(state, |books| books.seller = Some(seller.clone().into()));
-    for project in harmless_so_far {
+    for project in not_lowering_vat {
         ask_for_approval_if_needed(state, project);
     }
     for project in prepaid {
@@ -216,6 +220,8 @@ pub(crate) fn set_buyer(
     Ok(Outcome::Done)
 }
 
+/// Sets a tenant's buyer details at once, unless they lower VAT: then they wait for the operator's
+/// approval. `None` drops the details that wait.
 pub(crate) fn request_buyer(
     state: &mut State,
     project: ProjectId,
@@ -225,15 +231,15 @@ pub(crate) fn request_buyer(
     let mut account = get_or_default(state, project);
     if let Some(buyer) = &buyer {
         buyer.check().map_err(broken)?;
-        // The operator's override may end later.
+        // The operator's override may end later, so the rates without it are compared too.
         let automatic = Account {
             vat_rate: None,
             ..account.clone()
         };
-        let is_lower = |account: &Account| {
+        let lowers_vat = |account: &Account| {
             account.vat_as(state, Some(buyer)).basis_points() < account.vat(state).basis_points()
         };
-        if !is_lower(&account) && !is_lower(&automatic) {
+        if !lowers_vat(&account) && !lowers_vat(&automatic) {
             set_buyer(state, project, buyer.clone())?;
             if version::current(state) >= version::V3 {
                 state
@@ -313,18 +319,18 @@ pub(crate) fn add_credit(state: &mut State, command: &AddCredit) -> Result<Outco
     check_amount(state, command.amount)?;
     party::check_text("note", &command.note).map_err(broken)?;
     let mut credit = get_or_default(state, command.project).credit;
-    let part = match command.is_granted {
+    let balance = match command.is_granted {
         true => &mut credit.granted,
         false => &mut credit.paid,
     };
-    let sum = part.saturating_add(command.amount);
+    let sum = balance.saturating_add(command.amount);
     if !(0..=AMOUNT_NANOS_MAX).contains(&sum.0) {
-        let current = part.text(2);
+        let current = balance.text(2);
         let max = Nanos(AMOUNT_NANOS_MAX).text(2);
         let rule = format!("this kind of credit is {current} now, and must stay from 0 to {max}");
         return Err(Refusal::invalid("amount_nanos", rule));
     }
-    *part = sum;
+    *balance = sum;
     budget::change(state, command.project, |account| {
         account.credit = credit;
         account.warned_at = None;

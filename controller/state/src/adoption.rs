@@ -99,16 +99,17 @@ fn check_idle(state: &State, node: NodeId, disk: Origin) -> Result<(), Refusal> 
 
 /// Returns whether the cluster itself is changing where the disk is, so that the host may differ.
 pub fn is_in_transit(state: &State, node: NodeId, disk: Origin) -> bool {
-    let is_owed = match disk {
+    let awaits_cleanup = match disk {
         Origin::Instance(id) => state.evictions.get(&(id, node)).is_some(),
         Origin::Volume(id) => state.remnants.get(&(node, id)).is_some(),
     };
-    is_owed || crate::operation::open(state).any(|operation| {
-        let carries =
-            |work: &moves::Move| matches!(disk, Origin::Volume(id) if work.volumes.contains(&id));
-        let moving = operation.as_move();
-        moving.is_some_and(|work| operation.subject == disk || carries(work))
-    })
+    let carries_disk =
+        |work: &moves::Move| matches!(disk, Origin::Volume(id) if work.volumes.contains(&id));
+    awaits_cleanup
+        || crate::operation::open(state).any(|operation| {
+            let moving = operation.as_move();
+            moving.is_some_and(|work| operation.subject == disk || carries_disk(work))
+        })
 }
 
 fn refuse(disk: Origin, why: impl Into<String>) -> Refusal {
@@ -126,6 +127,7 @@ fn final_refusal(disk: Origin, refusal: Refusal) -> Refusal {
     }
 }
 
+/// Makes the state place an instance on the host that has it, and creates its record if needed.
 pub(crate) fn adopt_instance(
     state: &mut State,
     command: &AdoptInstance,
@@ -144,7 +146,10 @@ pub(crate) fn adopt_instance(
             .ok_or_else(|| resource::absent::<Instance>(&id))?
             .clone();
         let has_moved = instance.node != node;
-        if command.epoch < instance.epoch || has_moved && command.epoch == instance.epoch {
+        // Each placement has a higher epoch, so a copy on another host must have a higher one.
+        let is_older_copy =
+            command.epoch < instance.epoch || (has_moved && command.epoch == instance.epoch);
+        if is_older_copy {
             return Err(refuse(disk, "is an older copy on this host; discard it"));
         }
         if resource::get::<Node>(state, &node)?.fenced {
@@ -177,6 +182,7 @@ pub(crate) fn adopt_instance(
     })
 }
 
+/// Launches a record for an unknown instance, and gives it the identity that its guest has.
 fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result<(), Refusal> {
     let disk = Origin::Instance(command.id);
     let is_only_adopted = match &new.launch.instances[..] {
@@ -192,29 +198,32 @@ fn create(state: &mut State, command: &AdoptInstance, new: &NewRecord) -> Result
     }
     instance::launch::launch(state, &new.launch).map_err(|refusal| final_refusal(disk, refusal))?;
     let mut instance = resource::get::<Instance>(state, &command.id)?.clone();
-    let [_, digits @ ..] = new.mac;
-    let number = digits
-        .iter()
-        .fold(0, |number, byte| number << 8 | u64::from(*byte));
-    if network::mac(number) == new.mac
-        && state
-            .instances
-            .iter()
-            .all(|instance| instance.mac != new.mac)
-    {
-        instance.mac = new.mac;
-        state.mac_count = state.mac_count.max(number);
-    }
+    restore_mac(state, &mut instance, new.mac);
     instance.set_hardware(new.hardware);
-    let number = resource::get::<crate::Network>(state, &instance.network)?.number;
+    let network_number = resource::get::<crate::Network>(state, &instance.network)?.number;
     let prefix = new
         .prefix
         .filter(|prefix| crate::uplink::current(state).prefixes.contains_key(prefix));
     instance.mtu = new.mtu;
-    instance.public_ipv6 = prefix.map(|prefix| prefix.address(number, instance.address.into()));
+    instance.public_ipv6 =
+        prefix.map(|prefix| prefix.address(network_number, instance.address.into()));
     network::touch(state, instance.network);
     instance::store(state, instance);
     Ok(())
+}
+
+/// Gives the instance its guest's MAC address, if that has the cluster's format and is unused.
+fn restore_mac(state: &mut State, instance: &mut Instance, mac: [u8; 6]) {
+    // The bytes after the first hold the counter that the address was made from.
+    let [_, counter_bytes @ ..] = mac;
+    let counter = counter_bytes
+        .iter()
+        .fold(0, |counter, byte| counter << 8 | u64::from(*byte));
+    let is_unused = state.instances.iter().all(|other| other.mac != mac);
+    if network::mac(counter) == mac && is_unused {
+        instance.mac = mac;
+        state.mac_count = state.mac_count.max(counter);
+    }
 }
 
 /// Keeps the guest running or stopped as it is, unless a spending limit stops it.
@@ -230,6 +239,7 @@ fn follow_power(state: &mut State, mut instance: Instance, is_running: bool) {
     }
 }
 
+/// Assigns the instance's volumes to its new host, and detaches the local ones that it lacks.
 fn bring_volumes(state: &mut State, command: &AdoptInstance) -> Result<(), Refusal> {
     let attached: Vec<Volume> = volume::of_instance(state, command.id).cloned().collect();
     for mut volume in attached {
@@ -270,7 +280,8 @@ pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<O
         }
         let project = resource::get::<Volume>(state, &id)?.project;
         let mut volume = volume::change::changeable(state, project, id)?;
-        if volume.backend != Backend::Local || volume.node == Some(node) && volume.is_filled {
+        let is_already_here = volume.node == Some(node) && volume.is_filled;
+        if volume.backend != Backend::Local || is_already_here {
             return Err(volume.conflict("needs no adoption"));
         }
         if volume.node != Some(node) {
@@ -289,6 +300,7 @@ pub(crate) fn adopt_volume(state: &mut State, command: &AdoptVolume) -> Result<O
     })
 }
 
+/// Makes a host delete its copy of a disk that the state does not place on it.
 pub(crate) fn discard(state: &mut State, command: &DiscardDisk) -> Result<Outcome, Refusal> {
     let DiscardDisk { node, disk, epoch } = *command;
     check_idle(state, node, disk)?;

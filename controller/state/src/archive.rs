@@ -30,6 +30,7 @@ const SUBJECTS_PER_FILE: usize = 100_000;
 /// The limit bounds the disk space that a flood of events takes. The rest is dropped, as `event`
 /// describes.
 const EVENT_FILES_PER_DAY: usize = 128;
+const DAY_MS: u64 = 86_400_000;
 
 /// The record of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -194,19 +195,23 @@ pub fn plan(state: &State) -> Option<Batch> {
     })
 }
 
+/// Returns the next replaced labels to archive: those that ended within the sealed months.
 fn next_labels(state: &State) -> Option<(Contents, Dropped)> {
     let until = books::sealed_until(state);
-    let first = |project| {
+    // The table is ordered by project, so this jumps from one project's oldest labels to the
+    // next's.
+    let first_project_from = |project| {
         state
             .past_labels
             .range_from((project, 0))
             .next()
             .map(|past| past.project)
     };
-    let next = |last: &ProjectId| first(ProjectId(last.0.checked_add(1)?));
-    let old = std::iter::successors(first(ProjectId(0)), next).flat_map(|project| {
-        history::of_project(state, project).take_while(|past| past.until < until)
-    });
+    let next_project = |last: &ProjectId| first_project_from(ProjectId(last.0.checked_add(1)?));
+    let old =
+        std::iter::successors(first_project_from(ProjectId(0)), next_project).flat_map(|project| {
+            history::of_project(state, project).take_while(|past| past.until < until)
+        });
     let mut contents = Contents::default();
     let mut keys = Vec::new();
     let mut bytes = 0;
@@ -249,6 +254,8 @@ fn next_invoices(state: &State) -> Option<(Contents, Dropped)> {
     Some((contents, Dropped::Invoices { last, digest }))
 }
 
+/// Returns the next events to archive: those of sealed months, or the oldest ones of any age once
+/// the log is more than half full.
 fn next_events(state: &State) -> Option<(Contents, Dropped)> {
     let sealed_until = books::sealed_until(state);
     let is_crowded = state.events.len() > EVENTS_MAX / 2;
@@ -258,8 +265,9 @@ fn next_events(state: &State) -> Option<(Contents, Dropped)> {
         .collect();
     let id = |event: &&Event| (event.index, event.ordinal);
     let dropped = Dropped::Events(id(old.first()?), id(old.last()?));
-    let today = events(state).take_while(|archive| state.time.since_ms(archive.until) < 86_400_000);
-    if version::current(state) < version::BILLING || today.count() >= EVENT_FILES_PER_DAY {
+    let last_day_files =
+        events(state).take_while(|archive| state.time.since_ms(archive.until) < DAY_MS);
+    if version::current(state) < version::BILLING || last_day_files.count() >= EVENT_FILES_PER_DAY {
         return None;
     }
     let contents = Contents {
@@ -279,6 +287,8 @@ fn transitions<'a>(state: &'a State, run: &UsageInterval) -> impl Iterator<Item 
     at(run.start_index).into_iter().chain(end)
 }
 
+/// Collects the runs and the traffic of sealed months, from the subject `first` on, until one file
+/// is full.
 fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped) {
     let until = books::sealed_until(state);
     let mut contents = Contents::default();
@@ -288,22 +298,22 @@ fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped)
     for (count, &(project, subject)) in state.derived.billed.range(first..).enumerate() {
         // The last run of an existing resource stays, because the next run's number follows it.
         let exists = ledger::existing(state, subject).is_some();
-        let is_done = |run: &&UsageInterval| {
+        let is_archivable = |run: &&UsageInterval| {
             run.end.is_some_and(|end| end < until)
                 && (!exists || state.usage.get(&(subject, run.run + 1)).is_some())
         };
-        let left = ROWS_PER_FILE - intervals.len() - traffic.len();
-        let runs = ledger::runs(state, subject).take_while(is_done);
-        let runs: Vec<_> = runs.take(left).collect();
+        let rows_left = ROWS_PER_FILE - intervals.len() - traffic.len();
+        let runs = ledger::runs(state, subject).take_while(is_archivable);
+        let runs: Vec<_> = runs.take(rows_left).collect();
         let days =
             ledger::traffic(state, subject).take_while(|usage| usage.row().day.start() < until);
-        let days: Vec<_> = days.take(left - runs.len()).collect();
+        let days: Vec<_> = days.take(rows_left - runs.len()).collect();
         if !runs.is_empty() || !days.is_empty() {
             let rows = contents.usage.entry(project).or_default();
             intervals.extend(runs.iter().map(|run| run.key()));
             traffic.extend(days.iter().map(|row| row.key()));
-            let own = runs.iter().flat_map(|run| transitions(state, run));
-            rows.transitions.extend(own.cloned());
+            let run_transitions = runs.iter().flat_map(|run| transitions(state, run));
+            rows.transitions.extend(run_transitions.cloned());
             rows.intervals.extend(runs.into_iter().cloned());
             rows.traffic.extend(days.into_iter().cloned());
             rows.descriptions
@@ -328,6 +338,7 @@ fn next_usage(state: &State, first: (ProjectId, Subject)) -> (Contents, Dropped)
     (contents, dropped)
 }
 
+/// Drops the rows that a file holds from memory, and records the file.
 pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome, Refusal> {
     if command.number != state.archives.len() as u64 + 1 {
         return Err(closing::stale());
@@ -345,7 +356,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             if !is_archiving || *until != books::sealed_until(state) {
                 return Err(closing::stale());
             }
-            runs = bounds(state, intervals);
+            runs = run_key_bounds(state, intervals);
             drop_usage(state, intervals, traffic);
             if next.is_none() {
                 crate::instance::sleep::resend_policies(state);
@@ -357,7 +368,7 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
             if *until != books::sealed_until(state) {
                 return Err(closing::stale());
             }
-            runs = bounds(state, &[]);
+            runs = run_key_bounds(state, &[]);
             keys.iter().for_each(|key| state.past_labels.remove(key));
             (*until, None)
         }
@@ -389,12 +400,16 @@ pub(crate) fn apply(state: &mut State, command: &ArchiveRows) -> Result<Outcome,
     Ok(Outcome::Done)
 }
 
-/// Returns the value of [`Archive::runs`].
-fn bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey)> {
+/// Returns the lowest and the highest key of these runs, for [`Archive::runs`].
+fn run_key_bounds(state: &State, intervals: &[(Subject, u32)]) -> Option<(RunKey, RunKey)> {
     let runs = intervals.iter().filter_map(|key| state.usage.get(key));
     let keys = runs.map(|run| (run.project, run.key()));
-    let none = (ProjectId(0), (Subject::FIRST, 0));
-    let bounds = keys.clone().min().zip(keys.max()).unwrap_or((none, none));
+    let no_runs = (ProjectId(0), (Subject::FIRST, 0));
+    let bounds = keys
+        .clone()
+        .min()
+        .zip(keys.max())
+        .unwrap_or((no_runs, no_runs));
     (version::current(state) >= version::ACCOUNTING).then_some(bounds)
 }
 
@@ -423,6 +438,7 @@ fn drop_invoices(state: &mut State, last: u64) -> TimestampMs {
         .unwrap_or_default()
 }
 
+/// Drops these runs and traffic rows, and the descriptions that no remaining row needs.
 fn drop_usage(
     state: &mut State,
     intervals: &[(Subject, u32)],
@@ -435,8 +451,10 @@ fn drop_usage(
         };
         touched.insert((run.project, run.subject));
         state.derived.totals.count_run(&state.prices, run, false);
-        let own: Vec<_> = transitions(state, run).map(Record::key).collect();
-        own.iter().for_each(|key| state.transitions.remove(key));
+        let transition_keys: Vec<_> = transitions(state, run).map(Record::key).collect();
+        transition_keys
+            .iter()
+            .for_each(|key| state.transitions.remove(key));
         state.usage.remove(key);
     }
     for key in traffic {

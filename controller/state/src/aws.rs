@@ -51,6 +51,7 @@ pub(crate) fn update(state: &mut State, change: &AwsSettings) -> Result<Outcome,
         aliases.retain(|_, target| !target.is_empty());
         count += aliases.len();
     }
+    // `check_room` makes room for one more, but the count includes the new aliases already.
     resource::check_room("aliases", count.saturating_sub(1), AWS_ALIASES_MAX)?;
     let was_public = settings.public_default_subnets == Some(true);
     if let Some(is_public) = change

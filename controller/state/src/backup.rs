@@ -77,6 +77,7 @@ impl KeyBytes for Origin {
     }
 
     fn append_to(&self, bytes: &mut Vec<u8>) {
+        // The leading number tells the variants apart in the stored key.
         match self {
             Self::Instance(id) => (0_u32, *id).append_to(bytes),
             Self::Volume(id) => (1_u32, *id).append_to(bytes),

@@ -142,10 +142,11 @@ pub fn in_force(state: &State, project: ProjectId) -> Option<Action> {
     let account = state.accounts.get(&project)?;
     let month = account.months.get(&UtcMonth::containing(state.time));
     let reached = month.into_iter().flat_map(|month| &month.reached);
-    let exhausted = (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
+    let forced_stop =
+        (account.is_exhausted || account.suspension.is_some()).then_some(Action::Stop);
     reached
         .map(|threshold| threshold.action)
-        .chain(exhausted)
+        .chain(forced_stop)
         .max()
 }
 
@@ -155,6 +156,7 @@ pub fn admit(state: &State, project: ProjectId) -> Result<(), Refusal> {
     crate::ledger::check_room(state, project)
 }
 
+/// Refuses while a budget, used-up credit or a suspension is in force that refuses or stops.
 pub(crate) fn check_limit(state: &State, project: ProjectId) -> Result<(), Refusal> {
     if in_force(state, project) < Some(Action::Refuse) {
         return Ok(());
@@ -210,14 +212,18 @@ pub fn plan(state: &State) -> Vec<Command> {
     let accounts = state.accounts.iter();
     let due = accounts.filter(|account| !newly_reached(state, account).is_empty());
     // After an outage of the controllers, wait until the hosts have reported or timed out.
-    let is_unknown = |instance: &Instance| {
+    let has_unknown_usage = |instance: &Instance| {
         let node = state.nodes.get(&instance.node);
         node.is_some_and(|node| node.reachable && is_stale(state, node.last_seen))
             || instance.is_catching_up(state.time)
     };
-    due.filter(|account| !state.instances_of(account.project, None).any(is_unknown))
-        .map(|account| Command::EnforceBudget(account.project))
-        .collect()
+    due.filter(|account| {
+        !state
+            .instances_of(account.project, None)
+            .any(has_unknown_usage)
+    })
+    .map(|account| Command::EnforceBudget(account.project))
+    .collect()
 }
 
 pub(crate) fn enforce(state: &mut State, project: ProjectId) -> Result<Outcome, Refusal> {
@@ -241,6 +247,7 @@ pub(crate) fn act_and_waive(state: &mut State, project: ProjectId) {
                 waive(state, (project, month), excess, |record| &mut record.waived);
             }
             Notice::CreditExhausted => {
+                // The overdraft is waived from the newest month backwards.
                 let open = books::first_open(state).through(UtcMonth::containing(state.time));
                 for month in open.rev() {
                     let left = credit_left(state, &account::get_or_default(state, project));
@@ -312,6 +319,7 @@ fn act(state: &mut State, project: ProjectId) -> Vec<Notice> {
     notices
 }
 
+/// Returns whether a heartbeat is so old that the host has missed several in the log.
 fn is_stale(state: &State, last_seen: TimestampMs) -> bool {
     state.time.since_ms(last_seen) > 4 * NODE_SEEN_COMMIT_MS
 }

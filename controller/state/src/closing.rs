@@ -68,8 +68,13 @@ fn unproven(state: &State, since: TimestampMs) -> impl Iterator<Item = &Node> {
 
 /// Returns the instant before which the bill's lines are final.
 pub fn settled_until(state: &State) -> TimestampMs {
-    let seen = unproven(state, state.time).map(|node| node.last_seen).min();
-    let settled = TimestampMs(seen.unwrap_or(state.time).0.saturating_sub(GRACE_MS));
+    let oldest_heartbeat = unproven(state, state.time).map(|node| node.last_seen).min();
+    let settled = TimestampMs(
+        oldest_heartbeat
+            .unwrap_or(state.time)
+            .0
+            .saturating_sub(GRACE_MS),
+    );
     settled.max(books::sealed_until(state))
 }
 
@@ -138,11 +143,12 @@ pub fn plan(state: &State, leading_ms: u64) -> Vec<Command> {
 
 /// Returns every project's charges, from one pass over the ledger.
 pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Item>> {
-    let new = |project| Meter::new(&state.prices, project, month, state.time);
+    let new_meter = |project| Meter::new(&state.prices, project, month, state.time);
     let mut meters = BTreeMap::new();
     let mut intervals = state.usage.iter().peekable();
+    // A subject's intervals are adjacent, so the meter is looked up once for each such stretch.
     while let Some(&&UsageInterval { project, .. }) = intervals.peek() {
-        let meter = meters.entry(project).or_insert_with(|| new(project));
+        let meter = meters.entry(project).or_insert_with(|| new_meter(project));
         while let Some(interval) = intervals.next_if(|interval| interval.project == project) {
             meter.add(interval);
         }
@@ -152,22 +158,24 @@ pub fn statements(state: &State, month: UtcMonth) -> BTreeMap<ProjectId, Vec<Ite
     for row in traffic.filter(|row| days.contains(&row.day.into())) {
         let meter = meters
             .entry(row.project)
-            .or_insert_with(|| new(row.project));
+            .or_insert_with(|| new_meter(row.project));
         meter.add_traffic(row.price_version, row.bytes_out);
     }
     let finish = |(project, meter)| (project, ledger::finish(state, project, month, meter));
     meters.into_iter().map(finish).collect()
 }
 
+/// Returns the entries that invoice the projects after `after`, each of about
+/// [`WEIGHT_PER_ENTRY`]. The last one ends the invoicing, and may be empty.
 fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Command> {
-    let empty = |after| IssueInvoices {
+    let empty_entry = |after| IssueInvoices {
         month,
         after,
         statements: BTreeMap::new(),
         is_last: false,
     };
     let mut commands = Vec::new();
-    let mut next = empty(after);
+    let mut entry = empty_entry(after);
     let mut weight = 0;
     let mut statements = statements(state, month);
     for &account::Account { project, .. } in state.accounts.iter() {
@@ -182,14 +190,14 @@ fn invoices(state: &State, month: UtcMonth, after: Option<ProjectId>) -> Vec<Com
             continue;
         }
         weight += INVOICE_WEIGHT + items.len();
-        next.statements.insert(project, items);
+        entry.statements.insert(project, items);
         if weight >= WEIGHT_PER_ENTRY {
-            commands.push(std::mem::replace(&mut next, empty(Some(project))));
+            commands.push(std::mem::replace(&mut entry, empty_entry(Some(project))));
             weight = 0;
         }
     }
-    next.is_last = true;
-    commands.push(next);
+    entry.is_last = true;
+    commands.push(entry);
     commands.into_iter().map(Command::IssueInvoices).collect()
 }
 
@@ -217,7 +225,9 @@ pub(crate) fn issue(state: &mut State, command: &IssueInvoices) -> Result<Outcom
     let books = books::current(state);
     let month = command.month;
     let is_new = |project: &ProjectId| Some(*project) > command.after;
-    if (books.sealed, books.closing) != (Some(month), Some(Closing::Invoicing(command.after)))
+    let is_next_step =
+        books.sealed == Some(month) && books.closing == Some(Closing::Invoicing(command.after));
+    if !is_next_step
         || !command.statements.keys().all(is_new)
         || invoice::numbering::is_awaited(state)
     {

@@ -131,7 +131,7 @@ fn newer(what: impl Into<String>) -> CodecError {
 fn newer_command(body: &[u8]) -> Option<u64> {
     let mut decoder = minicbor::Decoder::new(body);
     decoder.array().ok()?;
-    // The command follows the request, time and actor. It is a number and its fields.
+    // The command follows the request, the time and the actor, and starts with its number.
     for _ in 0..3 {
         decoder.skip().ok()?;
     }
@@ -233,26 +233,27 @@ pub fn encode_snapshot(state: &State) -> Vec<u8> {
 
 pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
     let mut decoder = minicbor::Decoder::new(unversioned(bytes)?);
-    let wrong = malformed("snapshot");
-    let meta: Meta = as_written(&mut decoder, &wrong, "a singleton of a snapshot")?;
+    let to_error = malformed("snapshot");
+    let meta: Meta = as_written(&mut decoder, &to_error, "a singleton of a snapshot")?;
     let mut state = meta.over(State::default());
-    let count = decoder.map().map_err(&wrong)?.unwrap_or_default();
-    let mut last = 0;
+    let count = decoder.map().map_err(&to_error)?.unwrap_or_default();
+    let mut previous_number = 0;
     for _ in 0..count {
-        let number = decoder.u8().map_err(&wrong)?;
+        let number = decoder.u8().map_err(&to_error)?;
         let Some(table) = state.table_mut(number) else {
             return Err(newer(format!("table {number} of a snapshot")));
         };
         table.decode(&mut decoder)?;
         // A state can be encoded in only one way.
-        if number <= last || table.count() == 0 {
+        if number <= previous_number || table.count() == 0 {
             return Err(CodecError::Malformed {
                 what: "snapshot",
                 cause: format!("table {number} is empty or out of order"),
             });
         }
-        last = number;
+        previous_number = number;
     }
+    // The decoder's position does not count the format byte.
     if decoder.position() + 1 != bytes.len() {
         return Err(newer("what comes after the last table of a snapshot"));
     }
@@ -260,7 +261,8 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
     Ok(state)
 }
 
-/// The state that was read is in the store already, so it has no changes to write.
+/// Completes a state that was read: builds its price book and its indexes, and drops its changes,
+/// because the store has them already.
 fn finish(state: &mut State) {
     state.take_changes();
     crate::price::load(state);

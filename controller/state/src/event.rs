@@ -70,8 +70,8 @@ impl Event {
 /// was dropped.
 pub fn oldest(state: &State, project: Option<ProjectId>) -> u64 {
     let forgotten = state.events_forgotten.iter();
-    let mine = forgotten.filter(|(owner, _)| project.is_none() || **owner == project);
-    mine.map(|(_, index)| *index).max().unwrap_or_default()
+    let matching = forgotten.filter(|(owner, _)| project.is_none() || **owner == project);
+    matching.map(|(_, index)| *index).max().unwrap_or_default()
 }
 
 /// Log index and position among the entry's events.
@@ -171,28 +171,31 @@ impl Note {
     }
 }
 
+/// Returns the state as tenants see it, in which paused and asleep differ from running.
+fn visible_state(instance: &Instance) -> &'static str {
+    if instance.is_paused() {
+        "paused"
+    } else if instance.is_billed_asleep() {
+        "asleep"
+    } else {
+        instance.state.word()
+    }
+}
+
 /// Records an event if the instance's visible state changed.
 pub(crate) fn note_state(state: &mut State, before: Option<&Instance>, instance: &Instance) {
-    let word = |instance: &Instance| match instance.is_paused() {
-        true => "paused",
-        false if instance.is_billed_asleep() => "asleep",
-        false => instance.state.word(),
-    };
-    if before.is_some_and(|before| word(before) == word(instance)) {
+    let from = before.map(visible_state);
+    let to = visible_state(instance);
+    if from == Some(to) {
         return;
     }
     let host = &host_name(state, instance.node);
-    let to = word(instance);
-    let woken = instance
-        .sleep
-        .as_ref()
-        .filter(|_| (before.map(word), to) == (Some("asleep"), "running"));
-    let detail = match (
-        before.map(word),
-        woken
-            .map_or(&instance.reason, |sleep| &sleep.last.cause)
-            .as_str(),
-    ) {
+    let has_woken = from == Some("asleep") && to == "running";
+    let reason = match &instance.sleep {
+        Some(sleep) if has_woken => &sleep.last.cause,
+        _ => &instance.reason,
+    };
+    let detail = match (from, reason.as_str()) {
         (None, _) => Reason::Placed { host },
         (Some(from), "") => Reason::StateChanged { from, to },
         (Some(from), reason) => Reason::StateChangedBecause { from, to, reason },
@@ -262,6 +265,11 @@ pub(crate) fn record(state: &mut State, envelope: &Envelope, mutation: Option<No
         rings.put(&event.ring(), event.key(), (), 1);
         state.events.put(event);
     }
+    drop_excess_events(state);
+}
+
+/// Drops events until the log is within its limit, and records from where each owner's is complete.
+fn drop_excess_events(state: &mut State) {
     while state.events.len() > EVENTS_MAX {
         let Some((ring, oldest, ())) = state.derived.event_rings.next_out() else {
             break;

@@ -147,15 +147,15 @@ fn end_runs(state: &mut State, node: NodeId) {
 
 /// Makes the instance's host delete it, with the instance's generation.
 pub(crate) fn owe(state: &mut State, instance: &Instance) {
-    let kept = instance.reserved();
+    let reserved = instance.reserved();
     let eviction = Eviction {
         instance: instance.id,
         node: instance.node,
         epoch: instance.epoch,
         generation: instance.generation,
-        vcpus: kept.vcpus,
-        memory: kept.memory,
-        disk: kept.disk,
+        vcpus: reserved.vcpus,
+        memory: reserved.memory,
+        disk: reserved.disk,
     };
     // A removed host does no cleanup.
     if !trust::is_stranded(state, instance) {
@@ -165,6 +165,7 @@ pub(crate) fn owe(state: &mut State, instance: &Instance) {
     }
 }
 
+/// Places an instance of a fenced host on another host, where it gets a new disk.
 pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Outcome, Refusal> {
     let mut instance = check_leaving(state, command)?;
     check_new_host(state, command, &instance)?;
@@ -200,6 +201,7 @@ pub(crate) fn replace(state: &mut State, command: &ReplaceInstance) -> Result<Ou
     Ok(Outcome::Instances(vec![id]))
 }
 
+/// Returns the instance if it may leave its fenced host.
 fn check_leaving(state: &State, command: &ReplaceInstance) -> Result<Instance, Refusal> {
     let instance = state
         .instances
@@ -242,25 +244,29 @@ fn check_new_host(
     if !volume::of_instance(state, instance.id).all(|volume| volume.backend.is_on(to)) {
         return Err(stale("it lacks the backend of a volume".to_owned()));
     }
-    let links = crate::uplink::why_unsuitable(state, to, instance.network, &instance.instance_type);
-    if let Some(why) = crate::hardware::why_unsuitable(to, instance.hardware_needed()).or(links) {
+    let uplink_problem =
+        crate::uplink::why_unsuitable(state, to, instance.network, &instance.instance_type);
+    if let Some(why) =
+        crate::hardware::why_unsuitable(to, instance.hardware_needed()).or(uplink_problem)
+    {
         return Err(stale(why.to_owned()));
     }
     let used = state.node_use(command.to);
-    let kept = instance.reserved();
-    let missing = |(image, size)| instance::pinned::missing(state, command.to, image, size).0;
+    let reserved = instance.reserved();
+    let missing_image_mib =
+        |(image, size)| instance::pinned::missing(state, command.to, image, size).0;
     let disk = Mib(instance
         .images()
-        .map(missing)
-        .fold(kept.disk.0, u64::saturating_add));
-    match to.misfit(&used, kept.vcpus, kept.memory, disk) {
+        .map(missing_image_mib)
+        .fold(reserved.disk.0, u64::saturating_add));
+    match to.misfit(&used, reserved.vcpus, reserved.memory, disk) {
         Some(why) => Err(stale(why)),
         None => Ok(()),
     }
 }
 
-/// Completes an eviction when the old host reports the instance as deleted. Called for each
-/// instance in a report.
+/// Completes an eviction when the old host reports the instance as deleted, and returns whether it
+/// did. It is called for each instance in a report.
 pub(crate) fn observe(
     state: &mut State,
     node: NodeId,

@@ -21,6 +21,9 @@ use crate::{
     network, project, resource, subnet, usage,
 };
 
+/// The most port ranges that a refusal lists.
+const RANGES_LISTED_MAX: usize = 5;
+
 /// A TCP or UDP port of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Service {
@@ -152,7 +155,9 @@ pub fn find(state: &State, target: AddressTarget, service: Service) -> Option<&E
     owned_by(state, target.key()).find(|exposed| exposed.service == service)
 }
 
+/// Returns where the target is, if the service can be exposed there.
 fn check_target<'a>(state: &'a State, command: &ExposePort) -> Result<Place<'a>, Refusal> {
+    // Any port of an instance may be exposed, but only a listener of a load balancer.
     let listens = match command.target {
         AddressTarget::Instance(id) => {
             instance::living(state, command.project, id).map(|_| command.service.port > 0)?
@@ -195,28 +200,28 @@ fn target_conflict(target: AddressTarget, name: &Name, why: String) -> Refusal {
 /// is rarely reused soon.
 fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32, u16), Refusal> {
     let mut ranges = uplink::current(state).port_ranges.clone();
-    let offered =
-        Vec::from_iter(ranges.iter().take(5).map(|range| range.ports.to_string())).join(", ");
+    let listed_ranges = ranges.iter().take(RANGES_LISTED_MAX);
+    let offered = Vec::from_iter(listed_ranges.map(|range| range.ports.to_string())).join(", ");
     ranges.retain(|range| command.public_port.is_none_or(|port| range.ports.has(port)));
     ranges.sort_by_key(|range| {
         let is_up = state
             .nodes
             .get(&range.node)
             .is_some_and(|node| node.reachable);
-        Reverse((
-            is_up,
-            Some(range.node) == place.node,
-            range.ports.last - range.ports.first,
-        ))
+        let is_on_target_host = Some(range.node) == place.node;
+        let width = range.ports.last - range.ports.first;
+        Reverse((is_up, is_on_target_host, width))
     });
-    let neighbors = owned_by(state, (Kind::Network, place.network.0))
+    let same_protocol = owned_by(state, (Kind::Network, place.network.0))
         .filter(|exposed| exposed.service.is_udp == command.service.is_udp);
-    let used_in_network = Vec::from_iter(neighbors.map(|exposed| exposed.public_port));
+    let used_in_network = Vec::from_iter(same_protocol.map(|exposed| exposed.public_port));
     let mut candidates = ranges.iter().flat_map(|range| {
         let (first, last) = command
             .public_port
             .map_or((range.ports.first, range.ports.last), |port| (port, port));
-        let start = first + (command.id.0 % (u64::from(last - first) + 1)) as u16;
+        // The id is random, and so picks the port at which the search starts and wraps around.
+        let port_count = u64::from(last - first) + 1;
+        let start = first + (command.id.0 % port_count) as u16;
         (start..=last)
             .chain(first..start)
             .map(|port| (range.ports.address, port))
@@ -248,6 +253,7 @@ fn choose(state: &State, command: &ExposePort, place: &Place<'_>) -> Result<(u32
     })
 }
 
+/// Exposes a service. If it is exposed already on a port that fits the request, nothing changes.
 pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome, Refusal> {
     let place = check_target(state, command)?;
     let subject = Subject::ExposedPort(command.id);
@@ -265,6 +271,7 @@ pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome,
             false => Err(target_conflict(command.target, place.name, why)),
         };
     }
+    // An id whose first run is in the ledger was used before.
     if state.exposed_ports.get(&command.id).is_some() || state.usage.get(&(subject, 1)).is_some() {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
@@ -310,7 +317,8 @@ pub(crate) fn expose(state: &mut State, command: &ExposePort) -> Result<Outcome,
     Ok(Outcome::Made(command.id.0))
 }
 
-/// Exposes the services of a new instance. The ports' ids are derived from the instance's.
+/// Exposes the services of a new instance. A port's id is the instance's, with the service's
+/// position mixed into the top byte.
 pub(crate) fn at_launch(
     state: &mut State,
     project: ProjectId,
@@ -370,15 +378,15 @@ fn note(action: &'static str, exposed: &ExposedPort) -> Note {
 }
 
 pub(crate) fn note_expose(state: &State, command: &ExposePort) -> Option<Note> {
-    let own = find(state, command.target, command.service)
+    let exposed_port = find(state, command.target, command.service)
         .filter(|exposed| exposed.project == command.project);
-    own.map(|exposed| note("exposed_port.create", exposed))
+    exposed_port.map(|exposed| note("exposed_port.create", exposed))
 }
 
 pub(crate) fn note_unexpose(state: &State, project: ProjectId, id: ExposedPortId) -> Option<Note> {
-    let own = state
+    let exposed_port = state
         .exposed_ports
         .get(&id)
         .filter(|exposed| exposed.project == project);
-    own.map(|exposed| note("exposed_port.delete", exposed))
+    exposed_port.map(|exposed| note("exposed_port.delete", exposed))
 }

@@ -1,7 +1,7 @@
 //! Internet gateways. A network is isolated unless one is attached to it.
 //!
-//! The gateway that a network gets by itself has the network's digits. It has no record until it is
-//! changed, so that old logs replay to the same states.
+//! A network gets an implicit gateway, whose id has the same number as the network's. It has no
+//! record until it is changed, so that old logs replay to the same states.
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::GATEWAYS_PER_PROJECT_MAX;
@@ -58,6 +58,7 @@ impl Watchable for Gateway {
     }
 }
 
+/// Returns the project's gateways that have a record, which an unchanged implicit one lacks.
 fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = Gateway> {
     let gateways = state.gateways.range_from((project, GatewayId(0)));
     gateways
@@ -67,15 +68,15 @@ fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = Gateway> 
 
 /// Returns the gateway that is attached to a network.
 pub fn of_network(state: &State, network: &Network) -> Option<Gateway> {
-    let own = Gateway {
+    let implicit = Gateway {
         id: GatewayId(network.id.0),
         project: network.project,
         network: Some(network.id),
         revision: 0,
     };
     let attached =
-        || recorded(state, network.project).find(|gateway| gateway.network == own.network);
-    (!network.isolated).then(|| attached().unwrap_or(own))
+        || recorded(state, network.project).find(|gateway| gateway.network == implicit.network);
+    (!network.isolated).then(|| attached().unwrap_or(implicit))
 }
 
 /// Returns the project's gateways in id order.
@@ -89,9 +90,9 @@ pub fn of_project(state: &State, project: ProjectId) -> Vec<Gateway> {
 }
 
 pub fn find(state: &State, project: ProjectId, id: GatewayId) -> Result<Gateway, Refusal> {
-    let own = || of_network(state, network::find(state, project, NetworkId(id.0)).ok()?);
+    let implicit = || of_network(state, network::find(state, project, NetworkId(id.0)).ok()?);
     let gateway = state.gateways.get(&(project, id)).copied();
-    let gateway = gateway.or_else(|| own().filter(|gateway| gateway.id == id));
+    let gateway = gateway.or_else(|| implicit().filter(|gateway| gateway.id == id));
     gateway.ok_or_else(|| Refusal::not_found(Kind::Gateway, id))
 }
 
@@ -107,17 +108,22 @@ fn forget(state: &mut State, project: ProjectId, id: GatewayId) {
 
 /// Updates the records before a network's isolation changes, or the network is deleted.
 pub(crate) fn follow(state: &mut State, network: &Network, attached: bool) {
-    let own = GatewayId(network.id.0);
+    let implicit_id = GatewayId(network.id.0);
     match of_network(state, network) {
-        Some(gateway) if gateway.id != own => {
+        // A gateway that a user has created is detached, and stays.
+        Some(gateway) if gateway.id != implicit_id => {
             let network = None;
             store(state, Gateway { network, ..gateway });
         }
-        None if attached && let Some(&gateway) = state.gateways.get(&(network.project, own)) => {
+        // The implicit gateway was detached earlier, and is attached again.
+        None if attached
+            && let Some(&gateway) = state.gateways.get(&(network.project, implicit_id)) =>
+        {
             let network = Some(network.id);
             store(state, Gateway { network, ..gateway });
         }
-        _ => forget(state, network.project, own),
+        // Otherwise the implicit gateway needs no record: `network.isolated` decides if it exists.
+        _ => forget(state, network.project, implicit_id),
     }
 }
 
@@ -166,6 +172,7 @@ fn attached_to(state: &State, id: GatewayId, network: NetworkId) -> Refusal {
     Refusal::blocked(Kind::Gateway, id, why)
 }
 
+/// Attaches the gateway to the network `to`, or detaches it if that is `None`.
 pub(crate) fn attach(
     state: &mut State,
     project: ProjectId,
@@ -173,19 +180,20 @@ pub(crate) fn attach(
     to: Option<NetworkId>,
 ) -> Result<Outcome, Refusal> {
     let mut gateway = find(state, project, id)?;
-    let changed = match (gateway.network, to) {
+    let network_id = match (gateway.network, to) {
         (None, None) => return Ok(Outcome::Made(id.0)),
         (Some(current), Some(to)) if current == to => return Ok(Outcome::Made(id.0)),
         (Some(current), Some(_)) => return Err(attached_to(state, id, current)),
         (Some(changed), None) | (None, Some(changed)) => changed,
     };
-    let network = network::find(state, project, changed)?.clone();
+    let network = network::find(state, project, network_id)?.clone();
     if to.is_some() {
         if let Some(other) = of_network(state, &network) {
-            return Err(attached_to(state, other.id, changed));
+            return Err(attached_to(state, other.id, network_id));
         }
+        // An implicit gateway can return only to the network that it came with.
         if let Some(home) = state.networks.get(&NetworkId(id.0))
-            && home.id != changed
+            && home.id != network_id
         {
             let why = format!("belongs to network `{}`; create another", home.name());
             return Err(Refusal::blocked(Kind::Gateway, id, why));

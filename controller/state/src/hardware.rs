@@ -93,12 +93,12 @@ pub fn has_current_agent(node: &Node) -> bool {
 
 /// Returns why a host cannot run this hardware, or `None` if it can.
 pub fn why_unsuitable(node: &Node, hardware: Hardware) -> Option<&'static str> {
-    let has = |driver| node.facts.drivers.iter().any(|name| name == driver);
-    if hardware.version >= VERSION_DEVICES && !has(DRIVER) {
+    let has_driver = |driver| node.facts.drivers.iter().any(|name| name == driver);
+    if hardware.version >= VERSION_DEVICES && !has_driver(DRIVER) {
         Some("its agent is too old for hardware version 2")
-    } else if hardware.version >= VERSION_SEED_CD && !has(DRIVER_3) {
+    } else if hardware.version >= VERSION_SEED_CD && !has_driver(DRIVER_3) {
         Some("its agent is too old for hardware version 3")
-    } else if hardware.devices.are_emulated() && !has(EMULATED_DRIVER) {
+    } else if hardware.devices.are_emulated() && !has_driver(EMULATED_DRIVER) {
         Some("its operator has forbidden emulated devices")
     } else {
         None
@@ -185,6 +185,7 @@ pub(crate) fn set(
     Ok(())
 }
 
+/// Applies a change of hardware, which requires the VM to be off unless nothing changes.
 pub(crate) fn change(
     state: &State,
     instance: &mut Instance,
@@ -196,9 +197,10 @@ pub(crate) fn change(
         return Err(Refusal::invalid("hardware", "a container has none"));
     }
     let mut choice = change.devices;
-    // An installed system boots only with the firmware that it has.
-    if choice.os.is_some_and(|os| os != before.devices.os) && choice.secure_boot != Some(Switch::On)
-    {
+    // An installed system boots only with the firmware that it has, so a change of the OS alone
+    // must not bring that OS's default firmware with it.
+    let changes_os = choice.os.is_some_and(|os| os != before.devices.os);
+    if changes_os && choice.secure_boot != Some(Switch::On) {
         let is_uefi = before
             .devices
             .is_uefi(image.spec.firmware == Firmware::Uefi);

@@ -77,8 +77,8 @@ pub(crate) fn note(state: &mut State, index: u64) {
 pub(crate) fn check(state: &mut State, command: &CheckStateHash) -> Result<Outcome, Refusal> {
     let marks = &mut state.marks;
     marks.checked = marks.checked.max(command.index);
-    let own = marks.hashes.get(&command.index).copied();
-    if let Some(own) = own.filter(|own| *own != command.hash) {
+    let local_hash = marks.hashes.get(&command.index).copied();
+    if let Some(own) = local_hash.filter(|own| *own != command.hash) {
         marks.diverged.get_or_insert(Divergence {
             index: command.index,
             entry: state.index,

@@ -212,7 +212,8 @@ impl Image {
 
     /// Its files without the disk below a layer, which belongs to another image.
     pub(crate) fn own_blobs(&self) -> impl Iterator<Item = &Blob> {
-        self.blobs().skip(self.spec.layer.is_some().into())
+        let base_disk_count = usize::from(self.spec.layer.is_some());
+        self.blobs().skip(base_disk_count)
     }
 
     /// An image for clones or a snapshot is not billed as an image.
@@ -355,16 +356,16 @@ pub(crate) fn is_spare(state: &State, image: &Image) -> bool {
 
 /// Removes images for clones or a snapshot once nothing uses them.
 pub(crate) fn expire(state: &mut State) {
-    let is_over = |image: &&Image| {
+    let is_expired = |image: &&Image| {
         is_spare(state, image) && state.time.0 >= image.created_at.0.saturating_add(UNUSED_MS_MAX)
     };
-    let over: Vec<ImageId> = state
+    let expired: Vec<ImageId> = state
         .images
         .iter()
-        .filter(is_over)
+        .filter(is_expired)
         .map(|image| image.id)
         .collect();
-    for id in over {
+    for id in expired {
         forget(state, id);
     }
 }
@@ -414,6 +415,8 @@ pub(crate) fn note_delete_versions(state: &State, command: &DeleteImageVersions)
         .detail("all versions")
 }
 
+/// Ends an image's billing and deletes it. If other projects still use it, a record that is marked
+/// as deleted stays for them.
 fn remove(state: &mut State, id: ImageId) {
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);
@@ -453,6 +456,7 @@ fn notify_users(state: &mut State, image: &Image) {
     }
 }
 
+/// Removes an image's record, labels and index entries, and returns the record.
 fn take(state: &mut State, id: ImageId) -> Option<Image> {
     let image = state.images.get(&id)?.clone();
     kept::index_image(state, &image, false);
@@ -461,6 +465,7 @@ fn take(state: &mut State, id: ImageId) -> Option<Image> {
     Some(image)
 }
 
+/// Removes an image for good, and counts its files that nothing else holds as released.
 pub(crate) fn forget(state: &mut State, id: ImageId) {
     if let Some(image) = take(state, id) {
         let unheld = image
@@ -473,7 +478,7 @@ pub(crate) fn forget(state: &mut State, id: ImageId) {
     }
 }
 
-/// A host may have to fetch a used image again.
+/// Refuses to delete an image that its project uses, because a host may have to fetch it again.
 fn check_unused(state: &State, image: &Image) -> Result<(), Refusal> {
     let deleted = Deleted::new(Kind::Image, image.id.0, image.spec.project, image.name());
     reference::check_unused(state, deleted)

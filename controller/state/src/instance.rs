@@ -239,14 +239,14 @@ fn references(instance: &Instance) -> Vec<Reference> {
 /// A deleted instance that awaits cleanup uses no quota, but still holds an address in the
 /// project's network.
 fn takes(instance: &Instance) -> Option<ProjectUse> {
-    let kept = instance.reserved();
+    let reserved = instance.reserved();
     let used = match instance.state {
         InstanceState::Deleted => ProjectUse::default(),
         _ => ProjectUse {
             instances: 1,
-            vcpus: kept.vcpus.into(),
-            memory_mib: kept.memory.0,
-            disk_mib: kept.disk.0,
+            vcpus: reserved.vcpus.into(),
+            memory_mib: reserved.memory.0,
+            disk_mib: reserved.disk.0,
         },
     };
     instance.holds_place().then_some(used)
@@ -262,6 +262,7 @@ impl Instance {
             .unwrap_or(net::address_v6(self.network, self.address.into()))
     }
 
+    /// Returns the public prefix through which its IPv6 traffic enters, if it has a public address.
     pub(crate) fn entry(&self) -> Option<Entry> {
         self.public_ipv6
             .map(|address| Entry::Prefix(PublicPrefix::containing(address)))
@@ -318,7 +319,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if before.as_ref() == Some(&instance) {
         return;
     }
-    let before_was_absent = before.is_none();
+    let is_new = before.is_none();
     if before
         .as_ref()
         .is_none_or(|before| before.state != instance.state)
@@ -331,15 +332,17 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if let Some(before) = &before {
         sleep::follow(state, before, &mut instance);
     }
-    let reindexes = !before
+    // Take the old record out of the indexes.
+    let needs_reindexing = !before
         .as_ref()
         .is_some_and(|before| Derived::indexes_alike(before, &instance));
     if let Some(before) = &before {
         state.derived.index_deadlines(before, false);
-        if reindexes {
+        if needs_reindexing {
             state.derived.forget_instance(before);
         }
     }
+    // Pass the change on to hosts, the ledger, networks, the event log and the scheduler.
     notify_hosts(state, before.as_ref(), &instance);
     resize::meter_disk(state, &instance);
     note_networks(state, before.as_ref(), &instance);
@@ -353,11 +356,12 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if released {
         network::release(state, instance.network, instance.address);
     }
-    if before_was_absent {
+    // Put the new record into the indexes.
+    if is_new {
         state.derived.owned.insert((instance.project, instance.id));
     }
     state.derived.index_deadlines(&instance, true);
-    if reindexes {
+    if needs_reindexing {
         state.derived.note_instance(&instance);
     }
     if changes_room {
@@ -367,6 +371,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
     if let Some(before) = &before {
         crate::node::overcommit::count_sleeper(state, before, &instance);
     }
+    // A move that is under way reacts to the change, once the record is stored.
     let moving = before.filter(|_| moves::of_instance(state, instance.id).is_some());
     let moving = moving.map(|before| (before, instance.clone()));
     state.instances.put(instance);
@@ -377,7 +382,7 @@ pub(crate) fn store(state: &mut State, mut instance: Instance) {
 
 /// Returns whether the change affects what the instance reserves, or on which host.
 fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
-    let reserved = |record: &Instance| {
+    let reservation = |record: &Instance| {
         let is_deleted = record.state == InstanceState::Deleted;
         let image = record.pinned.zip(Some(record.image));
         (
@@ -390,15 +395,15 @@ fn changes_reservation(before: Option<&Instance>, instance: &Instance) -> bool {
             record.rescue(),
         )
     };
-    before.map(reserved) != Some(reserved(instance))
+    before.map(reservation) != Some(reservation(instance))
 }
 
 fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     // A new disk size, disc, name or key does not change the generation, but the host needs it.
     // The same holds for the hardware and the rescue system of a VM that has failed.
-    let action = |record: &Instance| {
+    let desired_by_host = |record: &Instance| {
         let keys = record.key_changes.as_ref().map(|keys| keys.version);
-        let rest = (
+        let contents = (
             record.disk,
             keys,
             record.discs(),
@@ -411,14 +416,14 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
             record.epoch,
             record.node,
             record.holds_place(),
-            rest,
+            contents,
             boot,
         )
     };
     let is_renamed = before.is_some_and(|before| before.name != instance.name);
     if is_renamed
         || before.is_some_and(|before| before.sleep != instance.sleep)
-        || before.map(action) != Some(action(instance))
+        || before.map(desired_by_host) != Some(desired_by_host(instance))
     {
         for record in before.into_iter().chain([instance]) {
             notify_node(state, record.node, Some(record.id));
@@ -429,9 +434,10 @@ fn notify_hosts(state: &mut State, before: Option<&Instance>, instance: &Instanc
 /// Notes what the change means for the instance's port, its network's groups and load balancers.
 fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     let network = instance.network;
+    // These are the fields that the hosts of the network know about a port.
     let port = |record: &Instance| {
         let groups: Vec<_> = security_group::ids_of(record).collect();
-        let limit = state
+        let bandwidth_limit = state
             .instance_types
             .get(&record.instance_type)
             .and_then(|size| size.bandwidth_mbit);
@@ -442,7 +448,7 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
             record.epoch,
             record.image,
             record.mac,
-            limit,
+            bandwidth_limit,
             record.behavior,
         );
         record.holds_place().then_some(port)
@@ -452,21 +458,27 @@ fn note_networks(state: &mut State, before: Option<&Instance>, instance: &Instan
     if old != new {
         network::touch_port(state, network, instance.id);
         let [old, new] = [old, new].map(|port| port.map(|(groups, ..)| groups).unwrap_or_default());
-        // If its groups differ, the index counts only the other ports now.
+        // The network as a whole changes when a group gains its first port or loses its last. If
+        // the instance's groups differ, the index counts only the other ports now.
         let counts = &state.derived.network.group_ports;
         let is_first_or_last = |id: &SecurityGroupId| {
             old.contains(id) != new.contains(id) && !counts.contains_key(&(*id, network))
         };
-        let is_alone = instance
+        let is_only_user_of_prefix = instance
             .entry()
             .is_some_and(|entry| !uplink::uses(state, network, entry));
-        if is_alone || old.iter().chain(&new).any(is_first_or_last) {
+        if is_only_user_of_prefix || old.iter().chain(&new).any(is_first_or_last) {
             network::touch(state, network);
         }
     }
-    if network::load_balancers(state, network).next().is_none() {
-        return;
+    if network::load_balancers(state, network).next().is_some() {
+        update_load_balancers(state, before, instance);
     }
+}
+
+/// Passes the change on to the load balancers of the instance's network. A target's health is
+/// forgotten when it is no target any more, or runs as a new process.
+fn update_load_balancers(state: &mut State, before: Option<&Instance>, instance: &Instance) {
     load_balancer::follow_instance(state, before, instance);
     if before.is_some_and(|before| before.labels != instance.labels) {
         load_balancer::forget_former_target(state, instance);

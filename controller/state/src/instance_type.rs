@@ -17,6 +17,11 @@ use crate::state::State;
 use crate::table::Record;
 use crate::{books, price, resource};
 
+/// A refusal quotes at most this many characters of a name.
+const QUOTED_CHARS_MAX: usize = 70;
+const MEMORY_MIB: std::ops::RangeInclusive<u64> = 64..=4 << 20;
+const DISK_MIB: std::ops::RangeInclusive<u64> = 256..=IMAGE_DISK_BYTES_MAX >> 20;
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct InstanceType {
     /// For example `n1.micro`. Also the resource name in the price book.
@@ -60,6 +65,7 @@ impl Record for InstanceType {
 
 /// Returns what a new cluster offers.
 pub fn default_types() -> Vec<InstanceType> {
+    // The columns are the size's name, its vCPUs, and its memory and disk in MiB.
     let sizes = [
         ("micro", 1, 128, 1024),
         ("small", 1, 512, 10 * 1024),
@@ -97,21 +103,22 @@ pub fn for_image<'a>(state: &'a State, image: &Image) -> impl Iterator<Item = &'
 /// one size it is the cheapest, and then one without limits.
 pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceType> {
     let hints = image.spec.hints.unwrap_or_default();
-    let order = |size: &&InstanceType| {
-        let memory_short = hints.memory.0.saturating_sub(size.memory.0);
-        let short = (memory_short, hints.vcpus.saturating_sub(size.vcpus));
-        let lacks = image.spec.memory_min.0.saturating_sub(size.memory.0);
-        let grows = size.disk < image.disk_min();
-        // If none fits, the largest is chosen, so that the error shows its sizes.
+    // The lowest rank wins, and its first fields weigh most. If no type fits, the largest is
+    // chosen, so that the error shows its sizes.
+    let rank = |size: &&InstanceType| {
+        let below_hinted_memory = hints.memory.0.saturating_sub(size.memory.0);
+        let below_hints = (below_hinted_memory, hints.vcpus.saturating_sub(size.vcpus));
+        let below_minimum_memory = image.spec.memory_min.0.saturating_sub(size.memory.0);
+        let is_disk_too_small = size.disk < image.disk_min();
         let price = state
             .prices
             .price_at(&size.name, state.time)
             .map(|(_, price)| price);
         let is_limited = size.disk_limits.is_some() || size.bandwidth_mbit.is_some();
         (
-            lacks,
-            short,
-            grows,
+            below_minimum_memory,
+            below_hints,
+            is_disk_too_small,
             size.memory,
             size.disk,
             size.vcpus,
@@ -119,7 +126,7 @@ pub fn default_for<'a>(state: &'a State, image: &Image) -> Option<&'a InstanceTy
             is_limited,
         )
     };
-    for_image(state, image).min_by_key(order)
+    for_image(state, image).min_by_key(rank)
 }
 
 /// Refuses a type that is retired, of the wrong family, or with too little memory for the image.
@@ -163,7 +170,7 @@ fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
     if !new.for_containers || crate::version::current(state) < crate::version::V3 {
         return None;
     }
-    let scaled = |size: &InstanceType| {
+    let price_for_new_memory = |size: &InstanceType| {
         let (_, price) = state.prices.price_at(&asleep_resource(size), state.time)?;
         price
             .saturating_mul(new.memory.0)
@@ -173,7 +180,7 @@ fn asleep_price(state: &State, new: &InstanceType) -> Option<u64> {
         .instance_types
         .iter()
         .filter(|size| size.for_containers);
-    containers.filter_map(scaled).max()
+    containers.filter_map(price_for_new_memory).max()
 }
 
 /// Adds a type. `price` is in nano-units per hour.
@@ -198,38 +205,41 @@ pub(crate) fn create(
 }
 
 fn check_new(state: &State, size: &InstanceType) -> Result<(), Refusal> {
-    let shown: String = size.name.chars().take(70).collect();
-    let shown = shown.escape_debug();
+    let truncated_name: String = size.name.chars().take(QUOTED_CHARS_MAX).collect();
+    let escaped_name = truncated_name.escape_debug();
     // The dot keeps types apart from the price book's other resources, also from future ones.
     let parts = size.name.split_once('.');
     let limits = size.disk_limits.unwrap_or_default();
     let (field, rule) = if parts.is_none_or(|(family, size)| family.is_empty() || size.is_empty()) {
         (
             "name",
-            format!("`{shown}` must be a family and a size, as in m1.xlarge"),
+            format!("`{escaped_name}` must be a family and a size, as in m1.xlarge"),
         )
     } else if state.instance_types.get(&size.name).is_some() {
         (
             "name",
-            format!("`{shown}` exists, and its sizes cannot change; choose another name"),
+            format!("`{escaped_name}` exists, and its sizes cannot change; choose another name"),
         )
     } else if size.name.starts_with(nube_types::sleep::RESOURCE_PREFIX)
         && crate::version::current(state) >= crate::version::SLEEP
     {
         (
             "name",
-            format!("`{shown}` names a price for sleep; choose another family"),
+            format!("`{escaped_name}` names a price for sleep; choose another family"),
         )
     } else if books::current(state).type_aliases.contains_key(&size.name) {
-        ("name", format!("`{shown}` is an alias; remove that first"))
+        (
+            "name",
+            format!("`{escaped_name}` is an alias; remove that first"),
+        )
     } else if !(1..=255).contains(&size.vcpus) {
         ("vcpus", format!("{} is not 1 to 255", size.vcpus))
-    } else if !(64..=4 << 20).contains(&size.memory.0) {
+    } else if !MEMORY_MIB.contains(&size.memory.0) {
         (
             "memory_mib",
             format!("{} is not 64 MiB to 4 TiB", size.memory),
         )
-    } else if !(256..=IMAGE_DISK_BYTES_MAX >> 20).contains(&size.disk.0) {
+    } else if !DISK_MIB.contains(&size.disk.0) {
         ("disk_mib", format!("{} is not 256 MiB to 2 TiB", size.disk))
     } else if size.for_containers && size.disk_limits.is_some() {
         ("kind", "only a type for VMs can limit its disk".to_owned())
@@ -252,7 +262,7 @@ fn check_new(state: &State, size: &InstanceType) -> Result<(), Refusal> {
     Err(Refusal::invalid(field, rule))
 }
 
-/// The record stays, because instances and bills refer to it.
+/// Retires a type or offers it again. Its record stays, because instances and bills refer to it.
 pub(crate) fn set_retired(
     state: &mut State,
     name: String,
@@ -292,14 +302,14 @@ pub(crate) fn set_alias(
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         !part.is_empty() && part.bytes().all(allowed)
     };
-    let shown: String = alias.chars().take(70).collect();
-    let shown = shown.escape_debug();
+    let truncated_alias: String = alias.chars().take(QUOTED_CHARS_MAX).collect();
+    let escaped_alias = truncated_alias.escape_debug();
     if alias.len() > NAME_BYTES_MAX || !alias.contains('.') || !alias.split('.').all(is_part) {
-        let rule = format!("`{shown}` must be a family and a size, as in t3.micro");
+        let rule = format!("`{escaped_alias}` must be a family and a size, as in t3.micro");
         return Err(Refusal::invalid("alias", rule));
     }
     if state.instance_types.get(&alias).is_some() {
-        let rule = format!("`{shown}` is the name of a type; choose another");
+        let rule = format!("`{escaped_alias}` is the name of a type; choose another");
         return Err(Refusal::invalid("alias", rule));
     }
     if let Some(name) = &name {

@@ -96,8 +96,8 @@ fn sessions(state: &State, violations: &mut Vec<String>) {
 fn snapshots(state: &State, violations: &mut Vec<String>) {
     for snapshot in state.snapshots.iter() {
         let image = state.images.get(&snapshot.image());
-        let made_for = image.map(|image| (image.spec.project, image.spec.clones_of));
-        if made_for != Some((snapshot.project, Some(snapshot.instance))) {
+        let source = image.map(|image| (image.spec.project, image.spec.clones_of));
+        if source != Some((snapshot.project, Some(snapshot.instance))) {
             violations.push(format!("C9: {} has no file", snapshot.id));
         }
     }
@@ -120,9 +120,9 @@ fn membership(state: &State, violations: &mut Vec<String>) {
     if removed > MEMBERS_REMOVED_KEPT + 1 || state.join_tokens.len() > JOIN_TOKENS_MAX {
         violations.push("A7: more tombstones or join tokens than are kept".to_owned());
     }
-    let mut bound = BTreeSet::new();
+    let mut admitted_names = BTreeSet::new();
     for token in state.join_tokens.iter() {
-        let fits = match token.spent.as_ref().map(|spent| &spent.joined) {
+        let is_consistent = match token.spent.as_ref().map(|spent| &spent.joined) {
             None => true,
             Some(Joined::Agent { name, .. }) => {
                 token.role == JoinRole::Agent && *name == token.name
@@ -132,7 +132,7 @@ fn membership(state: &State, violations: &mut Vec<String>) {
                 token.role == JoinRole::Controller && *name == token.name && *member <= newest
             }
         };
-        if !fits || !bound.insert((token.role, &token.name)) {
+        if !is_consistent || !admitted_names.insert((token.role, &token.name)) {
             violations.push(format!("A7: the join token of `{}` is invalid", token.name));
         }
     }
@@ -157,11 +157,11 @@ fn capacity(state: &State, violations: &mut Vec<String>) {
 fn placement(state: &State, violations: &mut Vec<String>) {
     for eviction in state.evictions.iter() {
         let current = state.instances.get(&eviction.instance);
-        let over = current.is_none_or(|instance| {
+        let is_superseded = current.is_none_or(|instance| {
             let is_discarded = eviction.generation == crate::adoption::DISCARDED;
             (eviction.epoch < instance.epoch || is_discarded) && eviction.node != instance.node
         });
-        if !over || state.nodes.get(&eviction.node).is_none() {
+        if !is_superseded || state.nodes.get(&eviction.node).is_none() {
             let id = eviction.instance;
             let node = eviction.node;
             violations.push(format!("C1: {id} is both on {node} and told to leave it"));
@@ -172,8 +172,8 @@ fn placement(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("C1: {} is fenced and answers", node.facts.name));
         }
         for instance in state.instances_on(node.facts.id) {
-            let replaced = instance.on_host_failure == HostFailurePolicy::Replace;
-            if replaced && instance.is_metered(state) {
+            let is_replaceable = instance.on_host_failure == HostFailurePolicy::Replace;
+            if is_replaceable && instance.is_metered(state) {
                 violations.push(format!("C1: {} is billed on a lost host", instance.id));
             }
         }
@@ -184,7 +184,7 @@ fn placement(state: &State, violations: &mut Vec<String>) {
 fn life(state: &State, violations: &mut Vec<String>) {
     use InstanceState as S;
     for instance in state.instances.iter() {
-        let fits = match instance.desired {
+        let matches_desired = match instance.desired {
             DesiredState::Running => {
                 matches!(
                     instance.state,
@@ -194,8 +194,11 @@ fn life(state: &State, violations: &mut Vec<String>) {
             DesiredState::Stopped => matches!(instance.state, S::Stopping | S::Stopped | S::Failed),
             DesiredState::Deleted => matches!(instance.state, S::Deleting | S::Deleted),
         };
-        let owes = !instance.host_owes_cleanup || instance.state == S::Deleted;
-        if !fits || !owes || instance.applied_generation > instance.generation {
+        let is_cleanup_valid = !instance.host_owes_cleanup || instance.state == S::Deleted;
+        if !matches_desired
+            || !is_cleanup_valid
+            || instance.applied_generation > instance.generation
+        {
             violations.push(format!("H: {} is {:?}", instance.id, instance.state));
         }
     }
@@ -223,8 +226,8 @@ fn uniqueness(state: &State, violations: &mut Vec<String>) {
         let name = &image.spec.name;
         let is_new = versions.insert((owner, name, &image.spec.version))
             && editions.insert((owner, name, image.edition));
-        let is_theirs = image.public && *public.entry(name).or_insert(owner) != owner;
-        if !is_new || is_theirs {
+        let is_published_twice = image.public && *public.entry(name).or_insert(owner) != owner;
+        if !is_new || is_published_twice {
             violations.push(format!("C3: name or version of {} is used twice", image.id));
         }
     }
@@ -258,10 +261,10 @@ fn usage(state: &State, violations: &mut Vec<String>) {
         }
     }
     for instance in state.instances.iter() {
-        let runs = instance.state == InstanceState::Running
+        let is_executing = instance.state == InstanceState::Running
             && !instance.is_paused()
             && !instance.is_asleep();
-        if runs && !instance.is_metered(state) {
+        if is_executing && !instance.is_metered(state) {
             violations.push(format!("D2: {} runs and is not metered", instance.id));
         }
     }
@@ -299,22 +302,26 @@ fn money(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("D9: {project} is metered past its hard limit"));
         }
     }
-    for kept in state.descriptions.iter() {
-        if !ledger::is_needed(state, kept.subject) {
-            violations.push(format!("D2: the description of {} is left", kept.subject));
+    for description in state.descriptions.iter() {
+        if !ledger::is_needed(state, description.subject) {
+            violations.push(format!(
+                "D2: the description of {} is left",
+                description.subject
+            ));
         }
     }
 }
 
+/// Returns whether the subject may have an open run.
 fn is_billable(state: &State, subject: Subject) -> bool {
     let instance = subject.instance().and_then(|id| state.instances.get(&id));
     match subject {
         Subject::Instance(_) => instance.is_some_and(|instance| {
-            let requested = instance.desired == DesiredState::Running;
-            let runs = instance.state == InstanceState::Running
+            let should_run = instance.desired == DesiredState::Running;
+            let is_executing = instance.state == InstanceState::Running
                 && !instance.is_paused()
                 && !instance.is_asleep();
-            requested && runs || state.overruns.get(&instance.id).is_some()
+            (should_run && is_executing) || state.overruns.get(&instance.id).is_some()
         }),
         Subject::Disk(_) => {
             instance.is_some_and(|instance| instance.desired != DesiredState::Deleted)
@@ -335,6 +342,7 @@ fn is_billable(state: &State, subject: Subject) -> bool {
 /// A5: indexes equal what a restart would rebuild.
 fn derived(state: &State, violations: &mut Vec<String>) {
     let rebuilt = Derived::rebuild(state);
+    // A node whose reservations have all ended keeps an entry of zeros, which a rebuild lacks.
     let used = |derived: &Derived| {
         let used = derived
             .node_use

@@ -66,13 +66,16 @@ pub fn of_project(state: &State, project: ProjectId) -> impl DoubleEndedIterator
 
 /// Returns the invoices in memory whose number or hash does not follow from the one before.
 pub fn broken_links(state: &State) -> impl Iterator<Item = &Invoice> {
-    let first = state.invoices.iter().next();
-    let archived = archive::invoices(state).next_back().zip(first);
-    // Only the archive files can prove the first one's link.
-    let mut chain = archived.map_or(Chain::default(), |((_, (_, last)), first)| Chain {
-        last_number: last,
-        last_hash: first.document.previous_hash,
-    });
+    let first_in_memory = state.invoices.iter().next();
+    let newest_file = archive::invoices(state).next_back();
+    let mut chain = match (newest_file, first_in_memory) {
+        // Only the archive files can prove the first one's link, so its own claim is accepted.
+        (Some((_, (_, last_archived))), Some(first)) => Chain {
+            last_number: last_archived,
+            last_hash: first.document.previous_hash,
+        },
+        _ => Chain::default(),
+    };
     state
         .invoices
         .iter()
@@ -132,6 +135,7 @@ fn blank(state: &State, project: ProjectId, month: UtcMonth) -> Document {
     }
 }
 
+/// Adds the lines to a document, and a description of each instance type that they name.
 fn fill(state: &State, document: &mut Document, items: &[Item], credit: Credit) {
     document.fill(items, credit);
     let described = items.iter().filter_map(|item| {
@@ -170,7 +174,7 @@ pub fn overdue(state: &State, invoice: &Invoice) -> Nanos {
     }
 }
 
-fn without(credit: Credit, used: Credit) -> Credit {
+fn subtract_credit(credit: Credit, used: Credit) -> Credit {
     Credit {
         paid: credit.paid.saturating_sub(used.paid),
         granted: credit.granted.saturating_sub(used.granted),
@@ -184,15 +188,16 @@ pub fn draft(state: &State, project: ProjectId, month: UtcMonth) -> Option<Docum
     }
     let mut credit = account::get_or_default(state, project).credit;
     // Earlier open months use credit first.
-    let drafts = books::first_uninvoiced(state, project).through(month);
-    drafts.fold(None, |_, month| {
-        let mut document = blank(state, project, month);
-        let mut items = Ledger::live(state, project).items(month);
-        items.extend_from_slice(account::charge::in_month(state, project, month));
+    let mut draft = None;
+    for open_month in books::first_uninvoiced(state, project).through(month) {
+        let mut document = blank(state, project, open_month);
+        let mut items = Ledger::live(state, project).items(open_month);
+        items.extend_from_slice(account::charge::in_month(state, project, open_month));
         fill(state, &mut document, &items, credit);
-        credit = without(credit, document.credit_used());
-        Some(document)
-    })
+        credit = subtract_credit(credit, document.credit_used());
+        draft = Some(document);
+    }
+    draft
 }
 
 /// Issues an invoice, and takes up to `credit` from the project's account.
@@ -209,19 +214,20 @@ pub(crate) fn issue(
     };
     fill(state, &mut document, items, credit);
     state.accounts.update(&project, |account| {
-        account.credit = without(account.credit, document.credit_used());
+        account.credit = subtract_credit(account.credit, document.credit_used());
         account.months.retain(|open, _| *open > month);
     });
     append(state, document);
 }
 
+/// Numbers a document, chains it to the last one, stores it and announces it.
 fn append(state: &mut State, mut document: Document) {
     let last = state.invoices.iter().next_back();
     document.number = numbering::next(state);
-    document.follows = Some(InvoiceNumber(numbering::last(state)));
-    document
-        .follows
-        .take_if(|previous| previous.0 + 1 == document.number.0);
+    // The previous number is recorded only after a gap.
+    let previous_number = numbering::last(state);
+    let has_gap = previous_number + 1 != document.number.0;
+    document.follows = has_gap.then_some(InvoiceNumber(previous_number));
     document.previous_hash = last.map_or([0; 32], |last| last.hash);
     let number = document.number;
     let project = document.project;

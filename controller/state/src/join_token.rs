@@ -130,8 +130,13 @@ pub(crate) fn create(state: &mut State, command: &CreateJoinToken) -> Result<Out
         JoinRole::Agent => check_host(state, &command.name)?,
     }
     // A new token for a name replaces the previous one, which is assumed lost.
-    let twin = |token: &&JoinToken| token.role == command.role && token.name == command.name;
-    let older = state.join_tokens.iter().find(twin).map(|token| token.hash);
+    let has_same_role_and_name =
+        |token: &&JoinToken| token.role == command.role && token.name == command.name;
+    let older = state
+        .join_tokens
+        .iter()
+        .find(has_same_role_and_name)
+        .map(|token| token.hash);
     match older {
         Some(older) => state.join_tokens.remove(&older),
         None => resource::check_room("join tokens", state.join_tokens.len(), JOIN_TOKENS_MAX)?,
@@ -148,10 +153,10 @@ pub(crate) fn create(state: &mut State, command: &CreateJoinToken) -> Result<Out
     Ok(Outcome::JoinToken(expires_at))
 }
 
-/// A reachable host keeps its name.
+/// Refuses the name of a reachable host, which a new installation must not take over.
 fn check_host(state: &State, name: &Name) -> Result<(), Refusal> {
-    let answers = |node: &crate::Node| node.facts.name == *name && node.reachable;
-    if state.hosts().any(answers) {
+    let is_reachable_with_name = |node: &crate::Node| node.facts.name == *name && node.reachable;
+    if state.hosts().any(is_reachable_with_name) {
         return Err(Refusal::NameTaken {
             kind: Kind::Node,
             name: name.clone(),
@@ -164,13 +169,14 @@ pub(crate) fn redeem(state: &mut State, command: &RedeemJoinToken) -> Result<Out
     let token = state.join_tokens.get(&command.hash);
     let token = token.filter(|token| state.time < token.expires_at);
     let token = token.ok_or(Refusal::TokenRefused)?.clone();
-    let wants = match command.address {
+    let requested_role = match command.address {
         Some(_) => JoinRole::Controller,
         None => JoinRole::Agent,
     };
-    if token.role != wants {
+    if token.role != requested_role {
         return Err(Refusal::TokenRefused);
     }
+    // A retry with the same public key gets the same identity again.
     if let Some(spent) = token.spent {
         let removed = match spent.joined {
             Joined::Controller { member, .. } => member::is_removed(state, member),
@@ -242,13 +248,13 @@ fn join_agent(
 /// Removes expired tokens.
 pub(crate) fn expire(state: &mut State) {
     let now = state.time;
-    let over: Vec<_> = state
+    let expired: Vec<_> = state
         .join_tokens
         .iter()
         .filter(|token| now >= token.expires_at)
         .map(|token| token.hash)
         .collect();
-    for hash in over {
+    for hash in expired {
         state.join_tokens.remove(&hash);
     }
 }

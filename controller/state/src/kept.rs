@@ -125,6 +125,7 @@ pub(crate) fn index_image(state: &mut State, image: &Image, is_present: bool) {
     let mut touched: Vec<_> = files.users(image.id).collect();
     touched.push(image.spec.project);
     let digests = image.blobs().map(|file| file.sha256);
+    // A file that gains or loses its payer changes the bill of every other project that holds it.
     for file in digests.filter(|digest| before.is_paid(*digest) != files.is_paid(*digest)) {
         for holder in files.holders(file) {
             match holder {
@@ -146,6 +147,7 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let index = &state.derived.files;
     let is_snapshot = |image: &&Image| snapshot::of_image(state, image.id).is_some();
     let own_images = || image::of_project(state, project);
+    // These are the files that the project needs, and that no billed image pays for.
     let used = index
         .uses
         .range((project, ImageId(0))..=(project, ImageId(u64::MAX)));
@@ -155,6 +157,7 @@ pub fn files(state: &State, project: ProjectId) -> BTreeMap<Digest, u64> {
     let needed = images.flat_map(Image::blobs).chain(sources);
     let unpaid = needed.filter(|file| !index.is_paid(file.sha256));
     let mut kept: BTreeMap<_, _> = unpaid.map(|file| (file.sha256, file.size_bytes)).collect();
+    // The project pays for some of them already, as files of its snapshots and backups.
     if !kept.is_empty() {
         let snapshots = own_images().filter(is_snapshot).flat_map(Image::own_blobs);
         let backups = backup::of_project(state, project).flat_map(Backup::blobs);
@@ -206,7 +209,10 @@ pub(crate) fn settle(state: &mut State) {
     let mut touched = BTreeSet::new();
     for (id, project) in std::mem::take(&mut state.derived.files.changed) {
         let image = state.images.get(&id);
-        if !image.is_some_and(|image| image.is_billed() && image.spec.layer.is_none()) {
+        // A billed image without a layer pays for all of its files, so its use adds no kept file.
+        let pays_for_all =
+            image.is_some_and(|image| image.is_billed() && image.spec.layer.is_none());
+        if !pays_for_all {
             touched.insert(project);
         }
         if image.is_some_and(|image| image.deleted)

@@ -117,6 +117,7 @@ impl Target {
     }
 }
 
+/// Returns the project's resource of this kind whose id has the number `id`.
 pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Target, Refusal> {
     use resource::owned;
     Ok(match kind {
@@ -146,6 +147,7 @@ pub fn find(state: &State, project: ProjectId, kind: Kind, id: u64) -> Result<Ta
         Kind::Network | Kind::NetworkAcl => {
             Target::from_record(network::find(state, project, NetworkId(id))?)
         }
+        // A network's first subnet has no record, and its id has the network's number.
         Kind::Subnet => match network::find(state, project, NetworkId(id)) {
             Ok(network) if !network.without_subnet => Target {
                 id: subnet::first_id(network.id).to_string(),
@@ -214,17 +216,7 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
     if labels == before {
         return Ok(Outcome::Made(id));
     }
-    let subject = match kind {
-        Kind::Instance => Some(Subject::Instance(InstanceId(id))),
-        Kind::Image => Some(Subject::Image(ImageId(id))),
-        Kind::Snapshot => Some(Subject::Snapshot(SnapshotId(id))),
-        Kind::Volume => Some(Subject::Volume(VolumeId(id))),
-        Kind::Backup => Some(Subject::Backup(BackupId(id))),
-        Kind::ExposedPort => Some(Subject::ExposedPort(ExposedPortId(id))),
-        Kind::Address => Some(Subject::Address(AddressId(id))),
-        _ => None,
-    };
-    if let Some(subject) = subject {
+    if let Some(subject) = billed_subject(kind, id) {
         // This is the last check that can fail, and the first change of the state.
         history::keep(state, project, subject, before)?;
     }
@@ -245,6 +237,20 @@ pub(crate) fn set(state: &mut State, command: &SetLabels) -> Result<Outcome, Ref
         touch(state, project, kind, id);
     }
     Ok(Outcome::Made(id))
+}
+
+/// Returns the resource as a subject of the ledger, or `None` if its kind is not billed.
+fn billed_subject(kind: Kind, id: u64) -> Option<Subject> {
+    match kind {
+        Kind::Instance => Some(Subject::Instance(InstanceId(id))),
+        Kind::Image => Some(Subject::Image(ImageId(id))),
+        Kind::Snapshot => Some(Subject::Snapshot(SnapshotId(id))),
+        Kind::Volume => Some(Subject::Volume(VolumeId(id))),
+        Kind::Backup => Some(Subject::Backup(BackupId(id))),
+        Kind::ExposedPort => Some(Subject::ExposedPort(ExposedPortId(id))),
+        Kind::Address => Some(Subject::Address(AddressId(id))),
+        _ => None,
+    }
 }
 
 /// Gives the resource a new revision, so that watchers and conditional edits see the change.

@@ -71,6 +71,7 @@ pub enum Change {
     Delete,
 }
 
+/// Returns the versions of the project's templates, from the template `id` on.
 fn versions_from(
     state: &State,
     project: ProjectId,
@@ -93,6 +94,7 @@ pub fn versions(
 
 /// Returns the project's templates in id order.
 pub fn of_project(state: &State, project: ProjectId) -> impl Iterator<Item = &LaunchTemplate> {
+    // Templates have no index by project, but each has exactly one default version.
     versions_from(state, project, LaunchTemplateId(0)).filter_map(|version| {
         state
             .launch_templates
@@ -149,6 +151,7 @@ pub(crate) fn change(
     state.atomically(|state| store(state, template, add, &remove))
 }
 
+/// Removes and adds versions, and stores the template if its default version still exists.
 fn store(
     state: &mut State,
     mut template: LaunchTemplate,

@@ -74,12 +74,12 @@ pub fn subjects(state: &State, project: ProjectId) -> impl Iterator<Item = Subje
 
 /// Returns the projects that have rows in memory, in id order from `first` on.
 pub fn projects(state: &State, first: ProjectId) -> impl Iterator<Item = ProjectId> {
-    let from = |first| {
+    let first_project_from = |first| {
         let mut billed = state.derived.billed.range((first, Subject::FIRST)..);
         billed.next().map(|(project, _)| *project)
     };
-    std::iter::successors(from(first), move |last: &ProjectId| {
-        from(ProjectId(last.0.checked_add(1)?))
+    std::iter::successors(first_project_from(first), move |last: &ProjectId| {
+        first_project_from(ProjectId(last.0.checked_add(1)?))
     })
 }
 
@@ -245,8 +245,8 @@ impl<'a> Ledger<'a> {
             .derived
             .billed
             .range((self.project, first_subject)..);
-        let own = billed.take_while(move |(owner, _)| *owner == self.project);
-        own.flat_map(move |&(_, subject)| {
+        let of_project = billed.take_while(move |(owner, _)| *owner == self.project);
+        of_project.flat_map(move |&(_, subject)| {
             let runs = self.state.usage.range_from(first.max((subject, 0)));
             let runs = runs.take_while(move |run| run.subject == subject);
             runs.filter(move |run| Some(run.key()) > key)
@@ -270,9 +270,9 @@ impl<'a> Ledger<'a> {
             rows.descriptions.get(position.ok()?)
         };
         existing(self.state, key).or_else(|| {
-            let kept = self.state.descriptions.get(&key);
-            let kept = kept.or_else(|| self.archived.iter().rev().find_map(archived))?;
-            Some((&kept.name, &kept.labels))
+            let live = self.state.descriptions.get(&key);
+            let description = live.or_else(|| self.archived.iter().rev().find_map(archived))?;
+            Some((&description.name, &description.labels))
         })
     }
 
@@ -313,10 +313,11 @@ impl<'a> Ledger<'a> {
         if month >= books::first_uninvoiced(self.state, self.project) {
             return finish(self.state, self.project, month, meter);
         }
-        let first = self
+        // An invoiced month no longer has a budget record, so its invoice shows what was waived.
+        let original_invoice = self
             .invoices()
             .find(|invoice| invoice.document.month == month);
-        let mut lines = first
+        let mut lines = original_invoice
             .into_iter()
             .flat_map(|invoice| &invoice.document.lines);
         let line = lines.find(|line| line.item.charge == Charge::SpendingLimit);

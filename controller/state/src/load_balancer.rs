@@ -179,6 +179,7 @@ pub fn targets(state: &State, balancer: &LoadBalancer) -> Vec<TargetView> {
         .collect()
 }
 
+/// Returns a target's state. Draining overrides an obstacle, which overrides the health check.
 fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> TargetView {
     let verdict = state.target_health.get(&(balancer.id, instance.id));
     let healthy = verdict.is_some_and(|verdict| verdict.healthy);
@@ -193,7 +194,7 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     } else {
         None
     };
-    let (word, reason) = match (draining, &obstacle, verdict) {
+    let (target_state, reason) = match (draining, &obstacle, verdict) {
         (true, _, _) => ("draining", String::new()),
         (false, Some(why), _) => ("unhealthy", why.clone()),
         (false, None, None) => ("unknown", "no health check result yet".to_owned()),
@@ -202,7 +203,7 @@ fn target(state: &State, balancer: &LoadBalancer, instance: &Instance) -> Target
     };
     TargetView {
         instance: instance.id,
-        state: word,
+        state: target_state,
         takes_new: healthy && obstacle.is_none() && !draining,
         reason,
     }

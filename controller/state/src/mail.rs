@@ -205,7 +205,7 @@ pub(crate) fn queue(state: &mut State, project: Option<ProjectId>, topic: Topic)
     });
     // A delivered message's number is not used again, as no entry uses up its numbers.
     let number = after_last.max(state.index * NUMBERS_PER_ENTRY);
-    // Anyone can ask for resets, which must not displace other people's links.
+    // Anyone can ask for resets, so an equal link is queued once, and no link is ever dropped.
     let is_link = |mail: &Mail| {
         mail.due_at.is_some() && matches!(mail.topic, Topic::Reset(_) | Topic::Invitation(_))
     };
@@ -265,6 +265,7 @@ pub fn due_reminder(state: &State, invoice: &Invoice) -> Option<u32> {
 pub fn may_warn(state: &State, project: ProjectId) -> bool {
     let account = state.accounts.get(&project);
     let warned_at = account.and_then(|account| account.warned_at);
+    // No warning is sent once today's notices have reached their limit.
     let notices = account.and_then(|account| account.notices);
     is_on(state)
         && notices != Some((state.time.into(), NOTICES_PER_DAY_MAX))

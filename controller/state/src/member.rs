@@ -212,13 +212,13 @@ fn check_quorum(state: &State, command: &RemoveMember) -> Result<(), Refusal> {
     }
     // Other voters may be removed already.
     let stays = |voter: &&u64| **voter != id && !is_removed(state, **voter);
-    let rest = command.voters.iter().filter(stays);
-    let silent: Vec<String> = rest
+    let remaining_voters = command.voters.iter().filter(stays);
+    let silent: Vec<String> = remaining_voters
         .clone()
         .filter(|voter| command.silent.contains(voter))
         .map(u64::to_string)
         .collect();
-    let count = rest.count();
+    let count = remaining_voters.count();
     let answering = count - silent.len();
     let quorum = count / 2 + 1;
     if answering >= quorum && count > 0 {

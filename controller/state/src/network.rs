@@ -327,8 +327,10 @@ pub(crate) fn create_with_any_range(
         let rule = "required without a subnet; attach a gateway and add a route afterwards";
         return Err(Refusal::invalid("isolated", rule));
     }
-    let is_group = command.without_subnet && security_group::has_digits(state, command.id.0);
-    if !id_is_free(state, command.id.0) || is_group {
+    // A network without a subnet also gets a security group whose id has the same number.
+    let is_group_id_taken =
+        command.without_subnet && security_group::has_digits(state, command.id.0);
+    if !id_is_free(state, command.id.0) || is_group_id_taken {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
     resource::check_room(
@@ -371,7 +373,8 @@ pub(crate) fn set_gateway(
     attached: bool,
 ) -> Result<Outcome, Refusal> {
     let network = find(state, project, id)?.clone();
-    if network.isolated == attached {
+    let is_attached = !network.isolated;
+    if is_attached != attached {
         gateway::follow(state, &network, attached);
         set_isolated(state, network, !attached);
     }
@@ -402,7 +405,7 @@ pub(crate) fn delete(
     Ok(Outcome::Done)
 }
 
-/// Removes a network and what it has of its own.
+/// Removes a network with its subnets, gateway, route tables, security groups and labels.
 pub(crate) fn forget(state: &mut State, project: ProjectId, id: NetworkId) {
     if let Some(network) = state.networks.get(&id).cloned() {
         uplink::external::forget_network(state, id);

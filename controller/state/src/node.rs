@@ -173,32 +173,32 @@ pub struct NodeUse {
 impl NodeUse {
     /// The sum or the difference. It saturates, because a damaged snapshot must end in an error.
     pub(crate) fn with(self, other: Self, is_added: bool) -> Self {
-        let small = if is_added {
+        let combine_u32 = if is_added {
             u32::saturating_add
         } else {
             u32::saturating_sub
         };
-        let large = if is_added {
+        let combine_u64 = if is_added {
             u64::saturating_add
         } else {
             u64::saturating_sub
         };
         Self {
-            instances: small(self.instances, other.instances),
-            vcpus: small(self.vcpus, other.vcpus),
-            memory: Mib(large(self.memory.0, other.memory.0)),
-            disk: Mib(large(self.disk.0, other.disk.0)),
-            evictions: small(self.evictions, other.evictions),
+            instances: combine_u32(self.instances, other.instances),
+            vcpus: combine_u32(self.vcpus, other.vcpus),
+            memory: Mib(combine_u64(self.memory.0, other.memory.0)),
+            disk: Mib(combine_u64(self.disk.0, other.disk.0)),
+            evictions: combine_u32(self.evictions, other.evictions),
         }
     }
 
     pub(crate) fn of_instance(instance: &Instance) -> Self {
-        let kept = instance.reserved();
+        let reserved = instance.reserved();
         Self {
             instances: 1,
-            vcpus: kept.vcpus,
-            memory: kept.memory,
-            disk: kept.disk,
+            vcpus: reserved.vcpus,
+            memory: reserved.memory,
+            disk: reserved.disk,
             evictions: 0,
         }
     }
@@ -270,10 +270,6 @@ impl Node {
 
     /// Returns why these sizes do not fit on top of what is used; `None` when they do.
     pub fn misfit(&self, used: &NodeUse, vcpus: u32, memory: Mib, disk: Mib) -> Option<String> {
-        let lack = |what: &str, want: u64, used: u64, total: u64| {
-            let free = total.saturating_sub(used);
-            (want > free).then(|| format!("{what}: needs {want}, {free} of {total} free"))
-        };
         if !self.reachable {
             return Some("its agent does not answer".to_owned());
         }
@@ -284,31 +280,35 @@ impl Node {
             let count = used.evictions;
             return Some(format!("it must first clean up {count} evicted instances"));
         }
-        lack(
-            "vcpus",
-            vcpus.into(),
-            used.vcpus.into(),
-            self.vcpus_promised_max(),
-        )
-        .or_else(|| {
-            lack(
+        let resources = [
+            (
+                "vcpus",
+                u64::from(vcpus),
+                u64::from(used.vcpus),
+                self.vcpus_promised_max(),
+            ),
+            (
                 "memory MiB",
                 memory.0,
                 used.memory.0,
                 self.memory_promised_max().0,
-            )
-        })
-        .or_else(|| lack("disk MiB", disk.0, used.disk.0, self.disk_promised_max().0))
+            ),
+            ("disk MiB", disk.0, used.disk.0, self.disk_promised_max().0),
+        ];
+        resources
+            .into_iter()
+            .find_map(|(resource, needed, reserved, total)| {
+                let free = total.saturating_sub(reserved);
+                (needed > free)
+                    .then(|| format!("{resource}: needs {needed}, {free} of {total} free"))
+            })
     }
 }
 
 pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, Refusal> {
     let others = state.hosts().filter(|node| node.facts.id != facts.id);
     resource::check_name(others, &facts.name)?;
-    label::check_node(&facts.labels).map_err(|rule| Refusal::Invalid {
-        field: "labels".to_owned(),
-        rule,
-    })?;
+    label::check_node(&facts.labels).map_err(|rule| Refusal::invalid("labels", rule))?;
     let mut node = match state.nodes.get(&facts.id) {
         // A stale handshake from an agent that has restarted since.
         Some(existing) if existing.facts.agent_epoch > facts.agent_epoch => {
@@ -317,7 +317,7 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
         // Keep `last_seen`: guests that are found dead after a restart were last seen running by
         // the previous agent.
         Some(existing) => existing.clone(),
-        None => new(state, facts)?,
+        None => new_node(state, facts)?,
     };
     if node.trust.gone {
         let why = "it was removed permanently; join it again as a new host".to_owned();
@@ -347,7 +347,7 @@ pub(crate) fn register(state: &mut State, facts: &NodeFacts) -> Result<Outcome, 
     Ok(Outcome::Done)
 }
 
-fn new(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
+fn new_node(state: &State, facts: &NodeFacts) -> Result<Node, Refusal> {
     resource::check_room("nodes", state.nodes.len(), NODES_MAX)?;
     // Its overlay claims are not checked yet.
     Ok(Node::new(overlay::without(facts.clone()), state.time))
@@ -384,8 +384,8 @@ pub(crate) fn bounded_unknown(unknown: &[String]) -> Vec<String> {
 /// Clears `oversold` if the host fits again, after a reservation has shrunk or ended.
 pub(crate) fn settle(state: &mut State, id: NodeId) {
     let used = state.node_use(id);
-    let settled = |node: &Node| node.oversold && !node.exceeded_by(&used);
-    if state.nodes.get(&id).is_some_and(settled) {
+    let fits_again = |node: &Node| node.oversold && !node.exceeded_by(&used);
+    if state.nodes.get(&id).is_some_and(fits_again) {
         let index = state.index;
         state.nodes.update(&id, |node| {
             node.oversold = false;
@@ -395,7 +395,7 @@ pub(crate) fn settle(state: &mut State, id: NodeId) {
     }
 }
 
-/// Recomputes `oversold` after reservations were converted, which [`settle`] saw one by one.
+/// Sets or clears `oversold`, whereas [`settle`] only clears it.
 pub(crate) fn review(state: &mut State, id: NodeId) {
     let used = state.node_use(id);
     let index = state.index;
@@ -417,10 +417,10 @@ pub(crate) fn set_reachable(
 ) -> Result<Outcome, Refusal> {
     let index = state.index;
     let time = state.time;
-    let mut changed = None;
+    let mut name_if_changed = None;
     let exists = state.nodes.update(&command.node, |node| {
         if node.reachable != command.reachable {
-            changed = Some(node.facts.name.to_string());
+            name_if_changed = Some(node.facts.name.to_string());
         }
         node.update_reachability(command.reachable, time);
         node.prove(command.last_seen.min(time));
@@ -429,16 +429,16 @@ pub(crate) fn set_reachable(
     if !exists {
         return Err(resource::absent::<Node>(&command.node));
     }
-    if let Some(name) = changed {
+    if let Some(name) = name_if_changed {
         state.placement_revision = index;
-        let word = if command.reachable {
+        let reason = if command.reachable {
             Reason::NodeReachable
         } else {
             Reason::NodeUnreachable
         };
         network::touch_targets(state, command.node);
         crate::uplink::follow_hosts(state);
-        event::note_node(state, command.node.to_string(), name, word);
+        event::note_node(state, command.node.to_string(), name, reason);
     }
     if !command.reachable {
         crate::overrun::lose_host(state, command.node);
@@ -478,10 +478,7 @@ pub(crate) fn set_labels(state: &mut State, command: &SetNodeLabels) -> Result<O
         labels.remove(key);
     }
     labels.extend(command.set.clone());
-    label::check_node(&labels).map_err(|rule| Refusal::Invalid {
-        field: "labels".to_owned(),
-        rule,
-    })?;
+    label::check_node(&labels).map_err(|rule| Refusal::invalid("labels", rule))?;
     node.operator_labels = Some(labels);
     node.revision = state.index;
     state.nodes.put(node);

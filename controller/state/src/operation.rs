@@ -163,6 +163,7 @@ impl Operation {
         format!("is being moved; wait, or run `cloudctl operation cancel {id}`")
     }
 
+    /// Returns whether it is running, or is a move that a host still has to finish or clean up.
     fn is_open(&self) -> bool {
         self.is_running()
             || self
@@ -201,10 +202,10 @@ pub fn running(state: &State) -> impl Iterator<Item = &Operation> {
 
 pub(crate) fn check_new(state: &State, project: ProjectId, id: OperationId) -> Result<(), Refusal> {
     resource::check_id::<Operation>(state, &id)?;
-    let own =
+    let of_tenant =
         running(state).filter(|operation| operation.project == project && !operation.by_operator);
     let limit_name = "running operations in a project";
-    resource::check_room(limit_name, own.count(), OPERATIONS_PER_PROJECT_MAX)
+    resource::check_room(limit_name, of_tenant.count(), OPERATIONS_PER_PROJECT_MAX)
 }
 
 /// Stores an operation and updates the indexes. All changes to operations go through here.
@@ -221,6 +222,7 @@ pub(crate) fn store(state: &mut State, mut operation: Operation) {
         // Its hosts learn the target's WireGuard key now, which shortens the downtime.
         crate::network::touch(state, network);
     }
+    // The hosts of a move that has begun receive each change of its work.
     let is_changed = before.is_none_or(|before| before.work != operation.work);
     if let Some(work) = operation
         .as_move()
@@ -294,7 +296,7 @@ pub(crate) fn fail(
     problem: String,
 ) -> Result<Outcome, Refusal> {
     let operation = resource::get::<Operation>(state, &id)?.clone();
-    // A leader's verdict about a queued move may arrive after the move has begun.
+    // A leader's decision to fail a queued move may arrive after the move has begun.
     if operation.is_running()
         && operation
             .as_move()
@@ -326,6 +328,7 @@ pub(crate) fn advance(state: &mut State) {
             abort(state, operation.clone(), Status::Failed, problem);
         }
     }
+    // The ended operations are dropped oldest first.
     while let Some((at, id)) = state.derived.storage.closed_operations.get_min().copied() {
         let closed = &mut state.derived.storage.closed_operations;
         if closed.len() <= KEPT_MAX && state.time.since_ms(at) < KEPT_MS {

@@ -8,6 +8,7 @@ use crate::event::Note;
 use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 
+/// The difference between the numbers of certificates that were issued one second apart.
 const SECOND: u64 = 1 << 32;
 
 /// The certificates that are revoked.
@@ -61,6 +62,7 @@ pub(crate) fn revoke(
             rule: "it was revoked meanwhile".to_owned(),
         });
     }
+    // This covers every certificate that was issued up to the end of the current second.
     let below = next_number(state, 0).saturating_add(SECOND);
     if let Some(cluster) = &mut state.cluster {
         let except = command.except;

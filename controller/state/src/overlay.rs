@@ -46,7 +46,8 @@ pub(crate) fn without(facts: NodeFacts) -> NodeFacts {
 
 /// Updates the claims and notifies other hosts. Call it before a host's facts change.
 pub(crate) fn settle(state: &mut State, before: &NodeFacts, after: &NodeFacts) {
-    let (old, new): (Vec<Claim>, Vec<Claim>) = (claims(before).collect(), claims(after).collect());
+    let old: Vec<Claim> = claims(before).collect();
+    let new: Vec<Claim> = claims(after).collect();
     if old == new {
         return;
     }
@@ -60,14 +61,19 @@ pub(crate) fn settle(state: &mut State, before: &NodeFacts, after: &NodeFacts) {
 }
 
 /// Records an event, because an operator must resolve conflicting claims.
-pub(crate) fn note_conflict(state: &mut State, said: &NodeFacts, believed: &NodeFacts) {
-    if said.overlay_address == believed.overlay_address {
+pub(crate) fn note_conflict(state: &mut State, reported: &NodeFacts, accepted: &NodeFacts) {
+    if reported.overlay_address == accepted.overlay_address {
         return;
     }
-    if let Some(holder) = holder(state, said) {
+    if let Some(holder) = holder(state, reported) {
         let holder = &holder.facts.name.to_string();
         let detail = Reason::OverlayConflict { holder };
-        event::note_node(state, said.id.to_string(), said.name.to_string(), detail);
+        event::note_node(
+            state,
+            reported.id.to_string(),
+            reported.name.to_string(),
+            detail,
+        );
     }
 }
 

@@ -46,6 +46,7 @@ fn follows_reports(state: &State, instance: &Instance) -> bool {
         && node.is_some_and(|node| node.reachable && !node.trust.gone)
 }
 
+/// Starts an overrun or renews its deadline. An existing one keeps its instance type.
 fn extend(state: &mut State, instance: &Instance, duration_ms: u64) {
     let resource = state
         .overruns
@@ -86,13 +87,14 @@ pub(crate) fn observe(state: &mut State, instance: &mut Instance, observed: &Obs
     if !follows_reports(state, instance) {
         return;
     }
+    // If a guest is executing, it is billed for up to this long from now.
     let duration_ms = match (observed.state, observed.stage) {
         (Is::Starting, Stage::Continued) => RESUME_MS,
         (Is::Running | Is::Stopping, Stage::Running | Stage::Continued) => STOP_GRACE_MS,
-        (Is::Stopping, Stage::Paused) => return see_no_guest(state, instance, observed),
+        (Is::Stopping, Stage::Paused) => return observe_no_guest(state, instance, observed),
         // An agent of 0.2.0 does not say whether a guest that it stops still executes.
         (Is::Stopping | Is::Deleting, _) | (Is::Running, Stage::None | Stage::Boot) => return,
-        _ => return see_no_guest(state, instance, observed),
+        _ => return observe_no_guest(state, instance, observed),
     };
     if instance.desired == DesiredState::Running {
         if observed.state == Is::Starting {
@@ -120,7 +122,8 @@ fn take_type(state: &mut State, instance: &Instance) {
     }
 }
 
-fn see_no_guest(state: &mut State, instance: &Instance, observed: &Observed) {
+/// Ends the run after a report that no guest is executing.
+fn observe_no_guest(state: &mut State, instance: &Instance, observed: &Observed) {
     if observed.found_dead {
         end_unproven(state, instance);
     }
@@ -142,13 +145,13 @@ fn end_unproven(state: &mut State, instance: &Instance) {
 
 /// Ends the overruns that `is_over` selects, and their runs.
 fn end_all(state: &mut State, is_lost: bool, is_over: impl Fn(&Overrun, &Instance) -> bool) {
-    let over = state.overruns.iter().filter_map(|overrun| {
+    let ended = state.overruns.iter().filter_map(|overrun| {
         state
             .instances
             .get(&overrun.instance)
             .filter(|instance| is_over(overrun, instance))
     });
-    for instance in over.cloned().collect::<Vec<_>>() {
+    for instance in ended.cloned().collect::<Vec<_>>() {
         if is_lost {
             end_unproven(state, &instance);
         }

@@ -170,7 +170,7 @@ impl Person {
             (None, _) => {}
             (Some(totp), Some(Code::Step(step))) if step > totp.step => totp.step = step,
             (Some(totp), Some(Code::Recovery(number)))
-                if number < RECOVERY_CODES && totp.spent & 1 << number == 0 =>
+                if number < RECOVERY_CODES && totp.spent & (1 << number) == 0 =>
             {
                 totp.spent |= 1 << number
             }
@@ -213,6 +213,7 @@ fn refused(why: &str) -> Refusal {
     Refusal::LoginRefused(why.to_owned())
 }
 
+/// Returns the cluster time after this duration.
 fn after(state: &State, duration_ms: u64) -> TimestampMs {
     TimestampMs(state.time.0.saturating_add(duration_ms))
 }

@@ -125,7 +125,9 @@ pub(crate) fn change(
             }
             list.entries.retain(|range, _| !remove.contains(range));
             list.entries.extend(add);
-            list.version += u64::from(list != *existing);
+            if list != *existing {
+                list.version += 1;
+            }
             list
         }
         Change::Delete => {
@@ -142,6 +144,7 @@ pub(crate) fn change(
     state.atomically(|state| store(state, list))
 }
 
+/// Stores a list, and checks that the security groups that use it stay within their size limit.
 fn store(state: &mut State, mut list: PrefixList) -> Result<Outcome, Refusal> {
     let project = list.project;
     let id = list.id;
@@ -155,6 +158,7 @@ fn store(state: &mut State, mut list: PrefixList) -> Result<Outcome, Refusal> {
         );
         return Err(Refusal::invalid("entries", rule));
     }
+    // `check_room` makes room for one more, but the list has its new entries already.
     resource::check_room(
         "entries of a prefix list",
         list.entries.len().saturating_sub(1),

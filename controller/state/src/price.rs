@@ -19,6 +19,8 @@ use crate::table::Record;
 
 /// A later start is a typing error, which would block every earlier change.
 const AHEAD_MS_MAX: u64 = 366 * 86_400_000;
+/// A change without a start time follows a version that starts within this time.
+const IMMINENT_MS: u64 = 5_000;
 
 impl Record for PriceVersion {
     type Key = u32;
@@ -77,47 +79,28 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
         book.currency.clone_from(currency);
     }
     check_entries(&command.entries).map_err(refused)?;
-    let is_known = |name: &String| {
-        let awake = name
-            .strip_prefix(RESOURCE_PREFIX)
-            .filter(|_| crate::version::current(state) >= crate::version::SLEEP);
-        billable(state).any(|resource| resource == name)
-            || awake
-                .is_some_and(|type_name| state.instance_types.get(&type_name.to_owned()).is_some())
-            || name == EXPOSED_PORT && crate::version::current(state) >= crate::version::UPLINK
-    };
-    if let Some(name) = command.entries.keys().find(|name| !is_known(name)) {
-        let others = Vec::from_iter(
-            RESOURCES
-                .into_iter()
-                .filter(|resource| is_known(&(*resource).to_owned())),
-        )
-        .join(", ");
-        let rule = format!(
-            "`{name}` is not an instance type, nor one of {others}; `cloudctl type create` adds a \
-             type"
-        );
-        return Err(Refusal::invalid("prices", rule));
-    }
+    check_resource_names(state, &command.entries)?;
     let last = book.versions.last();
     let next_second = TimestampMs((state.time.seconds() + 1).saturating_mul(1000));
-    // A version that was applied within the current second has not started yet.
+    // A version that was applied just now has not started yet, so this one starts a second later.
     let imminent = last.map(|last| last.effective_from.0);
-    let imminent = imminent.filter(|from| (next_second.0..next_second.0 + 5_000).contains(from));
+    let imminent =
+        imminent.filter(|from| (next_second.0..next_second.0 + IMMINENT_MS).contains(from));
     let soonest = imminent.map_or(next_second, |from| TimestampMs(from + 1000));
     let from = command.effective_from.unwrap_or(soonest);
     // A price book that was written for an earlier release does not name these.
     let mut entries = command.entries.clone();
     let is_carried_over = |name: &str| {
-        name == EXPOSED_PORT
-            || name.starts_with(RESOURCE_PREFIX)
-                && crate::version::current(state) >= crate::version::V3
+        let is_sleep_price = name.starts_with(RESOURCE_PREFIX)
+            && crate::version::current(state) >= crate::version::V3;
+        name == EXPOSED_PORT || is_sleep_price
     };
     for (name, price) in last.iter().flat_map(|last| &last.entries) {
         if is_carried_over(name) {
             entries.entry(name.clone()).or_insert(*price);
         }
     }
+    // Prices that equal the newest version's need no new version.
     let is_same = |last: &PriceVersion| {
         (last.minimum_seconds, &last.entries, &last.rules)
             == (command.minimum_seconds, &entries, &command.rules)
@@ -135,6 +118,28 @@ pub fn changed(state: &State, command: &ApplyPrices) -> Result<PriceBook, Refusa
     Ok(book)
 }
 
+/// Refuses a price for something that cannot be metered at the cluster's version.
+fn check_resource_names(state: &State, entries: &BTreeMap<String, u64>) -> Result<(), Refusal> {
+    let cluster_version = crate::version::current(state);
+    let is_type = |name: &str| state.instance_types.get(&name.to_owned()).is_some();
+    let is_known = |name: &str| {
+        let is_sleeping_type = cluster_version >= crate::version::SLEEP
+            && name.strip_prefix(RESOURCE_PREFIX).is_some_and(is_type);
+        let is_exposed_port = cluster_version >= crate::version::UPLINK && name == EXPOSED_PORT;
+        billable(state).any(|resource| resource == name) || is_sleeping_type || is_exposed_port
+    };
+    let Some(name) = entries.keys().find(|name| !is_known(name)) else {
+        return Ok(());
+    };
+    let known_resources = RESOURCES.into_iter().filter(|resource| is_known(resource));
+    let others = Vec::from_iter(known_resources).join(", ");
+    let rule = format!(
+        "`{name}` is not an instance type, nor one of {others}; `cloudctl type create` adds a type"
+    );
+    Err(Refusal::invalid("prices", rule))
+}
+
+/// Refuses an invalid currency, and any change once amounts are recorded in the current one.
 fn check_currency(state: &State, currency: &str) -> Result<(), Refusal> {
     let has_money = |account: &crate::Account| {
         account.budget.is_some() || account.credit != nube_billing::invoice::Credit::default()
@@ -145,14 +150,15 @@ fn check_currency(state: &State, currency: &str) -> Result<(), Refusal> {
             .iter()
             .any(|archive| archive.first_event.is_none())
         || state.accounts.iter().any(has_money);
-    let shown: String = currency.chars().take(20).collect();
-    let shown = shown.escape_debug();
-    let own = &state.prices.currency;
+    let truncated: String = currency.chars().take(20).collect();
+    let escaped = truncated.escape_debug();
+    let current = &state.prices.currency;
     let rule = if !code::is_currency(currency) {
-        format!("`{shown}` is not an ISO 4217 code such as EUR, USD or PLN")
+        format!("`{escaped}` is not an ISO 4217 code such as EUR, USD or PLN")
     } else if is_used {
         format!(
-            "it cannot change to {shown}, because usage or credit is recorded in {own}; keep {own}"
+            "it cannot change to {escaped}, because usage or credit is recorded in {current}; \
+             keep {current}"
         )
     } else {
         return Ok(());
@@ -194,6 +200,7 @@ pub(crate) fn add_resource(state: &mut State, name: &str, price: u64) -> Result<
     Ok(())
 }
 
+/// Replaces the price book, and updates the rows of all versions but the first.
 fn store(state: &mut State, book: PriceBook) {
     for cancelled in state.prices.versions.iter().skip(book.versions.len()) {
         state.price_versions.remove(&cancelled.version);

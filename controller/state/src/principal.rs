@@ -168,11 +168,11 @@ pub(crate) fn set_role(state: &mut State, command: &SetRole) -> Result<Outcome, 
         let principal = state.principals.get(&command.principal);
         principal.is_some_and(|principal| principal.role_at(Some(*project)).is_some())
     };
-    let left = command
+    let left_project = command
         .project
         .filter(|project| command.role.is_none() && had_role(project));
     let outcome = bind(state, command)?;
-    if let Some(project) = left {
+    if let Some(project) = left_project {
         removal::Removal::plan(state, command.principal, project).carry_out(state, project);
     }
     Ok(outcome)
@@ -193,6 +193,7 @@ pub fn admin_addresses(state: &State, scope: Option<ProjectId>) -> Vec<String> {
         .collect()
 }
 
+/// Sets or removes a role. Unlike [`set_role`], it also serves people of an identity provider.
 pub(crate) fn bind(state: &mut State, command: &SetRole) -> Result<Outcome, Refusal> {
     let mut principal = resource::get::<Principal>(state, &command.principal)?.clone();
     if let Some(id) = command.project {
@@ -228,11 +229,11 @@ pub(crate) fn delete(state: &mut State, id: PrincipalId) -> Result<Outcome, Refu
 
 /// Removes the role bindings of a deleted project.
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
-    let bound = |principal: &&Principal| principal.role_at(Some(project)).is_some();
+    let has_role = |principal: &&Principal| principal.role_at(Some(project)).is_some();
     let ids: Vec<PrincipalId> = state
         .principals
         .iter()
-        .filter(bound)
+        .filter(has_role)
         .map(|principal| principal.id)
         .collect();
     let index = state.index;

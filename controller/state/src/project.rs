@@ -390,17 +390,18 @@ pub(crate) fn delete(state: &mut State, id: ProjectId) -> Result<Outcome, Refusa
         })
         .map(|image| image.id)
         .collect();
+    // Any record that counts towards the project prevents its deletion, except for those images.
     let mut tables = state.tables();
-    let left = tables.find_map(|(table_name, table)| {
-        let spare = if table_name == "images" {
+    let first_in_use = tables.find_map(|(table_name, table)| {
+        let spare_count = if table_name == "images" {
             spare.len()
         } else {
             0
         };
-        let count = table.taken(id).records.saturating_sub(spare as u64);
+        let count = table.taken(id).records.saturating_sub(spare_count as u64);
         (count > 0).then(|| (table_name.replace('_', " "), count))
     });
-    if let Some((what, count)) = left {
+    if let Some((what, count)) = first_in_use {
         return Err(Refusal::NotEmpty {
             kind: Kind::Project,
             name: project.name,

@@ -87,6 +87,7 @@ impl Reason<'_> {
 
 /// The value of each `{placeholder}`, if the text matches the template.
 fn fields<'a>(template: &str, text: &'a str) -> Option<Vec<&'a str>> {
+    // Between the braces, the template alternates between literal text and placeholder names.
     let mut literals = template.split(['{', '}']).step_by(2).peekable();
     let mut rest = text.strip_prefix(literals.next()?)?;
     let mut fields = Vec::new();

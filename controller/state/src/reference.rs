@@ -110,8 +110,8 @@ pub(crate) fn check_unused<'a>(
     if is_disk && version::current(state) < version::CONTINUITY {
         return Ok(());
     }
-    // Other projects that use an image pay for it from then on.
-    let counts_others = version::current(state) < version::ACCOUNTING;
+    // From cluster version 2, other projects cannot block the delete of an image, but pay for it.
+    let others_block = version::current(state) < version::ACCOUNTING;
     let mut tables: Vec<_> = state.tables().collect();
     tables.sort_by_key(|(name, _)| {
         USERS_FIRST
@@ -119,38 +119,43 @@ pub(crate) fn check_unused<'a>(
             .position(|first| first == name)
             .unwrap_or(usize::MAX)
     });
-    for (users, table) in tables {
-        let mut own = Vec::new();
-        let mut foreign = 0;
+    for (table_name, table) in tables {
+        let mut own_users = Vec::new();
+        let mut foreign_count = 0;
         for (referrer, on_delete) in table.users(deleted.target) {
             match referrer.project == Some(deleted.project) {
-                true => own.push(referrer.name),
-                false => foreign += u64::from(on_delete == OnDelete::Blocks),
+                true => own_users.push(referrer.name),
+                false => foreign_count += u64::from(on_delete == OnDelete::Blocks),
             }
         }
-        if !own.is_empty() || foreign > 0 && counts_others {
-            return Err(refusal(&deleted, users, own, foreign));
+        if !own_users.is_empty() || (foreign_count > 0 && others_block) {
+            return Err(refusal(&deleted, table_name, own_users, foreign_count));
         }
     }
     Ok(())
 }
 
 /// Builds the refusal. Its variants are those of earlier releases, as clients match their codes.
-fn refusal(deleted: &Deleted<'_>, table: &str, own: Vec<String>, foreign: u64) -> Refusal {
+fn refusal(
+    deleted: &Deleted<'_>,
+    table: &str,
+    own_users: Vec<String>,
+    foreign_count: u64,
+) -> Refusal {
     let (kind, _) = deleted.target;
     let name = deleted.name.clone();
-    let count = own.len() as u64;
-    let why = match (kind, table, own.first()) {
+    let count = own_users.len() as u64;
+    let why = match (kind, table, own_users.first()) {
         (_, "operations", Some(id)) => format!(
             "is being backed up; run `cloudctl operation wait {id}` or `cloudctl operation \
              cancel {id}` first"
         ),
         (Kind::Image, "instances", None) => {
-            let count = foreign;
+            let count = foreign_count;
             return Refusal::UsedElsewhere { kind, name, count };
         }
         (Kind::Image, "instances", Some(_)) => {
-            let users = Some(listed(own));
+            let users = Some(listed(own_users));
             return Refusal::InUse {
                 kind,
                 name,
@@ -159,13 +164,13 @@ fn refusal(deleted: &Deleted<'_>, table: &str, own: Vec<String>, foreign: u64) -
             };
         }
         (Kind::Image, "volumes" | "backups", None) => {
-            format!("is needed to boot {foreign} {table} of other projects")
+            format!("is needed to boot {foreign_count} {table} of other projects")
         }
         (Kind::Image, "volumes" | "backups", Some(_)) => {
-            let names = listed(own);
+            let names = listed(own_users);
             format!("is needed to boot these {table}: {names}; delete them first")
         }
-        _ => return not_empty(kind, name, &table.replace('_', " "), own),
+        _ => return not_empty(kind, name, &table.replace('_', " "), own_users),
     };
     Refusal::Conflict { kind, name, why }
 }
@@ -185,6 +190,7 @@ pub(crate) fn not_empty(kind: Kind, name: Name, users: &str, names: Vec<String>)
     }
 }
 
+/// Returns the first few names in order and quoted, followed by the number of the others.
 fn listed(mut names: Vec<String>) -> String {
     names.sort();
     let named = names.iter().take(NAMED_MAX).map(|name| format!("`{name}`"));

@@ -53,6 +53,7 @@ pub(crate) fn note(state: &mut State, project: ProjectId, files: Files, size_byt
         .map(|released| released.bytes.clone())
         .unwrap_or_default();
     bytes.retain(|(_, until), _| state.time < *until);
+    // Rounding up to a whole minute bounds the number of entries.
     let minute_start_ms = state.time.0 / MINUTE_MS * MINUTE_MS;
     let until = TimestampMs(minute_start_ms.saturating_add(WAIT_MS + MINUTE_MS));
     let sum = bytes.entry((files, until)).or_default();

@@ -72,6 +72,8 @@ pub(crate) fn expire(state: &mut State) {
     };
     let is_old = &is_old;
     let rings = &state.derived.request_rings;
+    // Each project's requests are in the order of their age, so the scan stops at the first young
+    // one.
     let old = rings.oldest().flat_map(|(project, first, _)| {
         let requests = rings.from(project, *first);
         let requests = requests.map(move |(index, id)| (*project, *index, *id));

@@ -121,12 +121,13 @@ impl RouteTable {
     }
 }
 
+/// Returns the project's tables that have a record, which an unchanged main table lacks.
 fn recorded(state: &State, project: ProjectId) -> impl Iterator<Item = &RouteTable> {
     let tables = state.route_tables.range_from((project, RouteTableId(0)));
     tables.take_while(move |table| table.project == project)
 }
 
-fn main(state: &State, network: &Network) -> RouteTable {
+fn main_table(state: &State, network: &Network) -> RouteTable {
     let project = network.project;
     let id = RouteTableId(network.id.0);
     let unchanged = || RouteTable {
@@ -154,7 +155,7 @@ pub(crate) fn further<'a>(
 
 /// Returns the project's tables in id order.
 pub fn of_project(state: &State, project: ProjectId) -> Vec<RouteTable> {
-    let mains = network::of_project(state, project).map(|network| main(state, network));
+    let mains = network::of_project(state, project).map(|network| main_table(state, network));
     let others = recorded(state, project)
         .filter(|table| !table.is_main())
         .cloned();
@@ -165,13 +166,15 @@ pub fn of_project(state: &State, project: ProjectId) -> Vec<RouteTable> {
 
 /// Returns the table that applies to a subnet.
 pub fn of_subnet(state: &State, network: &Network, subnet: SubnetId) -> RouteTable {
-    let own = further(state, network).find(|table| table.subnets.contains(&subnet));
-    own.cloned().unwrap_or_else(|| main(state, network))
+    let associated = further(state, network).find(|table| table.subnets.contains(&subnet));
+    associated
+        .cloned()
+        .unwrap_or_else(|| main_table(state, network))
 }
 
 pub fn find(state: &State, project: ProjectId, id: RouteTableId) -> Result<RouteTable, Refusal> {
     let table = match network::find(state, project, NetworkId(id.0)) {
-        Ok(network) => Some(main(state, network)),
+        Ok(network) => Some(main_table(state, network)),
         Err(_) => state.route_tables.get(&(project, id)).cloned(),
     };
     table.ok_or_else(|| Refusal::not_found(Kind::RouteTable, id))

@@ -109,6 +109,7 @@ impl Template {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.image.0.to_be_bytes());
         hasher.update(self.instance_type.as_bytes());
+        // The zero byte separates two fields of variable length.
         hasher.update(&[0]);
         hasher.update(&self.user_data_sealed);
         let mut bytes = [0; 8];
@@ -341,13 +342,14 @@ pub fn count(state: &State, group: &ScalingGroup) -> Counts {
     let current = group.template.digest();
     for member in members(state, group.id) {
         counts.outdated += u32::from(member.template != current);
-        *match member.phase {
+        let counter = match member.phase {
             Phase::Starting if plan::is_held(state, member.instance) => &mut counts.unhealthy,
             Phase::Starting | Phase::Warming => &mut counts.starting,
             Phase::Healthy => &mut counts.healthy,
             Phase::Unhealthy => &mut counts.unhealthy,
             Phase::Leaving => &mut counts.leaving,
-        } += 1;
+        };
+        *counter += 1;
     }
     counts
 }
@@ -361,6 +363,7 @@ fn store(state: &mut State, mut group: ScalingGroup) {
         group.obstacle = None;
         group.last_failure.clear();
     }
+    // A change of `retry_at` alone is no new revision.
     let before = state
         .scaling_groups
         .get(&group.id)

@@ -218,9 +218,10 @@ pub fn default_id(project: ProjectId) -> SecurityGroupId {
     SecurityGroupId(project.0)
 }
 
+/// Returns the ids of an instance's groups. An empty list stands for the project's default group.
 pub fn ids_of(instance: &Instance) -> impl Iterator<Item = SecurityGroupId> + '_ {
-    let none = instance.security_groups.is_empty();
-    let default = none.then(|| default_id(instance.project));
+    let has_no_groups = instance.security_groups.is_empty();
+    let default = has_no_groups.then(|| default_id(instance.project));
     default
         .into_iter()
         .chain(instance.security_groups.iter().copied())
@@ -232,7 +233,7 @@ fn any_range(text: &str) -> Peer {
 
 /// Returns rules that allow all IPv4 and IPv6 egress.
 fn all_out(ids: [SecurityRuleId; 2]) -> [SecurityRule; 2] {
-    let out = |id, peer| SecurityRule {
+    let egress_rule = |id, peer| SecurityRule {
         id,
         direction: Direction::Egress,
         protocol: Protocol::Any,
@@ -243,7 +244,10 @@ fn all_out(ids: [SecurityRuleId; 2]) -> [SecurityRule; 2] {
         description: None,
     };
     let [v4, v6] = ids;
-    [out(v4, any_range("0.0.0.0/0")), out(v6, any_range("::/0"))]
+    [
+        egress_rule(v4, any_range("0.0.0.0/0")),
+        egress_rule(v6, any_range("::/0")),
+    ]
 }
 
 /// Returns an unchanged default group, which allows all egress, and ingress from its own members.

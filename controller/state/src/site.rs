@@ -223,6 +223,8 @@ pub(crate) fn update(state: &mut State, settings: Vec<Setting>) -> Result<Outcom
         return Err(Refusal::invalid("url", rule));
     }
     let has_new_server = site.mail != old.mail;
+    // A certificate is dropped with its domain. After a change of the directory, it serves until a
+    // new one is issued.
     if site.acme.is_empty() || site.domain() != old.domain() {
         state.certificate.remove(&0);
     } else if site.acme != old.acme {

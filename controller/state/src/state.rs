@@ -118,10 +118,10 @@ impl Derived {
     pub(crate) fn index_deadlines(&mut self, instance: &Instance, is_present: bool) {
         let id = instance.id;
         let since = Some((instance.state_changed_at, id));
-        let waits = since.filter(|_| instance.state.is_transitional());
-        mark(&mut self.transitional, waits, is_present);
-        let gone = since.filter(|_| !instance.holds_place());
-        mark(&mut self.deleted, gone, is_present);
+        let transitional = since.filter(|_| instance.state.is_transitional());
+        mark(&mut self.transitional, transitional, is_present);
+        let deleted = since.filter(|_| !instance.holds_place());
+        mark(&mut self.deleted, deleted, is_present);
         let expiry = instance.expires_at.zip(Some(id));
         mark(&mut self.expiring, expiry, is_present);
     }

@@ -149,12 +149,12 @@ fn first(network: &Network) -> Option<Subnet> {
 /// Returns the subnet that an address of a network lies in.
 pub fn around(state: &State, network: &Network, address: u32) -> Option<Subnet> {
     let has_address = |subnet: &Subnet| subnet.range.has(Ipv4Addr::from_bits(address));
-    let later = || {
+    let additional = || {
         further(state, network.id)
             .find(|subnet| has_address(subnet))
             .cloned()
     };
-    first(network).filter(has_address).or_else(later)
+    first(network).filter(has_address).or_else(additional)
 }
 
 /// Returns whether the subnet of this address has a route to the network's gateway.

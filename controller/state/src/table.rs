@@ -111,15 +111,15 @@ impl<R: Record> Table<R> {
         let was_blocked = old.as_deref().map(blocked_by).unwrap_or_default();
         self.index_users(&key.plain(), &was_blocked, &blocked);
         if let Some(old) = old {
-            self.subtract(&store_key, &encode(old.as_ref()));
-            self.give_back(old.as_ref());
+            self.subtract_from_digest(&store_key, &encode(old.as_ref()));
+            self.subtract_usage(old.as_ref());
         }
         if let (Some(owner), Some(takes)) = (owner, takes) {
             let taken = self.taken.entry(owner).or_default();
             taken.records += 1;
             taken.used = taken.used.plus(takes);
         }
-        self.add(&store_key, &bytes);
+        self.add_to_digest(&store_key, &bytes);
         self.changes.push(Change {
             key: store_key,
             value: Some(bytes),
@@ -133,8 +133,8 @@ impl<R: Record> Table<R> {
             self.index_users(&key.plain(), &blocked_by(old.as_ref()), &[]);
             let store_key = store_key::<R>(key);
             let bytes = encode(old.as_ref());
-            self.subtract(&store_key, &bytes);
-            self.give_back(old.as_ref());
+            self.subtract_from_digest(&store_key, &bytes);
+            self.subtract_usage(old.as_ref());
             self.changes.push(Change {
                 key: store_key,
                 value: None,
@@ -216,6 +216,8 @@ impl<R: Record> Table<R> {
         })
     }
 
+    /// Updates the index of users for a record whose blocked targets change from `before` to
+    /// `after`.
     fn index_users(&mut self, key: &PlainKey<R>, before: &[Target], after: &[Target]) {
         for target in before.iter().filter(|target| !after.contains(target)) {
             let users = self.users.entry(*target).or_default();
@@ -229,7 +231,7 @@ impl<R: Record> Table<R> {
         }
     }
 
-    fn give_back(&mut self, old: &R) {
+    fn subtract_usage(&mut self, old: &R) {
         let (Some(owner), Some(takes)) = (old.owner(), old.takes()) else {
             return;
         };
@@ -242,13 +244,13 @@ impl<R: Record> Table<R> {
         };
     }
 
-    fn add(&mut self, key: &[u8], value: &[u8]) {
+    fn add_to_digest(&mut self, key: &[u8], value: &[u8]) {
         for (lane, word) in self.digest.iter_mut().zip(record_hash(key, value)) {
             *lane = lane.wrapping_add(word);
         }
     }
 
-    fn subtract(&mut self, key: &[u8], value: &[u8]) {
+    fn subtract_from_digest(&mut self, key: &[u8], value: &[u8]) {
         for (lane, word) in self.digest.iter_mut().zip(record_hash(key, value)) {
             *lane = lane.wrapping_sub(word);
         }
@@ -294,6 +296,7 @@ pub(crate) fn store_key<R: Record>(key: &R::Key) -> Vec<u8> {
     bytes
 }
 
+/// Returns a record's BLAKE3 hash as four numbers, which a table's digest sums separately.
 pub(crate) fn record_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&(key.len() as u64).to_be_bytes());

@@ -123,7 +123,7 @@ pub(crate) fn report(state: &mut State, command: &ReportTraffic) -> Result<Outco
         if had_placement(state, command.node, totals)
             && listed.insert((totals.instance, totals.epoch))
         {
-            note(state, totals, &mut allowance, &mut left);
+            count_totals(state, totals, &mut allowance, &mut left);
         }
     }
     allowance.settle(state);
@@ -136,13 +136,13 @@ fn had_placement(state: &State, node: NodeId, totals: &InstanceTraffic) -> bool 
     let Some(instance) = state.instances.get(&totals.instance) else {
         return false;
     };
-    let left = state.evictions.get(&(totals.instance, node));
+    let eviction = state.evictions.get(&(totals.instance, node));
     (instance.node == node && totals.epoch <= instance.epoch)
-        || left.is_some_and(|left| left.epoch == totals.epoch)
+        || eviction.is_some_and(|eviction| eviction.epoch == totals.epoch)
 }
 
 /// Counts the increase of an instance's totals, as far as the allowance lasts.
-fn note(
+fn count_totals(
     state: &mut State,
     totals: &InstanceTraffic,
     allowance: &mut Allowance,
@@ -182,10 +182,11 @@ fn note(
         return;
     }
     state.traffic_counters.put(counter);
-    enter(state, totals.instance, sent, received);
+    add_to_ledger(state, totals.instance, sent, received);
 }
 
-fn enter(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
+/// Adds traffic to the instance's row for the current day and price version.
+fn add_to_ledger(state: &mut State, id: InstanceId, bytes_out: u64, bytes_in: u64) {
     let Some(project) = state.instances.get(&id).map(|instance| instance.project) else {
         return;
     };

@@ -51,19 +51,20 @@ impl Ceiling {
         self.vcpu_overcommit_percent.get_or_insert(percent);
     }
 
-    fn over(&self, mut facts: NodeFacts) -> NodeFacts {
-        fn least<T: Ord>(reported: T, most: Option<T>) -> T {
-            match most {
-                Some(most) => reported.min(most),
+    /// Returns the facts, lowered to these bounds.
+    fn limit(&self, mut facts: NodeFacts) -> NodeFacts {
+        fn at_most<T: Ord>(reported: T, bound: Option<T>) -> T {
+            match bound {
+                Some(bound) => reported.min(bound),
                 None => reported,
             }
         }
-        facts.vcpus = least(facts.vcpus, self.vcpus);
-        facts.memory = least(facts.memory, self.memory);
-        facts.disk = least(facts.disk, self.disk);
-        facts.isolation = least(facts.isolation, self.isolation);
+        facts.vcpus = at_most(facts.vcpus, self.vcpus);
+        facts.memory = at_most(facts.memory, self.memory);
+        facts.disk = at_most(facts.disk, self.disk);
+        facts.isolation = at_most(facts.isolation, self.isolation);
         let percent = self.vcpu_overcommit_percent;
-        facts.vcpu_overcommit_percent = least(facts.vcpu_overcommit_percent, percent);
+        facts.vcpu_overcommit_percent = at_most(facts.vcpu_overcommit_percent, percent);
         if self.accelerator == Some(Accelerator::Tcg) {
             facts.accelerator = Accelerator::Tcg;
         }
@@ -123,7 +124,7 @@ pub fn believed(state: &State, node: Option<&Node>, facts: NodeFacts) -> NodeFac
         None => facts,
     };
     match node.and_then(|node| node.trust.ceiling.as_ref()) {
-        Some(ceiling) => ceiling.over(facts),
+        Some(ceiling) => ceiling.limit(facts),
         None => facts,
     }
 }
@@ -135,7 +136,8 @@ pub(crate) fn learn(node: &mut Node, facts: &NodeFacts) {
     }
 }
 
-/// The leader registers the host's facts again, because it now believes others.
+/// Replaces the bounds that `new` sets. The facts change only when the leader registers the host
+/// again.
 pub(crate) fn set_ceiling(state: &mut State, id: NodeId, new: Ceiling) -> Result<Outcome, Refusal> {
     let node = state.nodes.get(&id).filter(|node| !node.trust.gone);
     let mut node = node.cloned().ok_or_else(|| resource::absent::<Node>(&id))?;
@@ -167,10 +169,9 @@ pub(crate) fn admit(
     ceiling: &Ceiling,
 ) {
     let existing = state.nodes.get(&id).cloned();
-    let mut node = existing.unwrap_or_else(|| unseen(id, name.clone(), state.time));
+    let mut node = existing.unwrap_or_else(|| unconnected_node(id, name.clone(), state.time));
     if node.trust.installation != installation {
-        // Revoke the previous installation's overlay keys.
-        dismiss_keys(state, &mut node);
+        revoke_overlay_keys(state, &mut node);
     }
     node.trust.installation = installation;
     node.trust.ceiling = Some(ceiling.clone());
@@ -178,15 +179,16 @@ pub(crate) fn admit(
     state.nodes.put(node);
 }
 
-/// Other hosts reject its overlay traffic as soon as they receive this change.
-fn dismiss_keys(state: &mut State, node: &mut Node) {
+/// Removes a host's overlay address and keys. Other hosts reject its overlay traffic as soon as
+/// they receive this change.
+fn revoke_overlay_keys(state: &mut State, node: &mut Node) {
     let without = overlay::without(node.facts.clone());
     overlay::settle(state, &node.facts, &without);
     node.facts = without;
 }
 
-/// A host that was admitted but has not connected yet.
-fn unseen(id: NodeId, name: Name, now: TimestampMs) -> Node {
+/// Returns the record of a host that was admitted but has not connected yet.
+fn unconnected_node(id: NodeId, name: Name, now: TimestampMs) -> Node {
     let facts = NodeFacts {
         id,
         name,
@@ -224,7 +226,7 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
         let why = why.to_owned();
         return Err(Refusal::Fence { node: id, why });
     }
-    dismiss_keys(state, &mut node);
+    revoke_overlay_keys(state, &mut node);
     node.trust.gone = true;
     node.drained = true;
     node.revision = state.index;
@@ -235,17 +237,17 @@ pub(crate) fn remove(state: &mut State, command: &RemoveNode) -> Result<Outcome,
     crate::operation::moves::forget_node(state, id);
     crate::overrun::lose_host(state, id);
     crate::volume::host::forget_node(state, id, last_seen);
-    forget_debts(state, id);
+    drop_evictions(state, id);
     crate::uplink::follow_hosts(state);
-    let left: Vec<Instance> = state.instances_on(id).cloned().collect();
-    for instance in left {
-        set_free(state, instance, &name);
+    let instances: Vec<Instance> = state.instances_on(id).cloned().collect();
+    for instance in instances {
+        settle_stranded(state, instance, &name);
     }
     Ok(Outcome::Done)
 }
 
 /// Drops the host's evictions, which it will never complete.
-fn forget_debts(state: &mut State, node: NodeId) {
+fn drop_evictions(state: &mut State, node: NodeId) {
     let owed = state.evictions.iter().filter(|owed| owed.node == node);
     let owed: Vec<_> = owed.cloned().collect();
     for eviction in owed {
@@ -256,7 +258,9 @@ fn forget_debts(state: &mut State, node: NodeId) {
     crate::node::settle(state, node);
 }
 
-fn set_free(state: &mut State, mut instance: Instance, host: &str) {
+/// Ends what an instance awaits from its removed host. A delete or a replaceable instance's stop is
+/// concluded, and an instance that is not replaceable fails.
+fn settle_stranded(state: &mut State, mut instance: Instance, host: &str) {
     if instance.desired == DesiredState::Deleted {
         instance::lifecycle::conclude_delete(&mut instance, true);
         return instance::store(state, instance);
@@ -315,26 +319,29 @@ pub(crate) struct Allowance {
     node: NodeId,
     /// The allowance is used up to this time.
     used_until: TimestampMs,
+    /// The allowance of each direction.
     bytes: u64,
-    most: u64,
+    /// The bytes granted so far in the busier direction.
+    granted_max: u64,
     /// More was reported than is possible.
     exceeded: bool,
 }
 
 impl Allowance {
     pub(crate) fn for_node(state: &State, node: &Node) -> Self {
-        let first = TimestampMs(node.reachable_since.0.saturating_sub(TRAFFIC_REPORT_MS));
-        let used_until = node.trust.traffic_until.max(first);
+        let earliest = TimestampMs(node.reachable_since.0.saturating_sub(TRAFFIC_REPORT_MS));
+        let used_until = node.trust.traffic_until.max(earliest);
         let passed_ms = state.time.since_ms(used_until);
         Self {
             node: node.facts.id,
             used_until,
             bytes: passed_ms.saturating_mul(LINK_BYTES_PER_MS),
-            most: 0,
+            granted_max: 0,
             exceeded: false,
         }
     }
 
+    /// Returns the bytes that each direction starts with.
     pub(crate) fn direction(&self) -> u64 {
         self.bytes
     }
@@ -343,24 +350,25 @@ impl Allowance {
     pub(crate) fn grant(&mut self, left: &mut u64, growth: u64) -> u64 {
         let granted = growth.min(*left);
         *left -= granted;
-        self.most = self.most.max(self.bytes - *left);
+        self.granted_max = self.granted_max.max(self.bytes - *left);
         self.exceeded |= granted < growth;
         granted
     }
 
-    /// Unused allowance expires, except for one report interval, because hosts may be late.
+    /// Stores how much of the allowance is used, and records an event when a host starts to exceed
+    /// it. Unused allowance expires, except for one report interval, because hosts may be late.
     pub(crate) fn settle(self, state: &mut State) {
-        let used = self.used_until.0 + self.most.div_ceil(LINK_BYTES_PER_MS);
-        let kept = state.time.0.saturating_sub(TRAFFIC_REPORT_MS);
-        let mut began = None;
+        let used = self.used_until.0 + self.granted_max.div_ceil(LINK_BYTES_PER_MS);
+        let earliest = state.time.0.saturating_sub(TRAFFIC_REPORT_MS);
+        let mut name_if_newly_exceeded = None;
         state.nodes.update(&self.node, |node| {
             if self.exceeded && !node.trust.boasts {
-                began = Some(node.facts.name.to_string());
+                name_if_newly_exceeded = Some(node.facts.name.to_string());
             }
             node.trust.boasts = self.exceeded;
-            node.trust.traffic_until = TimestampMs(used.max(kept));
+            node.trust.traffic_until = TimestampMs(used.max(earliest));
         });
-        if let Some(name) = began {
+        if let Some(name) = name_if_newly_exceeded {
             event::note_node(state, self.node.to_string(), name, Reason::TrafficCapped);
         }
     }

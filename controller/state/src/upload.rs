@@ -106,9 +106,12 @@ pub fn stored(state: &State) -> Vec<Blob> {
 /// Refuses another size for a digest that the project already has, which would falsify its usage.
 fn check_size(state: &State, project: &Project, file: &Blob) -> Result<(), Refusal> {
     match owned(state, project.id, &file.sha256) {
-        Some(known) if known.size_bytes != file.size_bytes => Err(Refusal::Invalid {
+        Some(existing) if existing.size_bytes != file.size_bytes => Err(Refusal::Invalid {
             field: "blob.size_bytes".to_owned(),
-            rule: format!("the file with this digest has {} bytes", known.size_bytes),
+            rule: format!(
+                "the file with this digest has {} bytes",
+                existing.size_bytes
+            ),
         }),
         _ => Ok(()),
     }
@@ -121,6 +124,7 @@ pub(crate) fn note_upload(_: &State, command: &NoteUpload) -> Note {
         .detail(format!("sha256 {}", digits.collect::<String>()))
 }
 
+/// Reserves space for a file, or records that it has arrived. Both renew the upload's expiry.
 pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome, Refusal> {
     let mut project = project::find(state, command.project)?.clone();
     if !command.stored {
@@ -129,17 +133,17 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
     let now = state.time;
     project.uploads.retain(|upload| now < upload.until);
     check_size(state, &project, &command.file)?;
-    let same = |upload: &Upload| upload.file.sha256 == command.file.sha256;
-    let at = project.uploads.iter().position(same);
-    let earlier = at.map(|at| project.uploads.remove(at));
+    let has_same_digest = |upload: &Upload| upload.file.sha256 == command.file.sha256;
+    let position = project.uploads.iter().position(has_same_digest);
+    let earlier = position.map(|position| project.uploads.remove(position));
     // A file that an image already has needs no more space.
-    let is_counted = image::of_project(state, project.id)
+    let is_in_image = image::of_project(state, project.id)
         .flat_map(image::Image::blobs)
         .any(|file| *file == command.file);
     let is_reserved = earlier
         .as_ref()
         .is_some_and(|earlier| earlier.file == command.file);
-    if command.stored && !is_counted && !is_reserved {
+    if command.stored && !is_in_image && !is_reserved {
         return Err(Refusal::Invalid {
             field: "blob".to_owned(),
             rule: "its reservation has expired; upload it again".to_owned(),
@@ -151,7 +155,7 @@ pub(crate) fn record(state: &mut State, command: &NoteUpload) -> Result<Outcome,
             limit: UPLOADS_PER_PROJECT_MAX as u64,
         });
     }
-    if !command.stored && !is_counted {
+    if !command.stored && !is_in_image {
         released::check(state, project.id, released::Files::Images)?;
         let mib = |bytes: u64| bytes.div_ceil(1024 * 1024);
         project::check(&[QuotaRow {

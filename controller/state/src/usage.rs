@@ -33,13 +33,16 @@ pub(crate) fn open(state: &mut State, instance: &mut Instance, resource: &str) {
     }
     let mut kind = TransitionKind::Started;
     if instance.is_metered(state) {
+        // An open run goes on, unless it belongs to an overrun that has expired or has another
+        // type.
         let open = newest(state, id.into()).zip(state.overruns.get(&id));
-        let over = open.filter(|(run, overrun)| overrun.until < time || run.resource != resource);
-        let Some((mut run, ended)) =
-            over.map(|(run, overrun)| (run.clone(), overrun.until.min(time)))
-        else {
+        let outdated =
+            open.filter(|(run, overrun)| overrun.until < time || run.resource != resource);
+        let Some((run, overrun)) = outdated else {
             return;
         };
+        let mut run = run.clone();
+        let ended = overrun.until.min(time);
         run.close(ended, index, EndReason::Stopped);
         put(state, run);
         kind = TransitionKind::Restarted { ended };
@@ -67,6 +70,7 @@ pub(crate) fn next_at(
 ) -> Option<UsageInterval> {
     let last = newest(state, subject);
     let free_from = last.map_or(Some(instance.created_at), |run| run.end)?;
+    // A run starts neither before the previous one has ended nor in a sealed month.
     let start = at
         .max(free_from)
         .max(crate::books::sealed_until(state))

@@ -221,9 +221,10 @@ impl Volume {
         }
     }
 
+    /// Returns whether no attach or detach is under way, and its host has applied every change.
     pub fn is_settled(&self) -> bool {
-        let is_moving = self.phase().is_some_and(|phase| phase != Phase::Attached);
-        !is_moving && (self.node.is_none() || self.applied_generation == self.generation)
+        let is_in_transition = self.phase().is_some_and(|phase| phase != Phase::Attached);
+        !is_in_transition && (self.node.is_none() || self.applied_generation == self.generation)
     }
 
     /// Returns since when its instance could start. The fill has its own deadline and gives `None`.
@@ -403,6 +404,7 @@ pub(crate) fn leave(state: &mut State, volume: &Volume, destroy: bool) {
     }
 }
 
+/// Records a host's cleanup, in place of any earlier one for the same volume.
 pub(crate) fn owe(state: &mut State, remnant: Remnant) {
     let node = remnant.node;
     // The new space is counted first, so that the host never seems to have more than it has.

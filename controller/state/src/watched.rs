@@ -108,8 +108,8 @@ pub use crate::tables::Watched;
 
 /// The project whose watch history the change belongs to. `None` when an old event is dropped.
 pub fn owner(change: &Change) -> Option<ProjectId> {
-    let makes_room = change.value.is_none() && change.key.first() == Some(&Event::TABLE);
-    change.owner.filter(|_| !makes_room)
+    let is_dropped_event = change.value.is_none() && change.key.first() == Some(&Event::TABLE);
+    change.owner.filter(|_| !is_dropped_event)
 }
 
 /// The new or removed record of a watchable change, and whether it was removed.

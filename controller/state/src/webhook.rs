@@ -120,7 +120,10 @@ pub struct RecordDelivery {
 
 pub fn of_owner(state: &State, owner: Option<ProjectId>) -> impl Iterator<Item = &Webhook> {
     let webhooks = state.webhooks.range_from((owner, WebhookId(0)));
-    webhooks.take_while(move |webhook| webhook.spec.key.0 == owner)
+    webhooks.take_while(move |webhook| {
+        let (webhook_owner, _) = webhook.spec.key;
+        webhook_owner == owner
+    })
 }
 
 pub fn pending(state: &State, webhook: WebhookKey) -> impl Iterator<Item = &Delivery> {
@@ -130,6 +133,8 @@ pub fn pending(state: &State, webhook: WebhookKey) -> impl Iterator<Item = &Deli
 
 /// Returns one due message for each webhook that has any, the longest overdue first.
 pub fn due(state: &State) -> Vec<&Delivery> {
+    // The table is ordered by webhook, so this jumps from one webhook's first message to the
+    // next's.
     let next_webhook = |delivery: &&Delivery| {
         let last = (ProjectId(u64::MAX), (u64::MAX, u32::MAX));
         state
@@ -155,6 +160,7 @@ pub(crate) fn announce(state: &mut State, project: ProjectId, note: Note, notice
     }
 }
 
+/// Queues a message. A full queue of this webhook and project drops its oldest.
 fn queue(state: &mut State, webhook: WebhookKey, project: ProjectId, notice: Notice) {
     let queued = state.deliveries.range_from((webhook, (project, (0, 0))));
     let queued = queued
@@ -163,6 +169,7 @@ fn queue(state: &mut State, webhook: WebhookKey, project: ProjectId, notice: Not
     if queued.len() >= DELIVERIES_PENDING_MAX {
         state.deliveries.remove(&queued[0]);
     }
+    // The entry's number of events so far tells its messages apart.
     let position = u32::try_from(state.notes.len()).unwrap_or(u32::MAX);
     state.deliveries.put(Delivery {
         key: (webhook, (project, (state.index, position))),
@@ -179,6 +186,7 @@ pub(crate) fn next_attempt(now: TimestampMs, failures: u32) -> Option<TimestampM
     Some(TimestampMs(now.0.saturating_add(seconds * 1000)))
 }
 
+/// Records an attempt. The message is removed after a success, or after the last retry.
 pub(crate) fn record(state: &mut State, command: &RecordDelivery) -> Result<Outcome, Refusal> {
     let Some(mut delivery) = state.deliveries.get(&command.key).cloned() else {
         return Ok(Outcome::Done);
@@ -250,8 +258,8 @@ fn remove(state: &mut State, key: WebhookKey) {
 }
 
 pub(crate) fn forget_project(state: &mut State, project: ProjectId) {
-    let own = of_owner(state, Some(project)).map(Webhook::key);
-    for key in own.collect::<Vec<_>>() {
+    let keys = of_owner(state, Some(project)).map(Webhook::key);
+    for key in keys.collect::<Vec<_>>() {
         remove(state, key);
     }
 }

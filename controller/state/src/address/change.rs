@@ -42,12 +42,12 @@ fn store(state: &mut State, mut address: Address) {
     }
     state.derived.network.note_address(&address);
     for target in targets.into_iter().flatten() {
-        touch(state, target);
+        notify_target_network(state, target);
     }
     state.addresses.put(address);
 }
 
-fn touch(state: &mut State, target: AddressTarget) {
+fn notify_target_network(state: &mut State, target: AddressTarget) {
     match (network_of(state, target), target) {
         (Some(network), AddressTarget::Instance(id)) => network::touch_port(state, network, id),
         (Some(network), AddressTarget::LoadBalancer(_)) => network::touch(state, network),
@@ -70,16 +70,18 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
     project::check_one_more(state, project, "addresses", count, |quota| {
         quota.addresses_max()
     })?;
-    let (base, number) = pool::next_free(state).ok_or(Refusal::NoElasticAddress)?;
-    state.released_addresses.remove(&(network::PUBLIC, number));
-    state.address_pools.update(&base, |pool| {
-        pool.next_offset = (number - base).wrapping_add(1);
+    let (pool_start, address_bits) = pool::next_free(state).ok_or(Refusal::NoElasticAddress)?;
+    state
+        .released_addresses
+        .remove(&(network::PUBLIC, address_bits));
+    state.address_pools.update(&pool_start, |pool| {
+        pool.next_offset = (address_bits - pool_start).wrapping_add(1);
     });
     let address = Address {
         id: command.id,
         project,
         name: command.name.clone(),
-        address: number,
+        address: address_bits,
         target: None,
         created_at: state.time,
         revision: state.index,
@@ -90,7 +92,8 @@ pub(crate) fn allocate(state: &mut State, command: &AllocateAddress) -> Result<O
     Ok(Outcome::Address(command.id))
 }
 
-/// Gives a new instance an address with its digits, if its launch or its subnet asks for one.
+/// Gives a new instance an ephemeral address, if its launch or its subnet asks for one. The
+/// address's id has the same number as the instance's.
 pub(crate) fn allocate_at_launch(
     state: &mut State,
     id: InstanceId,
@@ -134,6 +137,7 @@ fn check_no_gateway(state: &State, address: &Address) -> Result<(), Refusal> {
     }
 }
 
+/// Refuses an ephemeral address, which cannot change its target.
 fn check_elastic(address: &Address) -> Result<(), Refusal> {
     let why = "came with its instance's launch, and cannot leave it; release it instead";
     match address.ephemeral {
@@ -189,7 +193,7 @@ pub(crate) fn associate(state: &mut State, command: &AssociateAddress) -> Result
         Some(_) => {}
     }
     if let Some(ephemeral) = of_instance(state, instance.id).cloned() {
-        give_back(state, &ephemeral);
+        remove_address(state, &ephemeral);
     }
     address.target = Some(wanted);
     store(state, address);
@@ -239,7 +243,7 @@ pub(crate) fn disassociate(
 pub(crate) fn forget_instance(state: &mut State, instance: InstanceId) {
     if let Some(mut address) = of_instance(state, instance).cloned() {
         if address.ephemeral {
-            return give_back(state, &address);
+            return remove_address(state, &address);
         }
         address.target = None;
         store(state, address);
@@ -265,14 +269,15 @@ pub(crate) fn release(
         return Err(in_use(&address, why));
     }
     check_no_gateway(state, &address)?;
-    give_back(state, &address);
+    remove_address(state, &address);
     Ok(Outcome::Done)
 }
 
-fn give_back(state: &mut State, address: &Address) {
+/// Returns an address to its pool, ends its metering, and deletes its record and labels.
+fn remove_address(state: &mut State, address: &Address) {
     let id = address.id;
     if let Some(target) = address.target {
-        touch(state, target);
+        notify_target_network(state, target);
     }
     usage::close(state, id, state.time, EndReason::DeleteRequested);
     crate::ledger::keep_description(state, id);

@@ -47,10 +47,13 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
     let reserved_ranges = [
         (LINK_LOCAL, "link-local addresses"),
         (TRANSIT, "addresses between hosts"),
-        (around(0, 8), "addresses of this network (RFC 1122)"),
-        (around(127, 8), "loopback addresses"),
-        (around(224, 4), "multicast addresses"),
-        (around(240, 4), "reserved addresses"),
+        (
+            first_octet_prefix(0, 8),
+            "addresses of this network (RFC 1122)",
+        ),
+        (first_octet_prefix(127, 8), "loopback addresses"),
+        (first_octet_prefix(224, 4), "multicast addresses"),
+        (first_octet_prefix(240, 4), "reserved addresses"),
     ];
     for (reserved, description) in reserved_ranges {
         if reserved.overlaps(range) {
@@ -62,8 +65,8 @@ pub(crate) fn check_range(range: Ipv4Prefix) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn around(first: u8, length: u8) -> Ipv4Prefix {
-    Ipv4Prefix::around(Ipv4Addr::new(first, 0, 0, 0), length)
+fn first_octet_prefix(first_octet: u8, length: u8) -> Ipv4Prefix {
+    Ipv4Prefix::around(Ipv4Addr::new(first_octet, 0, 0, 0), length)
 }
 
 pub(crate) fn add(state: &mut State, range: Ipv4Prefix) -> Result<Outcome, Refusal> {

@@ -108,7 +108,7 @@ pub struct Disk<'a> {
 
 /// Returns the disk that a backup of `origin` would copy, or why there is none.
 pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_>, Refusal> {
-    let lost = |name| Refusal::conflict(origin.kind(), name, "was lost with its host");
+    let lost_with_host = |name| Refusal::conflict(origin.kind(), name, "was lost with its host");
     match origin {
         Origin::Instance(id) => {
             let instance = instance::living(state, project, id)?;
@@ -116,7 +116,7 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
             if instance.on_host_failure == HostFailurePolicy::Keep
                 && trust::is_stranded(state, instance)
             {
-                return Err(lost(&instance.name));
+                return Err(lost_with_host(&instance.name));
             }
             Ok(Disk {
                 name: &instance.name,
@@ -126,10 +126,11 @@ pub fn disk(state: &State, project: ProjectId, origin: Origin) -> Result<Disk<'_
             })
         }
         Origin::Volume(id) => match resource::owned::<Volume>(state, project, &id)? {
-            volume if volume.is_lost => Err(lost(&volume.name)),
+            volume if volume.is_lost => Err(lost_with_host(&volume.name)),
             volume => Ok(Disk {
                 name: &volume.name,
                 node: volume.node,
+                // An unused volume is backed up as a blank disk. Any other must have been filled.
                 content: match unused(state, origin) {
                     Some(_) => volume.content.or(Some(Content::Block)),
                     None => volume.content.filter(|_| volume.is_filled),
@@ -157,7 +158,8 @@ pub fn unused(state: &State, origin: Origin) -> Option<&Volume> {
     })
 }
 
-/// Returns the value of [`Files::boot`]. The slices are what the host has sent, if anything.
+/// Returns what the disk boots with, or `None` if that equals its image's settings. `variables` and
+/// `tpm_state` are what the host has sent, or empty.
 pub fn boot(state: &State, origin: Origin, variables: &[u8], tpm_state: &[u8]) -> Option<Boot> {
     let (image, boot) = match origin {
         Origin::Instance(id) => {
@@ -194,8 +196,9 @@ pub(crate) fn obstacle(state: &State, operation: &Operation) -> Option<&'static 
         return Some("the disk was deleted or lost");
     };
     let node = disk.node.and_then(|node| state.nodes.get(&node));
-    (!node.is_some_and(|node| node.reachable) && unused(state, operation.subject).is_none())
-        .then_some("its host does not answer")
+    let is_reachable = node.is_some_and(|node| node.reachable);
+    let needs_host = unused(state, operation.subject).is_none();
+    (needs_host && !is_reachable).then_some("its host does not answer")
 }
 
 fn running(state: &State, id: OperationId) -> Result<(Operation, BackupJob), Refusal> {
@@ -270,7 +273,7 @@ pub(crate) fn finish(state: &mut State, id: OperationId, index: Blob) -> Result<
         return Err(unannounced());
     }
     let operations = together(state, &operation).into_iter();
-    let results = operations.map(|operation| result(state, operation.id));
+    let results = operations.map(|operation| build_backup(state, operation.id));
     let (operations, backups): (Vec<_>, Vec<_>) = results.collect::<Result<_, _>>()?;
     let mut changed = BTreeSet::new();
     for backup in backups {
@@ -295,16 +298,16 @@ fn unannounced() -> Refusal {
 }
 
 /// Returns the operation without its files, and the backup that has them.
-fn result(state: &State, id: OperationId) -> Result<(Operation, Backup), Refusal> {
+fn build_backup(state: &State, id: OperationId) -> Result<(Operation, Backup), Refusal> {
     let (mut operation, mut job) = running(state, id)?;
     let project = operation.project;
     let origin = operation.subject;
     let files = job.files.take().ok_or_else(unannounced)?;
     let disk = disk(state, project, origin)?;
     let image = files.image.or(disk.image);
-    image
-        .map(|id| resource::get::<Image>(state, &id))
-        .transpose()?;
+    if let Some(image_id) = image {
+        resource::get::<Image>(state, &image_id)?;
+    }
     let backup = Backup {
         id: BackupId(id.0),
         project,
@@ -331,6 +334,7 @@ fn result(state: &State, id: OperationId) -> Result<(Operation, Backup), Refusal
     Ok((operation, backup))
 }
 
+/// Ends the operations of all disks of a backup without a result, and releases their files.
 pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, problem: &str) {
     let operations = together(state, operation).into_iter().cloned();
     for mut operation in Vec::from_iter(operations) {
@@ -339,10 +343,13 @@ pub(crate) fn abort(state: &mut State, operation: &Operation, status: Status, pr
             let bytes = job.reserved.0.saturating_mul(1 << 20);
             released::note(state, operation.project, released::Files::Backups, bytes);
             crate::label::forget(state, Kind::Backup, operation.id.0);
-            if job.is_scheduled && job.part_of.is_none() && status == Status::Failed {
-                schedule::failed(state, operation.subject, problem);
-            } else if job.part_of.is_none() && status == Status::Failed {
-                schedule::report(state, operation.subject, problem);
+            // A failure is reported once, for the root disk.
+            if job.part_of.is_none() && status == Status::Failed {
+                if job.is_scheduled {
+                    schedule::failed(state, operation.subject, problem);
+                } else {
+                    schedule::report(state, operation.subject, problem);
+                }
             }
         }
         operation::end(state, operation, status, problem);

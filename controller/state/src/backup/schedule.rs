@@ -87,6 +87,7 @@ pub(crate) fn set(state: &mut State, command: &SetBackupSchedule) -> Result<Outc
             format!("{keep} is not 1 to {BACKUPS_KEPT_MAX}"),
         ));
     }
+    // A new schedule starts now. An existing one keeps its time, but waits at most one interval.
     let latest = TimestampMs(state.time.0.saturating_add(every_s * 1000));
     let schedule = BackupSchedule {
         origin,

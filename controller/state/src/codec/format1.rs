@@ -26,7 +26,9 @@ pub const NUMBER: u8 = 1;
 const SNAPSHOT_ORDER: [u8; 26] = [
     1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26,
 ];
+const JOIN_TOKENS: u8 = 15;
 const TABLES_ALWAYS_WRITTEN: usize = 17;
+/// CBOR's null, which stands for an omitted field.
 const NULL: [u8; 1] = [0xf6];
 
 /// The encoded fields of one record. Format 1 omitted many that had their default value.
@@ -92,7 +94,8 @@ fn body(bytes: &[u8]) -> Result<&[u8], CodecError> {
     }
 }
 
-/// Format 1 stored a bare number, whose kind followed from the resource.
+/// Gives a ledger row's subject its kind. Format 1 stored a bare number, whose kind followed from
+/// the resource. `subject` and `resource` are the numbers of those two fields.
 fn type_subject(record: &mut Fields, subject: usize, resource: usize) -> Result<(), CodecError> {
     let number = record.get(subject)?;
     let typed = match record.get::<&str>(resource)? {
@@ -103,46 +106,63 @@ fn type_subject(record: &mut Fields, subject: usize, resource: usize) -> Result<
     Ok(())
 }
 
-fn put(state: &mut State, table: u8, mut record: Fields) -> Result<(), CodecError> {
+/// Adds the fields that a record of this table lacks in format 1. The numbers are those of the
+/// `#[n(..)]` attributes on today's record.
+fn upgrade_record(table: u8, record: &mut Fields) -> Result<(), CodecError> {
+    const IMAGES: u8 = 2;
+    const NETWORKS: u8 = 4;
+    const NODES: u8 = 7;
+    const INSTANCES: u8 = 8;
+    const USAGE: u8 = 9;
+    const TRANSITIONS: u8 = 10;
+    const PROJECTS: u8 = 11;
+    const EVENTS: u8 = 14;
     const OLD_KIND_MEMBER: u8 = 20;
     match table {
-        2 => {
+        IMAGES => {
             let mut spec = Fields::decode(record.raw(3))?;
             spec.default_to(14, image::Datasource::default());
             record.set_raw(3, spec.bytes());
         }
-        4 => {
-            record.default_to(7, false);
-            record.default_to(8, TimestampMs(0));
-            record.default_to(9, 0);
+        NETWORKS => {
+            record.default_to(7, false); // isolated
+            record.default_to(8, TimestampMs(0)); // created_at
+            record.default_to(9, 0); // revision
         }
-        7 => {
-            record.default_to(9, 0);
-            record.default_to(10, false);
+        NODES => {
+            record.default_to(9, 0); // fence_epoch
+            record.default_to(10, false); // fenced
             record.set(11, Trust::default());
         }
-        8 => {
+        INSTANCES => {
             record.default_to(32, HostFailurePolicy::default());
             record.default_to(33, HostNeeds::default());
-            record.default_to(34, [0; 0]);
+            record.default_to(34, [0; 0]); // security_groups
         }
-        9 => {
-            type_subject(&mut record, 0, 3)?;
-            record.set(9, 1);
+        USAGE => {
+            type_subject(record, 0, 3)?;
+            record.set(9, 1); // size
         }
-        10 => {
-            type_subject(&mut record, 2, 4)?;
-            record.set(6, 1);
+        TRANSITIONS => {
+            type_subject(record, 2, 4)?;
+            record.set(6, 1); // size
         }
-        11 => record.set(5, [0; 0]),
-        14 if record.get::<u8>(8)? == OLD_KIND_MEMBER => record.set(8, Kind::Member),
-        15 => record.set(5, Ceiling::default()),
+        PROJECTS => record.set(5, [0; 0]), // uploads
+        EVENTS if record.get::<u8>(8)? == OLD_KIND_MEMBER => record.set(8, Kind::Member),
+        JOIN_TOKENS => record.set(5, Ceiling::default()),
         _ => {}
     }
-    let known = SNAPSHOT_ORDER.contains(&table);
-    let table = state.table_mut(table).filter(|_| known);
+    Ok(())
+}
+
+/// Converts a record, and adds it to its table.
+fn put(state: &mut State, table: u8, mut record: Fields) -> Result<(), CodecError> {
+    upgrade_record(table, &mut record)?;
+    let existed_in_format_1 = SNAPSHOT_ORDER.contains(&table);
+    let table = state.table_mut(table).filter(|_| existed_in_format_1);
     let table = table.ok_or_else(|| damaged("format 1 record", "its table does not exist"))?;
     let count = table.count();
+    // A table decodes a list of records, so this one is wrapped in a list.
     let list = Fields(vec![record.bytes()]).bytes();
     table.decode(&mut Decoder::new(&list))?;
     if table.count() == count {
@@ -153,10 +173,12 @@ fn put(state: &mut State, table: u8, mut record: Fields) -> Result<(), CodecErro
 
 /// Adds the singletons, and the instance types and prices that format 1 did not have.
 fn complete(tables: State, mut meta: Fields) -> Result<State, CodecError> {
+    // Field 7 is `events_forgotten`. Format 1 had one log index for all owners.
     let forgotten: u64 = meta.get(7)?;
     let owners = tables.projects.iter().map(|project| Some(project.id));
     let owners = owners.chain([None]).filter(|_| forgotten > 0);
-    let forgotten: std::collections::BTreeMap<_, _> = owners.map(|of| (of, forgotten)).collect();
+    let forgotten: std::collections::BTreeMap<_, _> =
+        owners.map(|owner| (owner, forgotten)).collect();
     meta.0.truncate(7);
     meta.set(7, forgotten);
     let mut state = whole::<Meta>(&meta.bytes(), "format 1 singletons")?.over(tables);
@@ -184,17 +206,19 @@ fn complete(tables: State, mut meta: Fields) -> Result<State, CodecError> {
 pub fn decode_snapshot(bytes: &[u8]) -> Result<State, CodecError> {
     let mut decoder = Decoder::new(body(bytes)?);
     let meta = Fields::read(&mut decoder)?;
-    let later = meta.get::<Option<u8>>(10)?.unwrap_or_default();
+    // Field 10 of the singletons says how many of the optional tables follow.
+    let optional_table_count = meta.get::<Option<u8>>(10)?.unwrap_or_default();
     let mut tables = State::default();
     for table in SNAPSHOT_ORDER
         .into_iter()
-        .take(TABLES_ALWAYS_WRITTEN + usize::from(later))
+        .take(TABLES_ALWAYS_WRITTEN + usize::from(optional_table_count))
     {
         let count = decoder.array().map_err(malformed("format 1 table"))?;
         for _ in 0..count.unwrap_or_default() {
             put(&mut tables, table, Fields::read(&mut decoder)?)?;
         }
     }
+    // The decoder's position does not count the format byte.
     if decoder.position() + 1 != bytes.len() {
         return Err(damaged("format 1 snapshot", "bytes are left over"));
     }
@@ -226,8 +250,8 @@ pub fn decode_rows(rows: &[(Vec<u8>, Vec<u8>)], hash: &[u8]) -> Result<State, Co
     complete(tables, Fields::decode(body(meta)?)?)
 }
 
+/// Computes the hash of the store as format 1 did. Compare `hash.rs` for today's.
 fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], CodecError> {
-    const JOIN_TOKENS: u8 = 15;
     const MEMBERS: u8 = 16;
     const FIRST_OPTIONAL: u8 = 18;
     let digest = |table: u8| {
@@ -239,6 +263,7 @@ fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], C
         }
         sum.map(u64::to_be_bytes).concat()
     };
+    // The state's hash omits the index (field 0), the time (1) and the id of the cluster (2).
     let mut fields = Fields::decode(body(meta)?)?;
     let time: u64 = fields.get(1)?;
     let mut cluster = Fields::decode(fields.raw(2))?;
@@ -248,20 +273,21 @@ fn copy_hash(meta: &[u8], records: &[&(Vec<u8>, Vec<u8>)]) -> Result<[u8; 32], C
     fields.set(1, 0);
     fields.set_raw(2, cluster.bytes());
 
-    let mut state = [vec![NUMBER], fields.bytes()].concat();
+    let mut state_bytes = [vec![NUMBER], fields.bytes()].concat();
     for table in SNAPSHOT_ORDER {
         match (table, digest(table)) {
             (JOIN_TOKENS | MEMBERS, _) => {}
-            (..FIRST_OPTIONAL, sum) => state.extend(sum),
+            (..FIRST_OPTIONAL, sum) => state_bytes.extend(sum),
             (_, sum) if sum == [0; 32] => {}
-            (_, sum) => state.extend([table].into_iter().chain(sum)),
+            (_, sum) => state_bytes.extend([table].into_iter().chain(sum)),
         }
     }
+    // The replica's hash adds the time, the cluster's id, and the two tables of its identity.
     let hash = |parts: &[&[u8]]| *blake3::hash(&parts.concat()).as_bytes();
     let members = digest(MEMBERS);
     let tokens = digest(JOIN_TOKENS);
     let replica = hash(&[
-        &hash(&[&state]),
+        &hash(&[&state_bytes]),
         &time.to_be_bytes(),
         &id,
         &members,
@@ -291,11 +317,11 @@ pub fn convert_entry(state: &mut State, index: u64, entry: &[u8], alone: bool) -
         _ => return None,
     }
     // Format 1 metered no disks, and dropped events in another order.
-    let differs = |state: &State| {
+    let version_dependent = |state: &State| {
         let disks = state.usage.range_from((Subject::Disk(InstanceId(0)), 0));
         (disks.count(), state.events_forgotten.clone())
     };
-    let before = differs(state);
+    let before = version_dependent(state);
     apply(state, index, &envelope);
-    (alone || differs(state) == before).then_some(envelope)
+    (alone || version_dependent(state) == before).then_some(envelope)
 }

@@ -30,10 +30,12 @@ pub struct Share {
 impl Image {
     /// Returns whether the project may launch from it.
     pub fn is_for(&self, project: ProjectId) -> bool {
-        let mut shares = self.shares.iter();
-        self.spec.project == project && !self.deleted
-            || self.public
-            || shares.any(|share| share.project == Some(project))
+        let is_owner = self.spec.project == project && !self.deleted;
+        let is_shared = self
+            .shares
+            .iter()
+            .any(|share| share.project == Some(project));
+        is_owner || self.public || is_shared
     }
 }
 
@@ -63,21 +65,21 @@ pub fn candidates<'a>(state: &'a State, project: ProjectId, reference: &str) -> 
         Some((owner, name)) => (Some(owner), name),
         None => (None, name),
     };
-    let is_owner = |id, name: &str| {
+    let is_project_named = |id, name: &str| {
         let owner = state.projects.get(&id);
         owner.is_some_and(|owner| owner.name.as_str() == name)
     };
     // Check the permission first, so that an inaccessible image looks like a missing one.
     let offered = state.images.iter().filter(|image| image.is_for(project));
-    let meant = offered.filter(|image| {
+    let matching = offered.filter(|image| {
         image.spec.name.as_str() == name
             && version.is_none_or(|version| image.spec.version == version)
             && match owner {
                 None => image.public || image.spec.project == project,
-                Some(owner) => is_owner(image.spec.project, owner),
+                Some(owner) => is_project_named(image.spec.project, owner),
             }
     });
-    meant.collect()
+    matching.collect()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -110,7 +112,7 @@ pub(crate) fn offer(state: &mut State, command: &OfferImage) -> Result<Outcome, 
         true => images
             .iter_mut()
             .try_for_each(|image| command.offer(state, image))?,
-        false => command.end(&mut images)?,
+        false => command.withdraw(&mut images)?,
     }
     for mut image in images {
         image.revision = state.index;
@@ -151,8 +153,8 @@ impl OfferImage {
             return Err(invalid("project", "the image is its own"));
         }
         image.shares.retain(|share| share.name != *with);
-        let what = "projects that an image is shared with";
-        resource::check_room(what, image.shares.len(), IMAGE_SHARES_MAX)?;
+        let limit_name = "projects that an image is shared with";
+        resource::check_room(limit_name, image.shares.len(), IMAGE_SHARES_MAX)?;
         image.shares.push(Share {
             name: with.clone(),
             project,
@@ -160,8 +162,9 @@ impl OfferImage {
         Ok(())
     }
 
-    /// Fails if there was no such offer, so that a mistyped name does not look like a revocation.
-    fn end(&self, images: &mut [Image]) -> Result<(), Refusal> {
+    /// Withdraws the offer. It fails if there was none, so that a mistyped name does not look like
+    /// a revocation.
+    fn withdraw(&self, images: &mut [Image]) -> Result<(), Refusal> {
         let mut ended = false;
         for image in images {
             match &self.with {

@@ -132,7 +132,8 @@ fn has_login(state: &State, instance: &Instance) -> bool {
         && image.is_some_and(|image| image.spec.disk_format != DiskFormat::Application)
 }
 
-/// A new disk may hold a revoked key if it is a copy of a guest's, or the project has uploaded it.
+/// Returns the key changes that a new disk starts with. There are some if the disk may hold a
+/// revoked key, because it is a copy of a guest's or the project has uploaded it.
 pub(crate) fn at_launch(
     state: &State,
     project: ProjectId,
@@ -140,10 +141,10 @@ pub(crate) fn at_launch(
 ) -> Option<Box<KeyChanges>> {
     let spec = &image.spec;
     let is_copy = spec.clones_of.is_some() || !spec.disk_use.is_unknown();
-    let is_suspect = (is_copy || spec.project == project)
+    let may_hold_revoked_key = (is_copy || spec.project == project)
         && !matches!(spec.disk_format, DiskFormat::Application | DiskFormat::Cd)
         && state.revoked_keys.get(&project).is_some();
-    is_suspect.then(|| {
+    may_hold_revoked_key.then(|| {
         Box::new(KeyChanges {
             version: state.time.0.max(1),
             ..KeyChanges::default()
@@ -151,18 +152,20 @@ pub(crate) fn at_launch(
     })
 }
 
+/// Raises the version of the instance's keys, and returns the record of their changes.
 fn next_version<'a>(state: &State, instance: &'a mut Instance) -> &'a mut KeyChanges {
     let changes = instance.key_changes.get_or_insert_default();
     changes.version = state.time.0.max(changes.version + 1);
     changes
 }
 
+/// Appends to the list, and drops its oldest entries beyond the limit.
 fn push_newest<T>(list: &mut Vec<T>, newest: T) {
     list.push(newest);
     list.drain(..list.len().saturating_sub(SSH_KEYS_WITHDRAWN_MAX));
 }
 
-/// Returns whether the instance had the key.
+/// Removes the key with this marker from the instance, and returns whether the instance had it.
 fn remove(state: &State, instance: &mut Instance, key: &str) -> bool {
     let mut lines = instance.authorized_keys.iter();
     let Some(position) = lines.position(|line| marker(line) == key) else {
@@ -178,6 +181,7 @@ fn remove(state: &State, instance: &mut Instance, key: &str) -> bool {
     true
 }
 
+/// Removes and then adds the keys that the command names.
 pub(crate) fn change(
     state: &State,
     instance: &mut Instance,
@@ -192,15 +196,22 @@ pub(crate) fn change(
     }
     let had_keys = !instance.ssh_keys.is_empty();
     for id in &command.remove_keys {
-        if let Some(position) = instance.ssh_keys.iter().position(|own| own == id) {
+        if let Some(position) = instance
+            .ssh_keys
+            .iter()
+            .position(|installed| installed == id)
+        {
             let key = marker(&instance.authorized_keys[position]).to_owned();
             remove(state, instance, &key);
         }
     }
     for id in &command.add_keys {
         let line = &resource::owned::<SshKey>(state, command.project, id)?.public_key;
-        let mut own = instance.authorized_keys.iter();
-        if let Some(position) = own.position(|own| marker(own) == marker(line)) {
+        let mut authorized = instance.authorized_keys.iter();
+        // The guest has this key already, so only the id under which it is listed changes.
+        if let Some(position) =
+            authorized.position(|authorized_line| marker(authorized_line) == marker(line))
+        {
             instance.ssh_keys[position] = *id;
             continue;
         }
@@ -282,12 +293,12 @@ pub(crate) fn report(state: &mut State, command: &ReportKeys) -> Result<Outcome,
             && let Some(mut instance) = state.instances.get(&result.instance).cloned()
             && let Some(changes) = &mut instance.key_changes
         {
-            let is_first = changes.reported != Some((result.epoch, result.version));
+            let is_first_report = changes.reported != Some((result.epoch, result.version));
             changes.reported = Some((result.epoch, result.version));
             changes.problem = bounded(&result.problem);
             let is_done = changes.problem.is_empty();
             // After a failure the key still works, so tunnels end again once it is gone.
-            if changes.is_revoking && (is_first || is_done) {
+            if changes.is_revoking && (is_first_report || is_done) {
                 changes.revocations = changes.revocations.wrapping_add(1);
             }
             changes.is_revoking &= !is_done;

@@ -26,6 +26,8 @@ pub(crate) fn launch(state: &mut State, command: &LaunchInstances) -> Result<Out
     launch_into(state, command, None, false)
 }
 
+/// Launches the instances, optionally into a scaling group, with their addresses, ports and
+/// volumes.
 pub(crate) fn launch_into(
     state: &mut State,
     command: &LaunchInstances,
@@ -34,11 +36,13 @@ pub(crate) fn launch_into(
 ) -> Result<Outcome, Refusal> {
     let requested = command.options.and_then(|options| options.public_address);
     let network = find_network(state, command).ok();
-    let by_subnet = || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
-    let is_public = requested.unwrap_or_else(by_subnet);
+    let is_public_by_subnet =
+        || network.is_some_and(|id| subnet::may_give_public_addresses(state, id));
+    let is_public = requested.unwrap_or_else(is_public_by_subnet);
     if !is_public && command.expose.is_none() && command.new_volumes.is_none() {
         return create(state, command, group, has_root_volume);
     }
+    // These additions may be refused after the instances exist, so all of it must be undoable.
     state.atomically(|state| {
         let outcome = create(state, command, group, has_root_volume)?;
         for new in &command.instances {
@@ -80,20 +84,7 @@ fn create(
     let within = network.as_ref().ok().copied();
     let groups = security_group::chosen(state, project, within, &command.security_groups)?;
     let network = network?;
-    let mut hosts = command
-        .instances
-        .iter()
-        .filter_map(|new| state.nodes.get(&new.node));
-    if let Some(why) =
-        hosts.find_map(|host| uplink::why_unsuitable(state, host, network, &size.name))
-    {
-        let why = format!("cannot use the chosen host: {why}; ask the operator");
-        return Err(Refusal::conflict(
-            Kind::Instance,
-            &command.instances[0].name,
-            why,
-        ));
-    }
+    check_uplinks(state, command, network, &size.name)?;
     let request = network::Ask {
         network,
         subnet: command.subnet,
@@ -103,7 +94,7 @@ fn create(
     // The last check and the first change: nothing below may refuse.
     let addresses = network::allocate(state, &request)?;
     for (new, address) in command.instances.iter().zip(addresses) {
-        let mut instance = record(state, command, new, &image, &size);
+        let mut instance = new_record(state, command, new, &image, &size);
         instance.scaling_group = group;
         if !image.is_for_containers() {
             instance.set_hardware(hardware::at_launch(state, new.node, devices));
@@ -123,6 +114,30 @@ fn create(
     }
     Ok(Outcome::Instances(
         command.instances.iter().map(|new| new.id).collect(),
+    ))
+}
+
+/// Refuses a launch on a host that cannot serve this network or type.
+fn check_uplinks(
+    state: &State,
+    command: &LaunchInstances,
+    network: NetworkId,
+    instance_type: &str,
+) -> Result<(), Refusal> {
+    let mut hosts = command
+        .instances
+        .iter()
+        .filter_map(|new| state.nodes.get(&new.node));
+    let problem =
+        hosts.find_map(|host| uplink::why_unsuitable(state, host, network, instance_type));
+    let Some(why) = problem else {
+        return Ok(());
+    };
+    let why = format!("cannot use the chosen host: {why}; ask the operator");
+    Err(Refusal::conflict(
+        Kind::Instance,
+        &command.instances[0].name,
+        why,
     ))
 }
 
@@ -167,22 +182,26 @@ fn check_count(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// With a root volume, the instance's own disk is unused, so it keeps the size of its type.
+/// Returns the launch's image and type. With a root volume, the instance's own disk is unused, so
+/// it keeps the size of its type.
 pub(crate) fn check_size(
     state: &State,
     command: &LaunchInstances,
     has_root_volume: bool,
 ) -> Result<(Image, InstanceType), Refusal> {
     // The volume is the project's own, and its image only says how it boots.
-    let is_own = has_root_volume && crate::version::current(state) >= crate::version::CONTINUITY;
-    let (image, size) = check_image_and_type(state, command, is_own)?;
-    let own = state
+    let is_own_disk =
+        has_root_volume && crate::version::current(state) >= crate::version::CONTINUITY;
+    let (image, size) = check_image_and_type(state, command, is_own_disk)?;
+    let unchanged_type = state
         .instance_types
         .get(&size.name)
         .filter(|_| has_root_volume);
-    Ok((image, own.cloned().unwrap_or(size)))
+    Ok((image, unchanged_type.cloned().unwrap_or(size)))
 }
 
+/// Returns the launch's image, and its type with the disk size that the instances get. With
+/// `is_own_disk`, the project needs no access to the image.
 pub(crate) fn check_image_and_type(
     state: &State,
     command: &LaunchInstances,
@@ -216,6 +235,7 @@ pub(crate) fn check_image_and_type(
     Ok((image.clone(), size))
 }
 
+/// Returns the OpenSSH lines of the launch's keys.
 fn check_keys(state: &State, command: &LaunchInstances) -> Result<Vec<String>, Refusal> {
     if command.ssh_keys.len() > SSH_KEYS_PER_INSTANCE_MAX {
         let rule = format!("at most {SSH_KEYS_PER_INSTANCE_MAX}");
@@ -236,11 +256,11 @@ fn check_keys(state: &State, command: &LaunchInstances) -> Result<Vec<String>, R
 }
 
 fn check_names(state: &State, command: &LaunchInstances) -> Result<(), Refusal> {
-    let mut fresh: BTreeSet<&Name> = BTreeSet::new();
-    let mut fresh_ids = BTreeSet::new();
+    let mut new_names: BTreeSet<&Name> = BTreeSet::new();
+    let mut new_ids = BTreeSet::new();
     for new in &command.instances {
         let taken = instance::by_name(state, command.project, new.name.as_str()).is_some();
-        if taken || !fresh.insert(&new.name) {
+        if taken || !new_names.insert(&new.name) {
             return Err(Refusal::NameTaken {
                 kind: Kind::Instance,
                 name: new.name.clone(),
@@ -251,7 +271,7 @@ fn check_names(state: &State, command: &LaunchInstances) -> Result<(), Refusal> 
             || state.usage.get(&(new.id.into(), 1)).is_some()
             || traffic::is_known(state, new.id)
             || eviction::is_owed(state, new.id);
-        if is_used || !fresh_ids.insert(new.id) {
+        if is_used || !new_ids.insert(new.id) {
             return Err(Refusal::IdTaken(new.id.to_string()));
         }
     }
@@ -284,6 +304,7 @@ fn check_places(
         if let Some(why) = hardware::why_unsuitable(node, hardware::oldest(devices)) {
             return Err(stale(why.to_owned()));
         }
+        // The image is reserved once per host, however many instances go there.
         let used = used.entry(new.node).or_insert_with(|| {
             let mut used = state.node_use(new.node);
             let size = pinned::size(state, command.image);
@@ -301,7 +322,8 @@ fn check_places(
     Ok(())
 }
 
-fn record(
+/// Returns an instance's record, whose network, addresses, keys and groups the caller fills in.
+fn new_record(
     state: &State,
     command: &LaunchInstances,
     new: &NewInstance,

@@ -131,20 +131,27 @@ fn is_overdue(state: &State, instance: &Instance) -> bool {
     let Some(limit) = deadline_ms(instance.state) else {
         return false;
     };
-    let late = |since| state.time.since_ms(since) >= limit;
+    let has_expired = |since| state.time.since_ms(since) >= limit;
     if instance.state == InstanceState::Deleting {
-        return late(instance.state_changed_at);
+        return has_expired(instance.state_changed_at);
     }
-    let node = state
+    let Some(node) = state
         .nodes
         .get(&instance.node)
-        .filter(|node| node.reachable);
-    node.is_some_and(|node| late(instance.state_changed_at.max(node.reachable_since)))
-        && (instance.state == InstanceState::Stopping
-            || crate::volume::of_instance(state, instance.id)
-                .all(|volume| volume.ready_since().is_some_and(late)))
+        .filter(|node| node.reachable)
+    else {
+        return false;
+    };
+    if !has_expired(instance.state_changed_at.max(node.reachable_since)) {
+        return false;
+    }
+    // The deadline of a start also counts from when the last of its volumes became ready.
+    instance.state == InstanceState::Stopping
+        || crate::volume::of_instance(state, instance.id)
+            .all(|volume| volume.ready_since().is_some_and(has_expired))
 }
 
+/// Removes the records of instances that have been deleted for long enough.
 fn purge_deleted(state: &mut State) {
     for id in due(state, &state.derived.deleted, DELETED_KEPT_MS, |_| true) {
         let Some(instance) = state.instances.get(&id).cloned() else {

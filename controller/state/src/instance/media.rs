@@ -95,6 +95,7 @@ impl Instance {
     }
 }
 
+/// Changes a VM's discs or rescue system, and boots the VM if the change needs that.
 pub(crate) fn change(state: &mut State, command: &ChangeMedia) -> Result<Outcome, Refusal> {
     let mut instance = instance::living(state, command.project, command.instance)?.clone();
     if resource::get::<Image>(state, &instance.image)?.is_for_containers() {
@@ -105,7 +106,7 @@ pub(crate) fn change(state: &mut State, command: &ChangeMedia) -> Result<Outcome
     }
     moves::check_still(state, &instance)?;
     let before = instance.media.as_deref().cloned().unwrap_or_default();
-    let media = changed(state, &instance, before.clone(), command.change)?;
+    let media = apply_change(state, &instance, before.clone(), command.change)?;
     let is_off = hardware::is_off(&instance);
     let boots = match command.change {
         Change::Insert(..) | Change::Eject(_) => false,
@@ -138,7 +139,8 @@ pub(crate) fn change(state: &mut State, command: &ChangeMedia) -> Result<Outcome
     })
 }
 
-fn changed(
+/// Returns the media as they are after the change.
+fn apply_change(
     state: &State,
     instance: &Instance,
     mut media: Media,
@@ -149,6 +151,8 @@ fn changed(
         Change::Insert(drive, image) => {
             let candidates = drives(instance, drive)?;
             let drive_with = |disc| candidates.clone().find(|index| discs[*index] == disc);
+            // The disc stays where it is, or else takes an empty drive. Only a drive that the
+            // caller has named loses its disc.
             let index = drive_with(Some(image))
                 .or(drive_with(None))
                 .or((drive > 0).then_some(candidates.start));
@@ -176,6 +180,7 @@ fn changed(
                     "has no disc there; run `cloudctl cd insert` first",
                 )
             };
+            // The boot that follows has the next generation.
             media.boot = Some((instance.generation + 1, index.ok_or_else(empty)? as u8));
         }
         Change::Rescue(image) => {
@@ -264,6 +269,7 @@ fn check_rescue(image: &Image, instance: &Instance) -> Result<(), String> {
     }
 }
 
+/// Returns the medium for an image that passes `check` and fits on the instance's host.
 fn medium(
     state: &State,
     instance: &Instance,

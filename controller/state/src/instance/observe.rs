@@ -27,10 +27,8 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
             kind: Kind::Node,
             reference: reference(),
         })?;
-    let order = (command.agent_epoch, command.sequence);
-    if order <= (node.facts.agent_epoch, node.last_sequence)
-        || command.agent_epoch != node.facts.agent_epoch
-    {
+    let is_current_agent = command.agent_epoch == node.facts.agent_epoch;
+    if !is_current_agent || command.sequence <= node.last_sequence {
         return Ok(Outcome::Done);
     }
     // The report was in flight when the host was fenced or removed, so it is stale.
@@ -67,7 +65,7 @@ pub(crate) fn report(state: &mut State, command: &ReportInstances) -> Result<Out
         }
     }
     if command.full {
-        lose_the_unlisted(state, command, &listed);
+        fail_unreported(state, command, &listed);
     }
     let index = state.index;
     let time = state.time;
@@ -97,21 +95,22 @@ fn caught_up(state: &State, mut instance: Instance, observed: &Observed) -> Inst
     instance
 }
 
+/// Applies a report about the instance's current placement.
 fn observe(state: &mut State, instance: &mut Instance, observed: &Observed) {
     let owed = instance.applied_generation < instance.generation;
     let applied = observed.applied_generation.min(instance.generation);
     instance.applied_generation = instance.applied_generation.max(applied);
     let current = observed.applied_generation >= instance.generation;
     match instance.desired {
-        DesiredState::Deleted => see_deleting(instance, observed),
-        DesiredState::Stopped if current => see_stopping(instance, observed, owed),
+        DesiredState::Deleted => observe_deleting(instance, observed),
+        DesiredState::Stopped if current => observe_stopping(instance, observed, owed),
         // It is still shutting down, or the host has not received the stop yet.
         DesiredState::Stopped => {}
-        DesiredState::Running => see_running(state, instance, observed, current),
+        DesiredState::Running => observe_running(state, instance, observed, current),
     }
 }
 
-fn see_deleting(instance: &mut Instance, observed: &Observed) {
+fn observe_deleting(instance: &mut Instance, observed: &Observed) {
     if observed.state == InstanceState::Deleted {
         instance::lifecycle::conclude_delete(instance, true);
     } else if observed.state == InstanceState::Failed {
@@ -120,9 +119,9 @@ fn see_deleting(instance: &mut Instance, observed: &Observed) {
 }
 
 /// Applies a report after a stop. `owed` means that the host had not applied the stop before.
-fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
+fn observe_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
     match observed.state {
-        // A lost disk (see `lose_the_unlisted`) stays `failed` with its reason.
+        // A lost disk (see `fail_unreported`) stays `failed` with its reason.
         InstanceState::Stopped if instance.state == InstanceState::Failed && !owed => {}
         // Keep the reason of a power-off.
         InstanceState::Stopped if instance.state == InstanceState::Stopped => {}
@@ -144,7 +143,9 @@ fn see_stopping(instance: &mut Instance, observed: &Observed, owed: bool) {
     }
 }
 
-fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, current: bool) {
+/// Applies a report about an instance that should run. `current` means that the host has applied
+/// the newest generation.
+fn observe_running(state: &mut State, instance: &mut Instance, observed: &Observed, current: bool) {
     match observed.state {
         // A running instance is rebooting here, and stays billed between the two boots.
         InstanceState::Pending | InstanceState::Starting
@@ -161,6 +162,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
                 stage => stage,
             };
         }
+        // The host has paused the guest because its disk is full. That time is not billed.
         InstanceState::Running
             if observed.stage == InstanceStage::Paused && (current || is_up(state, instance)) =>
         {
@@ -188,6 +190,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
             instance.state = InstanceState::Pending;
             instance.stage = InstanceStage::None;
         }
+        // The guest has powered itself off, so stopped becomes its desired state.
         InstanceState::Stopped if current => {
             usage::close(state, instance.id, state.time, EndReason::Failed);
             instance.desired = DesiredState::Stopped;
@@ -204,7 +207,7 @@ fn see_running(state: &mut State, instance: &mut Instance, observed: &Observed, 
         InstanceState::Failed
             if current
                 || observed.failed_generation == Some(instance.generation)
-                || !awaits_first_sign(instance) =>
+                || !awaits_first_report(instance) =>
         {
             fail(state, instance, &observed.reason);
         }
@@ -226,13 +229,16 @@ fn expire_on_shutdown(state: &State, instance: &mut Instance, observed: &Observe
     }
 }
 
+/// Returns whether the guest is known to be up, with no stop requested since. A report that it runs
+/// then counts even if it is about an older generation.
 fn is_up(state: &State, instance: &Instance) -> bool {
-    instance.is_metered(state) && state.overruns.get(&instance.id).is_none()
-        || instance.is_paused()
-        || instance.is_billed_asleep()
+    let is_billed_running =
+        instance.is_metered(state) && state.overruns.get(&instance.id).is_none();
+    is_billed_running || instance.is_paused() || instance.is_billed_asleep()
 }
 
-fn awaits_first_sign(instance: &Instance) -> bool {
+/// Returns whether the instance was started again, and its host has not reported progress since.
+fn awaits_first_report(instance: &Instance) -> bool {
     instance.generation > 1
         && matches!(
             instance.state,
@@ -249,7 +255,7 @@ fn fail(state: &mut State, instance: &mut Instance, reason: &str) {
 /// Fails the instances that the node had and no longer reports: their disks are lost. The desired
 /// state becomes `stopped`, or the host would create a blank instance under the same name. Deletes
 /// still wait for the host's confirmation, because an earlier start may be in flight.
-fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTreeSet<InstanceId>) {
+fn fail_unreported(state: &mut State, command: &ReportInstances, listed: &BTreeSet<InstanceId>) {
     let lost: Vec<Instance> = state
         .instances_on(command.node)
         .filter(|instance| instance.applied_generation > 0 && !listed.contains(&instance.id))
@@ -274,12 +280,10 @@ fn lose_the_unlisted(state: &mut State, command: &ReportInstances, listed: &BTre
             state.instance_types.get(&instance.instance_type),
             state.images.get(&instance.image),
         ) {
-            let is_kept = instance.disk < size.disk;
-            instance.disk = if is_kept {
-                instance.disk
-            } else {
-                resize::disk_of(size, image)
-            };
+            // A disk that a resize has left smaller than its type's keeps that size.
+            if instance.disk >= size.disk {
+                instance.disk = resize::disk_of(size, image);
+            }
         }
         let name = instance.name.as_str();
         instance.reason = Reason::DiskLost { name }.to_string();
@@ -293,6 +297,7 @@ fn is_loss_recorded(instance: &Instance) -> bool {
         && instance.applied_generation == instance.generation
 }
 
+/// Returns the last heartbeat of the instance's host, up to which it is known to have run.
 pub(crate) fn last_proof(state: &State, instance: &Instance) -> nube_types::TimestampMs {
     state
         .nodes

@@ -43,14 +43,14 @@ pub(crate) fn change(state: &mut State, command: &ChangeInstance) -> Result<Outc
             });
         }
         PowerAction::Start => {
+            let has_sleep_request = instance
+                .sleep
+                .as_ref()
+                .is_some_and(|sleep| sleep.request != Request::Wake);
             if !is_started(&instance) {
                 ledger::check_room(state, instance.project)?;
-            } else if instance.is_billed_asleep()
-                || instance
-                    .sleep
-                    .as_ref()
-                    .is_some_and(|sleep| sleep.request != Request::Wake)
-            {
+            } else if instance.is_billed_asleep() || has_sleep_request {
+                // Starting an instance that sleeps wakes it.
                 return sleep::request(state, instance.project, instance.id, Request::Wake);
             }
             start(state, instance)?;
@@ -97,10 +97,11 @@ pub(crate) fn start(state: &mut State, mut instance: Instance) -> Result<(), Ref
     Ok(())
 }
 
-/// An instance that was lost with its host keeps that reason.
+/// Stops an instance for a spending limit or a suspension. One that was lost with its host is left
+/// alone, so that it keeps that reason.
 pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
-    let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
-    if !is_kept || !trust::is_stranded(state, &instance) {
+    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
+    if !waits_for_host || !trust::is_stranded(state, &instance) {
         let reason = match crate::account::get_or_default(state, instance.project).suspension {
             Some(_) => Reason::Suspended,
             None => Reason::SpendingLimit,
@@ -110,11 +111,12 @@ pub(crate) fn stop_for_limit(state: &mut State, instance: Instance) {
 }
 
 pub(crate) fn stop(state: &mut State, mut instance: Instance, force: bool, reason: String) {
-    let under_way = instance.desired == DesiredState::Stopped
+    // A forced stop replaces a graceful one that is under way.
+    let is_already_stopping = instance.desired == DesiredState::Stopped
         && instance.state == InstanceState::Stopping
         && (instance.force || !force);
     // A failed stop may be retried.
-    if under_way || instance.state == InstanceState::Stopped {
+    if is_already_stopping || instance.state == InstanceState::Stopped {
         return;
     }
     overrun::begin(state, &instance, EndReason::Stopped);

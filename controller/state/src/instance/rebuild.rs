@@ -85,8 +85,8 @@ pub(crate) fn replace_disk(
         state: state.to_owned(),
         advice: advice.to_owned(),
     };
-    let is_kept = instance.on_host_failure == HostFailurePolicy::Keep;
-    if is_kept && trust::is_stranded(state, &instance) {
+    let waits_for_host = instance.on_host_failure == HostFailurePolicy::Keep;
+    if waits_for_host && trust::is_stranded(state, &instance) {
         return Err(refuse("lost with its host"));
     }
     let epoch = instance.epoch.0.checked_add(1);
@@ -107,12 +107,14 @@ pub(crate) fn replace_disk(
         }
         hardware::set(state, &mut instance, image, wanted)?;
     }
+    // The new disk and its image must fit the quota, the ledger and the host.
     resize::check_room(state, &before, &instance)?;
     ledger::check_room(state, instance.project)?;
     kept::admit(state, instance.project, Some(image))?;
     instance.image = image;
     instance.pinned = pinned::size(state, image);
     check_image_fits(state, &before, &instance)?;
+    // End the old run, and start a new placement on the same host.
     match version::current(state) >= version::ACCOUNTING {
         true => overrun::begin(state, &before, EndReason::Stopped),
         false => usage::close(state, instance.id, state.time, EndReason::Stopped),
@@ -141,13 +143,12 @@ pub(crate) fn replace_disk(
     Ok(Outcome::Instances(vec![id]))
 }
 
+/// Refuses if the host must fetch the new image, and has no space for it and the larger disk.
 fn check_image_fits(state: &State, before: &Instance, after: &Instance) -> Result<(), Refusal> {
     let Mib(image) = pinned::missing(state, after.node, after.image, after.pinned);
-    let growth = after
-        .reserved()
-        .disk
-        .0
-        .saturating_sub(before.reserved().disk.0);
+    let Mib(old_disk) = before.reserved().disk;
+    let Mib(new_disk) = after.reserved().disk;
+    let growth = new_disk.saturating_sub(old_disk);
     match volume::why_no_space(state, after.node, Mib(image.saturating_add(growth))) {
         Some(why) if image > 0 => Err(Refusal::NoRoom {
             name: after.name.clone(),

@@ -36,7 +36,7 @@ pub struct ResizeInstance {
 impl Instance {
     /// The sizes reserved for it on its host and in its project's quota.
     pub fn reserved(&self) -> InstanceType {
-        let own = InstanceType {
+        let current = InstanceType {
             name: self.instance_type.clone(),
             vcpus: self.vcpus,
             memory: self.memory,
@@ -48,12 +48,12 @@ impl Instance {
             bandwidth_mbit: None,
         };
         match &self.next_type {
-            None => own,
+            None => current,
             Some(next) => InstanceType {
-                vcpus: own.vcpus.max(next.vcpus),
-                memory: own.memory.max(next.memory),
-                disk: own.disk.max(next.disk),
-                ..own
+                vcpus: current.vcpus.max(next.vcpus),
+                memory: current.memory.max(next.memory),
+                disk: current.disk.max(next.disk),
+                ..current
             },
         }
     }
@@ -78,8 +78,9 @@ pub fn disk_of(size: &InstanceType, image: &Image) -> Mib {
 
 /// Returns how much larger a disk is than that of its type.
 pub fn disk_beyond(state: &State, instance_type: &str, disk: Mib) -> Mib {
-    let own = state.instance_types.get(&instance_type.to_owned());
-    Mib(disk.0.saturating_sub(own.map_or(disk.0, |own| own.disk.0)))
+    let size = state.instance_types.get(&instance_type.to_owned());
+    let included = size.map_or(disk, |size| size.disk);
+    Mib(disk.0.saturating_sub(included.0))
 }
 
 /// Meters the disk space beyond the type's. It is billed even while the instance is stopped, until
@@ -168,24 +169,24 @@ pub(crate) fn check_room(
 ) -> Result<(), Refusal> {
     let old = before.reserved();
     let new = after.reserved();
-    let more = InstanceType {
+    let increase = InstanceType {
         vcpus: new.vcpus.saturating_sub(old.vcpus),
         memory: Mib(new.memory.0.saturating_sub(old.memory.0)),
         disk: Mib(new.disk.0.saturating_sub(old.disk.0)),
         ..new
     };
-    if (more.vcpus, more.memory.0, more.disk.0) == (0, 0, 0) {
+    if (increase.vcpus, increase.memory.0, increase.disk.0) == (0, 0, 0) {
         return Ok(());
     }
     crate::budget::admit(state, after.project)?;
-    // The instance count does not change, and a quota that was lowered below its usage blocks only
-    // increases of that resource.
-    let rows = project::quota_rows(state, after.project, &more, 1);
+    // The first row, the instance count, does not change. A quota that was lowered below its usage
+    // blocks only increases of that resource.
+    let rows = project::quota_rows(state, after.project, &increase, 1);
     let increases = rows.into_iter().skip(1).filter(|row| row.asked > 0);
     project::check(&increases.collect::<Vec<_>>())?;
     let used = state.node_use(after.node);
     let misfit = match state.nodes.get(&after.node) {
-        Some(node) => node.misfit(&used, more.vcpus, more.memory, more.disk),
+        Some(node) => node.misfit(&used, increase.vcpus, increase.memory, increase.disk),
         None => Some("it is gone".to_owned()),
     };
     match misfit {

@@ -17,6 +17,10 @@ use crate::{Kind, Outcome, Refusal, State, hardware, instance, ledger, usage};
 
 /// The most that the state of a VM's devices, such as its video memory, adds to its saved memory.
 const DEVICES_MIB_MAX: u64 = 64;
+/// Saved memory may also exceed the guest's memory by one part in this many.
+const SAVED_OVERHEAD_DIVISOR: u64 = 64;
+/// Sleeps may fill one of this many equal shares of a project's room in the ledger.
+const LEDGER_SHARES: u64 = 2;
 /// A journal entry that is older than this when it is applied counts as late.
 const LATE_MS: u64 = 5_000;
 
@@ -162,7 +166,7 @@ pub fn check_able(state: &State, instance: &Instance) -> Result<(), Refusal> {
         return refuse("cannot sleep until the operator upgrades its host's agent");
     }
     // Any client causes wakes, and must not use up the room for launches.
-    ledger::check_share(state, instance.project, 2)
+    ledger::check_share(state, instance.project, LEDGER_SHARES)
 }
 
 /// Sends hosts the policies that were withheld while the ledger had no room.
@@ -252,6 +256,7 @@ pub fn acknowledged(state: &State, id: InstanceId, place: (NodeId, PlacementEpoc
     )
 }
 
+/// Applies the journal entries that are new, and meters each sleep or wake at the entry's own time.
 pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome, Refusal> {
     for (id, (epoch, entry)) in &command.entries {
         let is_new = acknowledged(state, *id, (command.node, *epoch))
@@ -259,19 +264,22 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
         let Some(mut instance) = state.instances.get(id).filter(|_| is_new).cloned() else {
             continue;
         };
-        let saved_max = instance.memory.0 + instance.memory.0 / 64 + DEVICES_MIB_MAX;
+        let Mib(memory_mib) = instance.memory;
+        let saved_max = memory_mib + memory_mib / SAVED_OVERHEAD_DIVISOR + DEVICES_MIB_MAX;
         let sleep = instance.sleep.get_or_insert_default();
         let at_ms = sleep.cluster_time_ms(entry.at_ms, command.sent_at_ms, state.time);
         sleep.late_at = (state.time.since_ms(TimestampMs(at_ms)) > LATE_MS).then_some(state.time);
-        let is_change = sleep.last.is_asleep != entry.is_asleep;
+        let has_toggled = sleep.last.is_asleep != entry.is_asleep;
         let is_new_problem =
-            !entry.problem.is_empty() && (is_change || entry.problem != sleep.last.problem);
+            !entry.problem.is_empty() && (has_toggled || entry.problem != sleep.last.problem);
+        // The request is no longer pending once the host has dealt with it, and a lasting wake ends
+        // it.
         sleep.pending.take_if(|pending| *pending <= entry.request);
         if sleep.pending.is_none() && !entry.is_asleep && !entry.is_brief {
             sleep.request = Request::Wake;
         }
         sleep.last = Entry {
-            at_ms: if is_change {
+            at_ms: if has_toggled {
                 at_ms.max(sleep.last.at_ms)
             } else {
                 sleep.last.at_ms
@@ -282,7 +290,7 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
             ..*entry
         };
         let at = TimestampMs(sleep.last.at_ms);
-        if is_change {
+        if has_toggled {
             match entry.is_asleep {
                 true => usage::close(state, *id, at, EndReason::Slept),
                 false => continue_run(state, &mut instance, at),
@@ -291,9 +299,9 @@ pub(crate) fn report(state: &mut State, command: &ReportSleep) -> Result<Outcome
         }
         let note = Note::of_instance("instance.state", state, instance.project, *id);
         instance::store(state, instance);
-        state
-            .notes
-            .extend(is_new_problem.then(|| note.detail(bounded(&entry.problem))));
+        if is_new_problem {
+            state.notes.push(note.detail(bounded(&entry.problem)));
+        }
     }
     Ok(Outcome::Done)
 }
@@ -304,7 +312,8 @@ fn continue_run(state: &mut State, instance: &mut Instance, at: TimestampMs) {
         .overruns
         .get(&instance.id)
         .filter(|overrun| at < overrun.until);
-    let is_billed = instance.is_up() && !instance.is_paused() || overrun.is_some();
+    let is_executing = instance.is_up() && !instance.is_paused();
+    let is_billed = is_executing || overrun.is_some();
     let resource = overrun.map_or(&instance.instance_type, |overrun| &overrun.resource);
     let run = usage::next_at(state, instance, (instance.id.into(), resource), at);
     if let Some(run) = run.filter(|_| is_billed && !is_limited(state, instance)) {
@@ -325,7 +334,8 @@ fn meter(state: &mut State, instance: &Instance, at: TimestampMs, why: EndReason
         .overruns
         .get(&instance.id)
         .filter(|overrun| at < overrun.until);
-    let may_open = instance.is_up() || why == EndReason::Woke && overrun.is_some();
+    let has_woken_in_overrun = why == EndReason::Woke && overrun.is_some();
+    let may_open = instance.is_up() || has_woken_in_overrun;
     for (subject, resource, size) in [
         (Subject::Asleep(instance.id), asleep_resource.as_str(), 1),
         (Subject::Memory(instance.id), nube_billing::DISK, saved_mib),
@@ -370,15 +380,16 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
         && sleep.request == Request::SleepUntilWoken
         && after.desired == DesiredState::Running;
     let has_moved_live = is_up && before.node != after.node;
+    let is_request_obsolete = (!is_up && !keeps_request) || before.generation != after.generation;
     if has_moved_live && sleep.pending.is_none() && (sleep.last.is_brief || sleep.last.is_asleep) {
-        let again = if sleep.request == Request::Wake {
+        // The guest arrives awake, so its new host is asked to put it to sleep again.
+        let repeated_request = if sleep.request == Request::Wake {
             Request::Sleep
         } else {
             sleep.request
         };
-        sleep.ask(again, state.time);
-    } else if !has_moved_live && (!is_up && !keeps_request || before.generation != after.generation)
-    {
+        sleep.ask(repeated_request, state.time);
+    } else if !has_moved_live && is_request_obsolete {
         sleep.request = Request::Wake;
         sleep.pending = None;
     }
@@ -392,6 +403,7 @@ pub(super) fn follow(state: &mut State, before: &Instance, after: &mut Instance)
     if before.is_asleep() && !after.is_asleep() {
         settle_minimum(state, after);
     }
+    // Runs on a lost host end at its last heartbeat.
     let (at, why) = match state.nodes.get(&before.node) {
         Some(node) if (!node.reachable || node.trust.gone) && !after.is_billed_asleep() => {
             (node.last_seen, EndReason::HostLost)

@@ -9,6 +9,9 @@ use crate::outcome::{Kind, Outcome, Refusal};
 use crate::state::State;
 use crate::{SshKey, hardware, resource};
 
+/// After a restore, no instance expires for this long.
+const RESTORE_GRACE_MS: u64 = 24 * 3600 * 1000;
+
 /// What is `None` or empty stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct UpdateInstance {
@@ -58,11 +61,10 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
         instance.name = name.clone();
     }
     instance.protected = command.protected.unwrap_or(instance.protected);
-    if instance.protected
-        || command
-            .behavior
-            .is_some_and(|behavior| behavior.delete_on_shutdown == Some(false))
-    {
+    let disables_delete_on_shutdown = command
+        .behavior
+        .is_some_and(|behavior| behavior.delete_on_shutdown == Some(false));
+    if instance.protected || disables_delete_on_shutdown {
         instance.keep_after_shutdown(state.time);
     }
     if let Some(at) = command.expires_at {
@@ -100,7 +102,7 @@ pub(crate) fn update(state: &mut State, command: &UpdateInstance) -> Result<Outc
 /// Postpones near expiries after a restore. An owner may have extended an expiry since the backup,
 /// and gets a day to do so again.
 pub(crate) fn postpone_expiries(state: &mut State) {
-    let earliest = TimestampMs(state.time.0.saturating_add(24 * 3600 * 1000));
+    let earliest = TimestampMs(state.time.0.saturating_add(RESTORE_GRACE_MS));
     let due = state.derived.expiring.iter();
     let due = due.take_while(|(at, _)| *at < earliest);
     let due = due.filter_map(|(_, id)| state.instances.get(id));
@@ -126,31 +128,23 @@ pub(crate) fn check_unprotected(instance: &Instance) -> Result<(), Refusal> {
 }
 
 pub(crate) fn note(state: &State, command: &UpdateInstance) -> Note {
-    let mut parts = Vec::from_iter(
-        command
-            .name
-            .as_ref()
-            .map(|name| format!("renamed to {name}")),
-    );
+    let mut parts = Vec::new();
+    if let Some(name) = &command.name {
+        parts.push(format!("renamed to {name}"));
+    }
     let protection = |on| if on { "protected" } else { "unprotected" };
     parts.extend(command.protected.map(|on| protection(on).to_owned()));
     parts.extend(command.expires_at.map(|at| match at.0 {
         0 => "no expiry".to_owned(),
         _ => format!("expires in {} s", at.since_ms(state.time) / 1000),
     }));
-    parts.extend(
-        command
-            .user_data_sealed
-            .as_ref()
-            .map(|_| "new user-data".to_owned()),
-    );
+    if command.user_data_sealed.is_some() {
+        parts.push("new user-data".to_owned());
+    }
     parts.extend(command.behavior.unwrap_or_default().changes());
-    parts.extend(
-        command
-            .sleep_policy
-            .as_ref()
-            .map(|_| "sleep policy".to_owned()),
-    );
+    if command.sleep_policy.is_some() {
+        parts.push("sleep policy".to_owned());
+    }
     let changed = command.hardware.and(state.instances.get(&command.instance));
     parts.extend(changed.map(Instance::hardware).map(|hardware| {
         format!(
@@ -158,22 +152,16 @@ pub(crate) fn note(state: &State, command: &UpdateInstance) -> Note {
             hardware.version, hardware.devices
         )
     }));
-    let key = |id| match state.ssh_keys.get(id) {
+    let key_name = |id| match state.ssh_keys.get(id) {
         Some(SshKey { name, .. }) => name.to_string(),
         None => id.to_string(),
     };
-    parts.extend(
-        command
-            .add_keys
-            .iter()
-            .map(|id| format!("added key {}", key(id))),
-    );
-    parts.extend(
-        command
-            .remove_keys
-            .iter()
-            .map(|id| format!("removed key {}", key(id))),
-    );
+    for id in &command.add_keys {
+        parts.push(format!("added key {}", key_name(id)));
+    }
+    for id in &command.remove_keys {
+        parts.push(format!("removed key {}", key_name(id)));
+    }
     Note::of_instance("instance.update", state, command.project, command.instance)
         .detail(parts.join(", "))
 }

@@ -16,8 +16,8 @@ pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     subnets(state, violations);
     routes(state, violations);
     groups(state, violations);
-    elastic(state, violations);
-    outside(state, violations);
+    elastic_addresses(state, violations);
+    uplink_resources(state, violations);
     balancers(state, violations);
     traffic(state, violations);
 }
@@ -42,6 +42,7 @@ fn holders(state: &State, violations: &mut Vec<String>) {
             violations.push(format!("C3: the address of {holder} is held and waits"));
         }
         let may_be_given = network::subnets(state, network).iter().any(|subnet| {
+            // Offsets 0 to 3 are the network, the gateway and two addresses for services.
             let offset = address.wrapping_sub(subnet.range.address().to_bits());
             subnet.range.has(Ipv4Addr::from(address))
                 && offset > 3
@@ -90,21 +91,23 @@ fn routes(state: &State, violations: &mut Vec<String>) {
     let mut networks = BTreeSet::new();
     let mut subnets = BTreeSet::new();
     for gateway in state.gateways.iter() {
-        let is_right = |id| {
+        let is_valid_network = |id| {
             let network = network::find(state, gateway.project, id);
             network.is_ok_and(|network| !network.isolated) && networks.insert(id)
         };
-        if state.projects.get(&gateway.project).is_none() || !gateway.network.is_none_or(is_right) {
+        if state.projects.get(&gateway.project).is_none()
+            || !gateway.network.is_none_or(is_valid_network)
+        {
             violations.push(format!("C20: {} has a wrong network", gateway.id));
         }
     }
     for table in state.route_tables.iter() {
-        let is_right = |id: &_| {
+        let is_valid_subnet = |id: &_| {
             let network = crate::subnet::network_of(state, table.project, *id);
             network.is_ok_and(|network| network.id == table.network) && subnets.insert(*id)
         };
         let network = network::find(state, table.project, table.network);
-        if network.is_err() || !table.subnets.iter().all(is_right) {
+        if network.is_err() || !table.subnets.iter().all(is_valid_subnet) {
             violations.push(format!("C20: {} has a wrong network or subnet", table.id));
         }
     }
@@ -133,29 +136,29 @@ fn groups(state: &State, violations: &mut Vec<String>) {
 
 /// C3, D2: an elastic address is allocated once, from a pool, has at most one target, and
 /// is metered while it is allocated.
-fn elastic(state: &State, violations: &mut Vec<String>) {
+fn elastic_addresses(state: &State, violations: &mut Vec<String>) {
     let mut numbers = BTreeSet::new();
     let mut instances = BTreeSet::new();
     let mut balancers = BTreeSet::new();
     for address in state.addresses.iter() {
         let id = address.id;
-        let waits = state
+        let is_quarantined = state
             .released_addresses
             .get(&(PUBLIC, address.address))
             .is_some();
-        if !numbers.insert(address.address) || waits {
+        if !numbers.insert(address.address) || is_quarantined {
             violations.push(format!("C3: elastic address {id} is held twice"));
         }
         let ipv4 = Ipv4Addr::from(address.address);
         if crate::address::pool_of(state, ipv4).is_none() {
             violations.push(format!("C3: elastic address {id} is of no pool"));
         }
-        let is_right = match address.target {
+        let has_valid_target = match address.target {
             None => !address.ephemeral,
             Some(AddressTarget::Instance(instance)) => instances.insert(instance),
             Some(AddressTarget::LoadBalancer(balancer)) => balancers.insert(balancer),
         };
-        if !is_right {
+        if !has_valid_target {
             violations.push(format!("C3: {id} points at {:?}", address.target));
         }
         let run = state.usage.get(&(id.into(), 1));
@@ -172,7 +175,7 @@ fn elastic(state: &State, violations: &mut Vec<String>) {
 
 /// C3, D2: a public port or LAN address has one holder, and comes from what the operator offers. An
 /// exposed port is metered.
-fn outside(state: &State, violations: &mut Vec<String>) {
+fn uplink_resources(state: &State, violations: &mut Vec<String>) {
     let offered = uplink::current(state);
     let mut ports = BTreeSet::new();
     for exposed in state.exposed_ports.iter() {

@@ -47,6 +47,7 @@ pub(super) fn broken(state: &State, violations: &mut Vec<String>) {
     operations(state, violations);
 }
 
+/// Returns false only if the volume is attached to a slot that its instance's disk bus lacks.
 fn has_port(state: &State, volume: &Volume) -> bool {
     let has_port = || {
         let attachment = volume.attachment.as_ref()?;
@@ -80,11 +81,11 @@ fn is_placed(state: &State, volume: &Volume) -> bool {
         .instances
         .get(&attachment.instance)
         .is_some_and(|instance| {
-            let is_near =
+            let is_on_host_or_moving =
                 volume.node == Some(instance.node) || moves::of_volume(state, volume.id).is_some();
             let can_follow = volume.backend == Backend::Ceph
                 || instance.on_host_failure == HostFailurePolicy::Keep;
-            is_near
+            is_on_host_or_moving
                 && can_follow
                 && instance.project == volume.project
                 && instance.desired != DesiredState::Deleted
@@ -110,7 +111,8 @@ fn operations(state: &State, violations: &mut Vec<String>) {
             .into_iter()
             .chain(volume_nodes)
             .all(|node| node == Some(work.from));
-        if !moving.insert(operation.subject) || work.step != Step::Switched && !is_at_source {
+        let has_left_early = work.step != Step::Switched && !is_at_source;
+        if !moving.insert(operation.subject) || has_left_early {
             violations.push(format!(
                 "C16: {} moves what is not at its source",
                 operation.id

@@ -68,6 +68,7 @@ enum Plan {
     ReissueOnly,
 }
 
+/// Checks the command, and returns how much of the invoice it credits.
 fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     let Invoice {
         document, credited, ..
@@ -85,7 +86,7 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     let amount = command.amount.unwrap_or(left);
     let is_whole = credited.0 == 0 && amount == left;
     // An invoice that granted credit has paid can be credited once, although its total is zero.
-    let is_settled = left.0 == 0 && corrections(state, document, true).next().is_some();
+    let is_fully_credited = left.0 == 0 && corrections(state, document, true).next().is_some();
     let may_reissue = command.reissue && version::current(state) >= version::ACCOUNTING;
     let (field, rule) = if command.reason.is_empty() {
         let rule = "required: it is printed on the credit note";
@@ -93,7 +94,7 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     } else if document.is_credit_note() {
         let rule = format!("{number} is a credit note; name an invoice");
         ("number", rule)
-    } else if is_settled && may_reissue && command.amount.is_none() {
+    } else if is_fully_credited && may_reissue && command.amount.is_none() {
         match corrections(state, document, false).next() {
             None => return Ok(Plan::ReissueOnly),
             Some(replacement) => (
@@ -101,7 +102,7 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
                 format!("{} replaces {number} already", replacement.number),
             ),
         }
-    } else if is_settled {
+    } else if is_fully_credited {
         ("number", format!("{number} is already credited in full"))
     } else if !(0..=left.0).contains(&amount.0) {
         let amount = amount.text(2);
@@ -118,7 +119,8 @@ fn check(state: &State, command: &CreditInvoice) -> Result<Plan, Refusal> {
     Err(Refusal::invalid(field, rule))
 }
 
-fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
+/// Returns the credit note for a part of an invoice.
+fn partial_credit_note(state: &State, invoice: &Document, amount: Nanos) -> Document {
     if version::current(state) >= version::ACCOUNTING {
         return invoice.part(credited(state, invoice), amount);
     }
@@ -133,7 +135,8 @@ fn part(state: &State, invoice: &Document, amount: Nanos) -> Document {
     }
 }
 
-/// Returns the number of the first new document.
+/// Issues a credit note, returns the credit that the invoice used, and reissues the invoice on
+/// request. The outcome has the number of the first new document.
 pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outcome, Refusal> {
     let plan = check(state, command)?;
     let invoice = find(state, command.number)?.clone();
@@ -147,7 +150,7 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
     };
     let note = match plan {
         Plan::Whole => Some(original.clone()),
-        Plan::Part(amount) => Some(part(state, original, amount)),
+        Plan::Part(amount) => Some(partial_credit_note(state, original, amount)),
         Plan::ReissueOnly => None,
     };
     // A payment may have been refunded since an earlier credit note.
@@ -174,6 +177,7 @@ pub(crate) fn credit(state: &mut State, command: &CreditInvoice) -> Result<Outco
         let period = (original.project, original.month);
         let items = original.items();
         issue(state, period, &items, credit, Some(correction(false)));
+        // The replacement counts as paid only if it asks for the same amount.
         state
             .invoices
             .update(&numbering::last(state), |replacement| {

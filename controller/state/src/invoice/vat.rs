@@ -68,10 +68,10 @@ pub(crate) fn obstacle(state: &State, month: UtcMonth) -> Option<String> {
         return None;
     }
     let mut billed = ledger::projects(state, ProjectId(0));
-    let can_answer = |project: ProjectId| state.projects.get(&project).is_some();
+    let exists = |project: ProjectId| state.projects.get(&project).is_some();
     let is_owing = |project| budget::spent(state, project, month).0 > 0;
     billed
-        .any(|project| lacks_address(state, project) && can_answer(project) && is_owing(project))
+        .any(|project| lacks_address(state, project) && exists(project) && is_owing(project))
         .then(|| {
             "a buyer has no street or city; it waits up to 72 hours for `cloudctl invoice buyer`"
                 .to_owned()
@@ -111,8 +111,8 @@ pub(crate) fn set_exchange_rate(
 }
 
 pub(crate) fn note_exchange_rate(state: &State, month: UtcMonth, rate: Nanos) -> Note {
-    let own = &state.prices.currency;
-    let other = tax_currency(state).unwrap_or_default();
-    let detail = format!("1 {own} = {} {other}", rate.text(2));
+    let price_currency = &state.prices.currency;
+    let national_currency = tax_currency(state).unwrap_or_default();
+    let detail = format!("1 {price_currency} = {} {national_currency}", rate.text(2));
     Note::new("invoice.exchange_rate", Kind::Invoice, month, month).detail(detail)
 }

@@ -30,7 +30,8 @@ fn unlabeled<C>(decoder: &mut Decoder<'_>, context: &mut C) -> Result<Command, d
     }
 }
 
-fn digits(outcome: &Outcome) -> Vec<u64> {
+/// Returns the numbers of the ids that an outcome names.
+fn id_numbers(outcome: &Outcome) -> Vec<u64> {
     match outcome {
         Outcome::Instances(ids) => ids.iter().map(|id| id.0).collect(),
         Outcome::SshKey(id) => vec![id.0],
@@ -53,7 +54,7 @@ pub(crate) fn run(state: &mut State, labeled: &Labeled) -> Result<Outcome, Refus
             Command::OnboardProject(onboarding) => {
                 (onboarding.project.id, vec![onboarding.project.id.0])
             }
-            _ => (labeled.project, digits(&outcome)),
+            _ => (labeled.project, id_numbers(&outcome)),
         };
         for id in ids {
             for (kind, labels) in &labeled.labels {

@@ -70,7 +70,8 @@ pub(crate) fn keep(
     let newest = newest.filter(|past| past.project == project);
     let bytes_before = newest.map_or(0, |past| past.bytes_before + past.bytes());
     let oldest = of_project(state, project).next();
-    if bytes_before - oldest.map_or(0, |past| past.bytes_before) >= LABEL_HISTORY_BYTES_MAX {
+    let bytes_in_memory = bytes_before - oldest.map_or(0, |past| past.bytes_before);
+    if bytes_in_memory >= LABEL_HISTORY_BYTES_MAX {
         return Err(Refusal::LimitReached {
             what: "bytes of earlier labels until this month is invoiced".to_owned(),
             limit: LABEL_HISTORY_BYTES_MAX,
@@ -112,20 +113,24 @@ impl<'a> History<'a> {
         let first = changes.partition_point(|past| past.until < line.day.start());
         let mut shares = Vec::new();
         let mut assigned = Nanos(0);
-        let mut counted = 0;
+        let mut assigned_quantity = 0;
         for past in &changes[first..] {
             let quantity = quantity_before(line, past.until);
-            if quantity == line.quantity && (quantity > 0 || past.until >= line.day.end()) {
+            let covers_the_rest =
+                quantity == line.quantity && (quantity > 0 || past.until >= line.day.end());
+            if covers_the_rest {
                 shares.push((Some(&past.labels), Nanos(line.amount.0 - assigned.0)));
                 return shares;
             }
-            if quantity > counted {
-                counted = quantity;
-                let share =
+            if quantity > assigned_quantity {
+                // Each share is the difference of two running sums, so rounding errors do not add
+                // up.
+                assigned_quantity = quantity;
+                let proportional =
                     i128::from(line.amount.0) * i128::from(quantity) / i128::from(line.quantity);
-                let sum = Nanos(i64::try_from(share).unwrap_or(line.amount.0));
-                shares.push((Some(&past.labels), Nanos(sum.0 - assigned.0)));
-                assigned = sum;
+                let amount_so_far = Nanos(i64::try_from(proportional).unwrap_or(line.amount.0));
+                shares.push((Some(&past.labels), Nanos(amount_so_far.0 - assigned.0)));
+                assigned = amount_so_far;
             }
         }
         let current = self.ledger.describe(line.subject).map(|(_, labels)| labels);
@@ -145,9 +150,9 @@ fn quantity_before(line: &RatedLine, at: TimestampMs) -> u64 {
         .iter()
         .filter(|part| part.from.seconds() < at.seconds());
     let quantities = parts.map(|part| {
-        let later = part.to.seconds().saturating_sub(at.seconds());
+        let seconds_after = part.to.seconds().saturating_sub(at.seconds());
         part.quantity()
-            .saturating_sub(later.saturating_mul(part.size))
+            .saturating_sub(seconds_after.saturating_mul(part.size))
     });
     quantities.fold(0, u64::saturating_add).min(line.quantity)
 }

@@ -38,6 +38,7 @@ pub struct Totals {
     bytes: OrdMap<ProjectId, i128>,
 }
 
+/// Adds an amount to the sum with this key, or subtracts it. A sum of zero has no entry.
 fn add<K: Ord + Clone>(sums: &mut OrdMap<K, i128>, key: K, amount: i128, is_added: bool) {
     if amount != 0 {
         let before = sums.get(&key).copied().unwrap_or_default();
@@ -75,6 +76,7 @@ impl Totals {
         }
     }
 
+    /// Adds a run to the totals, or takes it out of them.
     pub(crate) fn count_run(&mut self, book: &PriceBook, run: &UsageInterval, is_added: bool) {
         let owner = (run.project, run.subject);
         add(&mut self.bytes, run.project, RUN_BYTES.into(), is_added);
@@ -87,6 +89,8 @@ impl Totals {
         {
             let windows = Windows::for_month(book, month);
             let part = |version| (month, run.resource.clone(), version);
+            // A cap applies to the sum of a subject's runs, so the old excess is taken out before
+            // the sum changes, and the new one is added afterwards.
             self.count_excess(&windows, run, month, false);
             for (version, quantity) in windows.versions().zip(windows.quantities(run, end)) {
                 let key = (run.project, part(version));
@@ -171,8 +175,8 @@ impl Totals {
 /// Returns a project's open runs, ordered by subject.
 pub fn open_runs(state: &State, project: ProjectId) -> impl Iterator<Item = &UsageInterval> {
     let from_project_on = state.derived.totals.open.range((project, Subject::FIRST)..);
-    let own = from_project_on.take_while(move |(owner, _)| *owner == project);
-    own.filter_map(|(_, subject)| usage::newest(state, *subject))
+    let of_project = from_project_on.take_while(move |(owner, _)| *owner == project);
+    of_project.filter_map(|(_, subject)| usage::newest(state, *subject))
 }
 
 /// Returns a meter of the rows in memory. Open runs count up to `as_of`, which is not in the past.

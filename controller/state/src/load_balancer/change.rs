@@ -148,8 +148,8 @@ pub(crate) fn drain(state: &mut State, command: &SetTargetDraining) -> Result<Ou
         return Err(invalid("instance", rule));
     }
     let done = Ok(Outcome::LoadBalancer(balancer.id));
-    let drains = balancer.draining.contains(&command.instance);
-    match (drains, command.draining) {
+    let is_draining = balancer.draining.contains(&command.instance);
+    match (is_draining, command.draining) {
         (false, true) if balancer.draining.len() >= TARGETS_PER_LOAD_BALANCER_MAX => {
             let what = "draining targets".to_owned();
             let limit = TARGETS_PER_LOAD_BALANCER_MAX as u64;
@@ -208,19 +208,20 @@ pub(crate) fn follow_instance(state: &mut State, before: Option<&Instance>, afte
     };
     let old = before.map(entries).unwrap_or_default();
     let new = entries(after);
-    let service = |instance: &Instance| {
+    let availability = |instance: &Instance| {
         (
             instance.state == InstanceState::Running,
             instance.is_hibernated(),
             instance.node,
         )
     };
+    // Hosts must know if the targets change, or if a target that stays starts, stops or moves.
     if old != new {
         for target in &old {
             state.derived.network.targets.remove(target);
         }
         state.derived.network.targets.extend(new);
-    } else if new.is_empty() || before.map(service) == Some(service(after)) {
+    } else if new.is_empty() || before.map(availability) == Some(availability(after)) {
         return;
     }
     network::touch(state, after.network);

@@ -78,7 +78,7 @@ pub(crate) fn note_create(_: &State, command: &CreateLoadBalancer) -> Note {
     let ports: Vec<_> = command
         .listeners
         .iter()
-        .map(|one| one.port.to_string())
+        .map(|listener| listener.port.to_string())
         .collect();
     Note::new(
         "load_balancer.create",

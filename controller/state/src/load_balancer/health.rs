@@ -22,8 +22,8 @@ pub(crate) fn report(state: &mut State, command: &ReportTargetHealth) -> Result<
     let mut listed: BTreeSet<Key> = BTreeSet::new();
     for verdict in &command.targets {
         let key = (verdict.load_balancer, verdict.instance);
-        if is_of_host(state, command, verdict) && listed.insert(key) {
-            note(state, verdict);
+        if is_current_target_on_host(state, command, verdict) && listed.insert(key) {
+            store_verdict(state, verdict);
         }
     }
     // The host may have sent this before it learned that a VM is its own now.
@@ -40,7 +40,11 @@ pub(crate) fn report(state: &mut State, command: &ReportTargetHealth) -> Result<
     Ok(Outcome::Done)
 }
 
-fn is_of_host(state: &State, command: &ReportTargetHealth, verdict: &TargetVerdict) -> bool {
+fn is_current_target_on_host(
+    state: &State,
+    command: &ReportTargetHealth,
+    verdict: &TargetVerdict,
+) -> bool {
     let Some(instance) = state.instances.get(&verdict.instance) else {
         return false;
     };
@@ -50,7 +54,7 @@ fn is_of_host(state: &State, command: &ReportTargetHealth, verdict: &TargetVerdi
 }
 
 /// Writes a row only when the health or its reason changes.
-fn note(state: &mut State, verdict: &TargetVerdict) {
+fn store_verdict(state: &mut State, verdict: &TargetVerdict) {
     let key = (verdict.load_balancer, verdict.instance);
     let reason = bounded(&verdict.reason);
     let previous = state.target_health.get(&key);

@@ -19,6 +19,7 @@ use crate::uplink::external;
 /// the broadcast address.
 pub(crate) const FIRST: u32 = 4;
 
+/// A request for addresses in a network.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ask {
     pub network: NetworkId,
@@ -32,6 +33,7 @@ pub(crate) struct Ask {
 /// Returns the number of allocatable addresses in a range.
 pub(crate) fn usable(range: Ipv4Prefix) -> u32 {
     let size = u32::try_from(range.size()).unwrap_or(u32::MAX);
+    // The last address is for broadcasts.
     size.saturating_sub(FIRST + 1)
 }
 
@@ -59,11 +61,11 @@ pub(crate) fn allocate(state: &mut State, request: &Ask) -> Result<Vec<u32>, Ref
         return Ok(vec![address]);
     }
     let mut addresses = Vec::new();
-    let mut moved = Vec::new();
+    let mut new_search_starts = Vec::new();
     for pool in pools {
         let offsets = search(state, network.id, &pool, request.count - addresses.len());
         if let Some(last) = offsets.last() {
-            moved.push((pool.subnet, last + 1));
+            new_search_starts.push((pool.subnet, last + 1));
         }
         let base = pool.range.address().to_bits();
         addresses.extend(offsets.into_iter().map(|offset| base + offset));
@@ -71,7 +73,7 @@ pub(crate) fn allocate(state: &mut State, request: &Ask) -> Result<Vec<u32>, Ref
     if addresses.len() < request.count {
         return Err(Refusal::NoAddress);
     }
-    for (subnet, next_offset) in moved {
+    for (subnet, next_offset) in new_search_starts {
         match subnet {
             None => state
                 .networks
@@ -91,9 +93,9 @@ pub(crate) fn allocate(state: &mut State, request: &Ask) -> Result<Vec<u32>, Ref
 /// replay to the same states. They are recognised by a first price version without addresses.
 fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Refusal> {
     let first = state.prices.versions.first();
-    let rents_networks =
+    let has_address_price =
         first.is_some_and(|version| version.entries.contains_key(crate::address::RESOURCE));
-    if network.is_default() && !rents_networks {
+    if network.is_default() && !has_address_price {
         return Ok(());
     }
     let ports = super::port_count(state, network.id) as usize
@@ -106,6 +108,7 @@ fn check_ports(state: &State, network: &Network, count: usize) -> Result<(), Ref
     Ok(())
 }
 
+/// Returns the requested subnet, or else all of the network's subnets.
 fn pools(
     state: &State,
     network: &Network,
@@ -148,6 +151,8 @@ fn search(state: &State, network: NetworkId, pool: &Pool, count: usize) -> Vec<u
         .collect()
 }
 
+/// Returns whether an address is neither held nor in quarantine. In an external network, it must
+/// also be unused on the LAN and in the other networks of that LAN.
 fn is_free(state: &State, id: NetworkId, address: u32) -> bool {
     let is_occupied = crate::uplink::current(state)
         .survey
@@ -192,7 +197,7 @@ fn check_static(
     request: &Ask,
     address: u32,
 ) -> Result<(), Refusal> {
-    let shown = Ipv4Addr::from(address);
+    let ipv4 = Ipv4Addr::from(address);
     let invalid = |rule| Refusal::Invalid {
         field: "address".to_owned(),
         rule,
@@ -200,23 +205,23 @@ fn check_static(
     if request.count != 1 {
         return Err(invalid("only for one instance at a time".to_owned()));
     }
-    let Some(pool) = pools.iter().find(|pool| pool.range.has(shown)) else {
+    let Some(pool) = pools.iter().find(|pool| pool.range.has(ipv4)) else {
         let ranges: Vec<_> = pools.iter().map(|pool| pool.range.to_string()).collect();
-        let rule = format!("{shown} is not in {}", ranges.join(", "));
+        let rule = format!("{ipv4} is not in {}", ranges.join(", "));
         return Err(invalid(rule));
     };
     let offset = address - pool.range.address().to_bits();
-    if offset < FIRST || shown == pool.range.last() {
-        let what = match offset {
+    if offset < FIRST || ipv4 == pool.range.last() {
+        let purpose = match offset {
             0 => "names the subnet itself",
             1 => "is the gateway",
             2 | 3 => "is kept for services",
             _ => "is the broadcast address",
         };
-        return Err(invalid(format!("{shown} {what}; choose another one")));
+        return Err(invalid(format!("{ipv4} {purpose}; choose another one")));
     }
     let in_use = |why| Refusal::AddressInUse {
-        address: shown.to_string(),
+        address: ipv4.to_string(),
         why,
     };
     if let Some(holder) = state.derived.addresses.get(&(network.id, address)) {
@@ -257,11 +262,11 @@ pub(crate) fn release(state: &mut State, network: NetworkId, address: u32) {
 pub(crate) fn expire(state: &mut State) {
     const AT_ONCE: usize = 1_000;
     let time = state.time;
-    let over = |released: &&ReleasedAddress| !released.waits(time);
+    let is_expired = |released: &&ReleasedAddress| !released.waits(time);
     let keys: Vec<_> = state
         .released_addresses
         .iter()
-        .filter(over)
+        .filter(is_expired)
         .take(AT_ONCE)
         .map(Record::key)
         .collect();

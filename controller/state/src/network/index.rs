@@ -68,12 +68,14 @@ pub struct NetworkIndex {
     pub prefix_lists: OrdSet<(ProjectId, PrefixListId)>,
 }
 
+/// Increments a count, and returns its new value.
 fn add<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) -> u32 {
     let count = counts.entry(key).or_default();
     *count = count.saturating_add(1);
     *count
 }
 
+/// Decrements a count, and returns its new value. A count of zero has no entry.
 fn subtract<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: &K) -> u32 {
     let rest = counts.get(key).copied().unwrap_or_default();
     let rest = rest.saturating_sub(1);

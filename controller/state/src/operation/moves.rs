@@ -196,7 +196,7 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
     let Work::Move(work) = &mut operation.work else {
         return;
     };
-    let is_same = (before.generation, before.state) == (after.generation, after.state);
+    let is_unchanged = (before.generation, before.state) == (after.generation, after.state);
     let is_stopping =
         after.desired == DesiredState::Stopped && after.state != InstanceState::Failed;
     let problem = match work.step {
@@ -209,7 +209,7 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
         }
         Step::Queued => return,
         Step::Stopping if is_stopping => return,
-        Step::Copying if is_same => return,
+        Step::Copying if is_unchanged => return,
         Step::Stopping | Step::Copying => "the instance was started, stopped or lost meanwhile",
     };
     work.restart = false;
@@ -218,16 +218,16 @@ pub(crate) fn follow(state: &mut State, before: &Instance, after: &Instance) {
 
 /// Returns why a move cannot go on, if it cannot.
 pub(super) fn obstacle(state: &State, work: &Move) -> Option<&'static str> {
-    let answers = |id: NodeId| {
+    let is_reachable = |id: NodeId| {
         state
             .nodes
             .get(&id)
             .is_some_and(|node| node.reachable && !node.trust.gone)
     };
-    if work.step != Step::Switched && !answers(work.from) {
+    if work.step != Step::Switched && !is_reachable(work.from) {
         return Some("its host does not answer");
     }
-    let is_lost = work.to.is_some_and(|to| !answers(to));
+    let is_lost = work.to.is_some_and(|to| !is_reachable(to));
     is_lost.then_some("the new host does not answer")
 }
 
@@ -250,6 +250,8 @@ fn restart(state: &mut State, operation: &Operation) {
     }
 }
 
+/// Ends a move without its effect, and records which hosts must clean up. An instance that the move
+/// has stopped is started again.
 pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status, problem: &str) {
     let Work::Move(work) = &mut operation.work else {
         return;
@@ -266,6 +268,7 @@ pub(super) fn abort(state: &mut State, mut operation: Operation, status: Status,
     let lone_volume = first_volume.filter(|_| operation.instance().is_none());
     operation::end(state, operation.clone(), status, problem);
     restart(state, &operation);
+    // A volume that moved alone was on its way to an attachment, if it has one, which now fails.
     if let Some(mut volume) = lone_volume.and_then(|id| state.volumes.get(&id)).cloned()
         && volume.attachment.take().is_some()
     {
@@ -346,6 +349,7 @@ impl MoveResult {
     }
 }
 
+/// Applies a host's result of its task in a move.
 pub(crate) fn observe(state: &mut State, node: NodeId, result: &MoveResult) {
     let operation = state.operations.get(&result.operation);
     let Some(mut operation) = operation
@@ -396,13 +400,14 @@ pub(crate) fn forget_arrival(state: &mut State, instance: InstanceId, node: Node
 /// Aborts and settles the moves that involve a removed host.
 pub(crate) fn forget_node(state: &mut State, node: NodeId) {
     let problem = "a host was removed";
-    let involves = |operation: &&Operation| {
+    let involves_node = |operation: &&Operation| {
         operation.as_move().is_some_and(|work| {
-            work.to == Some(node) || work.from == node && work.step != Step::Switched
+            let is_source_before_switch = work.from == node && work.step != Step::Switched;
+            work.to == Some(node) || is_source_before_switch
         })
     };
     let ids: Vec<_> = operation::open(state)
-        .filter(involves)
+        .filter(involves_node)
         .map(|operation| operation.id)
         .collect();
     for id in ids {

@@ -142,6 +142,7 @@ pub(crate) fn change(
     Ok(Outcome::Principal(id))
 }
 
+/// Changes the password or the one-time codes, and ends the person's other logins.
 fn replace_credentials(
     state: &State,
     person: &mut Person,
@@ -150,6 +151,7 @@ fn replace_credentials(
     let login = *person
         .login(state, new.login)
         .ok_or_else(|| refused("this login has ended"))?;
+    // Codes that are being turned on are verified too, and those being turned off one last time.
     person.totp = person.totp.or(new.seed.map(|seed| Totp {
         seed,
         step: 0,
@@ -185,14 +187,15 @@ fn mail_reset(state: &mut State, person: &mut Person, link: u64) {
         sent_at: state.time,
     };
     // A link that is about to expire is of no use in a new mail.
-    let kept = open_reset.filter(|reset| reset.expires_at > after(state, RESET_PAUSE_MS));
+    let reusable = open_reset.filter(|reset| reset.expires_at > after(state, RESET_PAUSE_MS));
     person.reset = Some(Reset {
         sent_at: state.time,
-        ..kept.unwrap_or(new)
+        ..reusable.unwrap_or(new)
     });
     mail::queue(state, None, Topic::Reset(person.id));
 }
 
+/// Records that a browser's login approves the terminal that shows `code`.
 fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<(), Refusal> {
     // Otherwise a stolen terminal login could renew itself forever.
     if person
@@ -215,11 +218,11 @@ fn approve(state: &mut State, person: &Person, login: u64, code: u64) -> Result<
             "it was used already; run `cloudctl login` again",
         ));
     }
-    let old = state
+    let obsolete = state
         .approvals
         .iter()
         .filter(|approval| approval.person == person.id || approval.expires_at <= state.time);
-    for code in Vec::from_iter(old.map(|approval| approval.code)) {
+    for code in Vec::from_iter(obsolete.map(|approval| approval.code)) {
         state.approvals.remove(&code);
     }
     state.approvals.put(Approval {

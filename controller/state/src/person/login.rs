@@ -15,6 +15,9 @@ use crate::{
 };
 
 const TERMINAL_MS: u64 = 30 * 86_400_000;
+/// A principal's name takes this many characters from the address, and ten hex digits from the id.
+const NAME_PREFIX_CHARS_MAX: usize = 32;
+const NAME_SUFFIX_MASK: u64 = 0xff_ffff_ffff;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LogIn {
@@ -82,14 +85,14 @@ pub struct Claims {
 
 pub(crate) fn log_in(state: &mut State, command: &LogIn) -> Result<Outcome, Refusal> {
     state.atomically(|state| {
-        let mut person = prove(state, command)?;
+        let mut person = authenticate(state, command)?;
         if person.is_asleep(state) {
             let why = "the service was restored from a backup, and its operator has yet to \
                 confirm your account";
             return Err(refused(why));
         }
         if let Some(key) = command.accepts {
-            accept(state, &mut person, key)?;
+            accept_invitation(state, &mut person, key)?;
         }
         if resource::get::<Principal>(state, &person.id)?
             .roles
@@ -142,7 +145,8 @@ fn login_method(proof: &Proof) -> &'static str {
     }
 }
 
-fn prove(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
+/// Checks the command's proof and uses it up. Returns the person, who is created at a first login.
+fn authenticate(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
     let existing = find(state, command.person);
     let mut person = match &command.proof {
         Proof::New { .. } if existing.is_ok() || command.accepts.is_none() => {
@@ -200,11 +204,14 @@ fn prove(state: &mut State, command: &LogIn) -> Result<Person, Refusal> {
 /// cannot be guessed from the address.
 fn create(state: &mut State, id: PrincipalId, email: &str) -> Result<Person, Refusal> {
     let local = email.chars().take_while(|letter| *letter != '@');
-    let local: String = local.filter(char::is_ascii_alphanumeric).take(32).collect();
+    let local: String = local
+        .filter(char::is_ascii_alphanumeric)
+        .take(NAME_PREFIX_CHARS_MAX)
+        .collect();
     let name = format!(
         "{}-{:010x}",
         if local.is_empty() { "user" } else { &local },
-        id.0 & 0xff_ffff_ffff
+        id.0 & NAME_SUFFIX_MASK
     );
     let name =
         Name::general(&name).map_err(|error| Refusal::invalid("email", error.to_string()))?;
@@ -230,7 +237,12 @@ fn create(state: &mut State, id: PrincipalId, email: &str) -> Result<Person, Ref
     })
 }
 
-fn accept(state: &mut State, person: &mut Person, key: InvitationKey) -> Result<(), Refusal> {
+/// Closes the invitation and gives the person its role, unless the person has a higher one.
+fn accept_invitation(
+    state: &mut State,
+    person: &mut Person,
+    key: InvitationKey,
+) -> Result<(), Refusal> {
     let (scope, _) = key;
     let invite = invitation::open(state, key).map(|invitation| &invitation.spec);
     let invite = invite.filter(|invite| invite.email.is_empty() || invite.email == person.email);

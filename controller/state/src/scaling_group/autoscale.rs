@@ -52,8 +52,24 @@ struct Sample {
     is_partial: bool,
 }
 
+/// Returns whether less than the group's cooldown has passed since this time.
 fn is_cooling(group: &ScalingGroup, since: TimestampMs, now: TimestampMs) -> bool {
     now.since_ms(since) < u64::from(group.policy.cooldown_s) * 1000
+}
+
+/// Returns the number of members at which a sample's load would meet the CPU target, within the
+/// group's range. With `is_tolerant`, a load slightly above the target needs no further member.
+fn members_needed(group: &ScalingGroup, sample: &Sample, is_tolerant: bool) -> u32 {
+    let target = u64::from(group.policy.cpu_target_percent);
+    let members = u64::from(sample.load.members);
+    let percent = u64::from(sample.load.cpu_percent);
+    let mut needed = (members * percent).div_ceil(target);
+    if is_tolerant && percent <= TOLERATED_MAX.min(target + target / TOLERANCE_PART) {
+        needed = needed.min(members);
+    }
+    // An empty group has no load that would make it grow again.
+    let needed = u32::try_from(needed).unwrap_or(u32::MAX).max(1);
+    needed.max(group.policy.min).min(group.policy.max)
 }
 
 impl Window {
@@ -65,8 +81,8 @@ impl Window {
         now: TimestampMs,
         load: Option<Load>,
     ) -> Option<AutoscaleGroup> {
-        let target = u64::from(group.policy.cpu_target_percent);
-        let Some(load) = load.filter(|_| target > 0) else {
+        let has_target = group.policy.cpu_target_percent > 0;
+        let Some(load) = load.filter(|_| has_target) else {
             self.samples.clear();
             return None;
         };
@@ -75,33 +91,25 @@ impl Window {
             load,
             is_partial: group.counts.starting > 0,
         });
+        // The window keeps at least two samples, and at most one that is older than the cooldown.
         while self.samples.len() > 2 && !is_cooling(group, self.samples[1].at, now) {
             self.samples.pop_front();
         }
-        let needed = |sample: &Sample, is_tolerant: bool| {
-            let members = u64::from(sample.load.members);
-            let percent = u64::from(sample.load.cpu_percent);
-            let mut needed = (members * percent).div_ceil(target);
-            if is_tolerant && percent <= TOLERATED_MAX.min(target + target / TOLERANCE_PART) {
-                needed = needed.min(members);
-            }
-            // An empty group has no load that would make it grow again.
-            let needed = u32::try_from(needed).unwrap_or(u32::MAX).max(1);
-            needed.max(group.policy.min).min(group.policy.max)
-        };
         let last_two = self.samples.iter().rev().take(2);
-        let low = last_two.map(|sample| needed(sample, true)).min()?;
-        let high = self
+        let size_to_grow_to = last_two
+            .map(|sample| members_needed(group, sample, true))
+            .min()?;
+        let size_to_shrink_to = self
             .samples
             .iter()
-            .map(|sample| needed(sample, false))
+            .map(|sample| members_needed(group, sample, false))
             .max()?;
         let spans_cooldown = !is_cooling(group, self.samples[0].at, now);
         let is_complete = spans_cooldown && self.samples.iter().all(|sample| !sample.is_partial);
         let desired = match group.desired {
             _ if self.samples.len() < 2 || is_cooling(group, group.scaled_at, now) => return None,
-            desired if low > desired => low,
-            desired if high < desired && is_complete => high,
+            desired if size_to_grow_to > desired => size_to_grow_to,
+            desired if size_to_shrink_to < desired && is_complete => size_to_shrink_to,
             _ => return None,
         };
         Some(AutoscaleGroup {

@@ -102,6 +102,7 @@ pub struct UpdateScalingGroup {
     pub template: Option<Template>,
 }
 
+/// Refuses a value outside the range. `note` is appended to the refusal.
 fn within(field: &str, value: u32, range: RangeInclusive<u32>, note: &str) -> Result<(), Refusal> {
     let min = range.start();
     let max = range.end();
@@ -114,6 +115,7 @@ fn within(field: &str, value: u32, range: RangeInclusive<u32>, note: &str) -> Re
     }
 }
 
+/// Returns the largest size of a group, and the end of a refusal that explains it.
 fn size_max(load_balancer: Option<LoadBalancerId>) -> (u32, &'static str) {
     // The other half is for members that are being replaced.
     let balanced = u32::try_from(TARGETS_PER_LOAD_BALANCER_MAX / 2).unwrap_or(u32::MAX);
@@ -150,7 +152,11 @@ fn check_keys(state: &State, project: ProjectId, keys: &[SshKeyId]) -> Result<()
 }
 
 /// Adds the labels that make members the load balancer's targets.
-fn join(state: &State, group: &mut ScalingGroup, id: LoadBalancerId) -> Result<(), Refusal> {
+fn add_target_labels(
+    state: &State,
+    group: &mut ScalingGroup,
+    id: LoadBalancerId,
+) -> Result<(), Refusal> {
     let balancer = resource::owned::<LoadBalancer>(state, group.project, &id)?;
     let name = &balancer.name;
     let template = &mut group.template;
@@ -159,9 +165,9 @@ fn join(state: &State, group: &mut ScalingGroup, id: LoadBalancerId) -> Result<(
         return Err(Refusal::invalid("load_balancer", rule));
     }
     for (key, value) in &balancer.target_labels {
-        let own = template.labels.insert(key.clone(), value.clone());
-        if let Some(own) = own.filter(|own| own != value) {
-            let rule = format!("`{name}` selects {key}={value}, so leave out {key}={own}");
+        let previous = template.labels.insert(key.clone(), value.clone());
+        if let Some(conflicting) = previous.filter(|previous| previous != value) {
+            let rule = format!("`{name}` selects {key}={value}, so leave out {key}={conflicting}");
             return Err(Refusal::invalid("labels", rule));
         }
     }
@@ -180,6 +186,7 @@ pub(crate) fn create(state: &mut State, command: &CreateScalingGroup) -> Result<
     resource::check_id::<ScalingGroup>(state, &command.id)?;
     let count = of_project(state, project).count();
     resource::check_room("scaling groups", count, SCALING_GROUPS_PER_PROJECT_MAX)?;
+    // The default maximum grows to fit the requested minimum and size.
     let mut defaults = Policy::default();
     let sizes = change.min.into_iter().chain(command.desired);
     defaults.max = sizes.fold(defaults.max, u32::max);
@@ -209,10 +216,11 @@ pub(crate) fn create(state: &mut State, command: &CreateScalingGroup) -> Result<
     Ok(Outcome::Made(command.id.0))
 }
 
+/// Adds the load balancer's labels to the group's template, and checks that it can be launched.
 fn adopt_template(state: &State, group: &mut ScalingGroup) -> Result<(), Refusal> {
     let project = group.project;
     if let Some(id) = group.load_balancer {
-        join(state, group, id)?;
+        add_target_labels(state, group, id)?;
     }
     let template = &group.template;
     label::check(&template.labels).map_err(|rule| Refusal::invalid("labels", rule))?;
@@ -246,8 +254,9 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
         group.template = template.clone();
         adopt_template(state, &mut group)?;
     }
-    let old = before.template.digest();
-    let new = group.template.digest();
+    // These digests differ only by a new template as a whole, and not by the fields changed below.
+    let old_digest = before.template.digest();
+    let new_digest = group.template.digest();
     let template = &mut group.template;
     template.image = command.image.unwrap_or(template.image);
     if let Some(name) = &command.instance_type {
@@ -271,14 +280,12 @@ pub(crate) fn update(state: &mut State, command: &UpdateScalingGroup) -> Result<
     group.failures = 0;
     group.retry_at = TimestampMs(0);
     group.crashes = 0;
-    if old != new {
-        for member in Vec::from_iter(
-            members(state, group.id)
-                .filter(|member| member.template == old)
-                .copied(),
-        ) {
+    if old_digest != new_digest {
+        // A whole new template applies only to later launches, so current members stay current.
+        let current = members(state, group.id).filter(|member| member.template == old_digest);
+        for member in Vec::from_iter(current.copied()) {
             state.group_members.put(super::GroupMember {
-                template: new,
+                template: new_digest,
                 ..member
             });
         }

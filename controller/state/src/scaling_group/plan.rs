@@ -46,12 +46,14 @@ pub struct Plan {
 impl Plan {
     /// Returns whether a step would change anything.
     pub fn is_due(&self, state: &State, group: &ScalingGroup) -> bool {
+        let must_set_obstacle = self.is_held && group.obstacle.is_none();
+        let must_clear_obstacle = self.missing == 0 && !self.is_held && group.obstacle.is_some();
         self.launch > 0
             || !self.changed.is_empty()
             || !self.delete.is_empty()
             || !self.restart.is_empty()
-            || self.is_held && group.obstacle.is_none()
-            || self.missing == 0 && !self.is_held && group.obstacle.is_some()
+            || must_set_obstacle
+            || must_clear_obstacle
             || count(state, group) != group.counts
     }
 }
@@ -129,41 +131,47 @@ fn plan_restarts<'a>(
 }
 
 /// A member in its next phase.
-struct Seen<'a> {
+struct TrackedMember<'a> {
     member: GroupMember,
     instance: &'a Instance,
     is_changed: bool,
 }
 
-fn size(members: &[Seen<'_>], wanted: impl Fn(Phase) -> bool) -> u32 {
+fn count_in_phase(members: &[TrackedMember<'_>], wanted: impl Fn(Phase) -> bool) -> u32 {
     let count = members
         .iter()
-        .filter(|seen| wanted(seen.member.phase))
+        .filter(|tracked| wanted(tracked.member.phase))
         .count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Removes and returns all but `keep`. Those that stay are the healthiest, then the best spread
 /// over zones and hosts, then the oldest.
-fn excess<'a>(state: &State, members: &mut Vec<Seen<'a>>, keep: u32) -> Vec<Seen<'a>> {
+fn take_excess<'a>(
+    state: &State,
+    members: &mut Vec<TrackedMember<'a>>,
+    keep: u32,
+) -> Vec<TrackedMember<'a>> {
     if members.len() <= keep as usize {
         return Vec::new();
     }
-    let health = |seen: &Seen<'_>| match seen.member.phase {
+    let health_rank = |tracked: &TrackedMember<'_>| match tracked.member.phase {
         Phase::Healthy => 0,
         Phase::Warming => 1,
         _ => 2,
     };
+    // This sorts by health, and then takes one member from each place in turn. The sort is
+    // stable, so the earlier order breaks ties.
     let mut interleave = |place: &dyn Fn(&Instance) -> String| {
         let mut taken = BTreeMap::<String, u32>::new();
-        let rank = |seen: Seen<'a>| {
-            let taken = taken.entry(place(seen.instance)).or_default();
+        let rank = |tracked: TrackedMember<'a>| {
+            let taken = taken.entry(place(tracked.instance)).or_default();
             *taken += 1;
-            ((health(&seen), *taken), seen)
+            ((health_rank(&tracked), *taken), tracked)
         };
         let mut ranked: Vec<_> = members.drain(..).map(rank).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
-        members.extend(ranked.into_iter().map(|(_, seen)| seen));
+        members.extend(ranked.into_iter().map(|(_, tracked)| tracked));
     };
     let zone = |instance: &Instance| {
         state
@@ -178,10 +186,10 @@ fn excess<'a>(state: &State, members: &mut Vec<Seen<'a>>, keep: u32) -> Vec<Seen
 
 /// The members that may stay, by their use to the group.
 #[derive(Default)]
-struct Sorted<'a> {
-    current: Vec<Seen<'a>>,
-    outdated: Vec<Seen<'a>>,
-    broken: Vec<Seen<'a>>,
+struct Classified<'a> {
+    current: Vec<TrackedMember<'a>>,
+    outdated: Vec<TrackedMember<'a>>,
+    broken: Vec<TrackedMember<'a>>,
 }
 
 fn next_phase(
@@ -203,11 +211,11 @@ fn next_phase(
 }
 
 /// Moves each member to its next phase, and sorts out those that the plan deletes at once.
-fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'a> {
-    let mut sorted = Sorted::default();
+fn classify<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Classified<'a> {
+    let mut classified = Classified::default();
     let digest = group.template.digest();
     let policy = group.policy;
-    let is_over = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
+    let has_elapsed = |since, seconds| state.time.since_ms(since) >= u64::from(seconds) * 1000;
     let mut failed = None;
     let moving: BTreeSet<InstanceId> = match version::current(state) >= version::CONTINUITY {
         true => moves::under_way(state).map(|(id, _)| id).collect(),
@@ -225,31 +233,33 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
         }
         let is_new = matches!(before, Phase::Starting | Phase::Warming);
         plan.has_succeeded |= is_current && is_new && member.phase == Phase::Healthy;
-        let has_moved = member
+        let has_moved_recently = member
             .moved_at
-            .is_some_and(|at| !is_over(at, policy.grace_s));
+            .is_some_and(|at| !has_elapsed(at, policy.grace_s));
+        // A member is given up if it is off or overdue, unless it is moving or held by a limit.
         let is_given_up = |is_overdue: bool| {
             !moving.contains(&instance.id)
                 && !is_held(state, instance.id)
-                && (is_down(instance) || is_overdue && !has_moved)
+                && (is_down(instance) || (is_overdue && !has_moved_recently))
         };
-        let is_late = is_given_up(is_over(instance.created_at, policy.grace_s));
+        let is_late = is_given_up(has_elapsed(instance.created_at, policy.grace_s));
         let is_broken = is_given_up(state.time.since_ms(member.since) >= UNHEALTHY_MS);
+        // A member without a list is deleted.
         let list = match member.phase {
-            Phase::Leaving if !is_over(member.since, policy.drain_s) => continue,
+            Phase::Leaving if !has_elapsed(member.since, policy.drain_s) => continue,
             Phase::Starting if is_late && is_excused(state, instance.id) => None,
             Phase::Starting if is_current && is_late => {
                 failed = failed.max(Some((instance.created_at, instance.id)));
                 None
             }
-            Phase::Starting if is_current => Some(&mut sorted.current),
+            Phase::Starting if is_current => Some(&mut classified.current),
             Phase::Leaving | Phase::Starting => None,
-            Phase::Unhealthy if is_broken => Some(&mut sorted.broken),
-            _ if is_current => Some(&mut sorted.current),
-            _ => Some(&mut sorted.outdated),
+            Phase::Unhealthy if is_broken => Some(&mut classified.broken),
+            _ if is_current => Some(&mut classified.current),
+            _ => Some(&mut classified.outdated),
         };
         match list {
-            Some(list) => list.push(Seen {
+            Some(list) => list.push(TrackedMember {
                 member,
                 instance,
                 is_changed,
@@ -258,20 +268,20 @@ fn sort<'a>(state: &'a State, group: &ScalingGroup, plan: &mut Plan) -> Sorted<'
         }
     }
     for list in [
-        &mut sorted.current,
-        &mut sorted.outdated,
-        &mut sorted.broken,
+        &mut classified.current,
+        &mut classified.outdated,
+        &mut classified.broken,
     ] {
-        list.sort_by_key(|seen| seen.instance.created_at);
+        list.sort_by_key(|tracked| tracked.instance.created_at);
     }
     plan.failed = failed.map(|(_, id)| id);
-    sorted
+    classified
 }
 
 /// A member that may have clients leaves its load balancers before it is deleted.
-fn retire(state: &State, plan: &mut Plan, seen: Seen<'_>) {
-    let mut member = seen.member;
-    let is_target = load_balancer::of_target(state, seen.instance)
+fn retire(state: &State, plan: &mut Plan, tracked: TrackedMember<'_>) {
+    let mut member = tracked.member;
+    let is_target = load_balancer::of_target(state, tracked.instance)
         .next()
         .is_some();
     let may_have_clients = member.phase != Phase::Starting && is_target;
@@ -286,40 +296,47 @@ fn retire(state: &State, plan: &mut Plan, seen: Seen<'_>) {
 /// Returns what the group's next step would do.
 pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
     let mut plan = Plan::default();
-    let Sorted {
+    let Classified {
         mut current,
         mut outdated,
         mut broken,
-    } = sort(state, group, &mut plan);
+    } = classify(state, group, &mut plan);
     let desired = group.desired;
     let is_healthy = |phase| phase == Phase::Healthy;
-    let mut retired = excess(state, &mut current, desired);
-    let unserved = desired.saturating_sub(size(&current, is_healthy));
-    retired.extend(excess(state, &mut outdated, unserved));
-    let unserved = unserved.saturating_sub(size(&outdated, is_healthy));
-    let mut replaced = excess(state, &mut broken, unserved);
+    // The desired size is filled with current members first. Outdated and then broken members stay
+    // only as far as the better ones are not healthy yet.
+    let mut retired = take_excess(state, &mut current, desired);
+    let unserved = desired.saturating_sub(count_in_phase(&current, is_healthy));
+    retired.extend(take_excess(state, &mut outdated, unserved));
+    let unserved = unserved.saturating_sub(count_in_phase(&outdated, is_healthy));
+    let mut replaced = take_excess(state, &mut broken, unserved);
 
     // A rollout has at most a quarter more members, apart from those that are leaving.
     let batch = (desired / 4).max(1);
-    plan.missing = desired.saturating_sub(size(&current, |_| true));
-    let room = (plan.missing + batch).saturating_sub(size(&outdated, |_| true));
-    let on_trial = size(&current, |phase| {
+    plan.missing = desired.saturating_sub(count_in_phase(&current, |_| true));
+    let room = (plan.missing + batch).saturating_sub(count_in_phase(&outdated, |_| true));
+    let unproven_count = count_in_phase(&current, |phase| {
         matches!(phase, Phase::Starting | Phase::Warming)
     });
-    plan.launch = plan.missing.min(room).min(match group.failures {
+    // After an obstacle or a failure, the group tries one member at a time.
+    let launches_allowed = match group.failures {
         _ if plan.failed.is_some() || state.time < group.retry_at => 0,
         0 if group.obstacle.is_some() => 1,
         0 => LAUNCHES_MAX,
-        1..FAILURES_MAX => u32::from(on_trial == 0),
+        1..FAILURES_MAX => u32::from(unproven_count == 0),
         _ => 0,
-    });
-    let is_short = matches!(group.obstacle, Some(Obstacle::NoHost | Obstacle::Quota));
-    let is_whole = current.len() + outdated.len() + broken.len() >= desired as usize;
-    if plan.launch > 0 && is_short && is_whole && on_trial == 0 && group.failures == 0 {
-        let frees_room = |seen: &mut Seen<'_>| {
-            let node = state.nodes.get(&seen.instance.node);
-            let is_open = node.is_some_and(|node| node.reachable && !node.drained);
-            is_open || group.obstacle == Some(Obstacle::Quota)
+    };
+    plan.launch = plan.missing.min(room).min(launches_allowed);
+
+    // Without quota or capacity for replacements, one batch of broken members is deleted first.
+    let lacks_room = matches!(group.obstacle, Some(Obstacle::NoHost | Obstacle::Quota));
+    let has_full_size = current.len() + outdated.len() + broken.len() >= desired as usize;
+    if plan.launch > 0 && lacks_room && has_full_size && unproven_count == 0 && group.failures == 0
+    {
+        let frees_room = |tracked: &mut TrackedMember<'_>| {
+            let node = state.nodes.get(&tracked.instance.node);
+            let takes_instances = node.is_some_and(|node| node.reachable && !node.drained);
+            takes_instances || group.obstacle == Some(Obstacle::Quota)
         };
         let freed: Vec<_> = broken
             .extract_if(.., frees_room)
@@ -332,25 +349,25 @@ pub fn plan(state: &State, group: &ScalingGroup) -> Plan {
         replaced.extend(freed);
     }
 
-    plan.replaced = replaced.iter().map(|seen| seen.instance.id).collect();
+    plan.replaced = replaced.iter().map(|tracked| tracked.instance.id).collect();
     plan.delete.extend(&plan.replaced);
-    for seen in retired {
-        retire(state, &mut plan, seen);
+    for tracked in retired {
+        retire(state, &mut plan, tracked);
     }
     // A later step deletes those that are being backed up.
-    let is_free = |id: &InstanceId| {
+    let is_deletable = |id: &InstanceId| {
         let instance = state.instances.get(id);
         instance.is_some_and(|instance| reference::check_unused(state, instance).is_ok())
     };
-    plan.delete.retain(is_free);
-    plan.replaced.retain(is_free);
+    plan.delete.retain(is_deletable);
+    plan.replaced.retain(is_deletable);
     let staying = current.iter().chain(&outdated).chain(&broken);
-    let instances = staying.clone().map(|seen| seen.instance);
+    let instances = staying.clone().map(|tracked| tracked.instance);
     plan_restarts(state, group, instances, &mut plan);
     plan.changed.extend(
         staying
-            .filter(|seen| seen.is_changed)
-            .map(|seen| seen.member),
+            .filter(|tracked| tracked.is_changed)
+            .map(|tracked| tracked.member),
     );
     plan
 }

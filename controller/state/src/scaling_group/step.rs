@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use nube_types::limits::INSTANCES_PER_LAUNCH_MAX;
-use nube_types::{InstanceId, Name, ScalingGroupId, TimestampMs};
+use nube_types::{InstanceId, Mib, Name, ScalingGroupId, TimestampMs};
 
 use super::plan::{self, Plan};
 use super::{GroupMember, Obstacle, Phase, ScalingGroup, store};
@@ -34,11 +34,13 @@ pub struct StepScalingGroup {
     pub is_full: bool,
 }
 
-/// Returns a member's name, or `None` if the group's name is no host name, which the API refuses.
+/// Returns a member's name, which ends in the first eight hex digits of its id. It is `None` if the
+/// group's name is no host name, which the API refuses.
 pub fn member_name(group: &ScalingGroup, id: InstanceId) -> Option<Name> {
     Name::new(&format!("{}-{:08x}", group.name, id.0 >> 32)).ok()
 }
 
+/// Returns the command that launches these members. The first one's host selects their subnet.
 pub(super) fn launch_of(
     state: &State,
     group: &ScalingGroup,
@@ -94,12 +96,11 @@ pub fn admit(
     let (image, mut size) =
         launch::check_image_and_type(state, &launch_of(state, group, Vec::new()), false)?;
     project::find(state, group.project)?.isolation_of_host(&image)?;
-    size.disk.0 = size
-        .disk
-        .0
-        .saturating_add(volume::bound::total(&group.template.extras().new_volumes).0);
+    let Mib(volumes_mib) = volume::bound::total(&group.template.extras().new_volumes);
+    size.disk.0 = size.disk.0.saturating_add(volumes_mib);
     let rows = project::quota_rows(state, group.project, &size, 1);
     project::check(&rows)?;
+    // Each quota has room for this many members, or sets no limit if a member uses none of it.
     let rooms = rows.map(|row| (row.limit - row.used).checked_div(row.asked));
     let rooms = rooms
         .into_iter()
@@ -108,6 +109,8 @@ pub fn admit(
     Ok((size, rooms.fold(wanted, u32::min)))
 }
 
+/// Launches up to `wanted` of the command's candidates, and returns what has stopped it, if
+/// anything.
 fn launch_members(
     state: &mut State,
     group: &ScalingGroup,
@@ -115,7 +118,7 @@ fn launch_members(
     wanted: u32,
 ) -> Result<(), Obstacle> {
     let (_, admitted) = admit(state, group, wanted)?;
-    let mut rest = &command.candidates[..command.candidates.len().min(admitted as usize)];
+    let mut remaining = &command.candidates[..command.candidates.len().min(admitted as usize)];
     let extras = group.template.extras();
     let is_misplaced = |candidate: &NewInstance| {
         state
@@ -123,25 +126,26 @@ fn launch_members(
             .get(&candidate.node)
             .is_some_and(|node| !extras.allows(&node.facts.zone))
     };
-    if rest.iter().any(is_misplaced) {
+    if remaining.iter().any(is_misplaced) {
         // The places have changed since the hosts were chosen.
         return Ok(());
     }
-    let mut at_once = if extras.places.is_empty() {
+    // With places, the subnet depends on the host, so each member needs a launch of its own.
+    let mut batch_size = if extras.places.is_empty() {
         INSTANCES_PER_LAUNCH_MAX as usize
     } else {
         1
     };
-    while !rest.is_empty() {
-        let (new, later) = rest.split_at(at_once.min(rest.len()));
+    while !remaining.is_empty() {
+        let (new, later) = remaining.split_at(batch_size.min(remaining.len()));
         let batch = launch_of(state, group, new.to_vec());
         match launch::launch_into(state, &batch, Some(group.id), false) {
-            Ok(_) => rest = later,
+            Ok(_) => remaining = later,
             // A launch is all or nothing, and there may be addresses for some.
             Err(Refusal::NoAddress | Refusal::NoElasticAddress | Refusal::QuotaExceeded { .. })
                 if new.len() > 1 =>
             {
-                at_once = 1;
+                batch_size = 1;
                 continue;
             }
             // The next step has new candidates.
@@ -180,14 +184,14 @@ fn launch_members(
     }
 }
 
-fn describe(state: &State, group: &ScalingGroup, id: InstanceId) -> Option<String> {
+fn describe_defect(state: &State, group: &ScalingGroup, id: InstanceId) -> Option<String> {
     let instance = state.instances.get(&id)?;
     let defect = plan::defect(state, group, instance)?;
     Some(bounded(&format!("{}: {defect}", instance.name)))
 }
 
-/// Counts failures, and records why members are deleted.
-fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
+/// Records why members are deleted, counts crashes and failures, and pauses launches after them.
+fn record_failures(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     let note = |action, state: &State, detail| {
         let note = Note::about::<ScalingGroup>(action, state, &group.id);
         note.in_project(group.project).detail(detail)
@@ -195,16 +199,17 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     let replaced = plan
         .replaced
         .iter()
-        .filter_map(|id| describe(state, group, *id));
+        .filter_map(|id| describe_defect(state, group, *id));
     let replaced = replaced.map(|why| note("scaling_group.replace", state, why));
     let mut notes: Vec<Note> = replaced.collect();
-    let failure = plan.failed.and_then(|id| describe(state, group, id));
+    let failure = plan.failed.and_then(|id| describe_defect(state, group, id));
     notes.extend(
         failure
             .clone()
             .map(|why| note("scaling_group.failure", state, why)),
     );
     state.notes.extend(notes);
+    // A crash is the replacement of a young member that had served.
     let created = |id| state.instances.get(id).map(|instance| instance.created_at);
     let is_recent = |at: TimestampMs| state.time.since_ms(at) < YOUNG_MS;
     let crashed = plan
@@ -212,14 +217,19 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
         .iter()
         .filter(|id| !plan::is_excused(state, **id));
     if crashed.filter_map(created).any(is_recent) && !plan.makes_room {
-        let is_streak = is_recent(group.retry_at.max(group.failed_at));
-        let earlier = if is_streak { group.crashes } else { 0 };
-        group.crashes = earlier.saturating_add(1);
+        let follows_earlier_crash = is_recent(group.retry_at.max(group.failed_at));
+        let earlier_crashes = if follows_earlier_crash {
+            group.crashes
+        } else {
+            0
+        };
+        group.crashes = earlier_crashes.saturating_add(1);
         group.failed_at = state.time;
-        if let Some(doublings) = earlier.checked_sub(1) {
+        if let Some(doublings) = earlier_crashes.checked_sub(1) {
             pause(state, group, doublings);
         }
     }
+    // A failure is a new member that has never served.
     if plan.has_succeeded {
         group.failures = 0;
         group.last_failure.clear();
@@ -235,6 +245,7 @@ fn account(state: &mut State, group: &mut ScalingGroup, plan: &Plan) {
     }
 }
 
+/// Blocks launches for [`RETRY_MS`], doubled this many times.
 fn pause(state: &State, group: &mut ScalingGroup, doublings: u32) {
     let pause_ms = RETRY_MS << doublings.min(super::FAILURES_MAX);
     group.retry_at = group
@@ -245,7 +256,7 @@ fn pause(state: &State, group: &mut ScalingGroup, doublings: u32) {
 pub(crate) fn step(state: &mut State, command: &StepScalingGroup) -> Result<Outcome, Refusal> {
     let mut group = resource::get::<ScalingGroup>(state, &command.id)?.clone();
     let plan = plan::plan(state, &group);
-    account(state, &mut group, &plan);
+    record_failures(state, &mut group, &plan);
     for member in &plan.changed {
         if member.phase == Phase::Leaving
             && let Some(instance) = state.instances.get(&member.instance).cloned()

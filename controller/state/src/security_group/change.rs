@@ -59,9 +59,11 @@ pub(crate) fn chosen(
     }
     let mut groups: BTreeSet<_> = requested.iter().copied().collect();
     if groups.is_empty() {
-        let own = network.and_then(|id| state.security_groups.get(&SecurityGroupId(id.0)));
+        let with_network_id =
+            network.and_then(|id| state.security_groups.get(&SecurityGroupId(id.0)));
         groups.extend(
-            own.filter(|group| group.is_network_default())
+            with_network_id
+                .filter(|group| group.is_network_default())
                 .map(|group| group.id),
         );
     }
@@ -137,13 +139,13 @@ pub(crate) fn create(state: &mut State, command: &CreateSecurityGroup) -> Result
         .network
         .map(|id| network::find(state, command.project, id));
     network.transpose()?;
-    let is_network = command.network.is_some_and(|id| id.0 == command.id.0);
-    let taken = has_digits(state, command.id.0) || is_network;
+    let is_network_id = command.network.is_some_and(|id| id.0 == command.id.0);
+    let taken = has_digits(state, command.id.0) || is_network_id;
     let (ipv4_rule, ipv6_rule) = command.rules;
     if taken || ipv4_rule == ipv6_rule {
         return Err(Refusal::IdTaken(command.id.to_string()));
     }
-    // Default groups do not count.
+    // Default groups do not count: the filter drops those of networks, and the 1 is the project's.
     let count = groups
         .iter()
         .filter(|group| !group.is_network_default())

@@ -68,6 +68,7 @@ fn push(group: &mut SecurityGroup, rule: &SecurityRule) -> Result<(), Refusal> {
 
 pub(crate) fn check_size(state: &State, group: &SecurityGroup) -> Result<(), Refusal> {
     let limit_name = "rules of a security group, with the entries of its prefix lists";
+    // `check_room` makes room for one more, but the group has its new rules already.
     resource::check_room(
         limit_name,
         group.expanded(state).len().saturating_sub(1),

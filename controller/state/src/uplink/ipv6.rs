@@ -28,6 +28,7 @@ pub(crate) fn at_launch(state: &State, instance: &Instance) -> Option<Ipv6Addr> 
         .prefixes
         .iter()
         .filter_map(|(prefix, edge)| {
+            // The lowest distance wins. A prefix without an edge is on the hosts' own link.
             let distance = match edge.and_then(|id| state.nodes.get(&id)) {
                 None => 0,
                 Some(edge) if edge.trust.gone => return None,
@@ -62,6 +63,7 @@ pub(super) fn add(
         super::check_edge(state, edge)?;
     }
     uplink.prefixes.insert(prefix, node);
+    // `check_room` makes room for one more, but the new prefix is counted already.
     resource::check_room(
         "IPv6 prefixes",
         uplink.prefixes.len() - 1,

@@ -84,15 +84,16 @@ fn mount_point(volume: &Volume, requested: &str, others: &[Attachment]) -> Resul
     let is_valid = path
         .strip_prefix('/')
         .is_some_and(|rest| rest.split('/').all(is_plain));
-    let within = |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+    let is_within =
+        |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
     let overlaps = |other: &Attachment| {
-        other.slot.is_some() && (within(&path, &other.path) || within(&other.path, &path))
+        other.slot.is_some() && (is_within(&path, &other.path) || is_within(&other.path, &path))
     };
     let rule = if !is_valid || path.len() > PATH_BYTES_MAX {
         format!("an absolute path such as /data, of at most {PATH_BYTES_MAX} bytes, without `..`")
     } else if ["/proc", "/sys", "/dev", "/run"]
         .iter()
-        .any(|top| within(&path, top))
+        .any(|top| is_within(&path, top))
     {
         format!("`{path}` is in one of the container's own mounts; choose another, such as /data")
     } else if others.iter().any(overlaps) {
@@ -104,6 +105,7 @@ fn mount_point(volume: &Volume, requested: &str, others: &[Attachment]) -> Resul
 }
 
 impl Guest<'_> {
+    /// Returns the content that the volume has in this guest, or why the guest cannot use it.
     fn check_content(
         &self,
         state: &State,
@@ -170,7 +172,7 @@ impl Guest<'_> {
         }
         let is_free = |slot: &u8| self.others.iter().all(|other| other.slot != Some(*slot));
         let ports = hardware::ports(self.image, self.devices);
-        let full = || match self.devices.disk_bus {
+        let no_free_port = || match self.devices.disk_bus {
             DiskBus::Ide => volume.conflict(format!(
                 "finds no free port: this VM's IDE bus has {ports} for volumes; detach one, or \
                  change the bus with `cloudctl update --disk-bus sata`"
@@ -180,7 +182,8 @@ impl Guest<'_> {
                 limit: ports.into(),
             },
         };
-        let slot = path.map(|_| (0..ports).find(is_free).ok_or_else(full));
+        // A root volume needs no slot. Any other takes the first free one.
+        let slot = path.map(|_| (0..ports).find(is_free).ok_or_else(no_free_port));
         let path = match (content, path) {
             (Content::Filesystem | Content::ContainerRoot, Some(requested)) => {
                 mount_point(&volume, requested, &self.others)?
@@ -232,11 +235,12 @@ pub(crate) fn attach(state: &mut State, command: &AttachVolume) -> Result<Outcom
         .attachment
         .as_ref();
     let path = command.wanted.path.trim_end_matches('/');
-    if current.is_some_and(|attachment| {
+    let is_already_attached = current.is_some_and(|attachment| {
         attachment.instance == instance.id
             && attachment.phase != Phase::Detaching
             && (path.is_empty() || attachment.path == path)
-    }) {
+    });
+    if is_already_attached {
         return Ok(Outcome::Made(id.0));
     }
     let volume = change::changeable(state, project, id)?;
@@ -307,12 +311,9 @@ pub(crate) fn launch(state: &mut State, command: &LaunchWithVolumes) -> Result<O
         node: new.node,
         why,
     };
-    for (id, path) in command
-        .root
-        .map(|id| (id, None))
-        .into_iter()
-        .chain(data_volumes)
-    {
+    // The root volume comes first, and has no path.
+    let root_volume = command.root.map(|id| (id, None));
+    for (id, path) in root_volume.into_iter().chain(data_volumes) {
         let volume = change::changeable(state, launch.project, id)?;
         if volumes.iter().any(|earlier| earlier.id == id) {
             return Err(Refusal::invalid(
@@ -388,9 +389,9 @@ pub(crate) fn detach(
 }
 
 pub(crate) fn begin_detach(state: &mut State, mut volume: Volume) {
-    let alone =
+    let lone_move =
         moves::of_volume(state, volume.id).filter(|operation| operation.instance().is_none());
-    if let Some(moving) = alone.filter(|_| volume.user(state).is_none()).cloned() {
+    if let Some(moving) = lone_move.filter(|_| volume.user(state).is_none()).cloned() {
         // It has not reached the instance's host, and the abort drops the attachment.
         return operation::abort(state, moving, operation::Status::Cancelled, "");
     }

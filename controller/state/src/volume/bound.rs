@@ -74,6 +74,7 @@ pub(crate) fn at_launch(
     let project = launch.project;
     for (new_volume, number) in launch.new_volumes.iter().flatten().zip(1..) {
         let id = VolumeId(instance.id.0.wrapping_add(number));
+        // The first six hex digits of the instance's id tell instances of one name apart.
         let name = format!(
             "{:.48}.{:06x}.{number}",
             instance.name.as_str(),

@@ -61,7 +61,7 @@ pub struct UpdateVolume {
 
 /// What a new volume takes from its image or backup.
 #[derive(Default)]
-struct Start {
+struct InitialContents {
     size_min: Mib,
     content: Option<Content>,
     source: Option<Source>,
@@ -69,14 +69,14 @@ struct Start {
     boot: Option<crate::hardware::Boot>,
 }
 
-fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<Start, Refusal> {
+fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<InitialContents, Refusal> {
     let image = state.images.get(&id).filter(|image| image.is_for(project));
     let image = image.ok_or_else(|| resource::absent::<Image>(&id))?;
     if image.spec.disk_format == DiskFormat::Cd {
         let rule = "an installer disc is not a disk; install it, and use `cloudctl image create`";
         return Err(Refusal::invalid("image", rule));
     }
-    Ok(Start {
+    Ok(InitialContents {
         size_min: image.disk_min(),
         content: Some(backup::content_of(image)),
         source: Some(Source::Image {
@@ -89,15 +89,15 @@ fn from_image(state: &State, project: ProjectId, id: ImageId) -> Result<Start, R
     })
 }
 
-fn start(state: &State, command: &CreateVolume) -> Result<Start, Refusal> {
-    let mut start = match (command.image, command.backup) {
-        (None, None) => Start::default(),
+fn initial_contents(state: &State, command: &CreateVolume) -> Result<InitialContents, Refusal> {
+    let mut initial = match (command.image, command.backup) {
+        (None, None) => InitialContents::default(),
         (Some(image), None) => from_image(state, command.project, image)?,
         (None, Some(backup)) => {
             let backup: &Backup = resource::owned(state, command.project, &backup)?;
             let index = backup.index.clone();
             let packs = backup.packs.clone();
-            Start {
+            InitialContents {
                 size_min: backup.size,
                 content: (!backup.is_blank).then_some(backup.content),
                 source: (!backup.is_blank).then_some(Source::Backup { index, packs }),
@@ -107,12 +107,12 @@ fn start(state: &State, command: &CreateVolume) -> Result<Start, Refusal> {
         }
         _ => return Err(Refusal::invalid("backup", "an image or a backup, not both")),
     };
-    if command.data_only && start.content == Some(Content::ContainerRoot) {
+    if command.data_only && initial.content == Some(Content::ContainerRoot) {
         let rule = "a container's root volume is incomplete without its image";
         return Err(Refusal::invalid("data_only", rule));
     }
-    start.image = start.image.filter(|_| !command.data_only);
-    Ok(start)
+    initial.image = initial.image.filter(|_| !command.data_only);
+    Ok(initial)
 }
 
 /// Checks a volume's size. `why` explains `min` in the refusal.
@@ -150,18 +150,18 @@ pub(crate) fn create(state: &mut State, command: &CreateVolume) -> Result<Outcom
     resource::check_name(volume::of_project(state, project), &command.name)?;
     let count = volume::of_project(state, project).count();
     resource::check_room("volumes in a project", count, VOLUMES_PER_PROJECT_MAX)?;
-    let start = start(state, command)?;
-    if start.source.is_some() {
-        kept::admit(state, project, start.image)?;
+    let initial = initial_contents(state, command)?;
+    if initial.source.is_some() {
+        kept::admit(state, project, initial.image)?;
     }
     let size = match (command.size, command.image, command.backup) {
         (Some(size), ..) => size,
         (None, None, None) => {
             return Err(Refusal::invalid("size_mib", "required for an empty volume"));
         }
-        _ => start.size_min.max(Mib(*VOLUME_MIB.start())),
+        _ => initial.size_min.max(Mib(*VOLUME_MIB.start())),
     };
-    check_size(size, start.size_min, "the size of its image or backup")?;
+    check_size(size, initial.size_min, "the size of its image or backup")?;
     check_limits(command.iops, command.mib_per_s)?;
     project::check_disk(state, project, size)?;
     if !state.hosts().any(|node| command.backend.is_on(node)) {
@@ -177,10 +177,10 @@ pub(crate) fn create(state: &mut State, command: &CreateVolume) -> Result<Outcom
         name: command.name.clone(),
         size,
         backend: command.backend,
-        content: start.content,
-        source: start.source,
-        image: start.image,
-        boot: start.boot.filter(|_| !command.data_only),
+        content: initial.content,
+        source: initial.source,
+        image: initial.image,
+        boot: initial.boot.filter(|_| !command.data_only),
         awaits_start: false,
         is_filled: false,
         node: None,

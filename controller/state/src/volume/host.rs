@@ -82,8 +82,8 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
         if !result.changes_state(state, command.node) {
             continue;
         }
-        let here = state.volumes.get(&result.volume);
-        match here
+        let volume = state.volumes.get(&result.volume);
+        match volume
             .filter(|volume| volume.node == Some(command.node))
             .cloned()
         {
@@ -97,6 +97,7 @@ pub(crate) fn report(state: &mut State, command: &ReportStorage) -> Result<Outco
     Ok(Outcome::Done)
 }
 
+/// Applies a host's result for a volume's current generation, which may end an attach or a detach.
 fn observe(state: &mut State, mut volume: Volume, result: &VolumeResult) {
     let is_used = volume.user(state).is_some();
     let problem = &result.problem;
@@ -132,7 +133,8 @@ fn is_reachable(state: &State, node: Option<NodeId>) -> bool {
     node.is_some_and(|node| node.reachable && !node.trust.gone)
 }
 
-/// A Ceph volume may have been attached since the cluster's backup, so none counts as unused.
+/// Marks all Ceph volumes as used after a restore, because any of them may have been attached since
+/// the cluster's backup.
 pub(crate) fn review_restore(state: &mut State) {
     let is_restored = state
         .cluster
@@ -227,7 +229,7 @@ fn hand_over(state: &mut State, remnant: Remnant) {
 
 /// Ends a phase whose deadline has passed.
 fn give_up(state: &mut State, mut volume: Volume) {
-    let is_answering = is_reachable(state, volume.node);
+    let is_host_reachable = is_reachable(state, volume.node);
     volume.abandoned = match volume.problem.as_str() {
         "" if !volume.abandoned.is_empty() => volume.abandoned.clone(),
         "" => "its host did not answer in time".to_owned(),
@@ -244,7 +246,8 @@ fn give_up(state: &mut State, mut volume: Volume) {
         }
         // The instance cannot do without its root volume. Its start fails with the same problem.
         Phase::Attaching | Phase::Attached => attachment.phase = Phase::Attached,
-        Phase::Detaching if is_living && is_answering && attachment.was_attached => {
+        // The guest has not released the volume, so it stays attached.
+        Phase::Detaching if is_living && is_host_reachable && attachment.was_attached => {
             attachment.phase = Phase::Attached;
             volume.next_generation();
         }

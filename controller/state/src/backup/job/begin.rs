@@ -21,6 +21,7 @@ fn dated(name: &Name, at: TimestampMs) -> Result<Name, Refusal> {
     let hour = second_of_day / 3600;
     let minute = second_of_day / 60 % 60;
     let second = second_of_day % 60;
+    // The disk's name is cut to 40 characters, which leaves room for the date and time.
     let text = format!(
         "{:.40}-{day}-{hour:02}{minute:02}{second:02}",
         name.as_str()
@@ -59,6 +60,7 @@ fn default_name(
     }
 }
 
+/// Starts one operation for the disk and, with `all_disks`, one for each of its instance's volumes.
 pub(in crate::backup) fn start_as(
     state: &mut State,
     command: &StartBackup,
@@ -71,7 +73,7 @@ pub(in crate::backup) fn start_as(
     let setup =
         instance.map(|instance| Box::new(Setup::from_instance(state, instance, id, &volumes)));
     let parts = Vec::from_iter(setup.iter().flat_map(|setup| setup.parts()));
-    let mut planned = vec![plan(state, command, is_scheduled, (setup, None), &[])?];
+    let mut planned = vec![plan(state, command, is_scheduled, setup, None, &[])?];
     for (volume, backup) in volumes.iter().zip(parts) {
         let part = StartBackup {
             operation: OperationId(backup.0),
@@ -79,13 +81,7 @@ pub(in crate::backup) fn start_as(
             name: None,
             ..*command
         };
-        planned.push(plan(
-            state,
-            &part,
-            is_scheduled,
-            (None, Some(id)),
-            &planned,
-        )?);
+        planned.push(plan(state, &part, is_scheduled, None, Some(id), &planned)?);
     }
     if let Some(instance) = instance.filter(|_| planned.len() > 1) {
         let node = state.nodes.get(&instance.node);
@@ -117,7 +113,8 @@ fn plan(
     state: &State,
     command: &StartBackup,
     is_scheduled: bool,
-    (setup, part_of): (Option<Box<Setup>>, Option<OperationId>),
+    setup: Option<Box<Setup>>,
+    part_of: Option<OperationId>,
     planned: &[Operation],
 ) -> Result<Operation, Refusal> {
     let project = command.project;

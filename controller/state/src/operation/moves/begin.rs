@@ -130,6 +130,7 @@ pub(crate) fn queue(state: &mut State, command: &MoveInstance) -> Result<Outcome
     Ok(Outcome::Made(command.operation.0))
 }
 
+/// Drains a host, and queues a move for each of its instances and unattached local volumes.
 pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outcome, Refusal> {
     let node: &Node = resource::get(state, &command.node)?;
     if let Some(why) = source_problem(node) {
@@ -162,12 +163,12 @@ pub(crate) fn evacuate(state: &mut State, command: &EvacuateNode) -> Result<Outc
         let operation = operation_of(state, &move_command, instance);
         operation::store(state, operation);
     }
-    let is_alone = |volume: &&Volume| {
+    let is_unattached_local = |volume: &&Volume| {
         let is_free = volume.attachment.is_none() && super::of_volume(&before, volume.id).is_none();
         is_free && volume.backend == Backend::Local
     };
     for (volume, id) in volume::on_node(&before, command.node)
-        .filter(is_alone)
+        .filter(is_unattached_local)
         .zip(ids)
     {
         queue_volume(state, id, volume, None);
@@ -235,23 +236,29 @@ pub fn must_wait(state: &State, operation: &Operation, work: &Move) -> bool {
         let is_behind = instance.applied_generation < instance.generation;
         let is_busy = is_behind && instance.state != InstanceState::Failed;
         let is_attaching = |volume: &&Volume| {
-            volume.phase() != Some(volume::Phase::Attached) || load.is_live && !volume.is_settled()
+            volume.phase() != Some(volume::Phase::Attached)
+                || (load.is_live && !volume.is_settled())
         };
         is_busy || instance.state.is_transitional() || load.volumes.iter().any(is_attaching)
     });
-    let is_part = |subject: Origin| {
+    let is_part_of_load = |subject: Origin| {
         subject == operation.subject
             || load
                 .volumes
                 .iter()
                 .any(|volume| subject == Origin::Volume(volume.id))
     };
-    // The source resumes the VM for an aborted move, which must not hit the pause of this one.
+    // Any other work on these disks is in the way, and so is an earlier move whose source must
+    // still resume the VM or whose target must finish. A resume must not hit the pause of this
+    // move.
     let is_in_the_way = |other: &Operation| {
         let owes = |other_move: &Move| {
-            other_move.source_owes || other_move.step == Step::Switched && other_move.target_owes
+            let must_finish = other_move.step == Step::Switched && other_move.target_owes;
+            other_move.source_owes || must_finish
         };
-        other.id != operation.id && is_part(other.subject) && other.as_move().is_none_or(owes)
+        other.id != operation.id
+            && is_part_of_load(other.subject)
+            && other.as_move().is_none_or(owes)
     };
     is_changing
         || moves_on(state, work.from) >= MOVES_PER_HOST_MAX
@@ -268,11 +275,12 @@ pub fn is_busy(state: &State, node: NodeId, load: &Load<'_>) -> bool {
 
 /// Returns whether a host has the drivers for this load.
 pub fn can_hold(state: &State, node: &Node, load: &Load<'_>) -> bool {
-    let lacks = |instance: &Instance| {
+    let is_unsuitable_for = |instance: &Instance| {
         crate::hardware::why_unsuitable(node, instance.hardware_needed()).is_some()
             || crate::uplink::why_unsuitable(state, node, instance.network, &instance.instance_type)
                 .is_some()
     };
+    // Only a current agent can mount a container's root disk as a data volume.
     let mounts_a_root = |volume: &&Volume| {
         volume.content == Some(crate::volume::Content::ContainerRoot) && !volume.is_root()
     };
@@ -282,9 +290,10 @@ pub fn can_hold(state: &State, node: &Node, load: &Load<'_>) -> bool {
     Backend::Local.is_on(node)
         && !is_too_old
         && load.volumes.iter().all(|volume| volume.backend.is_on(node))
-        && !load.instance.is_some_and(lacks)
+        && !load.instance.is_some_and(is_unsuitable_for)
 }
 
+/// Begins a queued move: reserves capacity on the target, and stops the instance for a cold move.
 pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Outcome, Refusal> {
     let mut operation = resource::get::<Operation>(state, &id)?.clone();
     let stale = |why: &str| Refusal::StalePlacement {
@@ -296,14 +305,14 @@ pub(crate) fn begin(state: &mut State, id: OperationId, to: NodeId) -> Result<Ou
     let load = load(state, &operation);
     let target = resource::get::<Node>(state, &to)?;
     let is_wanted = to != queued.from && queued.to.is_none_or(|requested| requested == to);
-    let is_exhausted = load
+    let is_at_last_epoch = load
         .instance
         .is_some_and(|instance| instance.epoch.0 == u32::MAX);
-    if !is_wanted || is_exhausted || !can_hold(state, target, &load) {
+    if !is_wanted || is_at_last_epoch || !can_hold(state, target, &load) {
         return Err(stale("it cannot take this move"));
     }
-    let is_cut_off = super::obstacle(state, queued).is_some();
-    if is_cut_off || must_wait(state, &operation, queued) || is_busy(state, to, &load) {
+    let has_unreachable_host = super::obstacle(state, queued).is_some();
+    if has_unreachable_host || must_wait(state, &operation, queued) || is_busy(state, to, &load) {
         return Err(stale("the move must wait"));
     }
     let (vcpus, memory, disk) = load.size;
