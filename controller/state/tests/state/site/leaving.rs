@@ -3,7 +3,7 @@
 use nube_state::account::{self, suspension};
 use nube_state::invitation;
 use nube_state::mail::Topic;
-use nube_state::site::{AcmeBinding, of};
+use nube_state::site::{AcmeBinding, current};
 
 use super::*;
 use crate::fixture::billing::party;
@@ -176,6 +176,6 @@ fn an_order_waits_as_long_as_the_authority_asks_and_a_binding_ends_with_its_dire
         cluster.done(Command::UpdateSite(vec![Setting::Acme(
             directory.to_owned(),
         )]));
-        assert_eq!(of(&cluster.state).acme_binding.is_some(), is_bound);
+        assert_eq!(current(&cluster.state).acme_binding.is_some(), is_bound);
     }
 }
