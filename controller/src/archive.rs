@@ -47,6 +47,7 @@ pub async fn write(context: &Context, bytes: Vec<u8>) -> Result<Blob, Status> {
     Ok(file)
 }
 
+/// Collects a stream, and fails unless it has the file's checksum and size.
 async fn checked(file: &Blob, data: BoxStream<Bytes>) -> Result<Bytes, Status> {
     let bytes = data.try_collect::<Vec<_>>().await?.concat();
     match blob_of(&bytes) == *file {
@@ -99,7 +100,7 @@ pub struct Reader<'a> {
     cache: BTreeMap<u64, Contents>,
 }
 
-/// Runs `work` outside the async threads.
+/// Runs `work` outside the async threads. The calls of one caller take turns.
 pub async fn with_reader<T: Send + 'static>(
     context: &SharedContext,
     caller: &Caller,
@@ -119,8 +120,8 @@ pub async fn with_reader<T: Send + 'static>(
             cache: BTreeMap::new(),
         })
     });
-    let done = done.await;
-    let answer = done.map_err(|error| status::fault("reading the ledger", &error))?;
+    let result = done.await;
+    let answer = result.map_err(|error| status::fault("reading the ledger", &error))?;
     answer.map(Response::new)
 }
 
@@ -137,6 +138,7 @@ impl Reader<'_> {
         month: Option<UtcMonth>,
         first: u64,
     ) -> impl Iterator<Item = Result<Invoice, Status>> {
+        // Skip the files that cannot hold a wanted invoice. `last` is a file's highest number.
         let files = archive::invoices(self.state).filter(move |(file, (_, last))| {
             *last >= first
                 && only.is_none_or(|project| file.has(project))
@@ -177,12 +179,12 @@ impl Reader<'_> {
         live.chain(archived.copied()).collect()
     }
 
-    /// Calls `look` with a ledger that is complete from `since` on.
+    /// Calls `inspect` with a ledger that is complete from `since` on.
     pub fn ledger<T>(
         &mut self,
         project: ProjectId,
         since: TimestampMs,
-        look: impl FnOnce(Ledger<'_>) -> T,
+        inspect: impl FnOnce(Ledger<'_>) -> T,
     ) -> Result<T, Status> {
         let files = archive::usage_since(self.state, since).filter(|file| file.has(project));
         let files: BTreeMap<_, _> = files.map(|file| (file.number, file)).collect();
@@ -197,7 +199,7 @@ impl Reader<'_> {
         }
         let rows = |number| self.cache.get(number)?.usage.get(&project);
         let archived: Vec<_> = files.keys().filter_map(rows).collect();
-        Ok(look(Ledger {
+        Ok(inspect(Ledger {
             state: self.state,
             project,
             archived: &archived,

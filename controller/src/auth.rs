@@ -205,15 +205,15 @@ pub const REVOKED: &str = "this operator certificate was revoked; `cloud-control
 const ASLEEP: &str = "this access key came with the backup that this cloud was restored from: an \
                       admin of the cluster has to confirm it (cloudctl access-key confirm)";
 
-/// Authenticates and authorizes one call on a view.
+/// Authenticates and authorizes one call on a view. `requested_project` is a name or an ID.
 pub fn check(
     state: &State,
     rule: Rule,
     credentials: &Credentials,
-    wanted: Option<&str>,
+    requested_project: Option<&str>,
     source: Option<String>,
 ) -> Result<Caller, Denied> {
-    let default = state.cluster.ok_or(Denied::NotReady)?.default_project;
+    let default_project = state.cluster.ok_or(Denied::NotReady)?.default_project;
     let mut caller = Caller {
         actor: String::new(),
         source,
@@ -223,10 +223,10 @@ pub fn check(
         certificate: None,
         principal: None,
         cell_role: None,
-        project: default,
+        project: default_project,
         project_role: None,
     };
-    let bound = match credentials {
+    let key_project = match credentials {
         Credentials::None => {
             return Err(Denied::Unauthenticated(
                 "neither a certificate of this cluster nor an access key",
@@ -247,7 +247,7 @@ pub fn check(
             None
         }
         Credentials::Login(id, login) => {
-            person::identify(state, *id, *login, rule, wanted, &mut caller)?;
+            person::identify(state, *id, *login, rule, requested_project, &mut caller)?;
             return rule.allows(&caller).map(|()| caller);
         }
         Credentials::Token(id, secret_hash) => {
@@ -261,7 +261,8 @@ pub fn check(
             key_holder(state, *id, secret_hash, &mut caller).map_err(Denied::Unauthenticated)?
         }
     };
-    caller.project = choose_project(state, &caller, bound, wanted)?.id;
+    caller.project = choose_project(state, &caller, key_project, requested_project)?.id;
+    // A cluster admin is an admin of every project, and any other cluster role is a viewer there.
     caller.project_role = match caller.cell_role {
         Some(AccessRole::Admin) => Some(AccessRole::Admin),
         Some(_) => Some(AccessRole::Viewer),
@@ -279,6 +280,7 @@ fn key_holder(
     caller: &mut Caller,
 ) -> Result<Option<ProjectId>, &'static str> {
     let key = state.access_keys.get(&id).ok_or(BAD_KEY)?;
+    // Compare all bytes, so that the time taken does not reveal where the hashes differ.
     let differs = key
         .secret_hash
         .iter()
@@ -306,18 +308,20 @@ fn key_holder(
     Ok(key.project)
 }
 
+/// Returns the call's project: the key's if it has one, else the requested or the default one. To
+/// a key of one project, every other project looks as if it did not exist.
 fn choose_project<'a>(
     state: &'a State,
     caller: &Caller,
-    bound: Option<ProjectId>,
-    wanted: Option<&str>,
+    key_project: Option<ProjectId>,
+    requested_project: Option<&str>,
 ) -> Result<&'a Project, Denied> {
-    let absent = || Denied::NoProject(wanted.unwrap_or_default().to_owned());
-    let named = match wanted.filter(|text| !text.is_empty()) {
+    let absent = || Denied::NoProject(requested_project.unwrap_or_default().to_owned());
+    let named = match requested_project.filter(|text| !text.is_empty()) {
         None => None,
         Some(text) => Some(find_project(state, text).ok_or_else(absent)?),
     };
-    match (bound, named) {
+    match (key_project, named) {
         (Some(bound), Some(named)) if named.id != bound => Err(absent()),
         (Some(bound), _) => state.projects.get(&bound).ok_or_else(absent),
         (None, Some(named)) => Ok(named),

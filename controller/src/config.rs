@@ -119,10 +119,10 @@ impl Config {
             .api_names
             .iter()
             .find(|name| !name.contains(['*', ':']));
-        let own = self.members.iter().find(|member| member.id == self.id);
+        let this_member = self.members.iter().find(|member| member.id == self.id);
         let host = match (named, bound) {
             (Some(name), _) => name,
-            (None, "0.0.0.0" | "[::]") => own?.address.rsplit_once(':')?.0,
+            (None, "0.0.0.0" | "[::]") => this_member?.address.rsplit_once(':')?.0,
             (None, bound) => bound,
         };
         Some(format!("https://{host}:{port}"))
@@ -131,26 +131,36 @@ impl Config {
     /// Parses and validates `text`. Paths in it are relative to `base`.
     pub fn parse(text: &str, base: &Path) -> anyhow::Result<Self> {
         let mut config: Self = toml::from_str(text)?;
+        config.resolve_paths(base);
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// Makes every relative path start at `base`.
+    fn resolve_paths(&mut self, base: &Path) {
         for file in [
-            &mut config.data_dir,
-            &mut config.image_dir,
-            &mut config.ca,
-            &mut config.certificate,
-            &mut config.key,
-            &mut config.ca_key,
-            &mut config.cluster_secret,
+            &mut self.data_dir,
+            &mut self.image_dir,
+            &mut self.ca,
+            &mut self.certificate,
+            &mut self.key,
+            &mut self.ca_key,
+            &mut self.cluster_secret,
         ] {
             *file = base.join(&*file);
         }
-        let bucket = config.image_bucket.as_mut();
+        let bucket = self.image_bucket.as_mut();
         if let Some(file) = bucket.and_then(|bucket| bucket.credentials.as_mut()) {
             *file = base.join(&*file);
         }
-        if let Some(own) = &mut config.api_certificate {
-            own.chain = base.join(&own.chain);
-            own.key = base.join(&own.key);
+        if let Some(files) = &mut self.api_certificate {
+            files.chain = base.join(&files.chain);
+            files.key = base.join(&files.key);
         }
-        for name in &config.api_names {
+    }
+
+    fn validate(&self) -> anyhow::Result<()> {
+        for name in &self.api_names {
             let host = name.strip_prefix("*.").unwrap_or(name);
             anyhow::ensure!(
                 rustls::pki_types::ServerName::try_from(host).is_ok(),
@@ -158,7 +168,7 @@ impl Config {
                 name.escape_debug()
             );
         }
-        for address in &config.console_listen {
+        for address in &self.console_listen {
             let (host, port) = address.rsplit_once(':').unwrap_or_default();
             anyhow::ensure!(
                 !host.is_empty() && !host.contains('/') && nube_types::port::parse(port).is_ok(),
@@ -166,29 +176,29 @@ impl Config {
                 address.escape_debug()
             );
         }
-        config.cluster_id_bytes()?;
+        self.cluster_id_bytes()?;
         anyhow::ensure!(
-            config.members.iter().any(|member| member.id == config.id),
+            self.members.iter().any(|member| member.id == self.id),
             "members: member {} (this controller) is missing",
-            config.id
+            self.id
         );
-        if let Some(endpoint) = &config.otlp_endpoint {
+        if let Some(endpoint) = &self.otlp_endpoint {
             let checked = nube_telemetry::trace::check(endpoint);
             checked.map_err(|rule| anyhow::anyhow!("otlp_endpoint: {rule}"))?;
         }
         anyhow::ensure!(
-            (1..=CERTIFICATE_MINUTES_MAX).contains(&config.certificate_minutes),
+            (1..=CERTIFICATE_MINUTES_MAX).contains(&self.certificate_minutes),
             "certificate_minutes: not 1 to {CERTIFICATE_MINUTES_MAX}"
         );
         anyhow::ensure!(
-            (100..=1_000_000).contains(&config.snapshot_every_entries),
+            (100..=1_000_000).contains(&self.snapshot_every_entries),
             "snapshot_every_entries: not 100 to 1000000"
         );
         anyhow::ensure!(
-            !config.listen.is_empty(),
+            !self.listen.is_empty(),
             "listen: at least one address is needed"
         );
-        Ok(config)
+        Ok(())
     }
 
     pub fn certificate_life(&self) -> Duration {

@@ -12,8 +12,8 @@ use reqwest::{Client, Url};
 pub fn parse_url(text: &str) -> Result<Url, String> {
     let is_http = |url: &Url| ["http", "https"].contains(&url.scheme());
     let is_short = |url: &Url| url.as_str().len() <= WEBHOOK_URL_BYTES_MAX;
+    // The length is checked before and after parsing, because percent-encoding can add to it.
     let url = Some(text).filter(|text| text.len() <= WEBHOOK_URL_BYTES_MAX);
-    let url = url.and_then(|text| Url::parse(text).ok());
     url.filter(is_http).filter(is_short).ok_or_else(|| {
         format!("a URL such as https://example.com/hook, of at most {WEBHOOK_URL_BYTES_MAX} bytes")
     })
@@ -66,7 +66,8 @@ impl Targets {
         }
     }
 
-    /// The error does not name the address, which may come from the operator's internal DNS.
+    /// Fails unless a tenant's URL may lead to the address. The error does not name the address,
+    /// which may come from the operator's internal DNS.
     pub fn check(&self, address: IpAddr) -> Result<(), String> {
         let address = address.to_canonical();
         let is_outside = is_public(address) && !self.own.contains(&address) && !is_local(address);
@@ -81,6 +82,7 @@ impl Targets {
 
 /// Whether this machine has the address: the kernel would then send from it. No packet is sent.
 fn is_local(address: IpAddr) -> bool {
+    const DISCARD_PORT: u16 = 9;
     let source = || {
         let any = if address.is_ipv4() {
             "0.0.0.0:0"
@@ -88,7 +90,7 @@ fn is_local(address: IpAddr) -> bool {
             "[::]:0"
         };
         let socket = std::net::UdpSocket::bind(any)?;
-        socket.connect((address, 9))?;
+        socket.connect((address, DISCARD_PORT))?;
         socket.local_addr()
     };
     source().is_ok_and(|local| local.ip() == address)
@@ -110,6 +112,7 @@ async fn resolve(url: &Url, mut targets: Targets) -> Result<Vec<SocketAddr>, Str
     let checked = |address: SocketAddr| targets.check(address.ip()).map(|()| address);
     let (allowed, forbidden): (Vec<_>, Vec<_>) =
         addresses.into_iter().map(checked).partition(Result::is_ok);
+    // Forbidden addresses are skipped, unless there is no other. Then the first is the error.
     let results = if allowed.is_empty() {
         forbidden
     } else {
@@ -141,10 +144,11 @@ pub async fn client(url: &Url, targets: Option<Targets>) -> Result<Client, Strin
 
 /// The body of an answer that is expected to be small.
 pub async fn body(mut response: reqwest::Response) -> Result<Vec<u8>, String> {
+    const BODY_BYTES_MAX: usize = 1 << 20;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(cause)? {
         body.extend_from_slice(&chunk);
-        if body.len() > 1 << 20 {
+        if body.len() > BODY_BYTES_MAX {
             return Err("the answer is longer than 1 MiB".to_owned());
         }
     }

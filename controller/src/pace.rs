@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep_until};
 pub const UNREPORTED_MAX: usize = 500;
 /// The pace while hosts are behind. Launches never stop, because those hosts may be down.
 pub const PACED_MS_PER_INSTANCE: u32 = 3;
+/// Limits the memory for launches. The oldest beyond it are forgotten.
+const REMEMBERED_MAX: usize = 4 * UNREPORTED_MAX;
 
 pub struct Pace {
     /// The instances that were launched here and are not known to be reported, oldest first.
@@ -40,6 +42,7 @@ impl Pace {
         self.launched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether too many launches are still pending. The list is pruned only when it is too long.
     fn is_behind(&self, state: &State) -> bool {
         let mut launched = self.launched();
         if launched.len() > UNREPORTED_MAX {
@@ -71,7 +74,7 @@ impl Admitted<'_> {
     pub fn launched(self, instances: &[InstanceId]) {
         let mut launched = self.pace.launched();
         launched.extend(instances);
-        let surplus = launched.len().saturating_sub(4 * UNREPORTED_MAX);
+        let surplus = launched.len().saturating_sub(REMEMBERED_MAX);
         launched.drain(..surplus);
         if let Some((turn, begun)) = self.turn {
             let per_instance = Duration::from_millis(PACED_MS_PER_INSTANCE.into());

@@ -124,7 +124,7 @@ pub fn with_image(state: &State, image: ImageId, disk: Mib) -> Mib {
     Mib(disk.0.saturating_add(image.0))
 }
 
-/// `size` is vCPUs, memory and disk.
+/// Returns the request to place an existing instance with this `size`: vCPUs, memory and disk.
 pub fn of_instance(state: &State, instance: &Instance, size: (u32, Mib, Mib)) -> Request {
     Request {
         driver: driver(
@@ -135,7 +135,7 @@ pub fn of_instance(state: &State, instance: &Instance, size: (u32, Mib, Mib)) ->
     }
 }
 
-/// `size` is vCPUs, memory and disk.
+/// Returns the request to place a new instance with this `size`: vCPUs, memory and disk.
 pub fn request(state: &State, image: ImageId, size: (u32, Mib, Mib), needs: &HostNeeds) -> Request {
     let (vcpus, memory, disk) = size;
     Request {
@@ -194,7 +194,8 @@ pub fn choose_many(
             chosen.push((node, explanation));
         }
     };
-    // Hosts are excluded once for all instances, because an upgrade can put every host in `avoid`.
+    // Fill the preferred hosts first, and then all. Hosts are excluded once for all instances,
+    // because an upgrade can put every host in `avoid`.
     let unfit =
         nube_state::uplink::hosts_lacking_interfaces(state).filter(|node| !avoid.contains(node));
     fleet.without(
@@ -256,12 +257,13 @@ pub fn kept(mut explanation: Explanation) -> Explanation {
         .hosts
         .into_iter()
         .partition(|host| host.refused_for.is_empty());
-    let room = VERDICTS_KEPT_MAX - refused.len().min(half);
-    let fitting: Vec<_> = fitting.into_iter().take(room).collect();
-    let rest = VERDICTS_KEPT_MAX - fitting.len();
+    // Each group is sure of half of the places, and gets those that the other does not need.
+    let fitting_max = VERDICTS_KEPT_MAX - refused.len().min(half);
+    let fitting: Vec<_> = fitting.into_iter().take(fitting_max).collect();
+    let refused_max = VERDICTS_KEPT_MAX - fitting.len();
     explanation.hosts = fitting
         .into_iter()
-        .chain(refused.into_iter().take(rest))
+        .chain(refused.into_iter().take(refused_max))
         .collect();
     explanation
 }
@@ -285,10 +287,16 @@ pub fn shown(
             "" => String::new(),
             word => format!("not suitable: {word}"),
         };
-        let own = |text: String, other: String| if sees_hosts { text } else { other };
+        let by_role = |for_operators: String, for_tenants: String| {
+            if sees_hosts {
+                for_operators
+            } else {
+                for_tenants
+            }
+        };
         v1::HostVerdict {
-            node_id: own(host.node.to_string(), String::new()),
-            node_name: own(
+            node_id: by_role(host.node.to_string(), String::new()),
+            node_name: by_role(
                 stored_name.unwrap_or_else(|| host.node.to_string()),
                 format!("host-{number}"),
             ),
@@ -296,7 +304,7 @@ pub fn shown(
             chosen: Some(host.node) == chosen && host.refused_for.is_empty(),
             score: if sees_hosts { host.score } else { 0 },
             refused_for: host.refused_for.clone(),
-            reason: own(host.reason.clone(), redacted),
+            reason: by_role(host.reason.clone(), redacted),
         }
     };
     let strategy = if explanation.pack {

@@ -20,6 +20,8 @@ use crate::wire::convert;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// These scopes are requested only if the provider lists them, because some refuse others.
 const SCOPES: [&str; 4] = ["email", "profile", "groups", "offline_access"];
+/// The limit of OpenID Connect on the `sub` claim.
+const SUBJECT_BYTES_MAX: usize = 255;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -38,6 +40,7 @@ pub struct Provider<'a> {
     metadata: Value,
 }
 
+/// Sends a request and returns its JSON object. Only a rejected grant or token is a refusal.
 async fn json(request: RequestBuilder) -> Result<Value, Error> {
     let sent = request
         .header("accept", "application/json")
@@ -108,11 +111,10 @@ impl<'a> Provider<'a> {
             .map_err(Error::Unusable)?;
         let metadata = json(client.get(url)).await?;
         // People differ in whether they type the last slash.
-        if metadata["issuer"]
+        let named_issuer = metadata["issuer"]
             .as_str()
-            .map(|issuer| issuer.trim_end_matches('/'))
-            != Some(&settings.issuer)
-        {
+            .map(|issuer| issuer.trim_end_matches('/'));
+        if named_issuer != Some(&settings.issuer) {
             return Err(Error::Unusable(format!(
                 "it names the issuer {:.200}",
                 metadata["issuer"].to_string()
@@ -236,6 +238,7 @@ impl<'a> Provider<'a> {
         .await
     }
 
+    /// Returns the claims of the response's ID token, verified with the provider's current keys.
     async fn verified(&self, tokens: &Value, nonce: Option<&str>) -> Result<Value, Error> {
         let keys = json(self.client.get(self.endpoint("jwks_uri")?)).await?;
         let expected = id_token::Expected {
@@ -265,19 +268,20 @@ impl<'a> Provider<'a> {
             .await?;
         }
         let subject = claims["sub"].as_str().filter(|subject| {
-            (1..=255).contains(&subject.len())
+            (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
                 && (user_info.is_null() || user_info["sub"] == *subject)
         });
         let subject = subject
             .ok_or_else(|| Error::Refused("the provider names no single subject".to_owned()))?;
-        let holder = |name: &str| {
+        // A claim comes from the ID token if that has it, and otherwise from UserInfo.
+        let source_of = |name: &str| {
             if claims[name].is_null() {
                 &user_info
             } else {
                 &claims
             }
         };
-        let groups = &holder(&self.settings.groups_claim)[&self.settings.groups_claim];
+        let groups = &source_of(&self.settings.groups_claim)[&self.settings.groups_claim];
         let roles = self
             .settings
             .roles

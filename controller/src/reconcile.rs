@@ -34,6 +34,8 @@ use crate::sessions::Silence;
 
 /// Poll interval while a new cluster waits for its clock to be set.
 const CLOCK_POLL: Duration = Duration::from_millis(10);
+/// Independent commands that a loop proposes concurrently.
+const PROPOSALS_AT_ONCE: usize = 64;
 
 /// The inputs of one round.
 pub struct LeaderView<'a> {
@@ -154,8 +156,8 @@ async fn carry_out(context: &Context, term: u64, command: Command) {
     }
 }
 
-/// The first entry waits until a majority of the clocks agrees. Its timestamp starts the cluster's
-/// time, which can never go back.
+/// Waits up to a tick for a majority of the clocks to agree, and returns whether it does. The first
+/// entry needs that: its timestamp starts the cluster's time, which can never go back.
 async fn clock_is_set(context: &Context) -> bool {
     let begun = Instant::now();
     while !context.clock.is_set() && begun.elapsed() < Duration::from_millis(TICK_MS) {

@@ -43,12 +43,12 @@ pub async fn run(context: SharedContext) {
 }
 
 /// Fetches missing blobs and returns how many are still missing. Warns when that number changes.
-async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
+async fn catch_up(context: &Context, files: Vec<Blob>, lacking_before: usize) -> usize {
     let missing = match context.blobs.missing(files).await {
         Ok(missing) => missing,
         Err(error) => {
             tracing::warn!("looking for image files: {error}");
-            return before;
+            return lacking_before;
         }
     };
     let mut lacking = 0;
@@ -64,7 +64,7 @@ async fn catch_up(context: &Context, files: Vec<Blob>, before: usize) -> usize {
         }
     }
     if let Some(reason) = reason
-        && lacking != before
+        && lacking != lacking_before
     {
         let reason = reason.message();
         tracing::warn!(lacking, "image files are missing here: {reason}");
@@ -161,23 +161,25 @@ pub async fn keep(context: &Context, file: &Blob, first: Option<u64>) -> Result<
     Err(Status::unavailable(text))
 }
 
-/// Always starts at offset zero, so that a peer's corrupt copy cannot spoil the next attempt.
+/// Copies a blob from a peer. It always starts at offset zero, so that a peer's corrupt copy cannot
+/// spoil the next attempt.
 async fn copy(context: &Context, file: &Blob, member: u64) -> Result<(), Status> {
     let data = fetch(context, member, &file.sha256, 0).await?;
     store(context, file, data).await
 }
 
+/// Writes a stream to the local store, and aborts the upload if a read or a write fails.
 pub(crate) async fn store(
     context: &Context,
     file: &Blob,
     mut data: BoxStream<Bytes>,
 ) -> Result<(), Status> {
-    let wrong = |error: BlobError| blob_status("file", &error);
+    let to_status = |error: BlobError| blob_status("file", &error);
     let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
-    let mut upload = upload.map_err(wrong)?;
+    let mut upload = upload.map_err(to_status)?;
     while let Some(part) = data.next().await {
         let written = match part {
-            Ok(part) => upload.write(part).await.map_err(wrong),
+            Ok(part) => upload.write(part).await.map_err(to_status),
             Err(status) => Err(status),
         };
         if let Err(status) = written {
@@ -185,7 +187,7 @@ pub(crate) async fn store(
             return Err(status);
         }
     }
-    upload.finish().await.map_err(wrong)
+    upload.finish().await.map_err(to_status)
 }
 
 /// Sends a local blob to all voters, and waits until a majority has it on disk.
@@ -212,9 +214,11 @@ pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
         });
     }
     drop(answer);
+    // The local copy counts only if this controller is a voter.
     let mut copies = voters.iter().filter(|id| **id == context.config.id).count();
+    let majority = voters.len() / 2 + 1;
     let mut refusals = Vec::new();
-    while copies <= voters.len() / 2 {
+    while copies < majority {
         match answers.recv().await {
             Some((_, Ok(_))) => copies += 1,
             Some((member, Err(status))) => refusals.push((member, status)),
@@ -224,6 +228,7 @@ pub async fn spread(context: &Context, file: &Blob) -> Result<(), Status> {
     Ok(())
 }
 
+/// Returns the error for a blob that did not reach a majority, with each controller's refusal.
 fn too_few(copies: usize, voters: usize, refusals: &[(u64, Status)]) -> Status {
     let mut text =
         format!("the file reached {copies} of {voters} controllers, and a majority has to have it");

@@ -64,6 +64,7 @@ const FRAME_BYTES_MAX: u32 = 16 << 10;
 const RESETS_MAX: usize = 64;
 /// hyper's graceful shutdown may wait forever for an idle client.
 const SHUTDOWN: Duration = Duration::from_secs(3);
+/// How long a stopping leader waits for its leadership to be transferred.
 const TRANSFER: Duration = Duration::from_secs(2);
 
 /// Runs until SIGTERM or SIGINT. A future is compiled in the crate that polls it, so an async
@@ -72,6 +73,7 @@ pub fn run(runtime: &tokio::runtime::Runtime, config: Config) -> anyhow::Result<
     runtime.block_on(until_signal(config))
 }
 
+/// Starts the controller, its background loops and its servers, and runs until it must stop.
 async fn until_signal(config: Config) -> anyhow::Result<()> {
     crate::setup::migrate::run(&config).await?;
     let listeners = listen(&config).await?;
@@ -83,8 +85,13 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     loops.spawn(reconcile::clock::run(Arc::clone(&context)));
     loops.spawn(reconcile::run(Arc::clone(&context)));
     loops.spawn(agents::wake::run(Arc::clone(&context)));
-    let own = Arc::clone(&context);
-    loops.spawn(async move { own.versions.follow(&own.views, &own.raft, &own.peers).await });
+    let shared = Arc::clone(&context);
+    loops.spawn(async move {
+        shared
+            .versions
+            .follow(&shared.views, &shared.raft, &shared.peers)
+            .await
+    });
     loops.spawn(gc::run(Arc::clone(&context)));
     loops.spawn(replication::run(Arc::clone(&context)));
     loops.spawn(reconcile::member::run(Arc::clone(&context)));
@@ -101,6 +108,8 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     loops.spawn(delivery::run::<Orders>(Arc::clone(&context)));
     loops.spawn(mail::remind_and_warn(Arc::clone(&context)));
     loops.spawn(renew::run(Arc::clone(&context), Arc::clone(tls.identity())));
+
+    // Serve the console and the API.
     let (limits, for_console) = console::limits(!context.config.console_listen.is_empty());
     loops.spawn(site::follow(Arc::clone(&context), tls.clone(), for_console));
     let addresses = &context.config.console_listen;
@@ -115,6 +124,8 @@ async fn until_signal(config: Config) -> anyhow::Result<()> {
     let server = serve(Arc::clone(&context), &tls, listeners, limits)?;
     collector::start(&context);
     tracing::info!(id = context.config.id, listen = ?context.config.listen, "controller is serving");
+
+    // Wait for a signal, or for this member's removal.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
@@ -188,19 +199,20 @@ pub fn own_files(config: &Config) -> anyhow::Result<(Tls, Issuer, Secret)> {
     let issuer = Issuer::load(&config.ca, &config.ca_key)
         .with_context(|| format!("reading the CA from {ca} and {key}"))?
         .with_lifetime(config.certificate_life());
-    let own = config.certificate.display();
+    let certificate = config.certificate.display();
     let key = config.key.display();
-    let describe = || format!("reading the own identity from {own} and {key}, signed by {ca}");
+    let describe =
+        || format!("reading the own identity from {certificate} and {key}, signed by {ca}");
     let tls = Tls::load(config).with_context(describe)?;
-    put_in_order(config, &tls, &issuer).with_context(describe)?;
+    renew_if_needed(config, &tls, &issuer).with_context(describe)?;
     Ok((tls, issuer, Secret::load(&config.cluster_secret)?))
 }
 
 /// Renews a damaged or due certificate before it is used.
-fn put_in_order(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<()> {
+fn renew_if_needed(config: &Config, tls: &Tls, issuer: &Issuer) -> anyhow::Result<()> {
     // A certificate that the CA did not sign was corrupted on this disk.
-    let vouched = issuer.vouches_for(&config.certificate)?;
-    if !vouched || auth::renew::is_due(tls.identity(), issuer, 0.0) {
+    let is_signed = issuer.vouches_for(&config.certificate)?;
+    if !is_signed || auth::renew::is_due(tls.identity(), issuer, 0.0) {
         let name = config.id.to_string();
         let role = Role::Controller;
         auth::renew::renew(tls.identity(), issuer, &config.cluster_id, role, &name)
@@ -232,6 +244,7 @@ pub fn check_memory(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Recovers the state, starts consensus, and assembles the context.
 async fn start(
     config: Config,
     tls: &Tls,
@@ -242,6 +255,8 @@ async fn start(
     check_memory(&config)?;
     let diverged = config.data_dir.with_file_name(DIVERGED);
     let first_start = config.data_dir.with_file_name(FIRST_START);
+
+    // Read the stored state, from which consensus goes on applying the log.
     let (writer, state) = store::open(&config.data_dir.join("store"), config.cluster_id_bytes()?)?;
     tracing::info!(index = state.index, "state read from the store");
     let (publisher, views) = view::channel(state.clone());
@@ -319,6 +334,7 @@ fn builder() -> Server {
         .http2_keepalive_timeout(keepalive)
 }
 
+/// Serves agents and all other callers, each on a runtime of their own.
 fn serve(
     context: SharedContext,
     tls: &Tls,

@@ -96,11 +96,11 @@ pub struct Agents {
 }
 
 impl Agents {
-    fn with<T>(&self, look: impl FnOnce(&mut Registry) -> T) -> T {
-        look(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, action: impl FnOnce(&mut Registry) -> T) -> T {
+        action(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Registers a session, replacing an older one of the same node.
+    /// Registers a session, replacing an older one of the same node, and returns its number.
     pub(crate) fn enter(
         &self,
         node: NodeId,
@@ -123,6 +123,7 @@ impl Agents {
         })
     }
 
+    /// Removes the session with this number, unless a newer one has replaced it.
     pub(crate) fn leave(&self, node: NodeId, number: u64) {
         self.with(|registry| {
             if registry
@@ -172,8 +173,8 @@ impl Agents {
             let Some(session) = session.filter(|session| session.number == number) else {
                 return;
             };
-            let has = |name: &&str| health.capabilities.iter().any(|has| has == name);
-            match health.problems.is_empty() && CAPABILITIES.iter().all(has) {
+            let is_offered = |name: &&str| health.capabilities.iter().any(|has| has == name);
+            match health.problems.is_empty() && CAPABILITIES.iter().all(is_offered) {
                 true => registry.impaired.remove(&node),
                 false => registry.impaired.insert(node),
             };
@@ -195,9 +196,10 @@ impl Agents {
         let is_avoided = |health: &HostHealth| {
             let lacks = |name| !health.capabilities.iter().any(|has| has == name);
             let mut problems = health.problems.iter();
-            problems.any(|problem| problem.avoided && problem.stops(is_container))
-                || needs_kvm && lacks(REQUIRES_KVM)
-                || !is_container && lacks(LATEST_HARDWARE)
+            let is_stopped = problems.any(|problem| problem.avoided && problem.stops(is_container));
+            let cannot_require_kvm = needs_kvm && lacks(REQUIRES_KVM);
+            let has_old_hardware = !is_container && lacks(LATEST_HARDWARE);
+            is_stopped || cannot_require_kvm || has_old_hardware
         };
         self.with(|registry| {
             let health = |node: &NodeId| registry.sessions.get(node)?.health.as_ref();

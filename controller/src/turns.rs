@@ -14,6 +14,7 @@ impl<K> Default for Turns<K> {
 }
 
 impl<K: Ord> Turns<K> {
+    /// Waits for the key's lock. Locks that nobody holds or waits for are dropped on the way.
     pub async fn take(&self, key: K) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);

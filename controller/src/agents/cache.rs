@@ -159,6 +159,7 @@ impl Encoded {
 }
 
 impl Network {
+    /// Stores an item's record, or removes it for `None`, and keeps the digest up to date.
     fn put(&mut self, item: Item, part: Option<NetworkPart>) {
         let old = match part.map(|part| part.encode_to_vec()) {
             Some(part) => {
@@ -194,6 +195,7 @@ fn id_of(item: Item) -> u64 {
     item.map_or(SETTINGS, |instance| instance.0)
 }
 
+/// Returns the first 64 bits of the BLAKE3 hash.
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     let hash = blake3::hash(bytes);
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"))

@@ -34,24 +34,25 @@ pub type HostKeys = BTreeMap<InstanceId, String>;
 pub fn of_node(state: &State, secret: &Secret, keys: &mut HostKeys, node: NodeId) -> Desired {
     Desired {
         unlisted: Vec::new(),
-        ..of_some(state, secret, keys, node, all_ids(state, node))
+        ..with_instances(state, secret, keys, node, all_ids(state, node))
     }
 }
 
 /// The desired state of a node, with only these of its instances.
-pub(super) fn of_some(
+pub(super) fn with_instances(
     state: &State,
     secret: &Secret,
     keys: &mut HostKeys,
     node: NodeId,
     ids: BTreeSet<InstanceId>,
 ) -> Desired {
-    let mut earlier = std::mem::take(keys);
+    // Afterwards, `keys` holds only the keys of the instances in this message.
+    let mut cached_keys = std::mem::take(keys);
     let mut with_key = |placed: &Instance| {
         let mut desired = instance(state, secret, placed);
         if let Some(spec) = &mut desired.spec {
             let derive = || secret::private_text(&secret.ssh_host_key(placed.id));
-            spec.ssh_host_private_key = earlier.remove(&placed.id).unwrap_or_else(derive);
+            spec.ssh_host_private_key = cached_keys.remove(&placed.id).unwrap_or_else(derive);
             keys.insert(placed.id, spec.ssh_host_private_key.clone());
         }
         desired
@@ -120,8 +121,8 @@ impl<'a> Listed<'a> {
         placed.or_else(|| state.evictions.get(&(id, node)).map(Self::Evicted))
     }
 
-    /// Covers what a host must receive at once. The rest, such as its image's name or its type's
-    /// limits, comes with the instance's next change.
+    /// Hashes the fields whose changes a host must receive at once. The rest, such as the image's
+    /// name or the type's limits, comes with the instance's next change.
     fn checksum(self) -> u64 {
         let text = match self {
             Self::Placed(instance) => {
@@ -205,6 +206,7 @@ fn warm(state: &State) -> Vec<&Image> {
         is_offered && image.is_billed() && machine::can_wait(&image.spec.cmdline)
     };
     let mut images: Vec<&Image> = state.images.iter().filter(is_likely).collect();
+    // Keep the newest edition of each name, and of those the most recently created.
     images.sort_by_key(|image| Reverse((image.spec.project, image.name(), image.edition)));
     images.dedup_by_key(|image| (image.spec.project, image.name().clone()));
     images.sort_by_key(|image| Reverse(image.created_at));
@@ -242,6 +244,7 @@ pub fn warm_images(state: &State) -> WarmImages {
     }
 }
 
+/// Returns what a host needs to run the instance, or `None` if its image or network is missing.
 fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceSpec> {
     let image = state.images.get(&instance.image)?;
     let network = state.networks.get(&instance.network)?;
@@ -253,8 +256,8 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
         );
     }
     let (for_host, base_format) = self::image(image);
-    let own_subnet = subnet::around(state, network, instance.address);
-    let range = own_subnet.map_or(network.range(), |subnet| subnet.range);
+    let instance_subnet = subnet::around(state, network, instance.address);
+    let range = instance_subnet.map_or(network.range(), |subnet| subnet.range);
     let root = volume::root_of(state, instance.id);
     let size = state.instance_types.get(&instance.instance_type);
     let limits = size.and_then(|size| size.disk_limits).unwrap_or_default();
@@ -292,7 +295,7 @@ fn spec(state: &State, secret: &Secret, instance: &Instance) -> Option<InstanceS
             revoked: keys::revoked(state, instance.project).to_vec(),
         }),
         user_data: user_data.unwrap_or_default().into(),
-        // `of_some` sets the key.
+        // `with_instances` sets the key.
         ssh_host_private_key: String::new(),
         cold: instance.needs.cold == Some(true),
         requires_kvm: !image.is_for_containers() && instance.needs.requires_kvm(),
@@ -325,7 +328,7 @@ fn devices(state: &State, secret: &Secret, instance: &Instance) -> InstanceSpec 
         let discs = (0..).zip(instance.discs());
         spec.media = Some(Box::new(Media {
             discs: discs
-                .filter_map(|(at, id)| Some((at, image(id)?.disk?)))
+                .filter_map(|(drive, id)| Some((drive, image(id)?.disk?)))
                 .collect(),
             boot_drive: instance.boot_drive().map(Into::into),
             rescue: image(instance.rescue()),
@@ -351,8 +354,11 @@ pub fn needs_blob(state: &State, node: NodeId, sha256: &[u8; 32]) -> bool {
         .map(|(id, _)| id)
         .chain(snapshots.map(Snapshot::image));
     let images = images.filter_map(|image| state.images.get(&image));
-    let is_meant = |blob: &Blob| blob.sha256 == *sha256;
-    images.flat_map(Image::blobs).any(is_meant)
-        || storage::blobs(state, node).any(is_meant)
-        || warm(state).into_iter().flat_map(Image::blobs).any(is_meant)
+    let is_requested = |blob: &Blob| blob.sha256 == *sha256;
+    images.flat_map(Image::blobs).any(is_requested)
+        || storage::blobs(state, node).any(is_requested)
+        || warm(state)
+            .into_iter()
+            .flat_map(Image::blobs)
+            .any(is_requested)
 }

@@ -24,7 +24,9 @@ const DRIVERS_MAX: usize = 8;
 /// Health check results per host. An instance may be a target of several load balancers.
 const VERDICTS_MAX: usize = 10_000;
 const VERDICT_REASON_BYTES_MAX: usize = 100;
+/// Limits on the list of resources that a host has and the cluster does not know.
 const UNKNOWN_MAX: usize = 20;
+const UNKNOWN_BYTES_MAX: usize = 200;
 /// Above any real host, and low enough that sums over a cluster cannot overflow.
 const VCPUS_MAX: u32 = 1 << 16;
 const OVERCOMMIT_PERCENT_MAX: u32 = 100_000;
@@ -53,7 +55,7 @@ pub(crate) fn cut(text: &str, bytes_max: usize) -> String {
 
 /// Validates the agent's `Hello`.
 pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
-    let short = |field, text: &str| bounded(field, text, NODE_LABEL_VALUE_BYTES_MAX);
+    let label_value = |field, text: &str| bounded(field, text, NODE_LABEL_VALUE_BYTES_MAX);
     if hello.node_id.parse() != Ok(node) {
         return Err(Status::permission_denied(
             "node_id: another node's certificate",
@@ -70,10 +72,10 @@ pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
         name: name("node_name", &hello.node_name)?,
         zone: name("zone", &hello.zone)?.to_string(),
         agent_epoch: hello.agent_epoch,
-        boot_id: short("boot_id", &hello.boot_id)?,
-        agent_version: short("agent_version", &hello.agent_version)?,
-        hypervisor_version: short("hypervisor_version", &hello.hypervisor_version)?,
-        kernel_version: short("kernel_version", &hello.kernel_version)?,
+        boot_id: label_value("boot_id", &hello.boot_id)?,
+        agent_version: label_value("agent_version", &hello.agent_version)?,
+        hypervisor_version: label_value("hypervisor_version", &hello.hypervisor_version)?,
+        kernel_version: label_value("kernel_version", &hello.kernel_version)?,
         vcpus: hello.vcpus.min(VCPUS_MAX),
         vcpu_overcommit_percent: hello.vcpu_overcommit_percent.min(OVERCOMMIT_PERCENT_MAX),
         memory: Mib(hello.memory_mib.min(MIB_MAX)),
@@ -88,14 +90,14 @@ pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
             _ => Isolation::None,
         },
         drivers: drivers
-            .map(|driver| short("drivers", driver))
+            .map(|driver| label_value("drivers", driver))
             .collect::<Result<_, _>>()?,
         labels: hello.labels.clone(),
         unknown: hello
             .unknown_resources
             .iter()
             .take(UNKNOWN_MAX)
-            .map(|resource| cut(resource, 200))
+            .map(|resource| cut(resource, UNKNOWN_BYTES_MAX))
             .collect(),
         overlay_address: overlay_address(&hello.overlay_address)?,
         overlay_key: key("overlay_key", &hello.overlay_key)?,
@@ -103,6 +105,7 @@ pub fn node(node: NodeId, hello: &Hello) -> Result<NodeFacts, Status> {
     })
 }
 
+/// Parses an overlay key. Empty bytes mean that there is none.
 fn key(field: &str, bytes: &[u8]) -> Result<Option<[u8; 32]>, Status> {
     match (bytes.is_empty(), bytes.try_into()) {
         (true, _) => Ok(None),
@@ -168,29 +171,32 @@ pub fn report(node: NodeId, report: &Report, version: u32) -> Result<ReportInsta
         observed: report
             .instances
             .iter()
-            .map(|seen| observed(seen, version))
+            .map(|reported| observed(reported, version))
             .collect::<Result<_, _>>()?,
         unknown: report
             .unknown_resources
             .iter()
             .take(UNKNOWN_MAX)
-            .map(|resource| cut(resource, 200))
+            .map(|resource| cut(resource, UNKNOWN_BYTES_MAX))
             .collect(),
     })
 }
 
-fn observed(seen: &ObservedInstance, version: u32) -> Result<Observed, Status> {
-    let wrong = |field: &str| Status::invalid_argument(format!("instances.{field}: malformed"));
+fn observed(reported: &ObservedInstance, version: u32) -> Result<Observed, Status> {
+    let malformed = |field: &str| Status::invalid_argument(format!("instances.{field}: malformed"));
     Ok(Observed {
-        instance: seen.instance_id.parse().map_err(|_| wrong("instance_id"))?,
-        epoch: PlacementEpoch(seen.placement_epoch),
-        applied_generation: seen.applied_generation,
-        state: state(seen.state).ok_or_else(|| wrong("state"))?,
-        stage: stage(seen.stage, version),
-        reason: cut(&seen.reason, REASON_BYTES_MAX),
-        found_dead: seen.found_dead,
-        reboot_count: seen.reboot_count,
-        failed_generation: Some(seen.failed_generation)
+        instance: reported
+            .instance_id
+            .parse()
+            .map_err(|_| malformed("instance_id"))?,
+        epoch: PlacementEpoch(reported.placement_epoch),
+        applied_generation: reported.applied_generation,
+        state: state(reported.state).ok_or_else(|| malformed("state"))?,
+        stage: stage(reported.stage, version),
+        reason: cut(&reported.reason, REASON_BYTES_MAX),
+        found_dead: reported.found_dead,
+        reboot_count: reported.reboot_count,
+        failed_generation: Some(reported.failed_generation)
             .filter(|generation| *generation > 0 && version >= nube_state::version::CONTINUITY),
     })
 }
@@ -199,13 +205,13 @@ pub fn traffic(node: NodeId, report: &TrafficReport) -> Result<ReportTraffic, St
     if report.instances.len() > INSTANCES_MAX {
         return Err(Status::invalid_argument("traffic: too many instances"));
     }
-    let wrong = |_| Status::invalid_argument("traffic.instance_id: malformed");
-    let instances = report.instances.iter().map(|seen| {
+    let malformed = |_| Status::invalid_argument("traffic.instance_id: malformed");
+    let instances = report.instances.iter().map(|reported| {
         Ok(InstanceTraffic {
-            instance: seen.instance_id.parse().map_err(wrong)?,
-            epoch: PlacementEpoch(seen.placement_epoch),
-            bytes_out: seen.bytes_out,
-            bytes_in: seen.bytes_in,
+            instance: reported.instance_id.parse().map_err(malformed)?,
+            epoch: PlacementEpoch(reported.placement_epoch),
+            bytes_out: reported.bytes_out,
+            bytes_in: reported.bytes_in,
         })
     });
     Ok(ReportTraffic {
@@ -218,17 +224,20 @@ pub fn health(node: NodeId, report: &HealthReport) -> Result<ReportTargetHealth,
     if report.targets.len() > VERDICTS_MAX {
         return Err(Status::invalid_argument("health: too many targets"));
     }
-    let wrong = |field: &str| Status::invalid_argument(format!("health.{field}: malformed"));
-    let targets = report.targets.iter().map(|seen| {
+    let malformed = |field: &str| Status::invalid_argument(format!("health.{field}: malformed"));
+    let targets = report.targets.iter().map(|reported| {
         Ok(TargetVerdict {
-            load_balancer: seen
+            load_balancer: reported
                 .load_balancer_id
                 .parse()
-                .map_err(|_| wrong("load_balancer_id"))?,
-            instance: seen.instance_id.parse().map_err(|_| wrong("instance_id"))?,
-            epoch: PlacementEpoch(seen.placement_epoch),
-            healthy: seen.healthy,
-            reason: cut(&seen.reason, VERDICT_REASON_BYTES_MAX),
+                .map_err(|_| malformed("load_balancer_id"))?,
+            instance: reported
+                .instance_id
+                .parse()
+                .map_err(|_| malformed("instance_id"))?,
+            epoch: PlacementEpoch(reported.placement_epoch),
+            healthy: reported.healthy,
+            reason: cut(&reported.reason, VERDICT_REASON_BYTES_MAX),
         })
     });
     Ok(ReportTargetHealth {
@@ -241,13 +250,13 @@ pub fn keys(node: NodeId, report: &KeyReport) -> Result<ReportKeys, Status> {
     if report.instances.len() > INSTANCES_MAX {
         return Err(Status::invalid_argument("keys: too many instances"));
     }
-    let wrong = |_| Status::invalid_argument("keys.instance_id: malformed");
-    let results = report.instances.iter().map(|seen| {
+    let malformed = |_| Status::invalid_argument("keys.instance_id: malformed");
+    let results = report.instances.iter().map(|reported| {
         Ok(KeyResult {
-            instance: seen.instance_id.parse().map_err(wrong)?,
-            epoch: PlacementEpoch(seen.placement_epoch),
-            version: seen.version,
-            problem: cut(&seen.problem, REASON_BYTES_MAX),
+            instance: reported.instance_id.parse().map_err(malformed)?,
+            epoch: PlacementEpoch(reported.placement_epoch),
+            version: reported.version,
+            problem: cut(&reported.problem, REASON_BYTES_MAX),
         })
     });
     let results = results.collect::<Result<_, Status>>()?;
@@ -296,6 +305,7 @@ fn state(number: i32) -> Option<InstanceState> {
     })
 }
 
+/// Converts a stage. One that is unknown, or too new for the cluster version, becomes `None`.
 fn stage(number: i32, version: u32) -> InstanceStage {
     match v1::InstanceStage::try_from(number) {
         Ok(v1::InstanceStage::Image) => InstanceStage::Image,

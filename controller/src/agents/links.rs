@@ -48,11 +48,11 @@ impl HostLinks<'_> {
 
     /// Returns the link that has the host's overlay address.
     pub fn main_link(&self) -> Option<&HostLink> {
-        let own = Ipv4Addr::from(self.node.facts.overlay_address?);
+        let overlay_address = Ipv4Addr::from(self.node.facts.overlay_address?);
         self.report
             .links
             .iter()
-            .find(|link| addresses(link).any(|(address, _)| address == own))
+            .find(|link| addresses(link).any(|(address, _)| address == overlay_address))
     }
 
     /// Returns the measured path MTU, or else the MTU of the host's main link.
@@ -91,7 +91,8 @@ pub async fn ask_all<'a>(
     measure: bool,
 ) -> Vec<Result<HostLinks<'a>, Status>> {
     let hosts = Vec::from_iter(state.hosts().filter(|host| can_answer(host)));
-    let mut asking = Vec::new();
+    let mut requests = Vec::new();
+    // Pair each host with the next one, and the last with the first.
     for (&node, &next) in hosts.iter().zip(hosts.iter().cycle().skip(1)) {
         let peer = Some(next).filter(|_| measure && hosts.len() > 1);
         let address = peer
@@ -101,7 +102,7 @@ pub async fn ask_all<'a>(
             peer: address.unwrap_or_default(),
             ..Default::default()
         };
-        asking.push(async move {
+        requests.push(async move {
             Ok(HostLinks {
                 node,
                 peer,
@@ -109,7 +110,7 @@ pub async fn ask_all<'a>(
             })
         });
     }
-    futures::stream::iter(asking)
+    futures::stream::iter(requests)
         .buffered(AT_ONCE)
         .collect()
         .await
@@ -126,6 +127,7 @@ pub async fn probe(
     let hosts = state
         .hosts()
         .filter(|host| can_answer(host) && lan.includes(host));
+    // Prefer a host that has all of its interfaces.
     let host = hosts.min_by_key(|host| unfit.contains(&host.facts.id));
     let host = host.ok_or_else(|| {
         status::precondition(

@@ -19,6 +19,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Each host that is asked takes one of the project's streams.
 const HOSTS_AT_ONCE: usize = 64;
 
+/// Requests the measurements of instances that are all on one host. There must be at least one.
 async fn ask(
     context: &Context,
     instances: &[&Instance],
@@ -52,6 +53,7 @@ async fn measure_host(
     deadline: tokio::time::Instant,
 ) -> Vec<v1::InstanceMetrics> {
     let report = tokio::time::timeout_at(deadline, ask(context, &instances, with_history)).await;
+    // `problem` is shown for each running instance that has no current measurement.
     let (report, problem) = match report {
         Ok(Ok(report)) => (report, "it has not been measured yet".to_owned()),
         Ok(Err(status)) => (MetricsReport::default(), status.message().to_owned()),
@@ -65,7 +67,7 @@ async fn measure_host(
         .into_iter()
         .map(|metrics| (metrics.instance_id.clone(), metrics));
     let mut measured: BTreeMap<_, _> = by_id.collect();
-    let show = |instance: &Instance| {
+    let instance_metrics = |instance: &Instance| {
         let instance_id = instance.id.to_string();
         let mut measured = measured.remove(&instance_id).unwrap_or_default();
         measured
@@ -87,7 +89,7 @@ async fn measure_host(
             },
         }
     };
-    instances.into_iter().map(show).collect()
+    instances.into_iter().map(instance_metrics).collect()
 }
 
 /// One result for each instance, in id order.

@@ -71,6 +71,7 @@ fn host(state: &State, node: NodeId) -> Option<OverlayHost> {
     })
 }
 
+/// Returns the part of a network that belongs to no port: its subnets, groups and load balancers.
 fn settings(state: &State, network: &Network) -> NetworkPart {
     let subnets = network::subnets(state, network.id);
     let subnets = subnets.iter().map(|subnet| DesiredSubnet {
@@ -114,6 +115,7 @@ fn settings(state: &State, network: &Network) -> NetworkPart {
     }
 }
 
+/// Returns an instance's part: its port, its elastic address and its host's overlay endpoint.
 fn port(state: &State, instance: &Instance) -> NetworkPart {
     let address = Ipv4Addr::from_bits(instance.address);
     let node = state.nodes.get(&instance.node);
@@ -140,8 +142,8 @@ fn port(state: &State, instance: &Instance) -> NetworkPart {
             .map(|id| id.to_string())
             .collect(),
     };
-    let elastic = address::of_instance(state, instance.id).map(|held| ElasticAddress {
-        address: Ipv4Addr::from_bits(held.address).to_string(),
+    let elastic = address::of_instance(state, instance.id).map(|elastic| ElasticAddress {
+        address: Ipv4Addr::from_bits(elastic.address).to_string(),
         instance_id: instance.id.to_string(),
         announcer: instance.node.0,
         ..ElasticAddress::default()
@@ -169,13 +171,13 @@ fn groups(state: &State, network: &Network) -> Vec<DesiredSecurityGroup> {
             group.expanded(state).iter().filter_map(rule).collect(),
         );
     }
-    let shown = rules_by_group
+    let groups = rules_by_group
         .into_iter()
         .map(|(id, rules)| DesiredSecurityGroup {
             security_group_id: id.to_string(),
             rules,
         });
-    shown.collect()
+    groups.collect()
 }
 
 fn rule(rule: &SecurityRule) -> Option<DesiredSecurityRule> {
@@ -197,18 +199,22 @@ fn rule(rule: &SecurityRule) -> Option<DesiredSecurityRule> {
 /// A load balancer's elastic address, and its own in a LAN. In a private subnet, no host announces
 /// them.
 fn elastic(state: &State, balancer: &LoadBalancer) -> impl Iterator<Item = ElasticAddress> {
-    let held = address::of_load_balancer(state, balancer.id).map(|elastic| elastic.address);
-    let own = external::of_network(state, balancer.network).map(|_| balancer.address);
-    held.into_iter().chain(own).map(|address| {
-        let is_public = subnet::has_internet(state, balancer.network, balancer.address);
-        let host = load_balancer::announcer(state, balancer).filter(|_| is_public);
-        ElasticAddress {
-            address: Ipv4Addr::from_bits(address).to_string(),
-            load_balancer_id: balancer.id.to_string(),
-            announcer: host.map_or(0, |host| host.0),
-            ..ElasticAddress::default()
-        }
-    })
+    let elastic_address =
+        address::of_load_balancer(state, balancer.id).map(|elastic| elastic.address);
+    let lan_address = external::of_network(state, balancer.network).map(|_| balancer.address);
+    elastic_address
+        .into_iter()
+        .chain(lan_address)
+        .map(|address| {
+            let is_public = subnet::has_internet(state, balancer.network, balancer.address);
+            let host = load_balancer::announcer(state, balancer).filter(|_| is_public);
+            ElasticAddress {
+                address: Ipv4Addr::from_bits(address).to_string(),
+                load_balancer_id: balancer.id.to_string(),
+                announcer: host.map_or(0, |host| host.0),
+                ..ElasticAddress::default()
+            }
+        })
 }
 
 fn balancer(state: &State, balancer: &LoadBalancer) -> DesiredLoadBalancer {

@@ -10,9 +10,9 @@ use nube_types::{InstanceId, LoadBalancerId, NodeId};
 /// Whether this placement is on the node, or was evicted from it and is not cleaned up yet.
 fn had_placement(state: &State, node: NodeId, reported: &InstanceTraffic) -> bool {
     let instance = state.instances.get(&reported.instance);
-    let left = state.evictions.get(&(reported.instance, node));
+    let eviction = state.evictions.get(&(reported.instance, node));
     instance.is_some_and(|instance| (instance.node, instance.epoch) == (node, reported.epoch))
-        || left.is_some_and(|left| left.epoch == reported.epoch)
+        || eviction.is_some_and(|eviction| eviction.epoch == reported.epoch)
 }
 
 /// Whether this placement is on the node and is not being deleted.
@@ -45,12 +45,12 @@ pub fn grown_traffic(state: &State, mut report: ReportTraffic) -> ReportTraffic 
 /// Whether the results differ from the stored ones. A stored result that is no longer listed counts
 /// as a change.
 pub fn changes_health(state: &State, report: &ReportTargetHealth) -> bool {
-    let counts = |reported: &&TargetVerdict| {
+    let is_relevant = |reported: &&TargetVerdict| {
         let exists = state.load_balancers.get(&reported.load_balancer).is_some();
         exists && placed(state, report.node, reported)
     };
     let mut listed: BTreeSet<(LoadBalancerId, InstanceId)> = BTreeSet::new();
-    for reported in report.targets.iter().filter(counts) {
+    for reported in report.targets.iter().filter(is_relevant) {
         let key = (reported.load_balancer, reported.instance);
         listed.insert(key);
         let stored = state.target_health.get(&key);
@@ -60,6 +60,7 @@ pub fn changes_health(state: &State, report: &ReportTargetHealth) -> bool {
             return true;
         }
     }
+    // The reported results are unchanged, so look for a stored one that is no longer reported.
     state.instances_on(report.node).any(|instance| {
         let mut balancers = load_balancer::of_network(state, instance.network);
         balancers.any(|balancer| {

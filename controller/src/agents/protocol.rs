@@ -58,6 +58,7 @@ pub struct AgentSession {
     /// Both streams end with the term.
     desired: Option<DesiredStream>,
     networks: Option<NetworkStream>,
+    /// The proposal in flight. The reports below it wait for their turn.
     under_way: Option<UnderWay>,
     waiting: Option<Report>,
     traffic: Option<TrafficReport>,
@@ -111,14 +112,14 @@ impl AgentSession {
 
     pub fn handle(&mut self, controller_view: ControllerView<'_>, input: Input<'_>) -> Vec<Output> {
         let mut out = Vec::new();
-        let done = self.take(controller_view, input, &mut out);
+        let done = self.dispatch(controller_view, input, &mut out);
         if let Err(status) = done {
             out.push(Output::End(status));
         }
         out
     }
 
-    fn take(
+    fn dispatch(
         &mut self,
         controller_view: ControllerView<'_>,
         input: Input<'_>,
@@ -157,6 +158,7 @@ impl AgentSession {
         self.advance(controller_view, out)
     }
 
+    /// Does the leader's pending work, or drops the waiting reports on a follower.
     fn advance(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -212,7 +214,7 @@ impl AgentSession {
         let stored_epoch = stored_epoch.map(|node| node.facts.agent_epoch);
         let is_known = stored_epoch == self.facts.as_ref().map(|facts| facts.agent_epoch);
         out.push(Output::Heard { is_known });
-        if controller_view.leads() && self.is_silent_in(controller_view.state) {
+        if controller_view.leads() && self.is_marked_unreachable(controller_view.state) {
             self.register(out);
         }
         Ok(())
@@ -236,6 +238,7 @@ impl AgentSession {
         current.map(DesiredStream::revision)
     }
 
+    /// Handles the outcome of the proposal in flight, and acknowledges it if it was a report.
     fn applied(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -270,14 +273,15 @@ impl AgentSession {
         Ok(())
     }
 
+    /// Tells the agent of a change of leader, term or members. The first two also end both streams.
     fn send_leadership(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let leader = controller_view.leads();
         let term = controller_view.term;
-        let now = (leader, term, controller_view.state.members.digest());
-        if self.sent_leadership == Some(now) {
+        let leadership = (leader, term, controller_view.state.members.digest());
+        if self.sent_leadership == Some(leadership) {
             return;
         }
-        let before = self.sent_leadership.replace(now);
+        let before = self.sent_leadership.replace(leadership);
         if before.is_some_and(|(was_leader, old_term, _)| (was_leader, old_term) != (leader, term))
         {
             self.desired = None;
@@ -315,7 +319,7 @@ impl AgentSession {
             return Ok(());
         }
         self.send_networks(controller_view, out);
-        if self.has_shown_its_disks(controller_view.state) {
+        if self.has_reported_disks(controller_view.state) {
             self.send_desired(controller_view.state, out);
         }
         self.send_warm_images(controller_view, out);
@@ -388,7 +392,7 @@ impl AgentSession {
 
     /// A new agent first reports which instances it still has. Told to run one that it has lost, as
     /// after a restore, it would create a blank one.
-    fn has_shown_its_disks(&self, state: &State) -> bool {
+    fn has_reported_disks(&self, state: &State) -> bool {
         let has_reported = state
             .nodes
             .get(&self.node)
@@ -414,13 +418,14 @@ impl AgentSession {
         Ok(stored.facts != NodeFacts { unknown, ..facts })
     }
 
+    /// Fails if a newer agent of this node has registered since this one started.
     fn check_epoch(&self, state: &State) -> Result<(), Status> {
         let stored_epoch = state
             .nodes
             .get(&self.node)
             .map(|node| node.facts.agent_epoch);
-        let own = self.facts.as_ref().map(|facts| facts.agent_epoch);
-        match stored_epoch > own && own.is_some() {
+        let session_epoch = self.facts.as_ref().map(|facts| facts.agent_epoch);
+        match stored_epoch > session_epoch && session_epoch.is_some() {
             true => Err(Status::failed_precondition(
                 "a newer agent of this node is known",
             )),
@@ -430,7 +435,7 @@ impl AgentSession {
 
     /// Whether the node is committed as unreachable. Only a new message changes that, and an open
     /// session does not.
-    fn is_silent_in(&self, state: &State) -> bool {
+    fn is_marked_unreachable(&self, state: &State) -> bool {
         let stored = state.nodes.get(&self.node);
         self.facts.is_some() && stored.is_some_and(|node| !node.reachable)
     }
@@ -471,11 +476,14 @@ impl AgentSession {
     fn send_warm_images(&mut self, controller_view: ControllerView<'_>, out: &mut Vec<Output>) {
         let ControllerView { state, cache, .. } = controller_view;
         let (digest, sent) = &mut self.sent_warm;
-        if std::mem::replace(digest, state.images.digest()) != *digest {
-            let warm = cache.warm_images(state);
-            if std::mem::replace(sent, warm.clone()) != warm {
-                out.push(Output::Down(Down::WarmImages(warm)));
-            }
+        if *digest == state.images.digest() {
+            return;
+        }
+        *digest = state.images.digest();
+        let warm = cache.warm_images(state);
+        if *sent != warm {
+            *sent = warm.clone();
+            out.push(Output::Down(Down::WarmImages(warm)));
         }
     }
 }

@@ -56,7 +56,8 @@ enum Event {
     Over,
 }
 
-async fn ended<T>(work: &mut Work<T>) -> T {
+/// Waits for the work and clears it. Without work it never returns, so `select!` ignores it.
+async fn completion<T>(work: &mut Work<T>) -> T {
     let answer = match work {
         Some(work) => work.await,
         None => pending().await,
@@ -116,8 +117,8 @@ impl Session {
             }
             event = tokio::select! {
                 message = up.message() => message?.map_or(Event::Over, |m| Event::Received(Box::new(m))),
-                proposed = ended(&mut under_way.proposal) => Event::Proposed(proposed),
-                confirmed = ended(&mut under_way.confirmation) => Event::Confirmed(confirmed),
+                proposed = completion(&mut under_way.proposal) => Event::Proposed(proposed),
+                confirmed = completion(&mut under_way.confirmation) => Event::Confirmed(confirmed),
                 () = woken.notified() => Event::LeaderView,
                 () = tokio::time::sleep(IDLE) => Event::LeaderView,
                 () = self.down.closed() => Event::Over,
@@ -125,6 +126,7 @@ impl Session {
         }
     }
 
+    /// Passes an event to the state machine. Returns `None` if the session is over.
     fn handle(&self, agent_session: &mut AgentSession, event: Event) -> Option<Vec<Output>> {
         let context = &self.context;
         let status = context.raft.status();
@@ -177,6 +179,7 @@ impl Session {
             }
             Output::Confirm => {
                 let raft = self.context.raft.clone();
+                // Wait for the next multiple of the interval, as every other session does.
                 let wait_ms = CONFIRM_EVERY_MS - mono_ms() % CONFIRM_EVERY_MS;
                 let confirmation = async move {
                     tokio::time::sleep(Duration::from_millis(wait_ms)).await;

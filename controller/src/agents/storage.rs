@@ -78,7 +78,7 @@ fn remnant(remnant: &Remnant) -> DesiredVolume {
     }
 }
 
-/// What belongs to the node, and is withheld from it until it has finished the move.
+/// Returns the instances and volumes that are withheld from a node until it finishes their moves.
 pub fn arriving(state: &State, node: NodeId) -> (Vec<InstanceId>, Vec<VolumeId>) {
     let mut instances = Vec::new();
     let mut volumes = Vec::new();
@@ -92,13 +92,15 @@ pub fn arriving(state: &State, node: NodeId) -> (Vec<InstanceId>, Vec<VolumeId>)
 }
 
 pub fn volumes(state: &State, node: NodeId, withheld: &[VolumeId]) -> Vec<DesiredVolume> {
-    let own = volume::on_node(state, node).filter(|volume| !withheld.contains(&volume.id));
+    let present = volume::on_node(state, node).filter(|volume| !withheld.contains(&volume.id));
     let remnants = volume::remnants_on(state, node).map(remnant);
-    own.map(|volume| desired(state, volume))
+    present
+        .map(|volume| desired(state, volume))
         .chain(remnants)
         .collect()
 }
 
+/// Returns the node's task in each of its moves. `describe` builds an instance's desired state.
 pub fn moves(
     state: &State,
     secret: &Secret,
@@ -113,6 +115,7 @@ pub fn moves(
                 .filter(|_| !matches!(task, Task::Resume | Task::Discard));
             let mut instance = stored.map(&mut *describe).unwrap_or_default();
             instance.instance_id = id.to_string();
+            // The target receives the instance under the epoch that it will have after the move.
             instance.placement_epoch += u32::from(task == Task::Receive);
             instance
         });
@@ -160,9 +163,9 @@ pub fn changed_results(
     node: NodeId,
     report: &StorageReport,
 ) -> Result<Option<ReportStorage>, Status> {
-    let wrong = |cause: &str| Status::invalid_argument(format!("storage: {cause}"));
+    let invalid = |cause: &str| Status::invalid_argument(format!("storage: {cause}"));
     if report.volumes.len() + report.moves.len() > INSTANCES_MAX {
-        return Err(wrong("too many results"));
+        return Err(invalid("too many results"));
     }
     let mut volumes = Vec::new();
     let mut moves = Vec::new();
@@ -171,7 +174,7 @@ pub fn changed_results(
             volume: reported
                 .volume_id
                 .parse()
-                .map_err(|_| wrong("malformed volume_id"))?,
+                .map_err(|_| invalid("malformed volume_id"))?,
             generation: reported.generation,
             problem: cut(&reported.problem, REASON_BYTES_MAX),
             awaits_start: reported.awaits_start,
@@ -191,8 +194,8 @@ pub fn changed_results(
             operation: reported
                 .operation_id
                 .parse()
-                .map_err(|_| wrong("malformed operation_id"))?,
-            task: task.ok_or_else(|| wrong("unknown step"))?,
+                .map_err(|_| invalid("malformed operation_id"))?,
+            task: task.ok_or_else(|| invalid("unknown step"))?,
             is_done: reported.done,
             problem: cut(&reported.problem, REASON_BYTES_MAX),
             done_bytes: reported.done_bytes,

@@ -38,6 +38,7 @@ impl Position {
         }
     }
 
+    /// Whether the change log still covers everything after this position.
     fn can_continue(self, state: &State) -> bool {
         (1..=state.index).contains(&self.checked) && state.derived.changes.reaches(self.checked)
     }
@@ -47,7 +48,8 @@ impl Position {
     }
 }
 
-/// Each host's periods start at another time, which spreads the work.
+/// Returns the number of the current digest period. Each host's periods start at another time,
+/// which spreads the work.
 fn period(state: &State, node: NodeId) -> u64 {
     state.time.0.saturating_add(node.0 % DIGEST_EVERY_MS) / DIGEST_EVERY_MS
 }
@@ -111,7 +113,7 @@ impl DesiredStream {
         let mut message = Desired {
             since: position.revision,
             digest: with_digest.then(|| desired::digest(state, node)),
-            ..desired::of_some(
+            ..desired::with_instances(
                 state,
                 secret,
                 &mut desired::HostKeys::new(),
@@ -163,6 +165,7 @@ impl NetworkStream {
         self.position.revision
     }
 
+    /// Whether the host has the right set of networks, and none of them has changed since.
     fn is_current(&self, state: &State, cache: &Cache) -> bool {
         let log = &state.derived.changes;
         let checked = self.position.checked;
@@ -172,11 +175,15 @@ impl NetworkStream {
                     && log.may_have_changed(Scope::Network(*id), checked)
             })
         };
-        checked > 0
-            && (log.newest() <= checked
-                || log.reaches(checked)
-                    && !cache.networks(state, has_changed)
-                    && self.networks == network::of_node(state, self.node))
+        if checked == 0 {
+            return false;
+        }
+        if log.newest() <= checked {
+            return true;
+        }
+        log.reaches(checked)
+            && !cache.networks(state, has_changed)
+            && self.networks == network::of_node(state, self.node)
     }
 
     /// Returns the message that brings the host up to date, or `None` if none is due now.
@@ -205,17 +212,15 @@ impl NetworkStream {
         };
         let mut position = self.position;
         if !position.can_continue(&shared.state) {
-            // After a restart, the log reaches no host, but most have all that they need.
-            if self
-                .digest
-                .take()
-                .is_some_and(|reported| reported == digest(shared))
-                && self.networks == wanted
-            {
+            // The change log does not reach back to the host, as after a restart. A host whose
+            // digest matches needs nothing. Any other gets a snapshot.
+            let host_digest = self.digest.take();
+            let has_same_digest = host_digest.is_some_and(|reported| reported == digest(shared));
+            if has_same_digest && self.networks == wanted {
                 position.checked = shared.state.index;
             } else {
-                let size = |id: &NetworkId| network::port_count(&shared.state, *id) as usize;
-                let records = wanted.iter().map(size).sum();
+                let port_count = |id: &NetworkId| network::port_count(&shared.state, *id) as usize;
+                let records = wanted.iter().map(port_count).sum();
                 if !shared.admits(records) {
                     return None;
                 }
@@ -236,8 +241,9 @@ impl NetworkStream {
             replaces,
             records,
         };
-        let left = self.networks.difference(&wanted);
-        let mut networks: Vec<_> = left.map(|id| change(id, true, Vec::new())).collect();
+        // A network that the host no longer needs is emptied, and a new one is sent whole.
+        let removed = self.networks.difference(&wanted);
+        let mut networks: Vec<_> = removed.map(|id| change(id, true, Vec::new())).collect();
         for id in &wanted {
             if !self.networks.contains(id) {
                 networks.push(change(id, true, encoded.get(state, *id).all()));

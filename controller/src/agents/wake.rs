@@ -31,20 +31,21 @@ struct Waiting {
 impl Waiting {
     /// Notes the changes after a log index, and returns the hosts to wake at once.
     fn note(&mut self, state: &State, index: u64) -> BTreeSet<NodeId> {
-        let mut own = BTreeSet::new();
+        let mut changed_hosts = BTreeSet::new();
         for scope in state.derived.changes.scopes(index) {
             match scope {
-                Scope::Node(node) => own.insert(node),
+                Scope::Node(node) => changed_hosts.insert(node),
                 Scope::Network(id) => self.networks.insert(id),
             };
         }
-        own
+        changed_hosts
     }
 
     fn is_empty(&self) -> bool {
         self.networks.is_empty() && self.queue.is_empty()
     }
 
+    /// Queues the hosts of the changed networks, and returns the next hosts to wake.
     fn turn(&mut self, state: &State) -> Vec<NodeId> {
         for id in std::mem::take(&mut self.networks) {
             let new = network::hosts(state, id).filter(|node| self.queued.insert(*node));
@@ -82,7 +83,7 @@ pub async fn run(context: SharedContext) {
     let mut raft = context.raft.watch_status();
     let mut waiting = Waiting::default();
     let mut next_turn = Instant::now();
-    let mut seen = 0;
+    let mut noted_index = 0;
     let mut last_leadership = None;
     let mut warm = Warm::default();
     loop {
@@ -94,13 +95,13 @@ pub async fn run(context: SharedContext) {
         let leadership = Some((leads, term, state.cluster.is_some(), state.members.digest()));
         let has_new_leadership = std::mem::replace(&mut last_leadership, leadership) != leadership;
         let has_new_list = leads && warm.refresh(&state);
-        let has_gap = leads && !state.derived.changes.reaches(seen);
+        let has_gap = leads && !state.derived.changes.reaches(noted_index);
         if has_new_leadership || has_new_list || has_gap {
             context.agents.wake_all();
         } else if leads {
-            context.agents.wake(waiting.note(&state, seen));
+            context.agents.wake(waiting.note(&state, noted_index));
         }
-        seen = state.index;
+        noted_index = state.index;
         if !waiting.is_empty() && next_turn <= Instant::now() {
             let hosts = waiting.turn(&state);
             next_turn = Instant::now() + hosts.iter().map(|_| PER_HOST).sum::<Duration>();

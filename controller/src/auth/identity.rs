@@ -56,7 +56,8 @@ impl Role {
 }
 
 impl Identity {
-    /// Or not valid yet. Only such a certificate of an agent passes the handshake, to be renewed.
+    /// Whether the certificate has expired or is not valid yet. Of such certificates, only an
+    /// agent's passes the handshake, so that it can be renewed.
     pub fn is_expired(&self) -> bool {
         !(self.begins_s..=self.expires_s).contains(&crate::time::wall().seconds())
     }
@@ -91,6 +92,7 @@ pub fn uri(cluster_id: &str, role: Role, name: &str) -> String {
     format!("nube://{cluster_id}/{}/{name}", role.word())
 }
 
+/// Parses the URI in a SAN. The validity is left unbounded, for the caller to fill in.
 fn parse(uri: &str, cluster_id: &str) -> Option<Identity> {
     let mut parts = uri.strip_prefix("nube://")?.split('/');
     if parts.next()? != cluster_id {

@@ -33,6 +33,7 @@ pub struct Attempts {
 
 impl Default for Attempts {
     fn default() -> Self {
+        // A limit allows `burst` attempts at once, and then one more every `seconds`.
         let rates = |burst, seconds| {
             let quota =
                 Quota::with_period(Duration::from_secs(seconds)).zip(NonZeroU32::new(burst));
@@ -75,27 +76,32 @@ fn hash(password: &str, salt: &str) -> argon2::password_hash::Result<String> {
         .to_string())
 }
 
-/// Keyboards and systems differ in how they compose a letter with its accent.
+/// Converts to NFC, because keyboards and systems differ in how they compose accented letters.
 fn normalized(password: &str) -> String {
     password.nfc().collect()
 }
 
+/// Returns the position of the first of the `stored` hashes that is the password's. The password is
+/// hashed once for all hashes with this salt and the current parameters, and again for each other.
 fn position(
     password: &str,
     salt: &str,
     stored: &[String],
 ) -> argon2::password_hash::Result<Option<usize>> {
-    let own = hash(password, salt)?;
-    let settings = own.rsplit_once('$').map_or("", |(settings, _)| settings);
-    let matches = |candidate: &String| match candidate.starts_with(settings) {
-        true => super::is_same(candidate, &own),
+    let computed = hash(password, salt)?;
+    // In the PHC format, the algorithm, the parameters and the salt precede the last `$`.
+    let settings = computed
+        .rsplit_once('$')
+        .map_or("", |(settings, _)| settings);
+    let is_match = |candidate: &String| match candidate.starts_with(settings) {
+        true => super::is_same(candidate, &computed),
         false => PasswordHash::new(candidate).is_ok_and(|parsed| {
             Argon2::default()
                 .verify_password(password.as_bytes(), &parsed)
                 .is_ok()
         }),
     };
-    Ok(stored.iter().position(matches))
+    Ok(stored.iter().position(is_match))
 }
 
 impl Attempts {
@@ -121,6 +127,7 @@ impl Attempts {
         self.reports.count(&String::new()).is_ok()
     }
 
+    /// Runs `work` on a blocking thread, once the source has its turn in the hashing queue.
     async fn in_turn<T: Send + 'static>(
         &self,
         source: Option<&str>,

@@ -92,24 +92,26 @@ impl<'a> KeyPermissions<'a> {
         }
     }
 
-    /// A person's login has its roles in the cluster and in the call's project at once.
+    /// Returns the caller's role in a project, or for `None` in the cluster. A cluster-wide key has
+    /// no role in a project here, whereas a person's login has both kinds at once.
     fn role(&self, scope: Option<ProjectId>) -> Option<AccessRole> {
         match scope {
             None => self.caller.cell_role,
-            Some(project) => self.caller.project_role.filter(|_| {
-                project == self.caller.project
-                    && (self.caller.cell_role.is_none() || self.caller.login.is_some())
-            }),
+            Some(project) => {
+                let is_cluster_key = self.caller.cell_role.is_some() && self.caller.login.is_none();
+                let applies = project == self.caller.project && !is_cluster_key;
+                self.caller.project_role.filter(|_| applies)
+            }
         }
     }
 
     /// A caller sees its own keys in its scope. An admin sees all keys in that scope.
     pub fn sees(&self, key: &AccessKey) -> bool {
-        let own = self.caller.principal == Some(key.principal);
+        let is_own = self.caller.principal == Some(key.principal);
         self.caller.is_cluster_admin()
             || self
                 .role(key.project)
-                .is_some_and(|role| own || role == AccessRole::Admin)
+                .is_some_and(|role| is_own || role == AccessRole::Admin)
     }
 
     /// Authorizes deleting a key. A stolen read-only key must not be able to lock its owner out.
@@ -139,10 +141,11 @@ impl<'a> KeyPermissions<'a> {
         Ok((self.permit(), Command::EndSession(key, session)))
     }
 
-    /// Authorizes reading a key's secret for AWS clients. It would outlive a session.
+    /// Authorizes reading a key's secret for AWS clients. A login or a session token may not,
+    /// because the secret would outlive it.
     pub fn signs(&self, key: Option<AccessKeyId>) -> Result<Permit, Status> {
-        let is_allowed =
-            self.caller.is_cluster_admin() || key.is_some() && key == self.caller.access_key;
+        let is_calling_key = key.is_some() && key == self.caller.access_key;
+        let is_allowed = self.caller.is_cluster_admin() || is_calling_key;
         if is_allowed && !self.caller.can_log_out() {
             return Ok(self.permit());
         }
@@ -170,8 +173,9 @@ impl<'a> KeyPermissions<'a> {
         scope: Option<ProjectId>,
         role: AccessRole,
     ) -> Result<Permit, Status> {
-        let own = self.caller.principal == Some(principal);
-        if self.caller.is_cluster_admin() || own && self.role(scope) >= Some(role) {
+        let is_own = self.caller.principal == Some(principal);
+        let is_within_role = self.role(scope) >= Some(role);
+        if self.caller.is_cluster_admin() || (is_own && is_within_role) {
             return Ok(self.permit());
         }
         let text = "you can create keys only for yourself, in the scope of the key that you call \

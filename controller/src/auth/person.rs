@@ -5,6 +5,7 @@ use nube_types::{PrincipalId, ProjectId};
 
 use super::{Caller, Denied, LOGIN_ENDED, Rule, find_project};
 
+/// Returns the principal's role in a project. Without one, any cluster role makes it a viewer.
 fn role_in(principal: &Principal, project: ProjectId) -> Option<AccessRole> {
     principal
         .permissions_at(Some(project))
@@ -20,10 +21,11 @@ pub fn default_project(state: &State, id: PrincipalId) -> Option<ProjectId> {
         .home
         .filter(|project| principal.role_at(Some(*project)).is_some());
     let first = principal.roles.iter().find_map(|binding| binding.project);
-    home.or(first).or(principal
+    let cluster_default = principal
         .role_at(None)
         .and(state.cluster)
-        .map(|cluster| cluster.default_project))
+        .map(|cluster| cluster.default_project);
+    home.or(first).or(cluster_default)
 }
 
 /// Verifies a login, and fills in `caller` with its person, project and roles.
@@ -32,7 +34,7 @@ pub(super) fn identify(
     id: PrincipalId,
     login: u64,
     rule: Rule,
-    wanted: Option<&str>,
+    requested_project: Option<&str>,
     caller: &mut Caller,
 ) -> Result<(), Denied> {
     let is_open = state
@@ -45,12 +47,14 @@ pub(super) fn identify(
         .zip(default_project(state, id))
         .filter(|_| is_open);
     let (principal, default) = account.ok_or(Denied::Unauthenticated(LOGIN_ENDED))?;
-    caller.project = match wanted.filter(|text| !text.is_empty()) {
+    caller.project = match requested_project.filter(|text| !text.is_empty()) {
         None => default,
         Some(text) => {
-            let own = find_project(state, text)
+            let accessible = find_project(state, text)
                 .filter(|project| role_in(principal, project.id).is_some());
-            own.ok_or_else(|| Denied::NoProject(text.to_owned()))?.id
+            accessible
+                .ok_or_else(|| Denied::NoProject(text.to_owned()))?
+                .id
         }
     };
     caller.actor = format!("user/{}", principal.name);
@@ -58,7 +62,8 @@ pub(super) fn identify(
     caller.login = Some(login);
     caller.cell_role = principal.role_at(None);
     caller.project_role = role_in(principal, caller.project);
-    // Handlers let a caller that sees all projects act in any of them with its role in this one.
+    // Handlers let a caller with a cluster role act in any project with its role in this one. So a
+    // call that needs more than a viewer drops the cluster role, unless that role is admin.
     if !caller.is_cluster_admin()
         && matches!(rule, Rule::Project(needed) if needed > AccessRole::Viewer)
     {

@@ -21,11 +21,15 @@ use crate::auth::identity::Role;
 const CA_DAYS: u64 = 3650;
 /// The browsers' limit. Long enough that an absence does not lock an operator out.
 const OPERATOR_DAYS: u64 = 397;
+/// The lifetime of a server certificate for DNS names and IP addresses.
+const SERVER_DAYS: u32 = 30;
 const DAY: Duration = Duration::from_secs(86_400);
 /// Far above the size of a P-256 CSR. Larger requests are not parsed.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// The length of a DNS label. Names are node ids, member numbers and operator names.
 const NAME_BYTES_MAX: usize = 63;
+/// How much of an invalid name an error quotes.
+const QUOTED_CHARS_MAX: usize = 80;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CsrError {
@@ -76,7 +80,7 @@ impl Issuer {
         validity(&mut params, DAY * u32::try_from(CA_DAYS)?);
         let key = KeyPair::generate()?;
         let pem = params.self_signed(&key)?.pem();
-        Self::of(pem, key)
+        Self::from_pem_and_key(pem, key)
     }
 
     /// Reads the CA's certificate and key; they must belong together.
@@ -86,18 +90,22 @@ impl Issuer {
         };
         let key = KeyPair::from_pem(&read(ca_key)?);
         let key = key.with_context(|| format!("{} holds no usable key", ca_key.display()))?;
-        Self::of(read(ca_pem)?, key).with_context(|| ca_pem.display().to_string())
+        Self::from_pem_and_key(read(ca_pem)?, key).with_context(|| ca_pem.display().to_string())
     }
 
-    fn of(ca_pem: String, key: KeyPair) -> anyhow::Result<Self> {
+    /// Builds an issuer, after checking that the certificate is an intact CA's and fits the key.
+    fn from_pem_and_key(ca_pem: String, key: KeyPair) -> anyhow::Result<Self> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(ca_pem.as_bytes())?;
         let ca = pem.parse_x509().context("no certificate")?;
         anyhow::ensure!(ca.is_ca(), "not a CA's certificate");
         // The certificate is self-signed, so its signature reveals any corruption.
         ca.verify_signature(None)
             .context("the CA's certificate is damaged: its signature does not fit")?;
-        let same = *ca.public_key().subject_public_key.data == *key.der_bytes();
-        anyhow::ensure!(same, "the CA's certificate and key do not belong together");
+        let keys_match = *ca.public_key().subject_public_key.data == *key.der_bytes();
+        anyhow::ensure!(
+            keys_match,
+            "the CA's certificate and key do not belong together"
+        );
         let fingerprint = hex::encode(Sha256::digest(&pem.contents));
         Ok(Self {
             issuer: rcgen::Issuer::from_ca_cert_pem(&ca_pem, key)?,
@@ -112,10 +120,10 @@ impl Issuer {
         let read = |pem: &[u8]| x509_parser::pem::parse_x509_pem(pem).map(|(_, pem)| pem);
         let describe = || format!("reading {}", path.display());
         let ca = read(self.ca_pem.as_bytes())?;
-        let own = read(&std::fs::read(path).with_context(describe)?).with_context(describe)?;
+        let leaf = read(&std::fs::read(path).with_context(describe)?).with_context(describe)?;
         let ca = ca.parse_x509()?;
-        let own = own.parse_x509().with_context(describe)?;
-        Ok(own.verify_signature(Some(ca.public_key())).is_ok())
+        let leaf = leaf.parse_x509().with_context(describe)?;
+        Ok(leaf.verify_signature(Some(ca.public_key())).is_ok())
     }
 
     /// Sets the lifetime of agent and controller certificates. The default is one day.
@@ -187,7 +195,7 @@ impl Issuer {
         // OpenSSL's strict mode, the default in Python 3.13, requires it.
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial());
-        validity(&mut params, DAY * 30);
+        validity(&mut params, DAY * SERVER_DAYS);
         let key = KeyPair::generate()?;
         Ok(Leaf {
             certificate: params.signed_by(&key, &self.issuer)?.pem(),
@@ -195,6 +203,7 @@ impl Issuer {
         })
     }
 
+    /// Describes an identity's certificate. Only a controller's is valid for a server.
     fn params(
         &self,
         cluster_id: &str,
@@ -203,7 +212,9 @@ impl Issuer {
     ) -> Result<CertificateParams, CsrError> {
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
         if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(allowed) {
-            return Err(CsrError::Name(name.chars().take(80).collect()));
+            return Err(CsrError::Name(
+                name.chars().take(QUOTED_CHARS_MAX).collect(),
+            ));
         }
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -241,6 +252,7 @@ fn serial() -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
+/// Makes the certificate valid from shortly before now, for slow clocks, until `lifetime` from now.
 fn validity(params: &mut CertificateParams, lifetime: Duration) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     let now_s = crate::time::wall().seconds();
@@ -267,6 +279,7 @@ fn parse(csr_der: &[u8]) -> Result<CertificateSigningRequestParams, CsrError> {
     Ok(request)
 }
 
+/// Whether the certificate has exactly the CSR's key. `None` if either cannot be parsed.
 fn same_key(certificate_der: &[u8], csr_der: &[u8]) -> Option<bool> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate_der).ok()?;
     let (rest, request) = X509CertificationRequest::from_der(csr_der).ok()?;

@@ -70,13 +70,14 @@ impl<C: Clock> Rates<C> {
         self.count(&format!("address/{}", address.unwrap_or_default()))
     }
 
-    pub(super) fn count(&self, who: &String) -> Result<(), Duration> {
+    /// Counts one request against `key`. The error is the time to wait.
+    pub(super) fn count(&self, key: &String) -> Result<(), Duration> {
         if self.counted.fetch_add(1, Ordering::Relaxed) % FORGET_EVERY == FORGET_EVERY - 1 {
             self.limiter.retain_recent();
         }
         let now = || self.limiter.clock().now();
-        let counted = self.limiter.check_key(who);
-        counted.map_err(|early| early.wait_time_from(now()))
+        let counted = self.limiter.check_key(key);
+        counted.map_err(|denial| denial.wait_time_from(now()))
     }
 }
 

@@ -25,7 +25,7 @@ pub enum Rule {
 impl Rule {
     /// Checks the caller's role. The error names the required one.
     pub(super) fn allows(self, caller: &Caller) -> Result<(), Denied> {
-        let (has, needed, place) = match self {
+        let (held, needed, scope) = match self {
             Self::Anyone | Self::SignedIn => return Ok(()),
             Self::Process(_) => {
                 let text = "only agents and controllers call this".to_owned();
@@ -34,12 +34,12 @@ impl Rule {
             Self::Project(needed) => (caller.project_role, needed, "the project"),
             Self::Cluster(needed) => (caller.cell_role, needed, "the cluster"),
         };
-        if has.is_some_and(|has| has >= needed) {
+        if held.is_some_and(|role| role >= needed) {
             return Ok(());
         }
         let needed = needed.word();
-        let has = has.map_or("none", AccessRole::word);
-        let text = format!("this needs role `{needed}` in {place}; your role there: {has}");
+        let held = held.map_or("none", AccessRole::word);
+        let text = format!("this needs role `{needed}` in {scope}; your role there: {held}");
         Err(Denied::Forbidden(text))
     }
 
@@ -47,8 +47,11 @@ impl Rule {
     pub fn for_path(path: &str) -> Option<(&'static str, Self)> {
         let row = CALLERS.binary_search_by(|(row, _)| (*row).cmp(path));
         match row {
-            Ok(row) => Some((CALLERS[row].0, CALLERS[row].1.into())),
-            Err(_) => LIBRARY.iter().find(|(known, _)| *known == path).copied(),
+            Ok(index) => {
+                let (static_path, caller) = CALLERS[index];
+                Some((static_path, caller.into()))
+            }
+            Err(_) => LIBRARY.iter().find(|(listed, _)| *listed == path).copied(),
         }
     }
 }

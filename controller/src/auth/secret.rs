@@ -15,6 +15,8 @@ use ssh_key::{LineEnding, PrivateKey};
 use crate::auth::Permit;
 
 const NONCE_BYTES: usize = 12;
+/// The length of an AWS secret access key: 40 characters, which are hexadecimal digits here.
+const SIGNING_SECRET_BYTES: usize = 20;
 
 #[derive(Clone)]
 pub struct Secret(std::sync::Arc<[u8; 32]>);
@@ -107,13 +109,14 @@ impl Secret {
     /// that Windows demands, and none that look alike or that common keyboard layouts swap.
     pub fn password(&self, instance: InstanceId) -> String {
         const LOWER: &[u8] = b"bcdefghjknprstux";
+        const PASSWORD_CHARS: usize = 24;
         const GROUP: [&[u8]; 4] = [b"BCDEFGHJKNPRSTUX", LOWER, LOWER, b"23456789"];
         let bytes = self.derive("password", &instance.0.to_be_bytes());
         let pick = |(byte, set): (u8, &&[u8])| char::from(set[usize::from(byte) % set.len()]);
         bytes
             .into_iter()
             .zip(GROUP.iter().cycle())
-            .take(24)
+            .take(PASSWORD_CHARS)
             .map(pick)
             .collect()
     }
@@ -140,7 +143,7 @@ impl Secret {
     /// itself, and the key's own is stored only as a hash.
     pub fn signing_secret(&self, key: &nube_state::AccessKey) -> String {
         let context = [&key.id.0.to_be_bytes()[..], &key.secret_hash].concat();
-        hex::encode(&self.derive("aws-signing", &context)[..20])
+        hex::encode(&self.derive("aws-signing", &context)[..SIGNING_SECRET_BYTES])
     }
 
     /// The key that signs a webhook's messages.
@@ -202,7 +205,8 @@ impl Secret {
         aead::LessSafeKey::new(key)
     }
 
-    /// Random 96-bit nonces suffice for far more launches and logins than a cluster sees.
+    /// Returns the nonce followed by the ciphertext and its tag. Random 96-bit nonces suffice for
+    /// far more launches and logins than a cluster sees.
     fn encrypt(&self, purpose: &str, context: &[u8], clear: &[u8]) -> Vec<u8> {
         let mut nonce = [0; NONCE_BYTES];
         rand::SystemRandom::new()

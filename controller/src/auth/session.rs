@@ -37,6 +37,7 @@ pub fn from_header(secret: &Secret, cluster: &str, value: &str) -> Option<Creden
     }
     let text = text.strip_prefix(PREFIX)?;
     let clear = secret.open_session(cluster, &URL_SAFE_NO_PAD.decode(text).ok()?)?;
+    // The layout is that of `token`: the hash of the key's secret, then four big-endian numbers.
     let (secret_hash, numbers) = clear.split_first_chunk()?;
     let (&[key, id, issued, expires_at], []) = numbers.as_chunks::<8>() else {
         return None;

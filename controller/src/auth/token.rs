@@ -10,6 +10,16 @@ use super::secret::Secret;
 
 /// Precedes the token of a login.
 pub const LOGIN_PREFIX: &str = "nube1.login.";
+// A token is one byte for its kind, the owner and the ID as big-endian numbers, and a tag.
+const KIND_LOGIN: u8 = 0;
+const KIND_RESET: u8 = 1;
+const KIND_PROJECT_INVITATION: u8 = 2;
+const KIND_CLUSTER_INVITATION: u8 = 3;
+const OWNER_OFFSET: usize = 1;
+const ID_OFFSET: usize = OWNER_OFFSET + size_of::<u64>();
+/// With this length a token has 37 bytes, whose Base64 ends in a letter. Mail readers would cut
+/// other characters off a link.
+const TAG_BYTES: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Token {
@@ -21,34 +31,35 @@ pub enum Token {
 impl Token {
     pub fn sign(self, secret: &Secret, cluster: &str) -> String {
         let (kind, owner, id) = match self {
-            Self::Login { person, login } => (0, person.0, login),
-            Self::Reset { person, link } => (1, person.0, link),
-            Self::Invitation((Some(project), id)) => (2, project.0, id),
-            Self::Invitation((None, id)) => (3, 0, id),
+            Self::Login { person, login } => (KIND_LOGIN, person.0, login),
+            Self::Reset { person, link } => (KIND_RESET, person.0, link),
+            Self::Invitation((Some(project), id)) => (KIND_PROJECT_INVITATION, project.0, id),
+            Self::Invitation((None, id)) => (KIND_CLUSTER_INVITATION, 0, id),
         };
         let body = [&[kind][..], &owner.to_be_bytes(), &id.to_be_bytes()].concat();
         let tag = secret.derive("token", &[&body, cluster.as_bytes()].concat());
-        // 37 bytes end in a letter, which no mail reader cuts off a link.
-        URL_SAFE_NO_PAD.encode([&body, &tag[..20]].concat())
+        URL_SAFE_NO_PAD.encode([&body, &tag[..TAG_BYTES]].concat())
     }
 
     /// Parses a token. Returns `None` unless this cluster has signed it.
     pub fn verify(text: &str, secret: &Secret, cluster: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let number = |at: usize| Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-        let owner = number(1)?;
-        let id = number(9)?;
+        let owner = number(OWNER_OFFSET)?;
+        let id = number(ID_OFFSET)?;
         let token = match bytes[0] {
-            0 => Self::Login {
+            KIND_LOGIN => Self::Login {
                 person: PrincipalId(owner),
                 login: id,
             },
-            1 => Self::Reset {
+            KIND_RESET => Self::Reset {
                 person: PrincipalId(owner),
                 link: id,
             },
-            kind => Self::Invitation(((kind == 2).then_some(ProjectId(owner)), id)),
+            KIND_PROJECT_INVITATION => Self::Invitation((Some(ProjectId(owner)), id)),
+            _ => Self::Invitation((None, id)),
         };
+        // Signing again checks the tag, and also rejects an unknown kind or trailing bytes.
         super::is_same(&token.sign(secret, cluster), text).then_some(token)
     }
 }

@@ -35,16 +35,20 @@ impl Generator {
         BASE32_NOPAD.encode(self.key())
     }
 
+    /// Returns the six-digit code of a time step.
     fn code(&self, step: u64) -> String {
         let tag = hmac::sign(
             &hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, self.key()),
             &step.to_be_bytes(),
         );
+        // This is the dynamic truncation of RFC 4226, section 5.3: the low four bits of the last
+        // byte are the offset of a 31-bit number.
         let start = usize::from(tag.as_ref()[19] & 15);
         let number = u32::from_be_bytes(std::array::from_fn(|at| tag.as_ref()[start + at]));
         format!("{:06}", (number & 0x7fff_ffff) % 1_000_000)
     }
 
+    /// Returns the recovery code of this number, as four groups of four hexadecimal digits.
     pub fn recovery_code(&self, number: u8) -> String {
         let digits = blake3::keyed_hash(&self.secret, &[number]).to_hex();
         [0, 4, 8, 12].map(|at| &digits[at..at + 4]).join("-")
@@ -52,16 +56,16 @@ impl Generator {
 
     /// Accepts the steps beside the current one too, and any spaces, dashes and letter case.
     pub fn verify(&self, typed: &str, now_s: u64) -> Option<Code> {
-        let plain = |text: &str| {
+        let normalize = |text: &str| {
             text.replace(|c: char| !c.is_alphanumeric(), "")
                 .to_lowercase()
         };
-        let typed = plain(typed);
-        let now = now_s / STEP_S;
-        let step =
-            (now.saturating_sub(1)..=now + 1).find(|step| is_same(&self.code(*step), &typed));
+        let typed = normalize(typed);
+        let current_step = now_s / STEP_S;
+        let step = (current_step.saturating_sub(1)..=current_step + 1)
+            .find(|step| is_same(&self.code(*step), &typed));
         let recovery = (0..RECOVERY_CODES)
-            .find(|number| is_same(&plain(&self.recovery_code(*number)), &typed));
+            .find(|number| is_same(&normalize(&self.recovery_code(*number)), &typed));
         step.map(Code::Step).or(recovery.map(Code::Recovery))
     }
 }

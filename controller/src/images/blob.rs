@@ -45,7 +45,7 @@ pub enum BlobError {
 /// The error text, with advice for the operator.
 fn describe_error(error: &object_store::Error) -> String {
     use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-    let next = match error {
+    let advice = match error {
         PermissionDenied { .. } | Unauthenticated { .. } => {
             "; see that the key in `credentials` of `image_bucket` is right, and that it may \
              list, read, write and delete"
@@ -55,7 +55,7 @@ fn describe_error(error: &object_store::Error) -> String {
     };
     // S3 errors contain multiline XML, which must fit on one log line.
     let text = error.to_string().replace(['\r', '\n'], " ");
-    format!("{text}{next}")
+    format!("{text}{advice}")
 }
 
 impl From<object_store::Error> for BlobError {
@@ -93,7 +93,8 @@ impl Parts {
     /// S3 allows at most 10,000 parts, of at least 5 MiB each.
     fn of_bucket(file_bytes: u64) -> Self {
         const COUNT_MAX: u64 = 10_000;
-        let bytes = file_bytes.div_ceil(COUNT_MAX).max(5 << 20);
+        const PART_BYTES_MIN: u64 = 5 << 20;
+        let bytes = file_bytes.div_ceil(COUNT_MAX).max(PART_BYTES_MIN);
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         Self { bytes, at_once: 2 }
     }
@@ -135,22 +136,22 @@ impl Volume {
             .count()
     }
 
-    /// Fails if `more` bytes would leave less than `free_bytes_min` free.
-    fn check(&self, more: u64) -> Result<(), BlobError> {
-        let seen = rustix::fs::statvfs(&self.dir).map_err(|error| {
+    /// Fails if writing `needed_bytes` would leave less than `free_bytes_min` free.
+    fn check(&self, needed_bytes: u64) -> Result<(), BlobError> {
+        let stats = rustix::fs::statvfs(&self.dir).map_err(|error| {
             let source = Box::new(io::Error::from(error));
             let store = "LocalFileSystem";
             BlobError::from(object_store::Error::Generic { store, source })
         })?;
-        let free = seen.f_bavail.saturating_mul(seen.f_frsize);
-        if free < self.free_bytes_min.saturating_add(more) {
+        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        if free < self.free_bytes_min.saturating_add(needed_bytes) {
             let mib = |bytes: u64| bytes >> 20;
             return Err(BlobError::Full(format!(
                 "{} MiB are free, {} MiB stay free, and the file needs {} MiB more; delete \
                  images, or ask the operator for a larger volume",
                 mib(free),
                 mib(self.free_bytes_min),
-                mib(more)
+                mib(needed_bytes)
             )));
         }
         Ok(())
@@ -250,7 +251,7 @@ impl Blobs {
             hasher: Sha256::new(),
             sha256,
             size,
-            seen: 0,
+            received_bytes: 0,
         })
     }
 
@@ -270,12 +271,12 @@ impl Blobs {
 
     /// Returns the `files` that are absent or have the wrong size.
     pub async fn missing(&self, mut files: Vec<Blob>) -> Result<Vec<Blob>, BlobError> {
-        let here = self.list().await?;
-        let here: BTreeMap<_, _> = here
+        let stored = self.list().await?;
+        let stored_sizes: BTreeMap<_, _> = stored
             .iter()
             .filter_map(|file| Some((digest_of(file)?, file.size)))
             .collect();
-        files.retain(|file| here.get(&file.sha256) != Some(&file.size_bytes));
+        files.retain(|file| stored_sizes.get(&file.sha256) != Some(&file.size_bytes));
         Ok(files)
     }
 
@@ -343,18 +344,18 @@ pub struct Upload {
     hasher: Sha256,
     sha256: [u8; 32],
     size: u64,
-    seen: u64,
+    received_bytes: u64,
 }
 
 impl Upload {
     /// Appends data. Data beyond the declared size is rejected before it is written.
     pub async fn write(&mut self, data: Bytes) -> Result<(), BlobError> {
-        self.seen += data.len() as u64;
-        if self.seen > self.size {
+        self.received_bytes += data.len() as u64;
+        if self.received_bytes > self.size {
             let text = format!("more than the {} bytes announced", self.size);
             return Err(BlobError::Mismatch(text));
         }
-        // Other writers share the volume.
+        // Other writers share the volume, so check the reserve again.
         if let Some(volume) = &self.volume {
             volume.check(0)?;
         }
@@ -368,10 +369,10 @@ impl Upload {
     /// Checks size and digest, and only then makes the file visible.
     pub async fn finish(self) -> Result<(), BlobError> {
         let digest: [u8; 32] = self.hasher.finalize().into();
-        let fault = if self.seen != self.size {
+        let fault = if self.received_bytes != self.size {
             Some(format!(
                 "{} bytes instead of the {} announced",
-                self.seen, self.size
+                self.received_bytes, self.size
             ))
         } else if digest != self.sha256 {
             Some(format!("the bytes have sha256 {}", hex::encode(digest)))

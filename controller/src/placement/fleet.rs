@@ -39,16 +39,16 @@ impl Hosts {
 }
 
 impl Kept {
-    /// Whether `lacks`, a test of [`uplink::why_unsuitable`], holds for any host, without visiting them all.
-    /// Old agents all lack the same, so one stands for the rest.
+    /// Whether `lacks`, a test of [`uplink::why_unsuitable`], holds for any host. It visits only
+    /// the hosts that lack an interface and one with an old agent, since those all lack the same.
     pub fn any_lacks(&self, state: &State, lacks: impl Fn(&Node) -> bool) -> bool {
-        let doubtful =
+        let suspects =
             uplink::hosts_lacking_interfaces(state).chain(self.old_agents.first().copied());
-        doubtful.filter_map(|id| state.nodes.get(&id)).any(lacks)
+        suspects.filter_map(|id| state.nodes.get(&id)).any(lacks)
     }
 
-    /// A launch with an older view may move the index back. That is safe, because `apply` checks
-    /// every placement.
+    /// Updates the hosts whose record or usage differs from this view's. A launch with an older
+    /// view may move the index back. That is safe, because `apply` checks every placement.
     fn refresh(&mut self, state: &State) {
         let used = &state.derived.node_use;
         let mut changed = BTreeSet::from_iter(self.nodes.differences(&state.nodes));

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// The provider's clock may be behind by this much.
 const SKEW_S: u64 = 60;
+/// The first byte of an elliptic curve point that has both coordinates (SEC 1).
+const UNCOMPRESSED_POINT: u8 = 4;
 
 pub struct Expected<'a> {
     pub issuer: &'a Value,
@@ -23,17 +25,17 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
 
 /// Returns the claims, if one of the provider's keys has signed them.
 fn signed(token: &str, keys: &Value) -> Option<Value> {
-    let (message, tag) = token.rsplit_once('.')?;
+    let (message, encoded_signature) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
     let header: Value = serde_json::from_slice(&decoded(header)?).ok()?;
-    let tag = decoded(tag)?;
-    let fits = |key: &Value| {
-        let part = |name: &str| decoded(key[name].as_str()?);
+    let tag = decoded(encoded_signature)?;
+    let verify_with = |key: &Value| {
+        let component = |name: &str| decoded(key[name].as_str()?);
         match header["alg"].as_str()? {
             "RS256" => {
                 let mut key = RsaPublicKeyComponents {
-                    n: part("n")?,
-                    e: part("e")?,
+                    n: component("n")?,
+                    e: component("e")?,
                 };
                 // Some providers encode a sign byte.
                 key.n.drain(..usize::from(key.n.first() == Some(&0)));
@@ -45,7 +47,7 @@ fn signed(token: &str, keys: &Value) -> Option<Value> {
                 .ok()
             }
             "ES256" => {
-                let point = [vec![4], part("x")?, part("y")?].concat();
+                let point = [vec![UNCOMPRESSED_POINT], component("x")?, component("y")?].concat();
                 UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point)
                     .verify(message.as_bytes(), &tag)
                     .ok()
@@ -53,22 +55,22 @@ fn signed(token: &str, keys: &Value) -> Option<Value> {
             _ => None,
         }
     };
-    keys["keys"].as_array()?.iter().find_map(fits)?;
+    keys["keys"].as_array()?.iter().find_map(verify_with)?;
     serde_json::from_slice(&decoded(claims)?).ok()
 }
 
 /// Returns the claims. The error continues "the ID token".
 pub fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Result<Value, &'static str> {
     let claims = signed(token, keys).ok_or("has no RS256 or ES256 signature of the provider")?;
-    let is_shared = claims["aud"]
+    let needs_authorized_party = claims["aud"]
         .as_array()
         .is_some_and(|audiences| audiences.len() > 1)
         || !claims["azp"].is_null();
+    let is_for_audience = super::has(&claims["aud"], expected.audience)
+        && (!needs_authorized_party || claims["azp"] == expected.audience);
     if claims["iss"] != *expected.issuer {
         Err("is from another issuer")
-    } else if !super::has(&claims["aud"], expected.audience)
-        || is_shared && claims["azp"] != expected.audience
-    {
+    } else if !is_for_audience {
         Err("is for another audience")
     } else if expected.nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
         Err("has another nonce")

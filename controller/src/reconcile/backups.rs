@@ -40,6 +40,7 @@ const COPYING_MAX: Duration = Duration::from_secs(4 * 3600);
 /// A host that sends nothing for this long loses its slot.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+const MIB_BYTES: u64 = 1 << 20;
 
 /// Starts the schedules that are due, one for each project. No I/O.
 pub fn due(state: &State, mut new_id: impl FnMut() -> OperationId) -> Vec<Command> {
@@ -51,9 +52,10 @@ pub fn due(state: &State, mut new_id: impl FnMut() -> OperationId) -> Vec<Comman
     due.into_iter().map(start).collect()
 }
 
-/// A backup waits while one of its disks is being moved. A volume's may run with its root disk's.
+/// Whether the operation is a backup that may run now. It waits while one of its disks is being
+/// moved. A backup that is part of another one does not run by itself.
 pub fn can_run(state: &State, operation: &Operation) -> bool {
-    let is_still = |part: &Operation| {
+    let is_not_moving = |part: &Operation| {
         let moving = match part.subject {
             Origin::Instance(id) => moves::of_instance(state, id),
             Origin::Volume(id) => moves::of_volume(state, id),
@@ -66,7 +68,9 @@ pub fn can_run(state: &State, operation: &Operation) -> bool {
     operation
         .as_backup()
         .is_some_and(|job| job.part_of.is_none())
-        && job::together(state, operation).into_iter().all(is_still)
+        && job::together(state, operation)
+            .into_iter()
+            .all(is_not_moving)
 }
 
 /// The waiting backup that gets a slot now. Projects take turns, each with its oldest first.
@@ -78,19 +82,23 @@ fn next<'a>(
 ) -> Option<&'a Operation> {
     let (busy, waiting): (Vec<&Operation>, Vec<_>) =
         runnable.iter().partition(|operation| has_slot(operation));
-    let held = |operation: &Operation| {
+    let slots_held = |operation: &Operation| {
         busy.iter()
             .filter(|other| other.project == operation.project)
             .count()
     };
     let rank = |operation: &&Operation| {
         (
-            turns.rank(&operation.project, held(operation)),
+            turns.rank(&operation.project, slots_held(operation)),
             operation.created_at,
         )
     };
     let next = waiting.into_iter().min_by_key(rank)?;
-    let spare = if held(next) == 0 { SLOTS_SPARE } else { 0 };
+    let spare = if slots_held(next) == 0 {
+        SLOTS_SPARE
+    } else {
+        0
+    };
     (busy.len() < slots + spare).then(|| {
         turns.serve(next.project);
         next
@@ -130,6 +138,7 @@ pub async fn run(context: SharedContext) {
     }
 }
 
+/// Runs a backup, and records its failure if it fails.
 async fn carry_out(context: SharedContext, term: u64, operation: Operation) {
     let job = Job {
         context: &context,
@@ -146,6 +155,7 @@ async fn carry_out(context: SharedContext, term: u64, operation: Operation) {
     }
 }
 
+/// A running backup, of one disk or of several that are copied together.
 struct Job<'a> {
     context: &'a Context,
     term: u64,
@@ -157,7 +167,7 @@ struct Job<'a> {
     rest: Bytes,
 }
 
-fn lost() -> Status {
+fn connection_lost() -> Status {
     Status::unavailable("the connection to its host was lost")
 }
 
@@ -173,6 +183,7 @@ async fn next_message(up: &mut Up, limit: Duration) -> Result<Option<FromGuest>,
         .transpose()
 }
 
+/// Validates a file that the host has announced.
 fn blob(blob: &v1::Blob) -> Result<Blob, Status> {
     if !(1..=IMAGE_FILE_BYTES_MAX).contains(&blob.size_bytes) {
         return Err(Status::invalid_argument(
@@ -222,6 +233,7 @@ impl Job<'_> {
         self.commit(Command::FinishBackup(self.id, index)).await
     }
 
+    /// Receives the backup's files from the host, verifies and replicates them, and commits it.
     async fn run(mut self, operation: &Operation) -> Result<(), Status> {
         let unused = job::unused(&self.context.views.now(), operation.subject).cloned();
         if let Some(volume) = unused {
@@ -238,6 +250,7 @@ impl Job<'_> {
         }
         // Keep `down` until the end: the host aborts the copy when it closes.
         let (Attached { mut up, down }, images) = self.open(&operations, targets).await?;
+        // The host announces the files of all disks first, and then sends their data in that order.
         let mut announced = Vec::new();
         for (operation, image) in operations.iter().zip(images) {
             announced.push(self.announce(operation, image, &mut up).await?);
@@ -250,6 +263,8 @@ impl Job<'_> {
             }
         }
         drop(down);
+
+        // The backup is finished only when each new file is intact and on a majority.
         for file in announced.iter().flat_map(Files::new_blobs) {
             if let Some(damage) = replication::damage(self.context, file).await? {
                 return Err(Status::data_loss(format!(
@@ -258,37 +273,42 @@ impl Job<'_> {
             }
             replication::spread(self.context, file).await?;
         }
-        let index = announced.first().ok_or_else(lost)?.index.clone();
+        let index = announced.first().ok_or_else(connection_lost)?.index.clone();
         self.commit(Command::FinishBackup(operation.id, index))
             .await
     }
 
+    /// Waits until the host has copied a disk, and commits the list of the copy's files.
     async fn announce(
         &self,
         operation: &Operation,
         image: Option<ImageId>,
         up: &mut Up,
     ) -> Result<Files, Status> {
-        let copy: Box<BackupMade> = match next_message(up, COPYING_MAX).await? {
-            Some(FromGuest::Backup(copy)) => copy,
+        let manifest: Box<BackupMade> = match next_message(up, COPYING_MAX).await? {
+            Some(FromGuest::Backup(manifest)) => manifest,
             Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
-            _ => return Err(lost()),
+            _ => return Err(connection_lost()),
         };
         let state = self.context.views.now();
-        let variables = facts::uefi_variables(&state, &copy.uefi_variables);
-        let tpm_state = facts::tpm_state(&state, &copy.tpm_state);
+        let variables = facts::uefi_variables(&state, &manifest.uefi_variables);
+        let tpm_state = facts::tpm_state(&state, &manifest.tpm_state);
         let boot = job::boot(&state, operation.subject, variables, tpm_state);
         drop(state);
         let files = Files {
-            index: blob(copy.index.as_ref().ok_or_else(lost)?)?,
-            new_packs: copy.new_packs.iter().map(blob).collect::<Result<_, _>>()?,
-            reused_packs: copy
+            index: blob(manifest.index.as_ref().ok_or_else(connection_lost)?)?,
+            new_packs: manifest
+                .new_packs
+                .iter()
+                .map(blob)
+                .collect::<Result<_, _>>()?,
+            reused_packs: manifest
                 .reused_packs
                 .iter()
                 .map(blob)
                 .collect::<Result<_, _>>()?,
-            size: Mib(copy.size_bytes.div_ceil(1 << 20)),
-            disk_use: facts::disk_use(copy.disk_use()),
+            size: Mib(manifest.size_bytes.div_ceil(MIB_BYTES)),
+            disk_use: facts::disk_use(manifest.disk_use()),
             boot,
             image,
         };
@@ -323,7 +343,7 @@ impl Job<'_> {
         operations: &[Operation],
         mut targets: Vec<BackupTarget>,
     ) -> Result<(Attached, Vec<Option<ImageId>>), Status> {
-        let operation = operations.first().ok_or_else(lost)?;
+        let operation = operations.first().ok_or_else(connection_lost)?;
         let mut node = None;
         let mut images = Vec::new();
         let state = self.context.views.now();
@@ -343,10 +363,10 @@ impl Job<'_> {
             images.push(disk.image);
         }
         drop(state);
-        let node = node.ok_or_else(lost)?;
+        let node = node.ok_or_else(connection_lost)?;
         let mut target = targets.remove(0);
         target.others = targets;
-        // A host counts streams by instance, so a volume lends its digits.
+        // A host counts streams by instance, so a volume's ID stands in for an instance's.
         let instance = match operation.subject {
             Origin::Instance(id) => id,
             Origin::Volume(id) => InstanceId(id.0),
@@ -361,6 +381,7 @@ impl Job<'_> {
         Ok((attached, images))
     }
 
+    /// Receives one file into the local blob store.
     async fn store(&mut self, file: &Blob, up: &mut Up) -> Result<(), Status> {
         let upload = self
             .context
@@ -380,26 +401,27 @@ impl Job<'_> {
         }
     }
 
+    /// Copies exactly `bytes_left` bytes from the host to the upload, and reports the progress.
     async fn receive(
         &mut self,
         upload: &mut Upload,
-        mut left: u64,
+        mut bytes_left: u64,
         up: &mut Up,
     ) -> Result<(), Status> {
-        while left > 0 {
+        while bytes_left > 0 {
             if self.rest.is_empty() {
                 self.rest = match next_message(up, SILENCE_MAX).await? {
                     Some(FromGuest::Data(data)) => data,
                     Some(FromGuest::Failed(reason)) => return Err(Status::aborted(reason)),
-                    _ => return Err(lost()),
+                    _ => return Err(connection_lost()),
                 };
             }
-            let count = usize::try_from(left)
+            let count = usize::try_from(bytes_left)
                 .unwrap_or(usize::MAX)
                 .min(self.rest.len());
             let written = upload.write(self.rest.split_to(count)).await;
             written.map_err(|error| blob_status("backup", &error))?;
-            left -= count as u64;
+            bytes_left -= count as u64;
             self.done_bytes += count as u64;
             if self.reported_at.elapsed() >= PROGRESS_EVERY {
                 self.commit(Command::ReportBackupProgress(self.id, self.done_bytes))

@@ -14,6 +14,7 @@ const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
 /// The pause after a failure to store an archive file, such as a full disk.
 const RETRY: Duration = Duration::from_secs(30);
 
+/// Runs `plan` on the current state, on a thread that may block.
 pub(super) async fn planned<T: Send + 'static>(
     context: &Context,
     plan: impl FnOnce(&State) -> T + Send + 'static,
@@ -45,7 +46,7 @@ pub async fn enforce_budgets(context: SharedContext) {
             && let Some(commands) = planned(&context, budget::plan).await
         {
             // Projects are independent, and many may reach a limit at once.
-            for chunk in commands.chunks(64) {
+            for chunk in commands.chunks(super::PROPOSALS_AT_ONCE) {
                 let propose_one = |command: &Command| propose(&context, term, command.clone());
                 futures::future::join_all(chunk.iter().map(propose_one)).await;
             }
@@ -53,6 +54,8 @@ pub async fn enforce_budgets(context: SharedContext) {
     }
 }
 
+/// Closes the months that have ended, and archives old rows when there is nothing to close. It
+/// goes on without a pause for as long as there is work and its commands take effect.
 pub async fn close_months(context: SharedContext) {
     let mut current_term = 0;
     let mut leading_since = Instant::now();

@@ -42,12 +42,12 @@ impl Queue for Orders {
     fn due(state: &State) -> Vec<&Site> {
         let site = site::current(state);
         let now_s = crate::time::wall().seconds();
-        let retry_at = site::certificate(state).and_then(|certificate| certificate.retry_at);
-        let is_outdated =
-            site::certificate(state).is_some_and(|certificate| certificate.is_outdated);
-        let is_due = !site.acme.is_empty()
-            && retry_at.is_none_or(|at| at <= state.time)
-            && (is_outdated || convert::site::renewal_s(state).is_none_or(|at| at <= now_s));
+        let certificate = site::certificate(state);
+        let retry_at = certificate.and_then(|certificate| certificate.retry_at);
+        let may_retry = retry_at.is_none_or(|at| at <= state.time);
+        let is_outdated = certificate.is_some_and(|certificate| certificate.is_outdated);
+        let needs_renewal = || convert::site::renewal_s(state).is_none_or(|at| at <= now_s);
+        let is_due = !site.acme.is_empty() && may_retry && (is_outdated || needs_renewal());
         Vec::from_iter(is_due.then_some(site))
     }
 
@@ -104,7 +104,7 @@ async fn account(
         client,
         retry_after: Arc::clone(retry_after),
     }));
-    // An authority may lose or deactivate an account.
+    // Register again if the last problem shows that the authority lost or deactivated the account.
     let stored = site::certificate(&context.views.now())
         .filter(|certificate| {
             !["accountDoesNotExist", "deactivated"]
@@ -155,6 +155,7 @@ fn external_key(
     ))
 }
 
+/// Runs one order to its end, and returns the step that stores the certificate and its sealed key.
 async fn order(
     context: &Context,
     site: &Site,
@@ -170,6 +171,8 @@ async fn order(
     let mut order = account
         .new_order(&NewOrder::new(&[Identifier::Dns(name.clone())]))
         .await?;
+
+    // Publish each challenge through the log before the authority is asked to validate it.
     let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Pending {
@@ -182,11 +185,13 @@ async fn order(
             challenge.set_ready().await?;
         }
     }
-    let patience = RetryPolicy::new().timeout(ORDER_MAX / 2);
+
+    // Wait for the validation. If it fails, the challenge has the cause.
+    let retry_policy = RetryPolicy::new().timeout(ORDER_MAX / 2);
     let failed = || {
         format!("the authority could not validate {name}, whose port 443 must lead to a controller")
     };
-    if order.poll_ready(&patience).await.with_context(failed)? != OrderStatus::Ready {
+    if order.poll_ready(&retry_policy).await.with_context(failed)? != OrderStatus::Ready {
         let mut authorizations = order.authorizations();
         let mut authorization = authorizations.next().await.with_context(failed)??;
         let cause = authorization
@@ -197,13 +202,15 @@ async fn order(
             .find_map(|challenge| challenge.error.as_ref());
         anyhow::bail!("{}: {}", failed(), convert::id_or_empty(cause));
     }
+
+    // Fetch the certificate, and check that TLS can use it before it is stored.
     let key = order.finalize().await?;
-    let chain = order.poll_certificate(&patience).await?;
+    let chain = order.poll_certificate(&retry_policy).await?;
     crate::auth::tls::certified(&chain, &key)?;
     Ok(OrderStep::Issued(chain, context.secret.seal_text(&key)))
 }
 
-/// The library's own client would be a second HTTP stack.
+/// The ACME library's HTTP client. The library's own would be a second HTTP stack.
 struct Http {
     client: reqwest::Client,
     retry_after: RetryAfter,
@@ -212,7 +219,7 @@ struct Http {
 /// The seconds that the authority's last refusal asked to wait, or 0. The library drops them.
 type RetryAfter = Arc<AtomicU32>;
 
-/// The header is a number of seconds or a date.
+/// Parses `Retry-After`, which is a number of seconds or a date, up to `WAIT_SECONDS_MAX`.
 fn seconds_to_wait(headers: &http::HeaderMap, now: SystemTime) -> Option<u32> {
     let value = headers
         .get(http::header::RETRY_AFTER)?

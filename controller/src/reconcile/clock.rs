@@ -26,7 +26,7 @@ const WARNING: Duration = Duration::from_secs(60);
 /// Runs for the life of the controller.
 pub async fn run(context: SharedContext) {
     let mut raft = context.raft.watch_status();
-    let mut warned = None;
+    let mut warned_at = None;
     loop {
         let status = raft.borrow_and_update().clone();
         let voters: Vec<u64> = status
@@ -38,14 +38,15 @@ pub async fn run(context: SharedContext) {
         let leading = status.is_leader();
         // Also steer before sampling, so that an unresponsive peer does not delay it.
         steer(&context, &voters, leading);
-        ask(&context, &whom_to_ask(&voters, &context.peers.ids())).await;
+        sample_peers(&context, &whom_to_ask(&voters, &context.peers.ids())).await;
         steer(&context, &voters, leading);
-        warn(context.clock.compare(), voters.len(), &mut warned);
+        warn(context.clock.compare(), voters.len(), &mut warned_at);
         let pause = if leading || !context.clock.is_set() {
             LEADING
         } else {
             FOLLOWING
         };
+        // A change of leadership ends the pause early.
         let changed = raft.wait_for(|now| now.is_leader() != leading || now.stopped);
         if let Ok(Ok(now)) = timeout(pause, changed).await
             && now.stopped
@@ -65,7 +66,7 @@ fn steer(context: &Context, voters: &[u64], leading: bool) {
 }
 
 /// Samples concurrently, so a hung peer costs one timeout and does not affect the others.
-async fn ask(context: &SharedContext, voters: &[u64]) {
+async fn sample_peers(context: &SharedContext, voters: &[u64]) {
     let mut requests = JoinSet::new();
     for id in voters.iter().copied().filter(|id| *id != context.config.id) {
         let Some(channel) = context.peers.channel(id) else {
@@ -94,14 +95,14 @@ async fn ask(context: &SharedContext, voters: &[u64]) {
 }
 
 /// The warning for a comparison, if any.
-fn complaint(now: Comparison, voters: usize) -> Option<String> {
-    match now.own_error_ms {
+fn warning_text(comparison: Comparison, voters: usize) -> Option<String> {
+    match comparison.own_error_ms {
         Some(ms) if ms.abs() > AGREE_MS => Some(format!(
             "this host's clock is {ms} ms ahead of what {} of {voters} controllers agree on; \
              replicated time does not follow it; set it right (NTP)",
-            now.agreeing
+            comparison.agreeing
         )),
-        None if now.agreeing == 0 && voters > 0 => Some(format!(
+        None if comparison.agreeing == 0 && voters > 0 => Some(format!(
             "no majority of the {voters} controllers' clocks agrees within {AGREE_MS} ms (or \
              answers); replicated time goes on by the leader's monotonic clock alone; set the \
              clocks right (NTP)"
@@ -110,15 +111,16 @@ fn complaint(now: Comparison, voters: usize) -> Option<String> {
     }
 }
 
-fn warn(now: Comparison, voters: usize, warned: &mut Option<Instant>) {
-    let Some(text) = complaint(now, voters) else {
-        if warned.take().is_some() {
+/// Logs a clock problem at most once per `WARNING`, and logs once when it is over.
+fn warn(comparison: Comparison, voters: usize, warned_at: &mut Option<Instant>) {
+    let Some(text) = warning_text(comparison, voters) else {
+        if warned_at.take().is_some() {
             tracing::info!("the controllers' clocks agree again");
         }
         return;
     };
-    if warned.is_none_or(|at| at.elapsed() >= WARNING) {
-        *warned = Some(Instant::now());
+    if warned_at.is_none_or(|at| at.elapsed() >= WARNING) {
+        *warned_at = Some(Instant::now());
         tracing::warn!("{text}");
     }
 }
@@ -133,14 +135,14 @@ mod test {
             own_error_ms,
             agreeing,
         };
-        assert_eq!(complaint(of(Some(AGREE_MS), 3), 3), None);
-        assert_eq!(complaint(of(Some(-AGREE_MS), 2), 3), None);
-        let wrong = complaint(of(Some(-3_600_000), 2), 3).expect("an hour");
+        assert_eq!(warning_text(of(Some(AGREE_MS), 3), 3), None);
+        assert_eq!(warning_text(of(Some(-AGREE_MS), 2), 3), None);
+        let wrong = warning_text(of(Some(-3_600_000), 2), 3).expect("an hour");
         assert!(
             wrong.contains("-3600000 ms ahead") && wrong.contains("2 of 3"),
             "{wrong}"
         );
-        let none = complaint(of(None, 0), 3).expect("nobody agrees");
+        let none = warning_text(of(None, 0), 3).expect("nobody agrees");
         assert!(none.contains("no majority"), "{none}");
     }
 }

@@ -20,6 +20,7 @@ const ADDRESSES_MAX: usize = 32;
 /// So many of a network's next addresses are probed.
 const AHEAD: usize = 16;
 
+/// Surveys the links when the uplink or the number of machines changes, and else periodically.
 pub async fn run(context: SharedContext) {
     let mut surveyed_at = Instant::now();
     let mut surveyed_for = None;
@@ -42,11 +43,11 @@ pub async fn run(context: SharedContext) {
         } else {
             Survey::default()
         };
-        if survey == uplink.survey
+        let is_recorded = survey == uplink.survey
             || propose(&context, term, Command::SurveyLinks(survey))
                 .await
-                .is_ok()
-        {
+                .is_ok();
+        if is_recorded {
             surveyed_at = Instant::now();
             surveyed_for = inputs;
         }
@@ -62,6 +63,7 @@ async fn survey(context: &Context, state: &State) -> Survey {
     survey
 }
 
+/// Adds each host's addresses and missing interfaces. A silent host keeps those of the last survey.
 async fn add_hosts(context: &Context, state: &State, survey: &mut Survey) {
     let uplink = uplink::current(state);
     for node in state.hosts() {
@@ -104,6 +106,7 @@ async fn add_occupied_addresses(context: &Context, state: &State, survey: &mut S
     }
 }
 
+/// Resolves the controllers' names. If one fails, the last survey's addresses are kept as well.
 async fn add_controllers(state: &State, survey: &mut Survey) {
     let members = state
         .members

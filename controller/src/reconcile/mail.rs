@@ -25,6 +25,8 @@ use crate::wire::convert::runway::runway;
 /// The time limit of each step of an SMTP session.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PLAN_EVERY: Duration = Duration::from_secs(10);
+/// SMTP replies from this code on can reject a recipient or a message for good.
+const REJECTION_CODE_MIN: u16 = 550;
 
 pub struct Outbox;
 
@@ -94,7 +96,7 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
         mail.created_at.0,
         from.email.domain()
     );
-    let mut refused = Ok(());
+    let mut result = Ok(());
     for to in &letter.to {
         if mail.reached.contains(to) {
             continue;
@@ -103,19 +105,21 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
         let message = compose(&letter, &from, to, &id, &site.support)?;
         match tokio::task::spawn_blocking(move || transport.send(&message)).await? {
             Ok(_) => mail.reached.push(to.clone()),
+            // The server refused this recipient, so try the others. The failure is final only
+            // if no refusal so far was temporary.
             Err(error) if error.status().is_some() => {
                 let is_rejected = error
                     .status()
                     .is_some_and(|code| is_permanent(code.into(), &error.to_string()));
                 let may_reach_others = matches!(
-                    refused,
+                    result,
                     Err(Failure {
                         is_final: false,
                         ..
                     })
                 );
                 let is_final = is_rejected && !may_reach_others;
-                refused = Err(Failure {
+                result = Err(Failure {
                     error: format!("{to}: {error}"),
                     is_final,
                 });
@@ -123,18 +127,18 @@ async fn deliver(context: &Context, mail: &mut Mail) -> Result<(), Failure> {
             Err(error) => return Err(format!("{}: {error}", server.url).into()),
         }
     }
-    refused
+    result
 }
 
 /// Whether a reply rejects the recipient or the message for good. Providers also answer 550 to 554
 /// for a full mailbox or quota (5.2), a daily limit (5.4), and a login or policy (5.7), which pass.
 fn is_permanent(code: u16, text: &str) -> bool {
-    let passes = |word: &str| {
+    let is_temporary = |word: &str| {
         ["5.2.", "5.4.", "5.7."]
             .iter()
             .any(|status| word.starts_with(status))
     };
-    code >= 550 && !text.split_whitespace().any(passes)
+    code >= REJECTION_CODE_MIN && !text.split_whitespace().any(is_temporary)
 }
 
 fn compose(
@@ -170,7 +174,7 @@ fn compose(
 fn connect(
     context: &Context,
     server: &MailServer,
-    own_name: &str,
+    hello_name: &str,
 ) -> Result<SmtpTransport, Failure> {
     let url = Url::parse(&server.url)?;
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -187,7 +191,7 @@ fn connect(
         builder = builder.credentials(Credentials::new(server.user.clone(), password));
     }
     Ok(builder
-        .hello_name(ClientId::Domain(own_name.to_owned()))
+        .hello_name(ClientId::Domain(hello_name.to_owned()))
         .timeout(Some(TIMEOUT))
         .build())
 }

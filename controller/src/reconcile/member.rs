@@ -34,34 +34,39 @@ pub enum Step {
 /// The pending steps, most urgent first.
 pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step> {
     if state.members.is_empty() {
-        let new = |seed: &config::Member| NewMember {
+        let new_member = |seed: &config::Member| NewMember {
             id: seed.id,
             address: seed.address.clone(),
             agent_address: seed.agent_address.clone(),
         };
-        let members = seeds.iter().map(new).collect();
+        let members = seeds.iter().map(new_member).collect();
         return vec![Step::Register(RegisterMembers { members })];
     }
-    let gone = |id: &u64| member::is_removed(state, *id);
+    let is_removed = |id: &u64| member::is_removed(state, *id);
     let mut steps = Vec::new();
-    for id in raft.members.iter().map(|member| member.id).filter(gone) {
+    for id in raft
+        .members
+        .iter()
+        .map(|member| member.id)
+        .filter(is_removed)
+    {
         // Remove the leader last, since the others need no change of leader.
         if id != raft.id {
             steps.push(Step::Remove(id));
         }
     }
-    if steps.is_empty() && raft.is_member(raft.id) && gone(&raft.id) {
+    if steps.is_empty() && raft.is_member(raft.id) && is_removed(&raft.id) {
         steps.push(Step::Transfer);
     }
     for present in member::present(state) {
         match raft.members.iter().find(|member| member.id == present.id) {
             None => steps.push(Step::AddLearner(present.id)),
-            Some(known) if !known.voter => {
+            Some(learner) if !learner.voter => {
                 // Consensus checks the learner's progress. Skip one that does not respond yet.
-                let heard = known
+                let is_responsive = learner
                     .last_contact_ms
                     .is_some_and(|ms| ms < MEMBER_SILENT_MS);
-                if heard {
+                if is_responsive {
                     steps.push(Step::Promote(present.id));
                 }
             }
@@ -73,17 +78,17 @@ pub fn plan(state: &State, raft: &Status, seeds: &[config::Member]) -> Vec<Step>
 
 /// Runs for the life of the controller; acts only while it leads.
 pub async fn run(context: SharedContext) {
-    let mut leader = interval(POLL);
-    leader.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = interval(POLL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        leader.tick().await;
+        ticker.tick().await;
         let raft = context.raft.status();
         let state = context.views.now();
         if !raft.leader_ready || state.cluster.is_none() {
             continue;
         }
         for step in plan(&state, &raft, &context.config.members) {
-            if take(&context, raft.term, &step).await {
+            if perform(&context, raft.term, &step).await {
                 // The membership changed, so plan again.
                 break;
             }
@@ -92,7 +97,7 @@ pub async fn run(context: SharedContext) {
 }
 
 /// Returns whether the step succeeded.
-async fn take(context: &Context, term: u64, step: &Step) -> bool {
+async fn perform(context: &Context, term: u64, step: &Step) -> bool {
     let raft = &context.raft;
     let work = async {
         match step {

@@ -59,17 +59,18 @@ fn incompatibility(from: &Node, to: &Node, facts: &dyn Facts) -> Option<&'static
     let from = &from.facts;
     let to = &to.facts;
     let processors = [from.id, to.id].map(|id| facts.processor(id));
-    let differ =
+    let processors_differ =
         processors[0] != processors[1] && processors.iter().all(|digest| !digest.is_empty());
     if from.accelerator != to.accelerator {
         Some("KVM works on only one of the two hosts")
-    } else if from.accelerator == Accelerator::Kvm && differ && !can_adapt {
+    } else if from.accelerator == Accelerator::Kvm && processors_differ && !can_adapt {
         Some("the processors differ")
     } else {
         None
     }
 }
 
+/// Returns the placement request for what a move carries: an instance, or only volumes.
 fn request(state: &State, load: &Load<'_>) -> Request {
     let Some(instance) = load.instance else {
         return placement::request(state, ImageId(0), load.size, &HostNeeds::default());
@@ -96,9 +97,9 @@ fn choose(
     let mut avoid = facts.avoid(request);
     if load.is_live {
         // Only the agent knows the QEMU and the CPU that the VM was started with.
-        let own = &from.facts.hypervisor_version;
+        let source_qemu = &from.facts.hypervisor_version;
         let is_older = |node: &&Node| {
-            is_older_qemu(&node.facts.hypervisor_version, own)
+            is_older_qemu(&node.facts.hypervisor_version, source_qemu)
                 || facts.lacks_cpu_feature(from.facts.id, node.facts.id)
         };
         avoid.extend(state.hosts().filter(is_older).map(|node| node.facts.id));
@@ -123,9 +124,11 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     };
     let load = begin::load(state, operation);
     let request = request(state, &load);
+
+    // Sort the candidates into hosts that are free now and hosts that are busy with other moves.
     let mut free = Vec::new();
     let mut busy = Vec::new();
-    let mut cause = None;
+    let mut live_obstacle = None;
     let is_candidate = |node: &&Node| {
         node.facts.id != queued.from && queued.to.is_none_or(|to| to == node.facts.id)
     };
@@ -140,7 +143,7 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
             .then(|| incompatibility(from, node, facts))
             .flatten()
         {
-            cause = Some(reason);
+            live_obstacle = Some(reason);
         } else if begin::is_busy(state, host.id, &load) {
             host.ready = node.reachable;
             // What it must clean up will be free.
@@ -154,6 +157,8 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
             free.push(host);
         }
     }
+
+    // Prefer a free host. Otherwise wait for a busy one that would fit.
     let mut free = Fleet::new(free);
     if let Some(node) = choose(state, &mut free, (&load, &request), from, facts) {
         return Target::Host(node);
@@ -161,17 +166,19 @@ pub fn target(state: &State, operation: &Operation, facts: &dyn Facts) -> Target
     if Fleet::new(busy).place(&request).is_some() {
         return Target::Later;
     }
+
+    // No host fits, so explain why.
     let decision = free.explain(&request);
-    let mut lacks: Vec<String> = decision
+    let mut refusals: Vec<String> = decision
         .verdicts()
         .map(|verdict| verdict.refused_for().to_owned())
         .collect();
-    lacks.sort();
-    lacks.dedup();
-    Target::None(match cause {
-        _ if !lacks.is_empty() => format!(
+    refusals.sort();
+    refusals.dedup();
+    Target::None(match live_obstacle {
+        _ if !refusals.is_empty() => format!(
             "no other host can take it (refused for: {})",
-            lacks.join(", ")
+            refusals.join(", ")
         ),
         Some(reason) => format!("it cannot move live, because {reason}; move it with --cold"),
         None => {
@@ -187,11 +194,11 @@ pub fn next(state: &State, facts: &dyn Facts, turns: &mut Rotation<ProjectId>) -
     let (mut queued, begun): (Vec<_>, Vec<_>) =
         moves.partition(|(_, migration)| migration.step == Step::Queued);
     queued.sort_by_cached_key(|(operation, _)| {
-        let held = begun
+        let running = begun
             .iter()
             .filter(|(other, _)| other.project == operation.project);
         (
-            turns.rank(&operation.project, held.count()),
+            turns.rank(&operation.project, running.count()),
             operation.created_at,
         )
     });
@@ -209,12 +216,12 @@ pub fn next(state: &State, facts: &dyn Facts, turns: &mut Rotation<ProjectId>) -
 }
 
 pub async fn run(context: SharedContext) {
-    let mut seen = 0;
+    let mut planned_index = 0;
     let mut turns = Rotation::default();
     loop {
         tokio::time::sleep(EVERY).await;
         let state = context.views.now();
-        if std::mem::replace(&mut seen, state.index) != state.index
+        if std::mem::replace(&mut planned_index, state.index) != state.index
             && let Some(term) = leading_term(&context)
             && let Some(command) = next(&state, &context.agents, &mut turns)
         {

@@ -39,12 +39,13 @@ pub fn plan(leader: &LeaderView<'_>) -> Vec<Command> {
     let check = |node: &nube_state::Node| {
         let silence = leader.silence.get(&node.facts.id);
         let alive = silence.is_some_and(|silence| silence.lasts < UNREACHABLE);
-        let may_check = alive || leader.leading_ms >= NODE_UNREACHABLE_MS;
-        if alive == node.reachable || !may_check {
+        let may_decide = alive || leader.leading_ms >= NODE_UNREACHABLE_MS;
+        if alive == node.reachable || !may_decide {
             return None;
         }
-        let proof = silence.filter(|silence| silence.is_known);
-        let last_seen = proof.map_or(node.last_seen, |proof| seen_at(leader.now, proof.lasts));
+        let contact = silence.filter(|silence| silence.is_known);
+        let last_seen =
+            contact.map_or(node.last_seen, |contact| seen_at(leader.now, contact.lasts));
         let node = node.facts.id;
         Some(Command::SetNodeReachable(SetNodeReachable {
             node,

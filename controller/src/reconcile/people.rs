@@ -34,14 +34,16 @@ impl Queue for Checks {
             let identity = person.identity.as_ref().filter(|identity| {
                 identity.issuer == provider.issuer && identity.refresh_sealed.is_some()
             });
-            identity
+            let is_stale = identity
                 .and_then(|identity| identity.confirmed_at)
-                .is_some_and(|at| state.time.since_ms(at) >= provider.check_ms)
-                && (holders.contains(&person.id)
-                    || person
-                        .logins
-                        .iter()
-                        .any(|login| state.time < login.expires_at))
+                .is_some_and(|at| state.time.since_ms(at) >= provider.check_ms);
+            let is_logged_in = || {
+                person
+                    .logins
+                    .iter()
+                    .any(|login| state.time < login.expires_at)
+            };
+            is_stale && (holders.contains(&person.id) || is_logged_in())
         };
         let mut due = Vec::from_iter(state.people.iter().filter(is_due));
         // Those whose checks keep failing must not keep the others waiting.
@@ -56,7 +58,7 @@ impl Queue for Checks {
     async fn attempt(context: &SharedContext, person: Person) -> Option<Command> {
         let mut identity = person.identity?;
         let since = identity.confirmed_at?;
-        let before = identity.refresh_sealed.clone();
+        let old_refresh_token = identity.refresh_sealed.clone();
         let asking = async {
             Provider::discover(context)
                 .await?
@@ -68,8 +70,9 @@ impl Queue for Checks {
             Err(Error::Refused(reason)) => Err(reason),
             Err(error) => {
                 context.report_refused_login(None, error.to_string()).await;
-                if identity.refresh_sealed != before {
-                    // The command is not returned, because the next attempt must wait.
+                if identity.refresh_sealed != old_refresh_token {
+                    // The check failed after the provider had replaced the refresh token, so store
+                    // the new one. The command is not returned, because the next attempt must wait.
                     let change = ChangePerson::Rotated {
                         since,
                         refresh_sealed: identity.refresh_sealed,

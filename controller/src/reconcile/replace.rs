@@ -25,7 +25,7 @@ fn is_wanted(instance: &Instance) -> bool {
 /// Fences unreachable hosts that have instances to replace. `begin` gets a host's fence epoch and
 /// returns the next one once no lease is or can become valid there (see `sessions::lease`).
 pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) -> Vec<Command> {
-    let lost = |node: &&Node| {
+    let needs_fence = |node: &&Node| {
         let silent = !node.reachable && !node.fenced;
         silent && state.instances_on(node.facts.id).any(is_wanted)
     };
@@ -37,7 +37,12 @@ pub fn fences(state: &State, begin: &mut dyn FnMut(NodeId, u64) -> Option<u64>) 
             fence_epoch,
         }))
     };
-    state.nodes.iter().filter(lost).filter_map(fence).collect()
+    state
+        .nodes
+        .iter()
+        .filter(needs_fence)
+        .filter_map(fence)
+        .collect()
 }
 
 /// The hosts that a request goes to only if no other fits.
@@ -57,26 +62,27 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
     let mut commands = Vec::new();
     for instance in waiting {
         let request = placement::current_request(state, instance);
-        let lacks = |node: &Node| {
+        let is_unsuitable = |node: &Node| {
             uplink::why_unsuitable(state, node, instance.network, &instance.instance_type).is_some()
         };
-        let skips_some = index.any_lacks(state, lacks);
+        let has_unsuitable = index.any_lacks(state, is_unsuitable);
         let fleet = &mut index.fleet;
         fleet.start_group();
-        let in_full = fleet.hosts().len() <= CHECKED_MAX;
+        let explains_all = fleet.hosts().len() <= CHECKED_MAX;
         let backends: Vec<_> = volume::of_instance(state, instance.id)
             .map(|volume| volume.backend)
             .collect();
         let is_able = |host: &&Host| {
             let node = state.nodes.get(&host.id);
             node.is_some_and(|node| {
-                !lacks(node) && backends.iter().all(|backend| backend.is_on(node))
+                !is_unsuitable(node) && backends.iter().all(|backend| backend.is_on(node))
             })
         };
-        let mut able = (skips_some || !backends.is_empty())
+        // Copy the fleet only if the uplink or the instance's volumes rule out some hosts.
+        let mut able_hosts = (has_unsuitable || !backends.is_empty())
             .then(|| Fleet::new(fleet.hosts().iter().filter(is_able).cloned()));
-        let among = able.as_mut().unwrap_or(&mut *fleet);
-        let best = placement::choose(state, among, &request, &avoid(&request), in_full);
+        let candidates = able_hosts.as_mut().unwrap_or(&mut *fleet);
+        let best = placement::choose(state, candidates, &request, &avoid(&request), explains_all);
         let Some((to, explanation)) = best else {
             let name = &instance.name;
             let size = &instance.instance_type;
@@ -90,6 +96,7 @@ pub fn replacements(state: &State, hosts: &Hosts, avoid: Avoid<'_>) -> Vec<Comma
             break;
         }
     }
+    // The reservations only kept this round's choices apart. The index is shared, so undo them.
     for (to, request) in &placed {
         index.fleet.release(*to, request);
     }

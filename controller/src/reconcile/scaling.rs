@@ -29,6 +29,7 @@ const EVERY: Duration = Duration::from_millis(TICK_MS / 2);
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// Groups that are measured at the same time.
 const AT_ONCE: usize = 16;
+const MILLICORES_PER_PERCENT: u64 = 10;
 
 /// Generates a new instance's id and its public SSH host key.
 pub type Identify<'a> = &'a mut dyn FnMut() -> (InstanceId, String);
@@ -77,14 +78,14 @@ fn members_by_host(
     let moving: BTreeMap<InstanceId, NodeId> = moves::under_way(state).collect();
     let digest = group.template.digest();
     let mut by_host = BTreeMap::new();
-    let counts = |member: &&GroupMember| {
+    let is_counted = |member: &&GroupMember| {
         let serves = member.phase != Phase::Unhealthy || moving.contains_key(&member.instance);
         member.template == digest
             && member.phase != Phase::Leaving
             && serves
             && Some(member.instance) != except
     };
-    let staying = members(state, group.id).filter(counts);
+    let staying = members(state, group.id).filter(is_counted);
     for instance in staying.filter_map(|member| state.instances.get(&member.instance)) {
         let node = moving.get(&instance.id).unwrap_or(&instance.node);
         *by_host.entry(*node).or_default() += 1;
@@ -115,16 +116,18 @@ fn place(
     let by_host = members_by_host(state, group, None);
     let avoid = avoid(&request);
     let extras = template.extras();
-    let mut kept = hosts.at(state);
-    let lacks = |node: &Node| {
+    let mut index = hosts.at(state);
+    let is_unsuitable = |node: &Node| {
         uplink::why_unsuitable(state, node, template.network, &template.instance_type).is_some()
     };
-    // If no host fits, `apply` refuses. A lack of capacity would make an update delete a member.
-    let skips_some = kept.any_lacks(state, lacks) && !state.hosts().all(lacks);
-    let is_allowed = |node: &Node| !(skips_some && lacks(node)) && extras.allows(&node.facts.zone);
+    // Skip unsuitable hosts only if a suitable one exists. Otherwise `apply` refuses with the real
+    // cause, whereas a lack of capacity would make an update delete a member.
+    let skips_some = index.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
+    let is_allowed =
+        |node: &Node| !(skips_some && is_unsuitable(node)) && extras.allows(&node.facts.zone);
     let is_limited = skips_some || !extras.places.is_empty();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
-    let fleet = allowed_fleet.as_mut().unwrap_or(&mut kept.fleet);
+    let fleet = allowed_fleet.as_mut().unwrap_or(&mut index.fleet);
     spread(state, fleet, (&request, count), by_host, &avoid)
 }
 
@@ -151,12 +154,13 @@ pub(super) fn spread(
     while chosen.len() < count as usize
         && let Some((&zone, _)) = by_zone.iter().min_by_key(|(_, count)| **count)
     {
+        // A zone's hosts are chosen at its first turn, enough for all missing members.
         let in_zone = candidates.entry(zone).or_insert_with(|| {
-            let there = Request {
+            let zonal_request = Request {
                 zone: Some(zone.clone()),
                 ..request.clone()
             };
-            let wanted = (&there, count as usize - chosen.len());
+            let wanted = (&zonal_request, count as usize - chosen.len());
             placement::choose_many(state, fleet, wanted, avoid, false, |_, _| ()).into_iter()
         });
         let Some(best) = in_zone.next() else {
@@ -232,8 +236,8 @@ pub async fn run(context: SharedContext) {
         let Ok(commands) = tokio::task::spawn_blocking(move || due(&shared)).await else {
             return;
         };
-        let before = context.views.now().group_members.len();
-        for chunk in commands.chunks(64) {
+        let members_before = context.views.now().group_members.len();
+        for chunk in commands.chunks(super::PROPOSALS_AT_ONCE) {
             let propose_step = |command: &Command| propose(&context, term, command.clone());
             futures::future::join_all(chunk.iter().map(propose_step)).await;
         }
@@ -242,7 +246,8 @@ pub async fn run(context: SharedContext) {
             .now()
             .group_members
             .len()
-            .saturating_sub(before);
+            .saturating_sub(members_before);
+        // A step launches a limited number, so after that many the next round starts at once.
         has_more = launched >= plan::LAUNCHES_MAX as usize;
     }
 }
@@ -257,9 +262,10 @@ async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<
     let healthy_count = healthy.len();
     let percent = |metrics: nube_proto::v1::InstanceMetrics| {
         let percent = u64::from(metrics.current?.cpu_millicores)
-            .checked_div(u64::from(metrics.vcpus) * 10)?;
+            .checked_div(u64::from(metrics.vcpus) * MILLICORES_PER_PERCENT)?;
         Some(percent.min(100))
     };
+    // A sleeping member is not measured, and counts as idle.
     let (asleep, awake): (Vec<_>, Vec<_>) = healthy
         .into_iter()
         .partition(|instance| instance.is_asleep());
@@ -279,6 +285,8 @@ async fn load(context: &Context, state: &State, group: &ScalingGroup) -> Option<
     })
 }
 
+/// Measures the groups that have a CPU target, and proposes new sizes. A group's window of
+/// measurements is dropped when it loses its target, or this controller its leadership.
 pub async fn follow_cpu(context: SharedContext) {
     let mut windows = BTreeMap::<ScalingGroupId, Window>::new();
     loop {

@@ -51,8 +51,9 @@ struct Message {
 }
 
 fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
-    let (webhook, (project, (index, position))) = delivery.key;
+    let (webhook, notice_key) = delivery.key;
     let (_, webhook_id) = webhook;
+    let (project, (index, position)) = notice_key;
     let (kind, mut data) = payload(state, &delivery.notice);
     data["project_id"] = project.to_string().into();
     data["project_name"] = account::project_name(state, project).into();
@@ -71,7 +72,7 @@ fn message(context: &Context, state: &State, delivery: &Delivery) -> Message {
     }
 }
 
-/// Amounts are decimal strings.
+/// Returns the message's type and its data. Amounts are decimal strings.
 fn payload(state: &State, notice: &Notice) -> (&'static str, serde_json::Value) {
     match notice {
         Notice::Threshold {

@@ -36,7 +36,7 @@ pub fn mono_ms() -> u64 {
 
 /// This controller's instance of the cluster clock.
 pub struct Clock {
-    own: u64,
+    member_id: u64,
     cluster: Mutex<ClusterClock>,
 }
 
@@ -50,16 +50,16 @@ pub struct Comparison {
 }
 
 impl Clock {
-    pub fn new(own: u64, replicated: TimestampMs) -> Self {
+    pub fn new(member_id: u64, replicated: TimestampMs) -> Self {
         let cluster = Mutex::new(ClusterClock::new(mono_ms(), replicated));
-        Self { own, cluster }
+        Self { member_id, cluster }
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut ClusterClock) -> T) -> T {
-        look(&mut self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, action: impl FnOnce(&mut ClusterClock) -> T) -> T {
+        action(&mut self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// About the timestamp that a new entry gets.
+    /// Returns approximately the timestamp that a new entry would get.
     pub fn now(&self) -> TimestampMs {
         self.with(|cluster| cluster.now(mono_ms()))
     }
@@ -87,7 +87,7 @@ impl Clock {
 
     /// Samples the local wall clock and reevaluates all samples.
     pub fn steer(&self, voters: &[u64], leading: bool) -> Steered {
-        self.sample(self.own, wall(), mono_ms());
+        self.sample(self.member_id, wall(), mono_ms());
         self.with(|cluster| cluster.steer(mono_ms(), voters, leading))
     }
 
@@ -96,11 +96,11 @@ impl Clock {
         self.with(|cluster| cluster.error_ms(member, mono_ms()))
     }
 
-    /// For metrics and warnings.
+    /// Compares the local wall clock with the majority's, for metrics and warnings.
     pub fn compare(&self) -> Comparison {
         let mono_ms = mono_ms();
         self.with(|cluster| Comparison {
-            own_error_ms: cluster.error_ms(self.own, mono_ms),
+            own_error_ms: cluster.error_ms(self.member_id, mono_ms),
             agreeing: cluster
                 .agreement(mono_ms)
                 .map_or(0, |agreement| agreement.members),

@@ -152,9 +152,9 @@ impl Proposer {
             command,
         };
         let deadline = Instant::now() + DEADLINE;
-        let mut led = Instant::now();
+        let mut leader_seen_at = Instant::now();
         // Whether a leader may have received the command.
-        let mut sent = false;
+        let mut may_be_sent = false;
         loop {
             let attempt = tokio::time::timeout_at(deadline, self.attempt(&envelope)).await;
             match attempt {
@@ -165,8 +165,10 @@ impl Proposer {
                     return Ok(committed);
                 }
                 Ok(Err(error)) if is_final(&error) => return Err(Error::Refused(error)),
-                Ok(Err(ProposeError::NotLeader { .. })) if led.elapsed() >= LEADERLESS => {
-                    return Err(if sent {
+                Ok(Err(ProposeError::NotLeader { .. }))
+                    if leader_seen_at.elapsed() >= LEADERLESS =>
+                {
+                    return Err(if may_be_sent {
                         Error::Unknown
                     } else {
                         Error::NoLeader
@@ -174,8 +176,8 @@ impl Proposer {
                 }
                 Ok(Err(ProposeError::NotLeader { .. })) => {}
                 Ok(Err(_)) => {
-                    sent = true;
-                    led = Instant::now();
+                    may_be_sent = true;
+                    leader_seen_at = Instant::now();
                 }
                 Err(_) => return Err(Error::Unknown),
             }
@@ -186,17 +188,22 @@ impl Proposer {
         }
     }
 
+    /// Makes one attempt: appends if this member leads, and otherwise forwards to the leader.
     async fn attempt(&self, envelope: &Envelope) -> Result<Committed, ProposeError> {
         let status = self.raft.status();
         if status.is_leader() {
             return self.append(envelope.clone()).await;
         }
-        let leader = status.leader;
-        let to = leader.and_then(|id| Some((id, self.peers.channel(id)?)));
-        let to @ (leader, _) = to.ok_or(ProposeError::NotLeader { leader })?;
+        let no_leader = ProposeError::NotLeader {
+            leader: status.leader,
+        };
+        let route = status
+            .leader
+            .and_then(|id| Some((id, self.peers.channel(id)?)));
+        let (leader, channel) = route.ok_or(no_leader)?;
         let committed = tokio::select! {
-            committed = self.forward(to, envelope) => committed?,
-            () = self.deposed(leader) => return Err(ProposeError::UnknownOutcome),
+            committed = self.forward((leader, channel), envelope) => committed?,
+            () = self.wait_until_deposed(leader) => return Err(ProposeError::UnknownOutcome),
         };
         // The caller must read its own write.
         self.views.applied(committed.index).await;
@@ -205,12 +212,12 @@ impl Proposer {
 
     /// Waits until `leader` is no longer the leader. A host that lost power does not close its
     /// connections, so its response would never arrive.
-    async fn deposed(&self, leader: u64) {
+    async fn wait_until_deposed(&self, leader: u64) {
         tokio::time::sleep(LATE).await;
         let mut raft = self.raft.watch_status();
         let is_other = |status: &nube_consensus::Status| status.leader != Some(leader);
-        let stops = raft.wait_for(is_other).await.is_err();
-        if stops {
+        let has_stopped = raft.wait_for(is_other).await.is_err();
+        if has_stopped {
             // The deadline ends the call.
             std::future::pending::<()>().await;
         }
@@ -218,18 +225,19 @@ impl Proposer {
 
     /// Returns the voters, and those of them without contact since this call started. Earlier
     /// contact does not count, because the member may have failed since.
-    async fn listen(&self) -> (Vec<u64>, Vec<u64>) {
+    async fn find_silent_voters(&self) -> (Vec<u64>, Vec<u64>) {
         let begun = Instant::now();
         loop {
             tokio::time::sleep(PAUSE).await;
             let elapsed_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
             let status = self.raft.status();
             let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
-            let silent = |m: &&&Member| {
-                m.last_contact_ms
-                    .is_none_or(|ms| ms + STATUS_AGE_MS >= elapsed_ms)
+            let is_silent = |member: &&&Member| {
+                member
+                    .last_contact_ms
+                    .is_none_or(|age_ms| age_ms + STATUS_AGE_MS >= elapsed_ms)
             };
-            let silent: Vec<u64> = voters.iter().filter(silent).map(|m| m.id).collect();
+            let silent: Vec<u64> = voters.iter().filter(is_silent).map(|m| m.id).collect();
             if silent.is_empty() || elapsed_ms >= MEMBER_SILENT_MS {
                 return (voters.iter().map(|m| m.id).collect(), silent);
             }
@@ -260,7 +268,7 @@ impl Proposer {
         let at = self.clock.stamp(&self.views.now());
         envelope.at = at.ok_or(ProposeError::NotLeader { leader: None })?;
         if let Command::RemoveMember(command) = &mut envelope.command {
-            (command.voters, command.silent) = self.listen().await;
+            (command.voters, command.silent) = self.find_silent_voters().await;
         }
         let begun = Instant::now();
         let bytes = codec::encode_envelope(&envelope).into();
@@ -281,6 +289,8 @@ impl Proposer {
         })
     }
 
+    /// Sends the envelope to the leader over the shared stream. A traced or large command, or one
+    /// in a cluster that is too old for the stream, gets a call of its own.
     async fn forward(
         &self,
         to: (u64, Channel),

@@ -14,7 +14,9 @@ use crate::replica::state_machine;
 use crate::replica::view::View;
 use crate::wire::status;
 
+/// How often a replay is tried before the call fails.
 const ATTEMPTS: usize = 20;
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Serializes the replays of one controller.
 #[derive(Default)]
@@ -72,7 +74,11 @@ pub async fn prove<'a>(
         let turn = Arc::clone(&proofs.replaying).lock_owned().await;
         let state = read().await?;
         let dir = log.to_owned();
-        let replayed = tokio::task::spawn_blocking(move || (replay(state, &dir), turn).0).await;
+        let replaying = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            replay(state, &dir)
+        });
+        let replayed = replaying.await;
         let replayed = replayed.map_err(|e| status::fault("verifying the bill", &e))?;
         if let Some(proof) = replayed.map_err(|e| status::fault("replaying the log", &e))? {
             let proof = Arc::new(proof);
@@ -81,7 +87,7 @@ pub async fn prove<'a>(
             drop(waiting);
             return Ok(proof);
         }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     let cause = "the log on disk never reached the view";
     Err(status::fault("verifying the bill", &cause))
@@ -92,9 +98,9 @@ fn replay(state: View, dir: &Path) -> anyhow::Result<Option<Proof>> {
     let replay = nube_consensus::replay(dir)?;
     let mut rebuilt = state_machine::restored(&replay.body)?;
     let mut entries_replayed = 0;
-    for (at, _term, data) in replay.entries() {
-        if at <= state.index && at > rebuilt.index {
-            nube_state::apply(&mut rebuilt, at, &codec::decode_envelope(data)?);
+    for (index, _term, data) in replay.entries() {
+        if index <= state.index && index > rebuilt.index {
+            nube_state::apply(&mut rebuilt, index, &codec::decode_envelope(data)?);
             entries_replayed += 1;
         }
     }
@@ -112,6 +118,6 @@ fn replay(state: View, dir: &Path) -> anyhow::Result<Option<Proof>> {
 }
 
 fn same_ledger(a: &State, b: &State) -> bool {
-    let usage = a.usage.len() == b.usage.len() && a.usage.iter().eq(b.usage.iter());
-    usage && a.traffic_usage.iter().eq(b.traffic_usage.iter())
+    let same_usage = a.usage.len() == b.usage.len() && a.usage.iter().eq(b.usage.iter());
+    same_usage && a.traffic_usage.iter().eq(b.traffic_usage.iter())
 }

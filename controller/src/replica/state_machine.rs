@@ -60,7 +60,7 @@ impl Machine {
 
     /// Stops a replica that has diverged (A4). It writes the marker file first, so that the stored
     /// state is not served again after a restart.
-    fn end(&self, divergence: &Divergence) -> ! {
+    fn halt(&self, divergence: &Divergence) -> ! {
         let reason = explain(divergence);
         if let Err(error) = std::fs::write(&self.diverged, format!("{reason}\n")) {
             tracing::error!("writing {}: {error}", self.diverged.display());
@@ -114,7 +114,7 @@ impl StateMachine for Machine {
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         let outcome = nube_state::apply(&mut self.state, index, &envelope);
         if let Some(divergence) = &self.state.marks.diverged {
-            self.end(divergence);
+            self.halt(divergence);
         }
         let changes = self.state.take_changes();
         if !changes.is_empty() {

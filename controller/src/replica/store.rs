@@ -23,50 +23,83 @@ use crate::replica::view::View;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 /// Under load the interval grows with the time of a flush, so that more changes of a row merge.
 const FLUSH_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The pause after a flush is this many times its duration, within the two limits above.
+const PAUSE_PER_FLUSH_TIME: u32 = 20;
 /// Rows of one batch while the store is rebuilt.
 const REBUILD_BATCH: usize = 4_096;
 /// Key of the hash over all rows, which is written with the singletons.
 const HASH_KEY: &[u8] = &[0, 1];
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 
+/// The work that is queued for the store's thread.
 #[derive(Default)]
 struct Pending {
+    /// The changed rows by key. `None` deletes the row.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// The state that `rows` lead to.
     newest: Option<View>,
+    /// A state that replaces the whole store before `rows` are written.
     replace: Option<Arc<State>>,
     stop: bool,
 }
 
+/// What the writer and the store's thread share.
+#[derive(Default)]
+struct Shared {
+    pending: Mutex<Pending>,
+    has_work: Condvar,
+}
+
+impl Shared {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Blocks until there is work or a request to stop, and takes all that is queued.
+    fn take_work(&self) -> Pending {
+        let mut pending = self.lock();
+        while pending.newest.is_none() && pending.replace.is_none() && !pending.stop {
+            pending = self
+                .has_work
+                .wait(pending)
+                .unwrap_or_else(PoisonError::into_inner);
+        }
+        let work = std::mem::take(&mut *pending);
+        pending.stop = work.stop;
+        work
+    }
+}
+
 /// Takes changes from the state machine; never blocks on the disk.
-pub struct Writer(Arc<(Mutex<Pending>, Condvar)>);
+pub struct Writer(Arc<Shared>);
 
 impl Writer {
     /// Queues the changes that led to `state`. Several changes of a row become
     /// one write.
     pub fn write(&self, changes: impl Iterator<Item = Change>, state: View) {
-        let mut pending = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         pending
             .rows
             .extend(changes.map(|change| (change.key, change.value)));
         if pending.newest.replace(state).is_none() {
-            self.0.1.notify_one();
+            self.0.has_work.notify_one();
         }
     }
 
     /// Replaces the stored state.
     pub fn replace(&self, state: Arc<State>) {
-        let mut pending = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         pending.rows.clear();
         pending.newest = None;
         pending.replace = Some(state);
-        self.0.1.notify_one();
+        self.0.has_work.notify_one();
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).stop = true;
-        self.0.1.notify_one();
+        self.0.lock().stop = true;
+        self.0.has_work.notify_one();
     }
 }
 
@@ -83,7 +116,7 @@ pub fn open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(Writer, State)>
     };
     fsync::check(&db)?;
     metrics::events().stored(state.index);
-    let shared = Arc::new((Mutex::new(Pending::default()), Condvar::new()));
+    let shared = Arc::new(Shared::default());
     let writer = Writer(Arc::clone(&shared));
     std::thread::Builder::new()
         .name("store".to_owned())
@@ -95,8 +128,8 @@ pub fn open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(Writer, State)>
 fn try_open(dir: &Path, cluster_id: [u8; 16]) -> anyhow::Result<(sled::Db, State)> {
     with_sled(dir, move |db| {
         let state = read(&db)?;
-        let foreign = state.cluster.as_ref().is_some_and(|c| c.id != cluster_id);
-        anyhow::ensure!(!foreign, "it is of another cluster");
+        let is_foreign = state.cluster.as_ref().is_some_and(|c| c.id != cluster_id);
+        anyhow::ensure!(!is_foreign, "it is of another cluster");
         Ok((db, state))
     })
 }
@@ -141,9 +174,10 @@ fn put_aside(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
+/// The store's thread. It writes what is queued and pauses, until it is stopped or a write fails.
+fn run(db: &sled::Db, shared: &Shared) {
     loop {
-        let taken = wait(shared);
+        let taken = shared.take_work();
         let begun = Instant::now();
         let result = taken
             .replace
@@ -161,23 +195,11 @@ fn run(db: &sled::Db, shared: &(Mutex<Pending>, Condvar)) {
         if taken.stop {
             return;
         }
+        // Do not keep old states in memory during the pause.
         drop((taken.newest, taken.replace));
-        std::thread::sleep((20 * begun.elapsed()).clamp(FLUSH_INTERVAL, FLUSH_INTERVAL_MAX));
+        let pause = PAUSE_PER_FLUSH_TIME * begun.elapsed();
+        std::thread::sleep(pause.clamp(FLUSH_INTERVAL, FLUSH_INTERVAL_MAX));
     }
-}
-
-fn wait(shared: &(Mutex<Pending>, Condvar)) -> Pending {
-    let mut pending = shared.0.lock().unwrap_or_else(PoisonError::into_inner);
-    while pending.newest.is_none() && pending.replace.is_none() && !pending.stop {
-        pending = shared
-            .1
-            .wait(pending)
-            .unwrap_or_else(PoisonError::into_inner);
-    }
-    let stop = pending.stop;
-    let mut taken = std::mem::take(&mut *pending);
-    (pending.stop, taken.stop) = (stop, stop);
-    taken
 }
 
 /// Writes the rows, singletons and hash in one batch, so the store always reflects one index.
@@ -203,7 +225,8 @@ fn flush(
     Ok(())
 }
 
-/// A crash here leaves rows without singletons, and the next start discards the store.
+/// Replaces all rows with those of `state`. A crash here leaves rows without singletons, and the
+/// next start discards the store.
 fn rebuild(db: &sled::Db, state: &State) -> sled::Result<()> {
     db.clear()?;
     db.flush()?;

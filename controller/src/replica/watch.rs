@@ -18,6 +18,9 @@ use tokio::sync::watch;
 const ENTRIES_MAX: usize = 20_000;
 /// Limit on the retained bytes, sized for a reconnect of all watchers.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Added to the size of each revision in a project's history, so that the limit on bytes also
+/// limits the number of revisions to about `ENTRIES_MAX`.
+const REVISION_OVERHEAD_BYTES: usize = BYTES_MAX / ENTRIES_MAX;
 
 /// One log entry's visible changes.
 pub struct Revision {
@@ -26,10 +29,11 @@ pub struct Revision {
     pub time: TimestampMs,
     changes: Vec<Change>,
     bytes: usize,
-    shown: OnceLock<Vec<Shown>>,
+    /// Caches the result of `encoded_changes`, so that all watchers share one encoding.
+    encoded: OnceLock<Vec<Shown>>,
 }
 
-/// One change, encoded once for each kind of reader.
+/// One change as a `nube.v1.Change`, encoded once for operators and once for tenants.
 pub struct Shown {
     pub kind: Kind,
     /// The owner, or `None` for a cluster-wide record.
@@ -50,17 +54,23 @@ impl Shown {
 }
 
 impl Revision {
-    /// The encoded changes. The first caller computes them.
+    /// Returns one encoded change for each record that the entry updated or removed. The first
+    /// caller computes them.
     pub fn shown(&self, view: &State) -> &[Shown] {
-        self.shown.get_or_init(|| {
-            // Several writes of one record within an entry are one change.
-            let mut keys = BTreeSet::new();
+        self.encoded.get_or_init(|| {
+            // Of several writes to one key within an entry, only the last counts.
+            let mut seen_keys = BTreeSet::new();
             let newest_first = self.changes.iter().rev();
-            let last: Vec<&Change> = newest_first
-                .filter(|change| keys.insert(&change.key))
+            let mut last_writes: Vec<&Change> = newest_first
+                .filter(|change| seen_keys.insert(&change.key))
                 .collect();
-            let read = last.into_iter().rev().filter_map(watched::read);
-            read.filter(|(record, removed)| *removed || record.revision() == self.index)
+            last_writes.reverse();
+
+            // A write that did not advance the record's revision is not reported.
+            last_writes
+                .into_iter()
+                .filter_map(watched::read)
+                .filter(|(record, removed)| *removed || record.revision() == self.index)
                 .map(|(record, removed)| show(view, &record, removed))
                 .collect()
         })
@@ -98,9 +108,9 @@ pub struct Past {
     floor: u64,
     /// The history of each project. When it is full, the project that uses the most loses its
     /// oldest revisions first.
-    own: Rings<ProjectId, u64, Arc<Revision>>,
+    by_project: Rings<ProjectId, u64, Arc<Revision>>,
     /// Like `floor`, for each project whose history was truncated.
-    own_floors: OrdMap<ProjectId, u64>,
+    project_floors: OrdMap<ProjectId, u64>,
     /// The index at which the history starts.
     begin: u64,
     /// The history is complete up to this index.
@@ -122,8 +132,8 @@ impl Past {
             revisions: Vector::new(),
             bytes: 0,
             floor: first.index,
-            own: Rings::default(),
-            own_floors: OrdMap::new(),
+            by_project: Rings::default(),
+            project_floors: OrdMap::new(),
             begin: first.index,
             head: first.index,
             time: first.time,
@@ -137,14 +147,14 @@ impl Past {
         only_project: Option<ProjectId>,
     ) -> Result<Vec<Arc<Revision>>, Compacted> {
         let floor = match only_project {
-            Some(project) => *self.own_floors.get(&project).unwrap_or(&self.begin),
+            Some(project) => *self.project_floors.get(&project).unwrap_or(&self.begin),
             None => self.floor,
         };
         if index < floor {
             return Err(Compacted { floor });
         }
         if let Some(project) = only_project {
-            let revisions = self.own.from(&project, index.saturating_add(1));
+            let revisions = self.by_project.from(&project, index.saturating_add(1));
             return Ok(revisions
                 .map(|(_, revision)| Arc::clone(revision))
                 .collect());
@@ -156,23 +166,34 @@ impl Past {
         Ok(self.revisions.skip(first).into_iter().collect())
     }
 
+    /// Appends a revision to the history of each project that it concerns and to the cluster's.
     fn push(&mut self, revision: Revision) {
-        let owners: BTreeSet<_> = revision.changes.iter().filter_map(watched::owner).collect();
         let revision = Arc::new(revision);
+        self.push_to_projects(&revision);
+        self.push_to_cluster(revision);
+    }
+
+    /// Appends to the projects' histories, and evicts until they fit `BYTES_MAX` together.
+    fn push_to_projects(&mut self, revision: &Arc<Revision>) {
+        let owners: BTreeSet<_> = revision.changes.iter().filter_map(watched::owner).collect();
+        let weight = revision.bytes + REVISION_OVERHEAD_BYTES;
         for owner in owners {
-            let weight = revision.bytes + BYTES_MAX / ENTRIES_MAX;
-            let revision = Arc::clone(&revision);
-            self.own.put(&owner, revision.index, revision, weight);
+            self.by_project
+                .put(&owner, revision.index, Arc::clone(revision), weight);
         }
-        while self.own.weight() > BYTES_MAX {
-            let Some((owner, index, _)) = self.own.next_out() else {
+        while self.by_project.weight() > BYTES_MAX {
+            let Some((owner, index, _)) = self.by_project.next_out() else {
                 break;
             };
             let owner = *owner;
             let index = *index;
-            self.own.remove(&owner, &index);
-            self.own_floors.insert(owner, index);
+            self.by_project.remove(&owner, &index);
+            self.project_floors.insert(owner, index);
         }
+    }
+
+    /// Appends to the cluster's history, and evicts its oldest revisions beyond either limit.
+    fn push_to_cluster(&mut self, revision: Arc<Revision>) {
         self.bytes += revision.bytes;
         self.revisions.push_back(revision);
         while self.revisions.len() > ENTRIES_MAX || self.bytes > BYTES_MAX {
@@ -209,7 +230,7 @@ impl Recorder {
                     time,
                     changes,
                     bytes,
-                    shown: OnceLock::new(),
+                    encoded: OnceLock::new(),
                 });
             }
             past.head = state.index;
@@ -229,6 +250,7 @@ fn size(change: &Change) -> usize {
 }
 
 impl History {
+    /// Returns the current history, and marks it as seen for [`Self::changed`].
     pub fn now(&mut self) -> Past {
         self.0.borrow_and_update().clone()
     }
@@ -249,7 +271,7 @@ mod test {
             time: TimestampMs(index),
             changes: Vec::new(),
             bytes,
-            shown: OnceLock::new(),
+            encoded: OnceLock::new(),
         }
     }
 

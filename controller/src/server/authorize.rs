@@ -100,6 +100,8 @@ where
                 _ => None,
             };
             let decided = decide(&context, call).await;
+
+            // Count the connection against its holder's limit.
             let holder = match &decided {
                 // Calling a public method does not authenticate the connection.
                 Ok(Passed::Nobody) => certificate,
@@ -115,6 +117,8 @@ where
                     &status::too_many("connections"),
                 ));
             }
+
+            // Attach the identity and pass the call on. A caller's call also ends on revocation.
             match decided {
                 Ok(Passed::Nobody) => {}
                 Ok(Passed::Process(identity)) => {
@@ -207,6 +211,7 @@ impl Call {
     }
 }
 
+/// Authenticates, authorizes and rate-limits a call.
 async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
     let (path, rule) = call.rule.ok_or_else(|| Denied::NoMethod.status())?;
     let rates = &context.rates;
@@ -221,6 +226,8 @@ async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
         Credentials::Certificate(_) => Ok(()),
         _ => rates.of_address(call.source.as_deref()),
     };
+
+    // Public methods and those of agents and controllers need no state.
     match (rule, credentials) {
         (Rule::Anyone, _) => {
             by_address().map_err(status::too_fast)?;
@@ -233,6 +240,8 @@ async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
         }
         _ => {}
     }
+
+    // Decide on the local view. If its denial may be stale, decide again on a current one.
     let admit_on = |state: &State| {
         let project = call.project.as_deref();
         admit(state, rule, credentials, project, call.source.clone())
@@ -240,7 +249,7 @@ async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
     let mut checked = admit_on(&context.views.now());
     if checked
         .as_ref()
-        .is_err_and(|denied| may_be_late(denied, credentials))
+        .is_err_and(|denied| may_be_stale(denied, credentials))
     {
         by_address().map_err(status::too_fast)?;
         checked = admit_on(&*context.read().await?);
@@ -261,7 +270,7 @@ async fn decide(context: &Context, call: Call) -> Result<Passed, Status> {
 
 /// Whether the denial may be due to a stale view: this controller may lag behind the one that
 /// created the key or the project.
-fn may_be_late(denied: &Denied, credentials: &Credentials) -> bool {
+fn may_be_stale(denied: &Denied, credentials: &Credentials) -> bool {
     match denied {
         Denied::Unauthenticated(text) => match credentials {
             Credentials::Token(..) | Credentials::Login(..) => true,

@@ -24,15 +24,15 @@ pub fn start(context: &SharedContext) {
 
 /// Counts leader changes, which sampling at scrape time would miss.
 async fn count_leaders(mut raft: tokio::sync::watch::Receiver<Status>) {
-    let seen = |status: &Status| (status.term, status.leader);
+    let leadership = |status: &Status| (status.term, status.leader);
     let mut last = (0, None);
     loop {
-        let now = seen(&raft.borrow_and_update());
-        let (_, leader) = now;
-        if now != last && leader.is_some() {
+        let current = leadership(&raft.borrow_and_update());
+        let (_, leader) = current;
+        if current != last && leader.is_some() {
             events().leader_changes.inc();
         }
-        last = now;
+        last = current;
         if raft.changed().await.is_err() {
             return;
         }
@@ -77,7 +77,7 @@ fn source(context: &SharedContext) -> Arc<Source> {
 
 /// The health check for load balancers: whether this controller can serve requests.
 fn health(raft: &Status) -> Result<(), String> {
-    let lacks = if raft.stopped {
+    let problem = if raft.stopped {
         "stopping"
     } else if raft.leader.is_none() {
         "no leader"
@@ -86,7 +86,7 @@ fn health(raft: &Status) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(lacks.to_owned())
+    Err(problem.to_owned())
 }
 
 fn consensus(writer: &mut MetricsWriter<'_>, raft: &Status) {
@@ -101,8 +101,12 @@ fn consensus(writer: &mut MetricsWriter<'_>, raft: &Status) {
             ("follower", role(Role::Follower)),
         ],
     );
-    let known = i64::from(raft.leader.is_some());
-    writer.gauge("nube_raft_has_leader", "1 when a leader is known", known);
+    let has_leader = i64::from(raft.leader.is_some());
+    writer.gauge(
+        "nube_raft_has_leader",
+        "1 when a leader is known",
+        has_leader,
+    );
     for (name, help, value) in [
         ("nube_raft_term", "Current term", raft.term),
         (
@@ -153,14 +157,14 @@ fn consensus(writer: &mut MetricsWriter<'_>, raft: &Status) {
     peers(writer, raft);
 }
 
-fn clocks(writer: &mut MetricsWriter<'_>, now: Comparison) {
+fn clocks(writer: &mut MetricsWriter<'_>, comparison: Comparison) {
     writer.gauge(
         "nube_clock_agreeing_voters",
         "Voters whose wall clocks agree, 0 when no majority does",
-        now.agreeing,
+        comparison.agreeing,
     );
     // Omitted while unknown, because zero would look healthy.
-    if let Some(error_ms) = now.own_error_ms {
+    if let Some(error_ms) = comparison.own_error_ms {
         writer.gauge(
             "nube_clock_offset_seconds",
             "This host's wall clock ahead of what a majority of the controllers agrees on",
@@ -214,8 +218,8 @@ const STATES: [InstanceState; 8] = [
 fn contents(writer: &mut MetricsWriter<'_>, state: &State) {
     let mut counts = [0_u64; STATES.len()];
     for instance in state.instances.iter() {
-        if let Some(place) = STATES.iter().position(|known| *known == instance.state) {
-            counts[place] += 1;
+        if let Some(index) = STATES.iter().position(|listed| *listed == instance.state) {
+            counts[index] += 1;
         }
     }
     let words = STATES.iter().map(|state| state.word());
@@ -250,7 +254,7 @@ fn contents(writer: &mut MetricsWriter<'_>, state: &State) {
 /// Work that fails without a client that would notice.
 fn background(writer: &mut MetricsWriter<'_>, state: &State) {
     use operation::Status::{Cancelled, Failed, Running, Succeeded};
-    let word = |state: &dyn std::fmt::Debug| format!("{state:?}").to_lowercase();
+    let label = |state: &dyn std::fmt::Debug| format!("{state:?}").to_lowercase();
     for (name, help, is_move) in [
         (
             "nube_backups",
@@ -269,7 +273,7 @@ fn background(writer: &mut MetricsWriter<'_>, state: &State) {
                 .iter()
                 .filter(|operation| operation.status == status);
             let of_kind = with_status.filter(|operation| operation.as_move().is_some() == is_move);
-            (word(&status), of_kind.count())
+            (label(&status), of_kind.count())
         });
         writer.gauges(name, help, "state", counts);
     }

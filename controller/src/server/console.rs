@@ -51,18 +51,22 @@ pub fn limits(has_console: bool) -> (Limits, Option<Limits>) {
     if !has_console {
         return (api.fit_files(), None);
     }
+    // The console gets a fifth of the total, which is a quarter on top of the API's connections.
     let connections = api.connections + api.connections / 4;
-    let both = Limits { connections, ..api }.fit_files().connections;
+    let total = Limits { connections, ..api }.fit_files().connections;
+    let console_connections = total / 5;
+    let scaled = api.at_most(console_connections);
     let console = Limits {
         proof: PROOF,
-        unproven: api.at_most(both / 5).unproven.min(UNPROVEN_MAX),
-        ..api.at_most(both / 5)
+        unproven: scaled.unproven.min(UNPROVEN_MAX),
+        ..scaled
     };
-    (api.at_most(both - both / 5), Some(console))
+    (api.at_most(total - console_connections), Some(console))
 }
 
-/// An address that cannot be bound is skipped: the cluster needs this controller more than its
-/// console. `None` if none is bound.
+/// Serves the console until the returned handle is dropped. An address that cannot be bound is
+/// skipped, because the cluster needs this controller more than its console. Returns `None` if none
+/// is bound.
 pub async fn start(
     context: &SharedContext,
     addresses: &[String],
@@ -126,6 +130,7 @@ fn services(
     }))
 }
 
+/// Serves each connection in a task of its own. A request goes to the EC2 endpoint or the console.
 async fn serve(
     mut incoming: listener::Incoming,
     services: impl Fn(TlsConnectInfo<Connection>) -> (Services, Arc<dyn Keys>),

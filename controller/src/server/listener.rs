@@ -77,6 +77,8 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 /// TCP keepalive detects dead peers during the handshake, before HTTP/2 pings start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 3;
+/// How much of a plain HTTP request is read before its connection is closed.
+const DRAIN_BYTES_MAX: u64 = 64 << 10;
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
     connection: close\r\n\r\nThis port serves HTTPS. Start the address with https://\n";
 
@@ -92,18 +94,19 @@ impl Limits {
     /// Raises the limit for open files of this process as far as allowed, and lowers these limits
     /// if they still exceed it.
     pub fn fit_files(self) -> Self {
-        let now = getrlimit(Resource::Nofile);
+        let limit = getrlimit(Resource::Nofile);
         let raised = Rlimit {
-            current: now.maximum,
-            maximum: now.maximum,
+            current: limit.maximum,
+            maximum: limit.maximum,
         };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
             tracing::warn!(
                 "the limit of open files stays at {:?}: {error}",
-                now.current
+                limit.current
             );
         }
         if let Some(files) = getrlimit(Resource::Nofile).current {
+            // Under a very low limit, the reserve shrinks to half of the files.
             let room = files.saturating_sub(FILES_RESERVED).max(files / 2);
             return self.at_most(usize::try_from(room).unwrap_or(usize::MAX));
         }
@@ -167,15 +170,13 @@ pub fn split(
 ) -> [Incoming; 2] {
     // The limit on connections bounds it.
     let (apart, selected) = mpsc::unbounded_channel();
+    let is_selected = move |stream: &TlsStream<Guarded>| {
+        let (_, session) = stream.get_ref();
+        session.peer_certificates().is_some_and(&is_apart)
+    };
     let others = incoming.filter_map(move |arrived| {
         std::future::ready(match arrived {
-            Ok(stream)
-                if stream
-                    .get_ref()
-                    .1
-                    .peer_certificates()
-                    .is_some_and(&is_apart) =>
-            {
+            Ok(stream) if is_selected(&stream) => {
                 // Without a reader, the connection is closed.
                 let _ = apart.send(Ok(stream));
                 None
@@ -190,7 +191,8 @@ pub fn split(
 /// Moves a connection to the runtime of the server.
 fn arrive(arrived: io::Result<TlsStream<Guarded>>) -> io::Result<TlsStream<Guarded>> {
     let mut stream = arrived?;
-    stream.get_mut().0.move_here()?;
+    let (guarded, _) = stream.get_mut();
+    guarded.move_here()?;
     Ok(stream)
 }
 
@@ -207,7 +209,7 @@ struct Endpoint {
 }
 
 async fn accept(socket: TcpListener, endpoint: Arc<Endpoint>) {
-    let mut full = false;
+    let mut was_full = false;
     loop {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,
@@ -225,14 +227,14 @@ async fn accept(socket: TcpListener, endpoint: Arc<Endpoint>) {
             }
         };
         let Ok(permit) = Arc::clone(&endpoint.slots).try_acquire_owned() else {
-            if !full {
+            if !was_full {
                 let limit = endpoint.limits.connections;
                 tracing::warn!("all {limit} connections are taken; new ones are refused");
             }
-            full = true;
+            was_full = true;
             continue;
         };
-        full = false;
+        was_full = false;
         if let Err(error) = tune(&tcp) {
             tracing::debug!("a connection broke at once: {error}");
             continue;
@@ -264,11 +266,12 @@ async fn start_tls(mut io: Guarded, tls: &TlsAcceptor) -> io::Result<TlsStream<G
         .alpn_protocols
         .iter()
         .any(|protocol| protocol == HTTP1);
+    // An HTTP request starts with its method in capitals, which no TLS record does.
     if is_for_browsers && io.peek().await?.is_ascii_uppercase() {
         io.write_all(USE_HTTPS).await?;
         io.shutdown().await?;
         // Closing with unread data would reset the connection, and discard the hint.
-        tokio::io::copy(&mut io.take(64 << 10), &mut tokio::io::sink()).await?;
+        tokio::io::copy(&mut io.take(DRAIN_BYTES_MAX), &mut tokio::io::sink()).await?;
         return Err(io::Error::other("the client sent plain HTTP"));
     }
     tls.accept(io).await
@@ -289,11 +292,11 @@ async fn handshake(io: Guarded, endpoint: Arc<Endpoint>) {
         // accepted the certificate.
         Some(leaf) => guarded.connection().ends_with(leaf),
         None => {
-            let place = Arc::clone(&endpoint.outsiders).try_acquire_owned().ok();
+            let permit = Arc::clone(&endpoint.outsiders).try_acquire_owned().ok();
             let share = endpoint
                 .addresses
                 .take(nube_types::net::subscriber(remote.ip()));
-            let Some(outsider) = place.zip(share) else {
+            let Some(outsider) = permit.zip(share) else {
                 return tracing::debug!(%remote, "refused: too many anonymous connections");
             };
             guarded.connection().holds(outsider);

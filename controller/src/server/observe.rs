@@ -60,7 +60,7 @@ where
     }
 
     fn call(&mut self, request: Request<I>) -> Self::Future {
-        let method = methods::of(request.uri().path());
+        let method = methods::for_path(request.uri().path());
         let span = span(method);
         let parent = request.headers().get(trace::TRACEPARENT);
         trace::follow(&span, parent.and_then(|value| value.to_str().ok()));
@@ -81,7 +81,7 @@ where
 
 fn span(method: &'static Method) -> Span {
     // Calls other than mutations get a random request id.
-    let drawn = || format!("{:016x}", rand::random::<u64>());
+    let random_id = || format!("{:016x}", rand::random::<u64>());
     let span = if method.mutation {
         tracing::info_span!(
             "rpc",
@@ -112,7 +112,7 @@ fn span(method: &'static Method) -> Span {
             duration_ms = Empty
         );
         if !span.is_disabled() {
-            span.record("request_id", drawn());
+            span.record("request_id", random_id());
         }
         span
     };

@@ -35,6 +35,7 @@ fn member_of<T>(request: &Request<T>) -> Result<u64, Status> {
 }
 
 impl Service {
+    /// Decodes a handshake, and checks it against the certificate's member and with consensus.
     fn check(&self, member: u64, hello: &[u8]) -> Result<PeerHello, Status> {
         let refuse = |text: String| Status::permission_denied(text);
         let hello = PeerHello::decode(hello).map_err(|error| refuse(error.to_string()))?;
@@ -126,18 +127,18 @@ impl PeerService for Service {
         let first = chunks.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no first chunk"))?;
         self.check(member, &first.hello)?;
-        let wrong =
+        let to_status =
             |error: nube_consensus::ReceiveError| status::fault("receiving a snapshot", &error);
         let mut receiver = self
             .context
             .raft
             .receive_snapshot(member, first.preamble)
-            .map_err(wrong)?;
+            .map_err(to_status)?;
         receiver = write(receiver, first.data).await?;
         while let Some(chunk) = chunks.message().await? {
             receiver = write(receiver, chunk.data).await?;
         }
-        receiver.finish().await.map_err(wrong)?;
+        receiver.finish().await.map_err(to_status)?;
         Ok(Response::new(InstallSnapshotResponse {}))
     }
 
@@ -207,6 +208,7 @@ impl PeerService for Service {
     }
 }
 
+/// Writes a chunk on a blocking thread, and hands the receiver back.
 async fn write(
     mut receiver: nube_consensus::SnapshotReceiver,
     data: bytes::Bytes,

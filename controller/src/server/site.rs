@@ -36,9 +36,12 @@ pub async fn follow(context: SharedContext, tls: Tls, limits: Option<Limits>) {
             }
             presented = certificate;
         }
+
+        // Bind when the port changes, and from time to time while nothing is bound.
         let port = url.as_ref().and_then(Url::port_or_known_default);
+        let should_retry = served.is_none() && tried_at.elapsed() > BIND_AGAIN;
         if let Some(limits) = limits
-            && (port != tried_port || served.is_none() && tried_at.elapsed() > BIND_AGAIN)
+            && (port != tried_port || should_retry)
         {
             tried_port = port;
             tried_at = Instant::now();

@@ -1,4 +1,4 @@
-//! Questions that a host answers with one message.
+//! Requests that a host answers with one message.
 
 use std::time::Duration;
 

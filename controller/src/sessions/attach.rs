@@ -110,8 +110,8 @@ pub struct Ticket {
 }
 
 impl Waiting {
-    fn entries<T>(&self, look: impl FnOnce(&mut BTreeMap<String, Entry>) -> T) -> T {
-        look(&mut self.entries.lock().unwrap_or_else(PoisonError::into_inner))
+    fn entries<T>(&self, action: impl FnOnce(&mut BTreeMap<String, Entry>) -> T) -> T {
+        action(&mut self.entries.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Generates an id for a stream to `node`, counted against the project's limit.

@@ -68,11 +68,15 @@ impl Leases {
         now_ms: u64,
     ) -> Option<Grant> {
         // The caller's term is stale.
-        if self.leading.is_some_and(|(known, _)| known > term) {
+        if self
+            .leading
+            .is_some_and(|(leading_term, _)| leading_term > term)
+        {
             return None;
         }
         self.lead(Some(term), now_ms);
         if let Some(fence) = self.fences.get_mut(&node) {
+            // A view from before a pending or committed fence must not lead to a grant.
             let needed = fence.pending.unwrap_or_default().max(fence.committed);
             if fence_epoch < needed {
                 return None;

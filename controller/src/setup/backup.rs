@@ -23,6 +23,8 @@ use crate::replica::state_machine;
 
 /// Not the number of any storage format, so earlier releases refuse such a backup.
 const WITH_ARCHIVE: u8 = 0x80;
+/// The length of [`WITH_ARCHIVE`] and of the state's length, which precede the state.
+const PREFIX_BYTES: usize = 1 + size_of::<u64>();
 
 /// Creates a backup file from the data of a stopped controller. Use it if the cluster has lost its
 /// quorum.
@@ -81,15 +83,17 @@ pub fn placeholder(file: &nube_state::Blob) -> Bytes {
 
 /// The encoded state, and the archive files after it.
 fn split(mut data: Bytes) -> anyhow::Result<(Bytes, Bytes)> {
-    let Some((&[WITH_ARCHIVE, length @ ..], rest)) = data.split_first_chunk::<9>() else {
+    let Some((&[WITH_ARCHIVE, length @ ..], rest)) = data.split_first_chunk::<PREFIX_BYTES>()
+    else {
         return Ok((data, Bytes::new()));
     };
     let length = usize::try_from(u64::from_le_bytes(length))?;
     anyhow::ensure!(length <= rest.len(), "its state is cut off");
-    let files = data.split_off(9 + length);
-    Ok((data.slice(9..), files))
+    let files = data.split_off(PREFIX_BYTES + length);
+    Ok((data.slice(PREFIX_BYTES..), files))
 }
 
+/// Cuts `rest` into the state's archive files and verifies them. Placeholders are left out.
 fn archive_files(state: &State, mut rest: Bytes) -> anyhow::Result<Vec<([u8; 32], Bytes)>> {
     let mut files = Vec::new();
     for file in state.archives.iter().map(|archive| &archive.file) {
@@ -149,19 +153,19 @@ pub fn save(path: &Path, force: bool, header: &BackupHeader, data: &[u8]) -> any
         _ => Path::new("."),
     };
     // Created with mode 0600.
-    let fresh = tempfile::NamedTempFile::new_in(dir)
+    let temporary = tempfile::NamedTempFile::new_in(dir)
         .with_context(|| format!("making a file in {}", dir.display()))?;
-    let mut writer = Writer::new(BufWriter::new(fresh), header)?;
+    let mut writer = Writer::new(BufWriter::new(temporary), header)?;
     writer.write(data)?;
-    let fresh = writer.finish()?.into_inner().context("writing the file")?;
-    fresh.as_file().sync_all()?;
-    let kept = match force {
-        true => fresh.persist(path),
-        false => fresh.persist_noclobber(path),
+    let temporary = writer.finish()?.into_inner().context("writing the file")?;
+    temporary.as_file().sync_all()?;
+    let persisted = match force {
+        true => temporary.persist(path),
+        false => temporary.persist_noclobber(path),
     };
     // Keep only the cause, so that the temporary file in the error is deleted.
-    let kept = kept.map_err(|error| error.error);
-    kept.with_context(|| format!("naming {}", path.display()))?;
+    let persisted = persisted.map_err(|error| error.error);
+    persisted.with_context(|| format!("naming {}", path.display()))?;
     Ok(File::open(dir)?.sync_all()?)
 }
 
@@ -201,6 +205,7 @@ pub fn offline(args: &OfflineArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Reads the local archive files. An unreadable one becomes a placeholder, and `header` counts it.
 fn read_archive(
     config: &Config,
     state: &State,

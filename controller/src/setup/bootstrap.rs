@@ -140,16 +140,16 @@ pub(crate) const PKI_NEW: &str = "pki.new";
 /// Writes all files of a cluster, with the CA under [`PKI_NEW`].
 pub(crate) fn write(args: &Args, cluster: &Cluster, hosts: &[Host]) -> anyhow::Result<()> {
     fs::create_dir_all(&args.dir)?;
-    let fresh = args.dir.join(PKI_NEW);
-    if fresh.exists() {
-        fs::remove_dir_all(&fresh).with_context(|| format!("removing {}", fresh.display()))?;
+    let staging = args.dir.join(PKI_NEW);
+    if staging.exists() {
+        fs::remove_dir_all(&staging).with_context(|| format!("removing {}", staging.display()))?;
     }
-    fs::create_dir_all(&fresh)?;
-    write_public(&fresh.join("ca.pem"), cluster.issuer.ca_pem())?;
-    write_secret(&fresh.join("ca.key"), &cluster.issuer.ca_key_pem())?;
+    fs::create_dir_all(&staging)?;
+    write_public(&staging.join("ca.pem"), cluster.issuer.ca_pem())?;
+    write_secret(&staging.join("ca.key"), &cluster.issuer.ca_key_pem())?;
     write_leaf(
         &cluster.leaf(Role::Operator, &identity::new_operator_name())?,
-        &fresh,
+        &staging,
         "operator",
     )?;
     for id in 1..=args.controllers {
@@ -199,6 +199,7 @@ fn write_file(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     written.with_context(|| format!("writing {}", path.display()))
 }
 
+/// Returns a controller's port. IDs start at 1, and the first controller has the base port.
 fn port(args: &Args, id: u64) -> u64 {
     u64::from(args.base_port) + id - 1
 }
@@ -227,8 +228,8 @@ fn listen(args: &Args, id: u64) -> anyhow::Result<Vec<String>> {
 
 /// Derived from the base port. `None` if it would exceed 65535.
 fn metrics_port(args: &Args, id: u64) -> Option<u16> {
-    const BESIDE: u64 = 100;
-    u16::try_from(u64::from(args.base_port) + BESIDE + id).ok()
+    const METRICS_PORT_OFFSET: u64 = 100;
+    u16::try_from(u64::from(args.base_port) + METRICS_PORT_OFFSET + id).ok()
 }
 
 fn write_controller(args: &Args, cluster: &Cluster, id: u64) -> anyhow::Result<()> {

@@ -53,6 +53,7 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<()> {
 pub async fn run(config: &Config) -> anyhow::Result<()> {
     let data = &config.data_dir;
     let staging = data.join(STAGING);
+    // The log is moved away only after verification, so an interrupted run just has to finish.
     let is_verified = data.join(ORIGINAL).join(RAFT).exists() && !data.join(RAFT).exists();
     if is_verified && staging.join(RAFT).exists() {
         return install(data, &staging);
@@ -75,7 +76,8 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
     install(data, &staging)
 }
 
-/// An old controller and a migrated one would each stop at the other's entries.
+/// Waits until no other controller runs the previous release. An old controller and a migrated one
+/// would each stop at the other's entries.
 async fn wait_for_peers(config: &Config, state: &State) -> anyhow::Result<()> {
     let tls = Tls::load(config)?;
     for peer in member::present(state).filter(|peer| peer.id != config.id) {
@@ -92,6 +94,7 @@ async fn wait_for_peers(config: &Config, state: &State) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes the converted log to `staging`, and reads it back to verify it.
 fn stage(config: &Config, source: &Source, staging: &Path) -> anyhow::Result<()> {
     remove(staging)?;
     let from = config.data_dir.join(RAFT);
@@ -117,6 +120,7 @@ fn stage(config: &Config, source: &Source, staging: &Path) -> anyhow::Result<()>
     Ok(())
 }
 
+/// Moves the original away and the staged log into place. A repeat skips the finished renames.
 fn install(data: &Path, staging: &Path) -> anyhow::Result<()> {
     let original = data.join(ORIGINAL);
     fs::create_dir_all(&original).with_context(|| format!("creating {}", original.display()))?;

@@ -115,7 +115,7 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
         archive,
     } = backup::load(file)?;
     let nodes = state.hosts().map(|node| node.facts.name.to_string());
-    let shown = serde_json::json!({
+    let summary = serde_json::json!({
         "cluster_id": header.cluster_id,
         "index": header.index,
         "time_ms": header.time_ms,
@@ -127,7 +127,7 @@ pub fn show(file: &Path) -> anyhow::Result<()> {
         "missing_archive_files": state.archives.len() - archive.len(),
         "nodes": nodes.collect::<Vec<_>>(),
     });
-    println!("{shown}");
+    println!("{summary}");
     Ok(())
 }
 
@@ -145,6 +145,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         "{} has a cluster: --replace puts it aside",
         dir.display()
     );
+
+    // Build the new cluster in the staging directory.
     let mut staged = args.cluster.clone();
     staged.dir = dir.join(STAGING);
     if staged.dir.exists() {
@@ -155,11 +157,13 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let hosts = hosts(&args.cluster, &state);
     bootstrap::write(&staged, &cluster, &hosts)?;
     keep_settings(args, &staged, &hosts)?;
-    let state = renamed(state, &cluster)?;
+    let state = with_new_identity(state, &cluster)?;
     for id in 1..=staged.controllers {
         seed(&bootstrap::controller_dir(&staged, id), &state, header.term)?;
     }
     write_archive(&dir.join("images/sha256"), &archive)?;
+
+    // Swap it into place, and report.
     let aside = args.replace.then(|| put_aside(dir)).transpose()?.flatten();
     install(&staged.dir, dir, &hosts, &state)?;
     let restored = Restored {
@@ -178,7 +182,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A file of the cluster that is replaced. An interrupted restore has moved it aside already.
+/// Returns the path of a file of the cluster that `--replace` replaces. After an interrupted
+/// restore, the file is in the newest directory that was put aside.
 fn replaced(args: &Args, name: &str) -> Option<PathBuf> {
     let dir = &args.cluster.dir;
     let aside = (1..).map(|number| aside(dir, number));
@@ -194,16 +199,17 @@ fn aside(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("before-restore-{number}"))
 }
 
+/// Carries the old controllers' and agents' settings over into the staged configuration files.
 fn keep_settings(args: &Args, staged: &bootstrap::Args, hosts: &[Host]) -> anyhow::Result<()> {
     let old_config = |id| replaced(args, &format!("controller-{id}/controller.toml"));
     for id in 1..=staged.controllers {
         // Controllers must agree on settings such as the bucket.
-        let any = || (1..=nube_types::limits::MEMBERS_MAX as u64).find_map(old_config);
+        let any_old_config = || (1..=nube_types::limits::MEMBERS_MAX as u64).find_map(old_config);
         if let Some(old) = args
             .settings
             .clone()
             .or_else(|| old_config(id))
-            .or_else(any)
+            .or_else(any_old_config)
         {
             let new = bootstrap::controller_dir(staged, id).join("controller.toml");
             settings::keep_for_controller(&old, &new)?;
@@ -226,10 +232,10 @@ fn keep_settings(args: &Args, staged: &bootstrap::Args, hosts: &[Host]) -> anyho
 fn write_archive(dir: &Path, files: &[([u8; 32], bytes::Bytes)]) -> anyhow::Result<()> {
     let write = |sha256, bytes| {
         fs::create_dir_all(dir)?;
-        let mut fresh = tempfile::NamedTempFile::new_in(dir)?;
-        std::io::Write::write_all(&mut fresh, bytes)?;
-        fresh.as_file().sync_all()?;
-        fresh.persist(dir.join(hex::encode(sha256)))?;
+        let mut temporary = tempfile::NamedTempFile::new_in(dir)?;
+        std::io::Write::write_all(&mut temporary, bytes)?;
+        temporary.as_file().sync_all()?;
+        temporary.persist(dir.join(hex::encode(sha256)))?;
         fs::File::open(dir)?.sync_all()
     };
     for (sha256, bytes) in files {
@@ -241,9 +247,10 @@ fn write_archive(dir: &Path, files: &[([u8; 32], bytes::Bytes)]) -> anyhow::Resu
 /// Reads the secret and checks it against the backup. With another cluster's secret, the guests'
 /// SSH host keys would not match.
 fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
-    let opened = Secret::load(path)?;
+    let cluster_secret = Secret::load(path)?;
     let foreign = state.instances.iter().find(|instance| {
-        secret::public_text(&opened.ssh_host_key(instance.id)) != instance.ssh_host_public_key
+        secret::public_text(&cluster_secret.ssh_host_key(instance.id))
+            != instance.ssh_host_public_key
     });
     if let Some(instance) = foreign {
         anyhow::bail!(
@@ -252,7 +259,7 @@ fn read_secret(path: &Path, state: &State) -> anyhow::Result<String> {
             instance.id
         );
     }
-    Ok(opened.text())
+    Ok(cluster_secret.text())
 }
 
 /// The hosts in the backup, and new ones up to `--nodes`.
@@ -274,8 +281,8 @@ fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
     let mut hosts = Vec::new();
     for number in 1..=args.nodes {
         let fresh = Host::fresh(args, number);
-        let at = old.iter().position(|host| host.name == fresh.name);
-        hosts.push(at.map_or(fresh, |at| old.remove(at)));
+        let index = old.iter().position(|host| host.name == fresh.name);
+        hosts.push(index.map_or(fresh, |index| old.remove(index)));
     }
     hosts.append(&mut old);
     hosts
@@ -283,7 +290,7 @@ fn hosts(args: &bootstrap::Args, state: &State) -> Vec<Host> {
 
 /// Gives the state the new cluster's identity. Anything else that names the old members must be
 /// reset here, and be excluded from the state hash.
-fn renamed(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
+fn with_new_identity(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
     let record = state.cluster.as_mut();
     let record = record.context("the backup is of a cluster before its first entry")?;
     hex::decode_to_slice(&cluster.id, &mut record.id)?;
@@ -295,6 +302,7 @@ fn renamed(mut state: State, cluster: &Cluster) -> anyhow::Result<State> {
     Ok(state)
 }
 
+/// Creates a controller's Raft log, with the restored state as its first snapshot.
 fn seed(dir: &Path, state: &State, term: u64) -> anyhow::Result<()> {
     let config = Config::load(&dir.join("controller.toml"))?;
     let id = config.cluster_id_bytes()?;

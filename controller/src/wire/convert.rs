@@ -112,9 +112,9 @@ pub fn price_of(state: &State, project: ProjectId, instance_type: &str, disk: Mi
 
 /// What more of a resource adds to the project's month.
 pub fn added_monthly(state: &State, project: ProjectId, resource: &str, size: u64) -> Nanos {
-    let same =
+    let runs =
         state::ledger::totals::open_runs(state, project).filter(|run| run.resource == resource);
-    let held = same.map(|run| run.size).fold(0, u64::saturating_add);
+    let held = runs.map(|run| run.size).fold(0, u64::saturating_add);
     quote(state, project).monthly(resource, size, Some(held))
 }
 
@@ -126,13 +126,13 @@ fn monthly_price(state: &State, project: ProjectId, resource: &str, size: Mib) -
 pub fn snapshot(state: &State, snapshot: &state::Snapshot) -> v1::Snapshot {
     let image = state.images.get(&snapshot.image());
     let instance = state.instances.get(&snapshot.instance);
-    let living = instance.filter(|instance| instance.desired != DesiredState::Deleted);
+    let undeleted = instance.filter(|instance| instance.desired != DesiredState::Deleted);
     v1::Snapshot {
         id: snapshot.id.to_string(),
         project_id: snapshot.project.to_string(),
         name: snapshot.name.to_string(),
         instance_id: snapshot.instance.to_string(),
-        instance_name: living.map_or_else(String::new, |instance| instance.name.to_string()),
+        instance_name: undeleted.map_or_else(String::new, |instance| instance.name.to_string()),
         image_id: snapshot.image().to_string(),
         disk: image.map(|image| blob(image.spec.layer.as_ref().unwrap_or(&image.spec.disk))),
         virtual_size_bytes: image.map_or(0, |image| image.spec.virtual_size_bytes),
@@ -334,8 +334,8 @@ pub fn access_key(state: &State, key: &state::AccessKey) -> v1::AccessKey {
 /// Converts an event. Tenants do not see which host or controller acted, or an operator's address.
 pub fn event(event: &state::Event, sees_hosts: bool) -> v1::Event {
     let kind = event.actor.split('/').next().unwrap_or_default();
-    let own = sees_hosts || matches!(kind, "user" | "service");
-    let (actor, source) = if own {
+    let shows_actor = sees_hosts || matches!(kind, "user" | "service");
+    let (actor, source) = if shows_actor {
         (
             event.actor.clone(),
             event.source.clone().unwrap_or_default(),

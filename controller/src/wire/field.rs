@@ -40,8 +40,8 @@ pub fn host_name(field: &str, text: &str) -> Result<Name, Status> {
 
 /// A text of printable ASCII up to a length, possibly empty.
 pub fn printable(field: &str, text: &str, bytes_max: usize) -> Result<String, Status> {
-    let printable = |b: u8| (0x20..0x7f).contains(&b);
-    if text.len() > bytes_max || !text.bytes().all(printable) {
+    let is_printable = |b: u8| (0x20..0x7f).contains(&b);
+    if text.len() > bytes_max || !text.bytes().all(is_printable) {
         let rule = format!("at most {bytes_max} printable ASCII characters");
         return Err(invalid(field, rule));
     }
@@ -50,9 +50,10 @@ pub fn printable(field: &str, text: &str, bytes_max: usize) -> Result<String, St
 
 /// A volume's mount point. Keeps an oversized one out of the log; `apply` checks its form.
 pub fn path(field: &str, text: &str) -> Result<String, Status> {
+    const PATH_BYTES_MAX: usize = 255;
     let is_file = |file: &&str| format!("{text}/").starts_with(&format!("{file}/"));
-    let rule = if text.len() > 255 {
-        format!("{} bytes are more than 255", text.len())
+    let rule = if text.len() > PATH_BYTES_MAX {
+        format!("{} bytes are more than {PATH_BYTES_MAX}", text.len())
     } else if let Some(file) = ["/etc/hostname", "/etc/hosts", "/etc/resolv.conf"]
         .into_iter()
         .find(is_file)
@@ -116,10 +117,10 @@ pub fn prefix<P: FromStr<Err = InvalidPrefix>>(field: &str, text: &str) -> Resul
 
 pub fn ipv4(field: &str, text: &str) -> Result<Ipv4Addr, Status> {
     text.parse().map_err(|_| {
-        let shown: String = text.chars().take(60).collect();
+        let quoted: String = text.chars().take(60).collect();
         let rule = format!(
             "`{}` is not an IPv4 address as 10.0.0.5",
-            shown.escape_debug()
+            quoted.escape_debug()
         );
         invalid(field, rule)
     })

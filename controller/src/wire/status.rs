@@ -41,11 +41,11 @@ pub fn invalid(field: &str, rule: impl Into<String>) -> Status {
 
 /// A resource that does not exist or belongs to another project. Both look the same.
 pub fn not_found(kind: impl std::fmt::Display, reference: &str) -> Status {
-    let shown: String = reference.chars().take(80).collect();
-    let shown = shown.escape_debug();
-    let text = format!("{kind} `{shown}` not found");
+    let quoted: String = reference.chars().take(80).collect();
+    let quoted = quoted.escape_debug();
+    let text = format!("{kind} `{quoted}` not found");
     let mut details = ErrorDetails::new();
-    details.set_resource_info(kind.to_string(), shown.to_string(), "", "not found");
+    details.set_resource_info(kind.to_string(), quoted.to_string(), "", "not found");
     with_reason(Code::NotFound, "NOT_FOUND", text, details)
 }
 
@@ -85,7 +85,8 @@ pub fn too_fast(wait: Duration) -> Status {
     with_reason(Code::ResourceExhausted, "TOO_FAST", text, details)
 }
 
-/// It carries no retry delay, so that clients do not wait and guess again by themselves.
+/// The caller has made too many login attempts. The status carries no retry delay, so that clients
+/// do not wait and guess again by themselves.
 pub fn too_many_attempts(wait: Duration) -> Status {
     let text = format!("too many attempts; try again in {} s", wait.as_secs() + 1);
     plain(Code::ResourceExhausted, "TOO_MANY_ATTEMPTS", text)
@@ -167,8 +168,8 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
             asked,
         } => {
             let mut details = ErrorDetails::new();
-            let collect = format!("limit {limit}, used {used}, asked {asked}");
-            details.add_quota_failure_violation(resource.clone(), collect);
+            let description = format!("limit {limit}, used {used}, asked {asked}");
+            details.add_quota_failure_violation(resource.clone(), description);
             with_reason(Code::ResourceExhausted, "QUOTA_EXCEEDED", text, details)
         }
         Refusal::RevisionChanged { .. } => plain(Code::Aborted, "REVISION_CHANGED"),

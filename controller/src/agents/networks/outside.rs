@@ -44,6 +44,7 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
                 None => Some(Way::OnLink(true)),
             },
         });
+    // Close the addresses of hosts and controllers, in each family that guests can reach.
     let mut closed = BTreeSet::<IpAddr>::new();
     if has_ipv6 || lan.is_some() {
         let hosts = uplink
@@ -83,6 +84,7 @@ pub(super) fn settings(state: &State, id: NetworkId) -> Option<Outside> {
     (outside != Outside::default()).then_some(outside)
 }
 
+/// Returns the forwarding for an exposed port, if its target's subnet has internet access.
 fn port(state: &State, exposed: &ExposedPort) -> Option<ForwardedPort> {
     let range = port_range::on(state, exposed.address)?;
     let target = exposed_port::place(state, exposed.target)?;
@@ -98,6 +100,7 @@ fn port(state: &State, exposed: &ExposedPort) -> Option<ForwardedPort> {
     subnet::has_internet(state, exposed.network, target.address).then_some(port)
 }
 
+/// Returns a route for each subnet whose traffic leaves through a NAT gateway.
 fn nat_routes(state: &State, network: &Network) -> Vec<NatRoute> {
     if nube_state::nat_gateway::owned_by(state, (Kind::Network, network.id.0))
         .next()

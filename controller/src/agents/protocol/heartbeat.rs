@@ -9,6 +9,8 @@ use crate::agents::streams::{DesiredStream, NetworkStream};
 use crate::sessions::lease::{Grant, Leases};
 
 impl AgentSession {
+    /// Starts a confirmation for a heartbeat, or queues it behind the one in flight. A follower's
+    /// heartbeats, and a queued one that a newer one replaces, are acknowledged without a lease.
     pub(super) fn heartbeat(
         &mut self,
         controller_view: ControllerView<'_>,
@@ -25,6 +27,7 @@ impl AgentSession {
         }
     }
 
+    /// Acknowledges the heartbeat whose confirmation has ended, with a lease if one may be granted.
     pub(super) fn confirmed(
         &mut self,
         controller_view: ControllerView<'_>,

@@ -28,7 +28,8 @@ impl ClientCertVerifier for LateAgents {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // The identity is unverified here. It only selects the time used for verification.
+        // Verify an agent's certificate as of the nearest time at which it is valid, if that is
+        // within the grace period. The identity is unverified here, and only selects that time.
         let agent = identity::from_certificate(leaf, &self.cluster_id);
         let agent = agent.filter(|claimed| claimed.role == Role::Agent);
         let now_s = now.as_secs();

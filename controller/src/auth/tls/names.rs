@@ -67,6 +67,7 @@ impl fmt::Debug for Certificates {
     }
 }
 
+/// Parses a PEM chain and its key, and checks that they belong together.
 pub fn certified(chain: &str, key: &str) -> anyhow::Result<Arc<CertifiedKey>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
@@ -97,7 +98,8 @@ fn read(files: &ApiCertificate) -> anyhow::Result<Arc<CertifiedKey>> {
     certified(&text(&files.chain)?, &text(&files.key)?)
 }
 
-/// Clients send no name when they dial an IP address.
+/// Whether the certificate is valid for the dialed name, or `None` if that cannot be checked.
+/// Clients send no name when they dial an IP address, so then any IP address in it counts.
 fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
     let leaf = key.cert.first()?;
     if let Some(name) = name {
@@ -114,12 +116,14 @@ fn covers(key: &CertifiedKey, name: Option<&str>) -> Option<bool> {
     )
 }
 
+/// Returns every name and address under which clients may reach this controller.
 fn names(config: &Config) -> Vec<String> {
-    let own = config
+    let this_member = config
         .members
         .iter()
         .filter(|member| member.id == config.id);
-    let addresses = own.flat_map(|member| member.agent_address.iter().chain([&member.address]));
+    let addresses =
+        this_member.flat_map(|member| member.agent_address.iter().chain([&member.address]));
     let hosts = addresses
         .chain(&config.listen)
         .chain(&config.console_listen)
@@ -134,11 +138,11 @@ fn names(config: &Config) -> Vec<String> {
         "::1",
         host_name.trim(),
     ];
-    let is_name =
+    let is_dialable =
         |host: &&str| !["0.0.0.0", "::"].contains(host) && ServerName::try_from(*host).is_ok();
     let mut names: Vec<_> = hosts
         .chain(usual)
-        .filter(is_name)
+        .filter(is_dialable)
         .map(str::to_owned)
         .collect();
     names.extend_from_slice(&config.api_names);
@@ -169,14 +173,16 @@ impl Certificates {
         })
     }
 
+    /// Returns the operator's certificate, which is read again if one of its files has changed.
     fn supplied(&self) -> Option<Arc<CertifiedKey>> {
         let mut supplied = self
             .supplied
             .as_ref()?
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let now = modified(&supplied.files);
-        if std::mem::replace(&mut supplied.modified, now) != now {
+        let modified_now = modified(&supplied.files);
+        if supplied.modified != modified_now {
+            supplied.modified = modified_now;
             match read(&supplied.files) {
                 Ok(key) => supplied.key = key,
                 Err(error) => tracing::warn!("api_certificate: keeping the earlier one: {error:#}"),
@@ -185,6 +191,7 @@ impl Certificates {
         Some(Arc::clone(&supplied.key))
     }
 
+    /// Returns the certificate from the cluster's CA, and issues a new one when it is due.
     fn issued(&self) -> anyhow::Result<Arc<CertifiedKey>> {
         let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
         let now_s = crate::time::wall().seconds();

@@ -84,7 +84,7 @@ impl HttpConnector for Client {
 }
 
 /// Retries are limited by time, and in practice not by their number.
-fn patient() -> RetryConfig {
+fn upload_retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             max_backoff: PAUSE_MAX,
@@ -116,7 +116,7 @@ impl Bucket {
             .with_disable_bulk_delete(true);
         let with_timeout =
             |read_timeout| store.clone().with_http_connector(Client { read_timeout });
-        let uploads = with_timeout(PART_MAX).with_retry(patient()).build();
+        let uploads = with_timeout(PART_MAX).with_retry(upload_retries()).build();
         let store = with_timeout(SILENCE).build().context("image_bucket")?;
         Ok((store, uploads.context("image_bucket")?))
     }

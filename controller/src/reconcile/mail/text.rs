@@ -107,7 +107,7 @@ impl Writer<'_> {
         format!("{} {}", amount(nanos.0), self.state.prices.currency)
     }
 
-    /// A deleted project has the admins that it had last.
+    /// Returns the addresses of the project's admins. For a deleted project they are its last ones.
     fn admins(&self) -> Vec<String> {
         let account = self
             .project
@@ -223,6 +223,7 @@ impl Writer<'_> {
         )
     }
 
+    /// Writes that a budget's threshold is reached or, for any other notice, that credit is out.
     fn limit(&self, notice: &Notice) -> Letter {
         let name = &self.name;
         let Notice::Threshold {
@@ -241,7 +242,7 @@ impl Writer<'_> {
                 "/bill/payment",
             );
         };
-        let (end, effect) = match threshold.action {
+        let (subject_suffix, effect) = match threshold.action {
             Action::Warn => ("", "This is a warning, and nothing was changed."),
             Action::Refuse => (
                 "",
@@ -253,7 +254,7 @@ impl Writer<'_> {
         let monthly = self.money(*monthly);
         self.notice(
             format!(
-                "{name} has reached {}% of its budget{end}",
+                "{name} has reached {}% of its budget{subject_suffix}",
                 threshold.percent
             ),
             format!("In {month}, {name} has spent {spent} of its budget of {monthly}. {effect}"),
@@ -280,7 +281,8 @@ impl Writer<'_> {
         )
     }
 
-    /// Writes to the billing address, or else to the admins.
+    /// Writes an invoice or its reminder to the billing address, or else to the admins. Returns
+    /// `None` for a reminder if nothing is left to pay.
     async fn invoice(
         &self,
         number: InvoiceNumber,
@@ -293,8 +295,8 @@ impl Writer<'_> {
             .ok_or("it is archived; download it and send it yourself")?;
         let invoice = convert::invoice::issued(self.state, stored);
         let title = document::title(&invoice);
-        let day = &invoice.due_day;
-        let open = format!(
+        let due_day = &invoice.due_day;
+        let open_amount = format!(
             "{} {}",
             document::rounded(&invoice, invoice.open_nanos()),
             invoice.currency
@@ -309,9 +311,11 @@ impl Writer<'_> {
                 format!("It credits invoice {}.", invoice.corrects)
             }
             (false, 0) => "There is nothing to pay.".to_owned(),
-            (false, _) => format!("Please pay {open} by {day}.\n"),
+            (false, _) => format!("Please pay {open_amount} by {due_day}.\n"),
             (true, _) => {
-                format!("{open} was due on {day}. If you have paid since, ignore this message.\n")
+                format!(
+                    "{open_amount} was due on {due_day}. If you have paid since, ignore this message.\n"
+                )
             }
         };
         let details = [

@@ -74,6 +74,7 @@ impl Sample {
         }
     }
 
+    /// Returns the monotonic time at which the sample expires, if samples live for `life_ms`.
     fn ends_ms(&self, life_ms: u64) -> u64 {
         self.taken_ms.saturating_add(life_ms)
     }
@@ -101,6 +102,7 @@ pub enum Steered {
     Stepped(i64),
 }
 
+/// A slew in progress. It closes `gap_ms`, and stops at the monotonic time `until_ms`.
 #[derive(Debug, Clone, Copy)]
 struct Pull {
     gap_ms: i64,
@@ -145,6 +147,7 @@ impl ClusterClock {
         let free = self.anchor.1.saturating_add(elapsed_ms);
         let pulled = self.pull.map_or(0, |pull| {
             let pulling_ms = elapsed_ms.min(pull.until_ms.saturating_sub(self.anchor.0));
+            // The slew is limited to `PULL_MS_PER_SECOND`, pro rata for part of a second.
             let most = signed(pulling_ms / 1_000 * PULL_MS_PER_SECOND)
                 + signed(pulling_ms % 1_000 * PULL_MS_PER_SECOND / 1_000);
             pull.gap_ms.clamp(-most, most)
@@ -176,7 +179,8 @@ impl ClusterClock {
         }
     }
 
-    /// Records the timestamp of an applied entry.
+    /// Records the timestamp of an applied entry. The clock jumps forward to it if it is later than
+    /// the estimate. Only a follower also jumps back, if its estimate has run far ahead.
     pub fn observe(&mut self, mono_ms: u64, replicated: TimestampMs) {
         let guess = self.now(mono_ms).0;
         let far_ahead = guess.saturating_sub(replicated.0) > FOLLOWER_AHEAD_MS_MAX;
@@ -197,6 +201,7 @@ impl ClusterClock {
         let Some(pull) = self.pull else {
             return Steered::Free;
         };
+        // Only the leader may step, and only the first time that it leads with an agreement.
         if !leading {
             return Steered::Pulled(pull.gap_ms);
         }
@@ -210,6 +215,7 @@ impl ClusterClock {
         Steered::Pulled(pull.gap_ms)
     }
 
+    /// Recomputes the slew from the gap between the anchor and the majority's time.
     fn aim(&mut self) {
         let (mono_ms, time_ms) = self.anchor;
         self.pull = self.guide.map(|agreement| {
@@ -259,10 +265,9 @@ fn agreement(
         let agreeing = groups.filter(|group| spread(group) <= AGREE_MS);
         agreeing.min_by_key(spread)
     })?;
-    let (low, high) = (
-        group[(group.len() - 1) / 2].offset_ms,
-        group[group.len() / 2].offset_ms,
-    );
+    // The median lies between the two middle samples, which are the same in a group of odd size.
+    let low = group[(group.len() - 1) / 2].offset_ms;
+    let high = group[group.len() / 2].offset_ms;
     Some(Agreement {
         offset_ms: low.saturating_add(high.saturating_sub(low) / 2),
         members: group.len(),

@@ -37,8 +37,8 @@ impl Directory {
             .introduced
             .get(&id)
             .is_some_and(|stored| stored == address);
-        let room = self.introduced.len() < INTRODUCED_MAX || self.introduced.contains_key(&id);
-        if is_unchanged || !room || member::check_address(address).is_err() {
+        let has_room = self.introduced.len() < INTRODUCED_MAX || self.introduced.contains_key(&id);
+        if is_unchanged || !has_room || member::check_address(address).is_err() {
             return false;
         }
         self.introduced.insert(id, address.to_owned());

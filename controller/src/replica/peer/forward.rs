@@ -29,6 +29,7 @@ struct Link {
     waiting: Arc<Mutex<Option<Waiting>>>,
 }
 
+/// The callers that wait for a response, by the ticket that pairs it with their request.
 #[derive(Default)]
 struct Waiting {
     last_ticket: u64,
@@ -40,13 +41,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Forwarder {
-    /// Answers as the call `Propose` does.
+    /// Forwards a proposal, and returns what the unary call `Propose` would. Opens a new stream if
+    /// the leader has changed or the last stream has ended.
     pub async fn propose(
         &self,
         (leader, channel): (u64, Channel),
         proposal: ProposeRequest,
     ) -> Result<ProposeResponse, Status> {
-        let call = |requests| {
+        let open_stream = |requests| {
             let opened = async move { PeerServiceClient::new(channel).forward(requests).await };
             opened
                 .map_ok(Response::into_inner)
@@ -56,7 +58,7 @@ impl Forwarder {
         let link = {
             let mut current = lock(&self.current);
             current.take_if(|(member, link)| *member != leader || lock(&link.waiting).is_none());
-            let (_, link) = current.get_or_insert_with(|| (leader, Link::open(call)));
+            let (_, link) = current.get_or_insert_with(|| (leader, Link::open(open_stream)));
             link.clone()
         };
         link.propose(proposal).await
@@ -64,6 +66,8 @@ impl Forwarder {
 }
 
 impl Link {
+    /// Opens the stream, and spawns a task that hands each response to its caller. When the stream
+    /// ends, the task drops the remaining callers, whose proposals then fail.
     fn open<S>(call: impl FnOnce(ReceiverStream<ForwardRequest>) -> S) -> Self
     where
         S: Stream<Item = Result<ForwardResponse, Status>> + Unpin + Send + 'static,
@@ -73,11 +77,11 @@ impl Link {
         let shared = Arc::new(Mutex::new(Some(Waiting::default())));
         let waiting = Arc::clone(&shared);
         tokio::spawn(async move {
-            let ended = |status: &Status| tracing::debug!("forwarding to the leader: {status}");
+            let log_end = |status: &Status| tracing::debug!("forwarding to the leader: {status}");
             while let Some(Ok(response)) = responses
                 .next()
                 .await
-                .map(|result| result.inspect_err(ended))
+                .map(|result| result.inspect_err(log_end))
             {
                 let take = |waiting: &mut Waiting| waiting.callers.remove(&response.ticket);
                 let caller = lock(&shared).as_mut().and_then(take);
@@ -93,8 +97,8 @@ impl Link {
 
     async fn propose(self, proposal: ProposeRequest) -> Result<ProposeResponse, Status> {
         let broken = || Status::unavailable("the stream to the leader has ended");
-        let (caller, answer) = oneshot::channel();
-        let room = self.requests.reserve().await.map_err(|_| broken())?;
+        let (caller, response) = oneshot::channel();
+        let permit = self.requests.reserve().await.map_err(|_| broken())?;
         {
             let mut waiting = lock(&self.waiting);
             let waiting = waiting.as_mut().ok_or_else(broken)?;
@@ -102,11 +106,11 @@ impl Link {
             let ticket = waiting.last_ticket;
             let proposal = Some(proposal);
             waiting.callers.insert(ticket, caller);
-            room.send(ForwardRequest { ticket, proposal });
+            permit.send(ForwardRequest { ticket, proposal });
         }
-        let answer = answer.await.map_err(|_| broken())?;
-        let refused = || Status::new(answer.code.into(), "the leader did not commit it");
-        answer.committed.ok_or_else(refused)
+        let response = response.await.map_err(|_| broken())?;
+        let refused = || Status::new(response.code.into(), "the leader did not commit it");
+        response.committed.ok_or_else(refused)
     }
 }
 

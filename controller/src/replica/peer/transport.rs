@@ -27,6 +27,10 @@ const QUEUE: usize = 1_024;
 const RECONNECT: Duration = Duration::from_millis(100);
 /// Total size of the messages in one frame, far below the decoding limit.
 const FRAME_BYTES_MAX: usize = 2 << 20;
+/// Frames buffered between a peer's task and its gRPC stream.
+const FRAMES_BUFFERED: usize = 4;
+/// Snapshot chunks that are read ahead of the gRPC stream.
+const CHUNKS_BUFFERED: usize = 2;
 
 struct Peer {
     address: String,
@@ -83,44 +87,46 @@ impl Peers {
     pub fn attach(self: &Arc<Self>, handle: Handle<Outcome>, views: Views) {
         // Called once, at startup.
         let _ = self.shared.handle.set(handle.clone());
-        self.look(&handle, &views);
+        self.refresh(&handle, &views);
         tokio::spawn(Arc::clone(self).follow(handle, views));
     }
 
+    /// Refreshes the peers whenever the membership changes or a handshake brings a new address.
     async fn follow(self: Arc<Self>, handle: Handle<Outcome>, views: Views) {
         let mut raft = handle.watch_status();
-        let mut seen = None;
+        let mut last_membership = None;
         loop {
             let (members, let_go) = {
                 let status = raft.borrow_and_update();
                 let members: Vec<u64> = status.members.iter().map(|m| m.id).collect();
                 (members, status.let_go)
             };
-            let now = Some((views.now().members.digest(), members, let_go));
-            if now != seen {
-                seen = now;
-                self.look(&handle, &views);
+            let membership = Some((views.now().members.digest(), members, let_go));
+            if membership != last_membership {
+                last_membership = membership;
+                self.refresh(&handle, &views);
             }
             // The status changes within a tick of each view, and far less often under load.
             tokio::select! {
                 changed = raft.changed() => if changed.is_err() { return },
-                () = self.introduced.notified() => self.look(&handle, &views),
+                () = self.introduced.notified() => self.refresh(&handle, &views),
             }
         }
     }
 
-    fn look(&self, handle: &Handle<Outcome>, views: &Views) {
+    /// Updates the set of peers, and signals the removal of this controller.
+    fn refresh(&self, handle: &Handle<Outcome>, views: &Views) {
         let state = views.now();
         let raft = handle.status();
         let wanted = self.directory(|directory| directory.peers(&state, &raft));
-        self.talk_to(&wanted);
+        self.connect_to(&wanted);
         if directory::may_end(&state, &raft) {
             self.shared.removed.send_replace(true);
         }
     }
 
-    fn directory<T>(&self, look: impl FnOnce(&mut Directory) -> T) -> T {
-        look(
+    fn directory<T>(&self, action: impl FnOnce(&mut Directory) -> T) -> T {
+        action(
             &mut self
                 .directory
                 .lock()
@@ -135,7 +141,8 @@ impl Peers {
         }
     }
 
-    fn talk_to(&self, wanted: &BTreeMap<u64, String>) {
+    /// Drops the peers that are no longer wanted or have moved, and starts a task for each new one.
+    fn connect_to(&self, wanted: &BTreeMap<u64, String>) {
         let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
         // A dropped queue ends its task.
         peers.retain(|id, peer| wanted.get(id) == Some(&peer.address));
@@ -225,6 +232,7 @@ impl Transport for Peers {
     }
 }
 
+/// Sends a peer's queued messages, and reconnects after each failure until the queue is dropped.
 async fn run(
     peer: u64,
     channel: Channel,
@@ -247,6 +255,8 @@ async fn run(
     }
 }
 
+/// Sends frames on one stream until it fails, or until the queue is dropped. Only the first frame
+/// carries the handshake and this controller's `address`.
 async fn stream(
     peer: u64,
     channel: &Channel,
@@ -255,7 +265,7 @@ async fn stream(
     handle: &Handle<Outcome>,
     mut address: String,
 ) -> Result<(), tonic::Status> {
-    let (sender, receiver) = mpsc::channel(4);
+    let (sender, receiver) = mpsc::channel(FRAMES_BUFFERED);
     let mut client = PeerServiceClient::new(channel.clone());
     let mut call =
         tokio::spawn(async move { client.messages(ReceiverStream::new(receiver)).await });
@@ -264,7 +274,7 @@ async fn stream(
     loop {
         if waiting.is_empty() {
             tokio::select! {
-                answer = &mut call => return Err(why(answer)),
+                answer = &mut call => return Err(closing_error(answer)),
                 batch = queue.recv() => match batch {
                     Some(batch) => waiting.extend(batch),
                     None => return Ok(()),
@@ -278,7 +288,7 @@ async fn stream(
             address: std::mem::take(&mut address),
         };
         tokio::select! {
-            answer = &mut call => return Err(why(answer)),
+            answer = &mut call => return Err(closing_error(answer)),
             sent = sender.send(frame) => if sent.is_err() {
                 return Err(tonic::Status::unavailable("the stream is closed"));
             },
@@ -287,7 +297,9 @@ async fn stream(
 }
 
 /// The error for a stream that the peer closed. Only this side should close it.
-fn why<T>(answer: Result<Result<T, tonic::Status>, tokio::task::JoinError>) -> tonic::Status {
+fn closing_error<T>(
+    answer: Result<Result<T, tonic::Status>, tokio::task::JoinError>,
+) -> tonic::Status {
     match answer {
         Ok(Err(status)) => status,
         Ok(Ok(_)) | Err(_) => tonic::Status::unavailable("the peer ended it"),
@@ -306,24 +318,26 @@ fn frame(waiting: &mut VecDeque<Bytes>, queue: &mut mpsc::Receiver<Vec<Bytes>>) 
                 Err(_) => return messages,
             }
         }
-        let Some(next) = waiting.front().map(Bytes::len) else {
+        let Some(next_bytes) = waiting.front().map(Bytes::len) else {
             continue;
         };
-        if !messages.is_empty() && bytes + next > FRAME_BYTES_MAX {
+        if !messages.is_empty() && bytes + next_bytes > FRAME_BYTES_MAX {
             return messages;
         }
-        bytes += next;
+        bytes += next_bytes;
         messages.extend(waiting.pop_front());
     }
 }
 
+/// Streams a snapshot, which a blocking task reads from disk. The first chunk has only the
+/// handshake and the preamble, and the others have only data.
 async fn send_snapshot(
     to: u64,
     channel: Channel,
     handle: &Handle<Outcome>,
     mut snapshot: OutgoingSnapshot,
 ) -> anyhow::Result<()> {
-    let (sender, receiver) = mpsc::channel(2);
+    let (sender, receiver) = mpsc::channel(CHUNKS_BUFFERED);
     let hello = handle.hello(to).encode();
     let preamble = snapshot.preamble();
     let reading = tokio::task::spawn_blocking(move || {

@@ -52,7 +52,7 @@ impl Versions {
         let ask = |id| async move {
             match id == raft.status().id {
                 true => Some((id, own())),
-                false => Some((id, ask_over(peers.channel(id)?).await?)),
+                false => Some((id, request_version(peers.channel(id)?).await?)),
             }
         };
         loop {
@@ -64,6 +64,7 @@ impl Versions {
     }
 }
 
+/// Returns the IDs in the members table or in the Raft configuration, each once.
 fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item = u64> {
     let in_table = member::present(state).map(|member| member.id);
     let ids = in_table.chain(raft.members.iter().map(|member| member.id));
@@ -72,11 +73,12 @@ fn members(state: &State, raft: &nube_consensus::Status) -> impl Iterator<Item =
 
 /// Whether a controller answers, and runs one of the releases without `GetVersion`.
 pub async fn is_first_release(channel: Channel) -> bool {
-    let answer = ask_over(channel).await;
+    let answer = request_version(channel).await;
     answer.is_some_and(|answer| answer.version == FIRST_RELEASES)
 }
 
-async fn ask_over(channel: Channel) -> Option<GetVersionResponse> {
+/// Returns a peer's version, or `None` if it does not answer within `INTERVAL`.
+async fn request_version(channel: Channel) -> Option<GetVersionResponse> {
     let mut client = PeerServiceClient::new(channel);
     let answer = tokio::time::timeout(INTERVAL, client.get_version(GetVersionRequest {})).await;
     match answer.ok()? {

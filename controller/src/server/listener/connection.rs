@@ -126,7 +126,8 @@ impl UnprovenConnections {
         }
     }
 
-    /// Evicts the oldest connection when full. Legitimate callers leave within milliseconds.
+    /// Registers a connection, and returns its ticket and the token that closes it. Evicts the
+    /// oldest connection when full. Legitimate callers leave within milliseconds.
     fn enter(&self) -> (u64, CancellationToken) {
         let closed = CancellationToken::new();
         let (ticket, oldest) = {
@@ -161,7 +162,7 @@ pub(super) struct Slot {
     pub permit: OwnedSemaphorePermit,
 }
 
-type Fate = Pin<Box<dyn Future<Output = &'static str> + Send>>;
+type CloseReason = Pin<Box<dyn Future<Output = &'static str> + Send>>;
 
 /// A TCP stream that fails once its connection must close.
 pub struct Guarded {
@@ -169,7 +170,7 @@ pub struct Guarded {
     tcp: Option<TcpStream>,
     connection: Connection,
     /// `None` once the connection is closed.
-    fate: Option<Fate>,
+    close_reason: Option<CloseReason>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -191,7 +192,7 @@ impl Guarded {
         }));
         Self {
             tcp: Some(tcp),
-            fate: Some(Box::pin(fate(connection.clone(), slot.proof))),
+            close_reason: Some(Box::pin(close_reason(connection.clone(), slot.proof))),
             connection,
             _permit: slot.permit,
         }
@@ -219,9 +220,9 @@ impl Guarded {
 
     /// Returns the stream, or an error once the connection must close.
     fn open(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
-        let ended = match &mut self.fate {
+        let reason = match &mut self.close_reason {
             None => "closed",
-            Some(fate) => match fate.as_mut().poll(context) {
+            Some(close_reason) => match close_reason.as_mut().poll(context) {
                 Poll::Pending => {
                     let tcp = self.tcp.as_mut();
                     return tcp
@@ -230,34 +231,35 @@ impl Guarded {
                 }
                 Poll::Ready(reason) => {
                     tracing::debug!(remote = %self.connection.remote(), "connection cut: {reason}");
-                    self.fate = None;
+                    self.close_reason = None;
                     reason
                 }
             },
         };
-        Err(io::Error::new(io::ErrorKind::TimedOut, ended))
+        Err(io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }
 
 /// Completes with the reason when the connection must close.
-async fn fate(connection: Connection, proof: Duration) -> &'static str {
+async fn close_reason(connection: Connection, proof: Duration) -> &'static str {
     let shared = connection.0;
     tokio::select! {
         () = shared.proven.cancelled() => {}
         () = shared.closed.cancelled() => return "it was evicted for a newer one",
         () = tokio::time::sleep(proof) => return "no permitted request in time",
     }
+    // The connection is proven. It now lasts until it is closed or its certificate expires.
     loop {
-        let left = match shared.expires_s.get() {
+        let pause = match shared.expires_s.get() {
             None => CLOCK_POLL,
-            Some(end) => match end.saturating_sub(crate::time::wall().seconds()) {
+            Some(expires_s) => match expires_s.saturating_sub(crate::time::wall().seconds()) {
                 0 => return "its certificate has expired",
-                left => CLOCK_POLL.min(Duration::from_secs(left)),
+                left_s => CLOCK_POLL.min(Duration::from_secs(left_s)),
             },
         };
         tokio::select! {
             () = shared.closed.cancelled() => return "its caller was removed",
-            () = tokio::time::sleep(left) => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 }

@@ -33,7 +33,7 @@ static OTHER: Method = Method {
 };
 
 /// Looks up a path. All unknown paths map to `other`.
-pub fn of(path: &str) -> &'static Method {
+pub fn for_path(path: &str) -> &'static Method {
     static METHODS: LazyLock<BTreeMap<&'static str, Method>> = LazyLock::new(read);
     let name = path.strip_prefix('/').unwrap_or(path);
     METHODS.get(name).unwrap_or(&OTHER)
@@ -62,7 +62,7 @@ fn read() -> BTreeMap<&'static str, Method> {
                 let mutation = mutations
                     .iter()
                     .any(|message| message == method.input_type());
-                // Once per process.
+                // The names are leaked only once per process.
                 put(name.leak(), mutation);
             }
         }
@@ -88,19 +88,19 @@ mod test {
 
     #[test]
     fn mutations_are_known_by_their_request_id() {
-        let launch = of("/nube.v1.InstanceService/LaunchInstances");
+        let launch = for_path("/nube.v1.InstanceService/LaunchInstances");
         assert!(launch.mutation && !launch.forwards);
         assert_eq!(launch.name, "nube.v1.InstanceService/LaunchInstances");
-        assert!(!of("/nube.v1.InstanceService/ListInstances").mutation);
-        assert!(of("/nube.peer.v1.PeerService/Propose").forwards);
-        assert_eq!(of("/grpc.health.v1.Health/Check").name, LIBRARY[0]);
+        assert!(!for_path("/nube.v1.InstanceService/ListInstances").mutation);
+        assert!(for_path("/nube.peer.v1.PeerService/Propose").forwards);
+        assert_eq!(for_path("/grpc.health.v1.Health/Check").name, LIBRARY[0]);
         for path in [
             "",
             "/",
             "/nube.v1.InstanceService/Nonsense",
             "nonsense\u{1b}",
         ] {
-            assert_eq!(of(path), &OTHER, "{path}");
+            assert_eq!(for_path(path), &OTHER, "{path}");
         }
     }
 }

@@ -13,7 +13,7 @@ const LAUNCH: &str = "/nube.v1.InstanceService/LaunchInstances";
 
 /// How often a method ended with a code in this process.
 fn count(path: &str, code: &'static str) -> u64 {
-    let labels = [("method", methods::of(path).name), ("code", code)];
+    let labels = [("method", methods::for_path(path).name), ("code", code)];
     events().rpcs.get_or_create(&labels).get()
 }
 

@@ -25,7 +25,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// `None`: there is nothing to migrate.
+    /// Reads the data directory if it has format 1. Returns `None` if there is nothing to migrate.
     pub fn read(config: &Config) -> anyhow::Result<Option<Self>> {
         let data = &config.data_dir;
         if !data.join(RAFT).join("superblock").exists() {
@@ -34,12 +34,14 @@ impl Source {
         let describe = || format!("{} cannot be opened, and it is unchanged", data.display());
         let log = match nube_consensus::replay(&data.join(RAFT)) {
             Ok(log) => log,
+            // The store has format 1, so the unreadable log is of the old release too.
             Err(error) if matches!(read_store(data), Ok(Ok(_))) => {
                 return Err(error).with_context(describe);
             }
             // Not known to be format 1: consensus repairs the log or reports the damage.
             Err(_) => return Ok(None),
         };
+        // The first byte of the snapshot, or else of the first entry, is the format's number.
         let payloads = std::iter::once(&log.body[..]).chain(log.all().map(|(.., data)| data));
         match payloads.filter_map(<[u8]>::first).next().copied() {
             None | Some(FORMAT) => Ok(None),
@@ -48,6 +50,7 @@ impl Source {
         }
     }
 
+    /// Takes the newer of the snapshot and the store, and converts the log entries after it.
     fn convert(data: &Path) -> anyhow::Result<Self> {
         let lock = nube_consensus::lock(&data.join(RAFT)).context("stop the running controller")?;
         let log = nube_consensus::replay(&data.join(RAFT))?;
@@ -78,7 +81,7 @@ impl Source {
     }
 }
 
-/// The error is the index of an entry that cannot be converted.
+/// Converts the entries after `state`. The error is the index of one that cannot be converted.
 fn convert_entries(mut state: State, log: &Replay) -> Result<BTreeMap<u64, Vec<u8>>, u64> {
     let base = state.index;
     let alone = member::present(&state).count() == 1;

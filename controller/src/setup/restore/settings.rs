@@ -38,10 +38,10 @@ fn read(path: &Path) -> anyhow::Result<Table> {
 /// Writes the old settings to `path`, but `new_keys` as they are in `new`.
 fn merge(mut old: Table, new: &Table, new_keys: &[&str], path: &Path) -> anyhow::Result<()> {
     old.retain(|key, _| !new_keys.contains(&key));
-    let own = new
+    let from_new = new
         .iter()
         .filter(|(key, _)| new_keys.contains(&key.as_str()));
-    old.extend(own.map(|(key, value)| (key.clone(), value.clone())));
+    old.extend(from_new.map(|(key, value)| (key.clone(), value.clone())));
     bootstrap::write_public(path, &toml::to_string_pretty(&old)?)
 }
 
@@ -50,7 +50,8 @@ fn own_member(config: &Table) -> Option<&Value> {
     members.find(|member| member.get("id") == config.get("id"))
 }
 
-/// Files in the old controller's directory are copied, because that is moved aside.
+/// Merges an old controller's settings into the new file `to`. Files that they name in the old
+/// controller's directory are copied, because that directory is moved aside.
 pub fn keep_for_controller(from: &Path, to: &Path) -> anyhow::Result<()> {
     let old = read(from)?;
     let new = read(to)?;

@@ -23,17 +23,16 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
         None => Default::default(),
     };
     let is_storage = line.unit() == Unit::MibSecond;
-    let (price_nanos_per_hour, price_nanos_per_gib, bytes_out, bytes_in) = match &line.traffic {
-        Some(row) => (0, nanos(line.price_nanos), row.bytes_out, row.bytes_in),
-        None => (nanos(line.price_nanos), 0, 0, 0),
-    };
-    let awake = line
+    // Traffic is priced by the GiB, and everything else by the hour.
+    let price = nanos(line.price_nanos);
+    let traffic = line.traffic.as_ref();
+    let type_if_asleep = line
         .resource
         .strip_prefix(nube_types::sleep::RESOURCE_PREFIX)
         .map(str::to_owned);
-    let ran = state
+    let instance_type = state
         .instance_types
-        .get(awake.as_ref().unwrap_or(&line.resource));
+        .get(type_if_asleep.as_ref().unwrap_or(&line.resource));
     v1::BillLine {
         id: line.id().to_string(),
         instance_id,
@@ -41,10 +40,10 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
         resource: line.resource.clone(),
         day: line.day.to_string(),
         price_version: line.price_version,
-        price_nanos_per_hour,
-        price_nanos_per_gib,
-        bytes_out,
-        bytes_in,
+        price_nanos_per_hour: if traffic.is_none() { price } else { 0 },
+        price_nanos_per_gib: if traffic.is_some() { price } else { 0 },
+        bytes_out: traffic.map_or(0, |row| row.bytes_out),
+        bytes_in: traffic.map_or(0, |row| row.bytes_in),
         seconds: line.seconds,
         minimum_seconds: line.minimum_seconds_added,
         amount_nanos: line.amount.0,
@@ -52,7 +51,7 @@ pub fn line(ledger: Ledger<'_>, line: &RatedLine) -> v1::BillLine {
         resource_id: subject.to_string(),
         resource_name,
         mib_seconds: if is_storage { line.quantity } else { 0 },
-        kind: ran
+        kind: instance_type
             .map_or(v1::InstanceKind::Unspecified, super::kind_of_type)
             .into(),
         ..v1::BillLine::default()

@@ -16,8 +16,8 @@ pub fn blob(blob: &state::Blob) -> v1::Blob {
 }
 
 /// How the instance was using its disk when it was copied.
-pub fn disk_use(of: state::DiskUse) -> v1::DiskUse {
-    match of {
+pub fn disk_use(disk_use: state::DiskUse) -> v1::DiskUse {
+    match disk_use {
         state::DiskUse::Unknown => v1::DiskUse::Unspecified,
         state::DiskUse::AtRest => v1::DiskUse::AtRest,
         state::DiskUse::WrittenTo => v1::DiskUse::WrittenTo,
@@ -98,71 +98,76 @@ fn exposed_port(exposed: &ExposedPort) -> String {
 }
 
 /// An image as its owner sees it.
-pub fn priced_image(state: &State, of: &state::Image) -> v1::Image {
-    let price = match of.spec.clones_of {
-        None => monthly_price(state, of.spec.project, nube_billing::IMAGE, of.stored()),
+pub fn priced_image(state: &State, record: &state::Image) -> v1::Image {
+    let price = match record.spec.clones_of {
+        None => monthly_price(
+            state,
+            record.spec.project,
+            nube_billing::IMAGE,
+            record.stored(),
+        ),
         Some(_) => 0,
     };
-    let shares = of.shares.iter();
+    let shares = record.shares.iter();
     v1::Image {
         price_nanos_per_month: price,
-        public: of.public,
-        labels: super::labels(state, state::Kind::Image, of.id.0),
+        public: record.public,
+        labels: super::labels(state, state::Kind::Image, record.id.0),
         shared_with: shares.map(|share| share.name.to_string()).collect(),
-        ..image(of)
+        ..image(record)
     }
 }
 
 /// An image as `project` sees it. For another project's image, digests, kernel arguments and the
 /// list of shares are omitted.
-pub fn image_for(state: &State, of: &state::Image, project: ProjectId) -> v1::Image {
-    if of.spec.project == project {
-        return priced_image(state, of);
+pub fn image_for(state: &State, record: &state::Image, project: ProjectId) -> v1::Image {
+    if record.spec.project == project {
+        return priced_image(state, record);
     }
-    let size = |blob: v1::Blob| v1::Blob {
+    let without_digest = |blob: v1::Blob| v1::Blob {
         sha256: String::new(),
         ..blob
     };
-    let all = image(of);
+    let full = image(record);
     v1::Image {
-        id: all.id,
-        project_id: all.project_id,
-        name: image_name(state, of, project),
-        version: all.version,
-        architecture: all.architecture,
-        user: all.user,
-        disk: all.disk.map(size),
-        layer: all.layer.map(size),
-        disk_format: all.disk_format,
-        virtual_size_bytes: all.virtual_size_bytes,
-        kernel: all.kernel.map(size),
-        initrd: all.initrd.map(size),
-        memory_mib_min: all.memory_mib_min,
-        disk_mib_min: all.disk_mib_min,
-        created_at_ms: all.created_at_ms,
-        datasource: all.datasource,
-        firmware: all.firmware,
-        exposed_ports: all.exposed_ports,
-        stored_mib: all.stored_mib,
-        default_memory_mib: all.default_memory_mib,
-        default_vcpus: all.default_vcpus,
-        user_data_support: all.user_data_support,
-        hardware: all.hardware,
-        offered_by: owner(state, of),
-        public: of.public,
+        id: full.id,
+        project_id: full.project_id,
+        name: image_name(state, record, project),
+        version: full.version,
+        architecture: full.architecture,
+        user: full.user,
+        disk: full.disk.map(without_digest),
+        layer: full.layer.map(without_digest),
+        disk_format: full.disk_format,
+        virtual_size_bytes: full.virtual_size_bytes,
+        kernel: full.kernel.map(without_digest),
+        initrd: full.initrd.map(without_digest),
+        memory_mib_min: full.memory_mib_min,
+        disk_mib_min: full.disk_mib_min,
+        created_at_ms: full.created_at_ms,
+        datasource: full.datasource,
+        firmware: full.firmware,
+        exposed_ports: full.exposed_ports,
+        stored_mib: full.stored_mib,
+        default_memory_mib: full.default_memory_mib,
+        default_vcpus: full.default_vcpus,
+        user_data_support: full.user_data_support,
+        hardware: full.hardware,
+        offered_by: owner(state, record),
+        public: record.public,
         ..v1::Image::default()
     }
 }
 
 /// The plain name for an own or public image, and otherwise `PROJECT/NAME`.
-pub fn image_name(state: &State, of: &state::Image, project: ProjectId) -> String {
-    match of.public || of.spec.project == project {
-        true => of.name().to_string(),
-        false => format!("{}/{}", owner(state, of), of.name()),
+pub fn image_name(state: &State, record: &state::Image, project: ProjectId) -> String {
+    match record.public || record.spec.project == project {
+        true => record.name().to_string(),
+        false => format!("{}/{}", owner(state, record), record.name()),
     }
 }
 
-fn owner(state: &State, of: &state::Image) -> String {
-    let owner = state.projects.get(&of.spec.project);
+fn owner(state: &State, record: &state::Image) -> String {
+    let owner = state.projects.get(&record.spec.project);
     owner.map_or_else(String::new, |owner| owner.name.to_string())
 }

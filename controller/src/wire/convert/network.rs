@@ -57,8 +57,8 @@ pub fn network(state: &State, network: &state::Network) -> v1::Network {
 }
 
 pub fn subnet(state: &State, network: NetworkId, subnet: &network::SubnetView) -> v1::Subnet {
-    let place = state.networks.get(&network);
-    let table = place.map(|record| state::route_table::of_subnet(state, record, subnet.id));
+    let record = state.networks.get(&network);
+    let table = record.map(|record| state::route_table::of_subnet(state, record, subnet.id));
     v1::Subnet {
         id: subnet.id.to_string(),
         network_id: network.to_string(),

@@ -7,6 +7,16 @@ use nube_state::ledger::totals;
 use nube_state::{DesiredState, InstanceState, State};
 use nube_types::{Nanos, ProjectId};
 
+const HOUR_SECONDS: i128 = 3_600;
+
+/// An amount of money that a project can use up: its credit, or its budget for the month.
+#[derive(Clone, Copy)]
+struct Limit {
+    action: Action,
+    left: Nanos,
+    is_credit: bool,
+}
+
 pub fn action(action: Action) -> v1::BudgetAction {
     match action {
         Action::Warn => v1::BudgetAction::Warn,
@@ -26,20 +36,22 @@ pub fn hourly_cost(state: &State, project: ProjectId) -> Nanos {
                 && !instance.is_asleep()
         })
         .map(|instance| quote.hourly(&instance.instance_type, 1));
-    let held = totals::open_runs(state, project)
+    let other_resources = totals::open_runs(state, project)
         .filter(|run| !matches!(run.subject, Subject::Instance(_)))
         .map(|run| quote.hourly(&run.resource, run.size));
-    running.chain(held).sum()
+    running.chain(other_resources).sum()
 }
 
-/// Returns the limit that acts most strongly, and of those the soonest. `more` is an added hourly
-/// cost.
-pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runway> {
+/// Returns the limit that acts most strongly, and of those the soonest. `added_hourly` is a cost on
+/// top of the current one.
+pub fn runway(state: &State, project: ProjectId, added_hourly: Nanos) -> Option<v1::Runway> {
     let account = state.accounts.get(&project)?;
     let month = UtcMonth::containing(state.time);
-    let of_credit = account
-        .is_prepaid
-        .then(|| (Action::Stop, budget::credit_left(state, account), true));
+    let of_credit = account.is_prepaid.then(|| Limit {
+        action: Action::Stop,
+        left: budget::credit_left(state, account),
+        is_credit: true,
+    });
     let of_budget = account.budget.as_ref().and_then(|budget| {
         let strongest = budget
             .thresholds
@@ -50,22 +62,29 @@ pub fn runway(state: &State, project: ProjectId, more: Nanos) -> Option<v1::Runw
             Action::Refuse | Action::Stop => budget.amount(*strongest),
         };
         let left = limit.saturating_sub(budget::spent(state, project, month));
-        Some((strongest.action, left, false))
+        Some(Limit {
+            action: strongest.action,
+            left,
+            is_credit: false,
+        })
     });
     of_credit.or(of_budget)?;
-    let Nanos(hourly) = hourly_cost(state, project).saturating_add(more);
+    let Nanos(hourly) = hourly_cost(state, project).saturating_add(added_hourly);
     let limits = of_credit.into_iter().chain(of_budget);
-    let limits = limits.map(|(limit, Nanos(left), is_credit)| {
-        let seconds = (i128::from(left.max(0)) * 3_600).checked_div(hourly.into());
+    let limits = limits.map(|limit| {
+        let left_nanos = limit.left.0.max(0);
+        let seconds = (i128::from(left_nanos) * HOUR_SECONDS).checked_div(hourly.into());
         let seconds = seconds.and_then(|seconds| u64::try_from(seconds).ok());
-        let month_left = month.end().since_ms(state.time) / 1000;
+        // A budget starts again each month, so it can run out only before the month ends.
+        let month_left_s = month.end().since_ms(state.time) / 1000;
         v1::Runway {
-            is_credit,
-            action: action(limit).into(),
-            left_nanos: left.max(0),
-            seconds: seconds.filter(|seconds| is_credit || *seconds < month_left),
+            is_credit: limit.is_credit,
+            action: action(limit.action).into(),
+            left_nanos,
+            seconds: seconds.filter(|seconds| limit.is_credit || *seconds < month_left_s),
             currency: state.prices.currency.clone(),
         }
     });
+    // A stronger action has a higher number.
     limits.min_by_key(|runway| (-runway.action, runway.seconds.unwrap_or(u64::MAX)))
 }

@@ -6,6 +6,7 @@ use nube_state::{Kind, Refusal, ScalingGroup, State};
 
 use super::{id_or_empty, image_name, labels};
 
+/// Returns the group's state, and a text that explains its problem, if it has one.
 pub fn group_condition(state: &State, group: &ScalingGroup) -> (ScalingGroupState, String) {
     let failures = group.failures;
     let last = &group.last_failure;

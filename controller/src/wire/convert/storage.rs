@@ -177,9 +177,9 @@ pub fn schedule(state: &State, schedule: &BackupSchedule) -> v1::BackupSchedule 
 }
 
 pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::Operation {
-    use v1::OperationStep as Shown;
+    use v1::OperationStep as ApiStep;
     let (kind, step) = match &operation.work {
-        Work::Backup(_) => (v1::OperationKind::Backup, Shown::Copying),
+        Work::Backup(_) => (v1::OperationKind::Backup, ApiStep::Copying),
         Work::Task(task) => (
             match task.kind {
                 TaskKind::Import => v1::OperationKind::Import,
@@ -188,27 +188,27 @@ pub fn operation(state: &State, operation: &Operation, sees_hosts: bool) -> v1::
                 TaskKind::Restore => v1::OperationKind::Restore,
             },
             match task.step {
-                TaskStep::Receiving => Shown::Receiving,
-                TaskStep::Converting => Shown::Converting,
-                TaskStep::Copying => Shown::Copying,
+                TaskStep::Receiving => ApiStep::Receiving,
+                TaskStep::Converting => ApiStep::Converting,
+                TaskStep::Copying => ApiStep::Copying,
             },
         ),
         Work::Move(migration) => (
             v1::OperationKind::Move,
             match migration.step {
-                Step::Queued => Shown::Queued,
-                Step::Stopping => Shown::Stopping,
-                Step::Copying => Shown::Copying,
-                Step::Switched => Shown::Resuming,
-                Step::Aborted => Shown::Unspecified,
+                Step::Queued => ApiStep::Queued,
+                Step::Stopping => ApiStep::Stopping,
+                Step::Copying => ApiStep::Copying,
+                Step::Switched => ApiStep::Resuming,
+                Step::Aborted => ApiStep::Unspecified,
             },
         ),
     };
     let (status, step) = match operation.status {
         Status::Running => (v1::OperationState::Running, step),
-        Status::Succeeded => (v1::OperationState::Succeeded, Shown::Unspecified),
-        Status::Failed => (v1::OperationState::Failed, Shown::Unspecified),
-        Status::Cancelled => (v1::OperationState::Cancelled, Shown::Unspecified),
+        Status::Succeeded => (v1::OperationState::Succeeded, ApiStep::Unspecified),
+        Status::Failed => (v1::OperationState::Failed, ApiStep::Unspecified),
+        Status::Cancelled => (v1::OperationState::Cancelled, ApiStep::Unspecified),
     };
     let moving = operation.as_move();
     v1::Operation {
