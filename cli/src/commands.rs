@@ -334,11 +334,12 @@ impl App {
         crate::config::cloud_dir(&self.global)
     }
 
-    /// The flag, else the context. A broken context is reported by the command that needs it.
+    /// Returns the output format of the flag, or else of the context. A broken context is ignored
+    /// here, and reported by the command that needs it.
     fn format(global: &Global) -> crate::args::Format {
         let configured = || {
             Locations::from_options(global)
-                .and_then(|l| l.read())
+                .and_then(|locations| locations.read())
                 .ok()?
                 .output
         };

@@ -40,12 +40,13 @@ impl Locations {
 
     fn choose(global: &Global, env: impl Fn(&str) -> Option<OsString>) -> Result<Self> {
         let context = named(&global.context);
-        let place = global.config.is_some() || global.dir.is_some();
+        let has_path = global.config.is_some() || global.dir.is_some();
         let context = match context {
-            Some(context) if place && !context_wins(global, context, &env)? => None,
+            Some(context) if has_path && !context_wins(global, context, &env)? => None,
             other => other,
         };
-        if context == Some(LOCAL) || (context.is_none() && place) {
+        let uses_client_file = context == Some(LOCAL) || (context.is_none() && has_path);
+        if uses_client_file {
             return Self::client_file(global);
         }
         let file = Contexts::path(&env)?;
@@ -94,7 +95,7 @@ impl Locations {
             .hint(format!("known: {known}; `cloudctl context add` makes one")));
         };
         let what = format!("`{}`: context `{context}`", self.config.display());
-        profile.settle(&what, self.config_dir())
+        profile.validate(&what, self.config_dir())
     }
 
     fn read_client_file(&self) -> Result<Profile> {
@@ -116,7 +117,7 @@ impl Locations {
         if profile.token.is_some() {
             profile::refuse_readable_by_others(&self.config)?;
         }
-        profile.settle(&what, self.config_dir())
+        profile.validate(&what, self.config_dir())
     }
 
     /// Environment variables to set or remove, so that a child process selects the same cluster.
@@ -161,7 +162,7 @@ pub fn named(value: &Option<String>) -> Option<&str> {
     value.as_deref().filter(|value| !value.is_empty())
 }
 
-/// If both a context and a file are given, the one on the command line wins.
+/// Returns whether the context wins over a path. The one on the command line does.
 fn context_wins(
     global: &Global,
     context: &str,
@@ -171,10 +172,10 @@ fn context_wins(
         value.is_none_or(|value| env(name).is_some_and(|text| Path::new(&text) == value))
     };
     let context_from_env = env("NUBE_CONTEXT").is_some_and(|text| text == context);
-    let place_from_env = from_env("NUBE_CONFIG", global.config.as_deref())
+    let path_from_env = from_env("NUBE_CONFIG", global.config.as_deref())
         && from_env("NUBE_DIR", global.dir.as_deref());
-    if context_from_env != place_from_env {
-        return Ok(place_from_env);
+    if context_from_env != path_from_env {
+        return Ok(path_from_env);
     }
     let text = match context_from_env {
         true => "NUBE_CONTEXT names one cluster, and NUBE_CONFIG or NUBE_DIR another",

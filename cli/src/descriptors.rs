@@ -18,10 +18,10 @@ impl List {
         let kind = kind.replace(['_', ' '], "").to_lowercase();
         let mut methods = POOL
             .services()
-            .flat_map(|s| s.methods().collect::<Vec<_>>());
+            .flat_map(|service| service.methods().collect::<Vec<_>>());
         let list_method = methods.find(|method| {
             method.name().starts_with("List")
-                && listed(method).is_some_and(|(_, one)| one.name().to_lowercase() == kind)
+                && listed(method).is_some_and(|(_, element)| element.name().to_lowercase() == kind)
         });
         list_method.map(Self)
     }
@@ -48,24 +48,24 @@ fn listed(method: &MethodDescriptor) -> Option<(String, MessageDescriptor)> {
         .output()
         .fields()
         .find_map(|field| match field.kind() {
-            Kind::Message(one) if field.is_list() => Some((field.name().to_owned(), one)),
+            Kind::Message(element) if field.is_list() => Some((field.name().to_owned(), element)),
             _ => None,
         })
 }
 
 fn names(method: &MethodDescriptor, answer: &DynamicMessage) -> Vec<String> {
-    let Some((field, one)) = listed(method) else {
+    let Some((field, element)) = listed(method) else {
         return Vec::new();
     };
-    let mut known_by = ["name", "id"].into_iter();
-    let known_by = known_by.find(|field| one.get_field_by_name(field).is_some());
+    let mut key_field = ["name", "id"].into_iter();
+    let key_field = key_field.find(|field| element.get_field_by_name(field).is_some());
     let resources = answer.get_field_by_name(&field);
     let resources = resources
         .as_deref()
         .and_then(Value::as_list)
         .unwrap_or_default();
     let name = |resource: &Value| {
-        let name = resource.as_message()?.get_field_by_name(known_by?)?;
+        let name = resource.as_message()?.get_field_by_name(key_field?)?;
         name.as_str().map(str::to_owned)
     };
     resources.iter().filter_map(name).collect()

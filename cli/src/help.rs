@@ -9,6 +9,7 @@ pub fn by_topic(command: Command) -> Command {
     let mut plain = command.clone().help_template("\n{subcommands}");
     let list = plain.render_help().to_string();
     let mut entries: Vec<String> = Vec::new();
+    // A line with more than two leading spaces continues the previous command's description.
     for line in list.lines() {
         match entries.last_mut() {
             Some(entry) if line.starts_with("   ") => *entry += &format!("{line}\n"),
@@ -19,8 +20,8 @@ pub fn by_topic(command: Command) -> Command {
     for (topic, names) in TOPICS {
         template += &format!("\n{topic} commands:\n");
         for name in names.split(' ') {
-            let is_it = |entry: &&String| entry.starts_with(&format!("  {name} "));
-            template.extend(entries.iter().find(is_it).map(String::as_str));
+            let is_entry_of_command = |entry: &&String| entry.starts_with(&format!("  {name} "));
+            template.extend(entries.iter().find(is_entry_of_command).map(String::as_str));
         }
     }
     command.help_template(template + "\nOptions:\n{options}{after-help}")

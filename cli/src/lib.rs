@@ -33,7 +33,7 @@ use crate::args::Cli;
 
 /// Runs the command line of this process and returns its exit code.
 pub fn run() -> u8 {
-    // Before there are threads: it drops privileges of this process.
+    // This must run before any thread starts, because it may drop the process's privileges.
     if let Some(code) = nube_image::sandbox::enter().or_else(nube_image::conversion::enter) {
         return code;
     }

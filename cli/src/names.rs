@@ -6,14 +6,14 @@ use crate::args::Global;
 use crate::descriptors::List;
 
 /// A longer wait would make the shell feel stuck.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// One page is enough for suggestions.
 const NAMES_MAX: u32 = nube_types::limits::PAGE_SIZE_MAX;
 
 /// The names of one resource kind; empty on any error.
 pub async fn list(global: &Global, kind: &str) -> Vec<String> {
     let global = Global {
-        timeout: Some(PATIENCE),
+        timeout: Some(LOOKUP_TIMEOUT),
         // An unknown --project must not prevent listing projects.
         project: global.project.clone().filter(|_| kind != "project"),
         ..global.clone()
@@ -22,7 +22,7 @@ pub async fn list(global: &Global, kind: &str) -> Vec<String> {
         return Vec::new();
     };
     let names = client.retry("list", |link| list.names(link, NAMES_MAX));
-    let names = tokio::time::timeout(PATIENCE, names).await;
+    let names = tokio::time::timeout(LOOKUP_TIMEOUT, names).await;
     names.ok().and_then(Result::ok).unwrap_or_default()
 }
 

@@ -64,17 +64,17 @@ impl Output {
     }
 
     /// Prints a response that has these resources.
-    pub fn list<M: Message + Name>(&self, message: &M, all: &[impl View]) -> Result<()> {
-        self.message(message, |style| table::list(style, all))
+    pub fn list<M: Message + Name>(&self, message: &M, resources: &[impl View]) -> Result<()> {
+        self.message(message, |style| table::list(style, resources))
     }
 
     /// Prints a resource as a list of one.
-    pub fn row<M: Message + Name + View>(&self, one: &M) -> Result<()> {
-        self.list(one, std::slice::from_ref(one))
+    pub fn row<M: Message + Name + View>(&self, resource: &M) -> Result<()> {
+        self.list(resource, std::slice::from_ref(resource))
     }
 
-    pub fn details<M: Message + Name + View>(&self, one: &M) -> Result<()> {
-        self.message(one, |style| table::details(style, one))
+    pub fn details<M: Message + Name + View>(&self, resource: &M) -> Result<()> {
+        self.message(resource, |style| table::details(style, resource))
     }
 
     /// Like `message`, for an answer that is put together from several messages.

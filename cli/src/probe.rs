@@ -20,7 +20,7 @@ pub fn public_keys(file: &[u8]) -> Vec<String> {
 /// Parses `text` as a `client.toml` and as a contexts file.
 pub fn client_files(text: &str) {
     if let Ok(profile) = toml::from_str::<Profile>(text)
-        && let Ok(settled) = profile.settle("probe", Path::new("/"))
+        && let Ok(settled) = profile.validate("probe", Path::new("/"))
     {
         assert!(!settled.endpoints.is_empty());
         let _ = settled.credentials();

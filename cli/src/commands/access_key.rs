@@ -24,12 +24,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
         Verb::Create(args) => create(app, &client, args).await,
         Verb::Rotate { access_key, save } => {
-            let place = save.map(Reserved::take).transpose()?;
+            let secret_file = save.map(Reserved::take).transpose()?;
             let request = RotateAccessKeyRequest {
                 request_id: client.request_id(),
                 access_key,
             };
-            show(app, client.call("rotate access key", request).await?, place)
+            show(
+                app,
+                client.call("rotate access key", request).await?,
+                secret_file,
+            )
         }
         Verb::List => {
             let request = ListAccessKeysRequest::default();
@@ -66,16 +70,20 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 
 async fn create(app: &App, client: &Client, args: CreateAccessKey) -> Result<()> {
     // Reserve the file first, because the secret cannot be requested twice.
-    let place = args.save.map(Reserved::take).transpose()?;
+    let secret_file = args.save.map(Reserved::take).transpose()?;
     let role = AccessRole::from(args.role);
     let request = CreateAccessKeyRequest {
         request_id: client.request_id(),
         principal: args.principal.unwrap_or_default(),
-        project: principal::place(app, client, args.cluster).await?,
+        project: principal::scope(app, client, args.cluster).await?,
         role: role as i32,
         ttl_seconds: args.ttl.as_secs(),
     };
-    show(app, client.call("create access key", request).await?, place)
+    show(
+        app,
+        client.call("create access key", request).await?,
+        secret_file,
+    )
 }
 
 impl From<KeyRole> for AccessRole {
@@ -89,10 +97,11 @@ impl From<KeyRole> for AccessRole {
     }
 }
 
-fn show(app: &App, made: CreateAccessKeyResponse, place: Option<Reserved>) -> Result<()> {
-    made.warnings.iter().for_each(|warning| warn(warning));
-    let key = made.access_key.clone().unwrap_or_default();
-    if made.token.is_empty() {
+/// Prints the new key. Its secret goes to `secret_file` if there is one, and else to the output.
+fn show(app: &App, response: CreateAccessKeyResponse, secret_file: Option<Reserved>) -> Result<()> {
+    response.warnings.iter().for_each(|warning| warn(warning));
+    let key = response.access_key.clone().unwrap_or_default();
+    if response.token.is_empty() {
         let text = "the answer with the secret was lost, and it is not stored";
         return Err(Error::failed(text).hint(format!(
             "`cloudctl access-key delete {}`, then create again",
@@ -100,15 +109,15 @@ fn show(app: &App, made: CreateAccessKeyResponse, place: Option<Reserved>) -> Re
         )));
     }
     let profile = app.locations()?.read()?;
-    let Some(place) = place else {
-        return app.output.message(&made, |_| {
-            let token = escape(&made.token);
-            let kept = "Shown once; only its hash is stored. Keep it in a file of mode 0600.";
+    let Some(secret_file) = secret_file else {
+        return app.output.message(&response, |_| {
+            let token = escape(&response.token);
+            let advice = "Shown once; only its hash is stored. Keep it in a file of mode 0600.";
             let next = usage(&profile, &key, Path::new("FILE"));
-            format!("{}\n{token}\n\n{kept}\n{next}", lines(key.details()))
+            format!("{}\n{token}\n\n{advice}\n{next}", lines(key.details()))
         });
     };
-    let path: PathBuf = place.fill(format!("{}\n", made.token).as_bytes())?;
+    let path: PathBuf = secret_file.fill(format!("{}\n", response.token).as_bytes())?;
     // Print only the metadata, so that the secret cannot end up in a log of this output.
     app.output.message(&key, |_| {
         let name = escape(&path.display().to_string());

@@ -16,7 +16,7 @@ use super::App;
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     let client = app.client()?;
     let request_id = client.request_id();
-    let held = match verb {
+    let address = match verb {
         Verb::Allocate { name } => {
             let name = name.unwrap_or_default();
             let request = AllocateAddressRequest {
@@ -61,7 +61,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Release { address } => return release(app, &client, address).await,
         Verb::Pool(verb) => return pool(app, &client, verb).await,
     };
-    app.output.details(&held)
+    app.output.details(&address)
 }
 
 async fn release(app: &App, client: &Client, address: String) -> Result<()> {
@@ -97,7 +97,7 @@ async fn pool(app: &App, client: &Client, verb: Pool) -> Result<()> {
     }
 }
 
-/// Idempotent.
+/// Adds a pool of public addresses. The call is idempotent.
 pub async fn add_pool(client: &Client, cidr: String) -> Result<AddressPool> {
     let request = AddAddressPoolRequest {
         request_id: client.request_id(),

@@ -17,6 +17,8 @@ use crate::output::{Output, now_ms};
 
 /// The services that Nube offers, as AWS's SDKs name them.
 const SERVICES: [&str; 4] = ["ec2", "sts", "ssm", "auto_scaling"];
+/// A line of a PEM file has 64 characters, which encode this many bytes.
+const PEM_LINE_BYTES: usize = 48;
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
     match verb {
@@ -28,11 +30,13 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             alias,
             target,
             remove,
+            // `--remove` sets an empty target.
         } => prepare::alias(app, kind.zip(alias), target.or(remove.then(String::new))).await,
     }
 }
 
-/// AWS's clients trust nothing but their bundle. Returns the path of one in the user's configuration.
+/// Writes the CA and the system's roots to one file in the user's configuration, and returns its
+/// path. AWS's clients trust nothing but their bundle.
 fn with_system_roots(ca: &str) -> Result<String> {
     let mut text = std::fs::read_to_string(ca).context(ca)?;
     let name = format!(
@@ -40,7 +44,10 @@ fn with_system_roots(ca: &str) -> Result<String> {
         blake3::hash(text.as_bytes()).to_hex().as_str()
     );
     for root in rustls_native_certs::load_native_certs().certs {
-        let lines = Vec::from_iter(root.chunks(48).map(|chunk| STANDARD.encode(chunk)));
+        let lines = Vec::from_iter(
+            root.chunks(PEM_LINE_BYTES)
+                .map(|chunk| STANDARD.encode(chunk)),
+        );
         text += &format!(
             "\n-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
             lines.join("\n")
@@ -110,6 +117,7 @@ fn print_exports(
         ("NODE_EXTRA_CA_CERTS", ca),
     ];
     if per_service {
+        // Replace the first setting, the endpoint of all services, with one for each service.
         settings.splice(..1, names.iter().map(|name| (name.as_str(), url)));
     }
     output.value(&settings.iter().copied().collect(), |_| exports(&settings))

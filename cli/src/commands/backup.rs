@@ -130,11 +130,12 @@ async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) 
     };
     let mut response = client.all("list backups", request).await?;
     if source != BackupSource::default() {
-        let was_its = |backup: &Backup| was_named(backup, &source);
+        let matches_by_name = |backup: &Backup| was_named(backup, &source);
         let ids = match disk_ids(client, &source).await {
             // Backups outlive their disk.
             Err(error)
-                if error.exit() == Exit::NotFound && response.backups.iter().any(was_its) =>
+                if error.exit() == Exit::NotFound
+                    && response.backups.iter().any(matches_by_name) =>
             {
                 Vec::new()
             }
@@ -142,7 +143,7 @@ async fn list(app: &App, client: &Client, source: BackupSource, labels: Labels) 
         };
         response
             .backups
-            .retain(|backup| was_its(backup) || ids.contains(&backup.source_id));
+            .retain(|backup| matches_by_name(backup) || ids.contains(&backup.source_id));
     }
     response.backups.sort_by_key(|backup| backup.created_at_ms);
     app.output.list(&response, &response.backups)
@@ -211,6 +212,6 @@ async fn unschedule(app: &App, client: &Client, source: BackupSource) -> Result<
         source: Some(source),
     };
     let done = client.call("end backup schedule", request).await?;
-    let say = format!("{disk} has no backup schedule now; its backups stay\n");
-    app.output.message(&done, |_| say)
+    let text = format!("{disk} has no backup schedule now; its backups stay\n");
+    app.output.message(&done, |_| text)
 }

@@ -24,7 +24,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = SetBudgetRequest {
                 monthly_nanos: args.monthly,
                 thresholds: merged(current.thresholds, &args),
-                // A repeated request must be the same as the first.
+                // A repeated request must equal the first, so it cannot carry the current ETag.
                 if_etag: if app.global.request_id.is_some() {
                     String::new()
                 } else {
@@ -45,8 +45,10 @@ fn merged(mut thresholds: Vec<BudgetThreshold>, args: &Set) -> Vec<BudgetThresho
         (BudgetAction::Refuse, args.refuse.as_slice(), args.no_refuse),
         (BudgetAction::Stop, args.stop.as_slice(), args.no_stop),
     ] {
-        thresholds
-            .retain(|threshold| threshold.action() != action || percents.is_empty() && !is_removed);
+        let is_replaced = !percents.is_empty() || is_removed;
+        if is_replaced {
+            thresholds.retain(|threshold| threshold.action() != action);
+        }
         thresholds.extend(percents.iter().map(|percent| BudgetThreshold {
             percent: *percent,
             action: action.into(),

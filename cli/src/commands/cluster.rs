@@ -59,14 +59,14 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
                 ..Default::default()
             };
             let done = client.call("transfer leadership", request).await?;
-            let say = |_| format!("controller {member} leads\n");
-            app.output.message(&done, say)
+            let render = |_| format!("controller {member} leads\n");
+            app.output.message(&done, render)
         }
     }
 }
 
 /// A controller that does not respond within this time counts as unreachable.
-const MEMBER_SILENT: std::time::Duration = std::time::Duration::from_secs(2);
+const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 async fn confirm_clock(app: &App, confirm: Confirm) -> Result<()> {
     let client = app.client()?;
@@ -93,11 +93,14 @@ pub async fn get(client: &Client, stale: bool) -> Result<Cluster> {
 /// Whether the cluster is about to raise its version, as a new one does after its first entry.
 pub fn is_upgrading(cluster: &Cluster) -> bool {
     // A member that has not been asked yet shows 0, as a first release does.
-    let reporting = cluster
+    let reporting_members = cluster
         .members
         .iter()
         .filter(|member| !member.version.is_empty());
-    match reporting.map(|member| member.cluster_version_max).min() {
+    match reporting_members
+        .map(|member| member.cluster_version_max)
+        .min()
+    {
         Some(supported) => supported > cluster.cluster_version,
         // A controller of this build is still asking, but one of the first releases never does.
         None => cluster.members.is_empty() || cluster.version == nube_os::version::text(),
@@ -107,33 +110,38 @@ pub fn is_upgrading(cluster: &Cluster) -> bool {
 /// Like [`get`], but probes every controller, because only the leader knows which are reachable.
 pub async fn get_from_all(client: &Client) -> Result<Cluster> {
     let mut cluster = get(client, false).await?;
-    let asked: Vec<_> = client
+    let probes: Vec<_> = client
         .each()
         .map(|(address, channel)| async move {
             let mut service = ClusterServiceClient::new(channel);
             let call = service.get_cluster(GetClusterRequest { stale: true });
-            let answer = tokio::time::timeout(MEMBER_SILENT, call).await;
+            let answer = tokio::time::timeout(PROBE_TIMEOUT, call).await;
             (address, answer.ok().and_then(Result::ok))
         })
         .collect();
-    let answers = futures::future::join_all(asked).await;
+    let answers = futures::future::join_all(probes).await;
     // Use the leader's view for members whose address this client does not have.
     let leader = answers.iter().find_map(|(_, answer)| {
         let answer = answer.as_ref()?.get_ref();
         (answer.answered_by == cluster.leader_id).then_some(answer)
     });
     for member in &mut cluster.members {
-        let asked = answers
+        let probe = answers
             .iter()
             .find(|(address, _)| *address == member.address);
-        let seen = leader.and_then(|answer| answer.members.iter().find(|m| m.id == member.id));
-        match (asked, seen) {
+        let leaders_view = leader.and_then(|answer| {
+            answer
+                .members
+                .iter()
+                .find(|known_member| known_member.id == member.id)
+        });
+        match (probe, leaders_view) {
             (Some((_, answer)), _) => member.reachable = answer.is_some(),
-            (None, Some(seen)) => member.reachable = seen.reachable,
+            (None, Some(leaders_view)) => member.reachable = leaders_view.reachable,
             (None, None) => {}
         }
-        if let Some(seen) = seen {
-            member.matched_index = seen.matched_index;
+        if let Some(leaders_view) = leaders_view {
+            member.matched_index = leaders_view.matched_index;
         }
     }
     Ok(cluster)

@@ -25,26 +25,26 @@ const LEAVE: u8 = 0x1d;
 pub async fn run(app: &App, args: Console) -> Result<()> {
     let open = guest::console(&app.client()?, &args.instance).await?;
     if !std::io::stdin().is_terminal() {
-        return script(open, args.linger).await;
+        return run_scripted(open, args.linger).await;
     }
     let name = escape(&args.instance);
     eprintln!("Console of {name}. Enter shows a prompt, Ctrl-] leaves.");
     let raw = Raw::enter().context("terminal")?;
-    let ended = talk(open).await;
+    let ended = run_interactive(open).await;
     drop(raw);
     eprintln!("\nLeft the console of {name}.");
     ended
 }
 
 /// Interactive mode. Runs until Ctrl-], a signal or the end of the stream.
-async fn talk(open: Open) -> Result<()> {
+async fn run_interactive(open: Open) -> Result<()> {
     let Open {
         to_guest,
         mut from_guest,
     } = open;
     let mut signals = Signals::new()?;
-    let (tell, mut left) = oneshot::channel();
-    tokio::spawn(type_in(to_guest, Some(LEAVE), tell));
+    let (input_ended, mut left) = oneshot::channel();
+    tokio::spawn(forward_stdin(to_guest, Some(LEAVE), input_ended));
     let mut stdout = tokio::io::stdout();
     loop {
         tokio::select! {
@@ -58,14 +58,14 @@ async fn talk(open: Open) -> Result<()> {
 }
 
 /// Sends all of standard input and prints the output until the guest has been quiet for `linger`.
-async fn script(open: Open, linger: Duration) -> Result<()> {
+async fn run_scripted(open: Open, linger: Duration) -> Result<()> {
     let Open {
         to_guest,
         mut from_guest,
     } = open;
     let mut filter = std::io::stdout().is_terminal().then(Plain::default);
-    let (tell, mut typed) = oneshot::channel();
-    tokio::spawn(type_in(to_guest, None, tell));
+    let (input_ended, mut typed) = oneshot::channel();
+    tokio::spawn(forward_stdin(to_guest, None, input_ended));
     let mut quiet_at = None;
     let mut stdout = tokio::io::stdout();
     loop {
@@ -102,10 +102,10 @@ async fn next(from_guest: &mut Streaming<ConsoleResponse>) -> Result<Bytes> {
 }
 
 /// Sends standard input until EOF or the `leave` key.
-async fn type_in(
+async fn forward_stdin(
     to_guest: mpsc::Sender<ConsoleRequest>,
     leave: Option<u8>,
-    tell: oneshot::Sender<()>,
+    input_ended: oneshot::Sender<()>,
 ) {
     let mut stdin = tokio::io::stdin();
     let mut buffer = [0; KEYS_BYTES_MAX];
@@ -125,5 +125,5 @@ async fn type_in(
         }
     }
     // The receiver may already be gone.
-    let _ = tell.send(());
+    let _ = input_ended.send(());
 }

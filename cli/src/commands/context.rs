@@ -25,13 +25,13 @@ pub fn run(app: &App, verb: Verb) -> Result<()> {
         Verb::Use { name } => {
             let contexts = switch(contexts, &name)?;
             contexts.write(&path)?;
-            let meant = app
+            let selected = app
                 .locations()
-                .map(|l| l.context.unwrap_or(LOCAL.to_owned()));
+                .map(|locations| locations.context.unwrap_or(LOCAL.to_owned()));
             print_result(app, &json!({ "current": name }), &format!("using {name}"))?;
-            match meant {
-                Ok(meant) if meant != name => crate::output::progress::warn(&format!(
-                    "a flag or environment variable overrides it and selects {meant}"
+            match selected {
+                Ok(selected) if selected != name => crate::output::progress::warn(&format!(
+                    "a flag or environment variable overrides it and selects {selected}"
                 )),
                 _ => {}
             }
@@ -66,7 +66,7 @@ fn print_result(app: &App, answer: &Json, text: &str) -> Result<()> {
 
 fn list(app: &App, contexts: &Contexts) -> Result<()> {
     // Flags and environment variables can override the file's current context.
-    let meant = app.locations()?.context.unwrap_or(LOCAL.to_owned());
+    let selected = app.locations()?.context.unwrap_or(LOCAL.to_owned());
     let local = local_file(app)?;
     let mut rows = vec![Row {
         name: LOCAL.to_owned(),
@@ -84,11 +84,11 @@ fn list(app: &App, contexts: &Contexts) -> Result<()> {
         proof: profile.proof(),
     }));
     let answer = json!({
-        "current": meant,
+        "current": selected,
         "contexts": rows.iter().map(Row::json).collect::<Vec<_>>(),
     });
     app.output
-        .value(&answer, |style| table(style, &rows, &meant))
+        .value(&answer, |style| table(style, &rows, &selected))
 }
 
 /// The client.toml that `local` stands for.
@@ -124,10 +124,10 @@ impl Row {
     }
 }
 
-fn table(style: Style, rows: &[Row], meant: &str) -> String {
+fn table(style: Style, rows: &[Row], selected: &str) -> String {
     let mut table = Table::new(style, &["CONTEXT", "CONTROLLERS", "PROJECT", "PROOF"]);
     for row in rows {
-        let name = match row.name == meant {
+        let name = match row.name == selected {
             true => Value::new(format!("* {}", row.name), Tone::Good),
             false => format!("  {}", row.name).into(),
         };
@@ -182,7 +182,7 @@ fn details(name: &str, file: &str, profile: &Profile) -> String {
     lines(fields)
 }
 
-fn known(contexts: &Contexts, name: &str) -> Result<()> {
+fn check_known(contexts: &Contexts, name: &str) -> Result<()> {
     if contexts.contexts.contains_key(name) {
         return Ok(());
     }
@@ -198,7 +198,7 @@ fn switch(mut contexts: Contexts, name: &str) -> Result<Contexts> {
     contexts.current = match name {
         LOCAL => None,
         _ => {
-            known(&contexts, name)?;
+            check_known(&contexts, name)?;
             Some(name.to_owned())
         }
     };
@@ -221,7 +221,7 @@ fn add(mut contexts: Contexts, args: Add, global: &Global) -> Result<Contexts> {
             .hint("--token-file FILE, or --cert FILE --key FILE"));
     }
     // Check now: an unreadable file would fail later with a less helpful error.
-    let found = |path: PathBuf| {
+    let readable_path = |path: PathBuf| {
         let path = std::path::absolute(crate::files::expand_home(&path))
             .context(format!("`{}`", path.display()))?;
         let opened = std::fs::File::open(&path);
@@ -230,11 +230,11 @@ fn add(mut contexts: Contexts, args: Add, global: &Global) -> Result<Contexts> {
     };
     let profile = Profile {
         endpoints: args.endpoints,
-        ca: found(args.ca)?,
-        cert: args.cert.map(found).transpose()?,
-        key: args.key.map(found).transpose()?,
+        ca: readable_path(args.ca)?,
+        cert: args.cert.map(readable_path).transpose()?,
+        key: args.key.map(readable_path).transpose()?,
         token: None,
-        token_file: args.token_file.map(found).transpose()?,
+        token_file: args.token_file.map(readable_path).transpose()?,
         project: named(&global.project).map(str::to_owned),
         output: global.output,
         discover: None,
@@ -255,7 +255,7 @@ fn remove(mut contexts: Contexts, name: &str) -> Result<(Contexts, bool)> {
             "`local` is always there: it is the client.toml in --dir",
         ));
     }
-    known(&contexts, name)?;
+    check_known(&contexts, name)?;
     contexts.contexts.remove(name);
     let was_current = contexts.current.as_deref() == Some(name);
     if was_current {

@@ -28,7 +28,7 @@ use super::App;
 use super::exec::request;
 
 /// Limit on the error output kept from the instance.
-const COMPLAINTS_BYTES_MAX: usize = 4096;
+const STDERR_BYTES_MAX: usize = 4096;
 
 pub async fn run(app: &App, args: Cp) -> Result<()> {
     match (remote(&args.source)?, remote(&args.target)?) {
@@ -41,8 +41,12 @@ pub async fn run(app: &App, args: Cp) -> Result<()> {
     }
 }
 
-/// An instance, and a path in it.
-type Remote<'a> = (&'a str, &'a str);
+/// A path in an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Remote<'a> {
+    instance: &'a str,
+    path: &'a str,
+}
 
 /// Parses `NAME:/PATH`. As in `scp`, the colon must precede any slash.
 fn remote(text: &str) -> Result<Option<Remote<'_>>> {
@@ -52,15 +56,19 @@ fn remote(text: &str) -> Result<Option<Remote<'_>>> {
                 let text = format!("`{text}`: an instance's name and an absolute path are needed");
                 return Err(Error::usage(text).hint("as web:/srv/data"));
             }
-            Ok(Some((name, path)))
+            Ok(Some(Remote {
+                instance: name,
+                path,
+            }))
         }
         _ => Ok(None),
     }
 }
 
-async fn open(app: &App, (name, path): Remote<'_>, into: bool) -> Result<Open> {
-    let open = guest::exec(&app.client()?, name).await?;
-    let path = path.to_owned();
+/// Starts the copy in the instance. `into` is true if the files go into the instance.
+async fn open(app: &App, remote: Remote<'_>, into: bool) -> Result<Open> {
+    let open = guest::exec(&app.client()?, remote.instance).await?;
+    let path = remote.path.to_owned();
     // If the send fails, the response stream reports the reason.
     let copy = request(Asked::Copy(CopyFiles { path, into }));
     let _ = open.to_guest.send(copy).await;
@@ -76,22 +84,23 @@ async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
         mut from_guest,
         ..
     } = open(app, to, true).await?;
-    let mut complaints = Vec::new();
-    let there = loop {
+    let mut stderr = Vec::new();
+    // The first byte of output is the type of what exists at the target path.
+    let target_type = loop {
         match next(&mut from_guest).await? {
-            Answer::Output(there) if !there.is_empty() => break there[0],
-            Answer::Errors(data) => keep(&mut complaints, &data),
-            Answer::Exit(exit) => return Err(failed(&exit, &complaints)),
+            Answer::Output(data) if !data.is_empty() => break data[0],
+            Answer::Errors(data) => append_bounded(&mut stderr, &data),
+            Answer::Exit(exit) => return Err(failed(&exit, &stderr)),
             _ => {}
         }
     };
-    let top = pack::name(source, metadata.is_dir(), to.1, there)?;
+    let top = pack::name(source, metadata.is_dir(), to.path, target_type)?;
     let source = source.to_owned();
     let packing = tokio::task::spawn_blocking(move || {
         let to_guest = pack::Sender(to_guest);
         pack::write(&source, &top, to_guest)
     });
-    let ended = end(&mut from_guest).await;
+    let ended = wait_for_exit(&mut from_guest).await;
     // Closing the stream stops the packing task if the instance has exited.
     drop(from_guest);
     match packing.await.context("pack")? {
@@ -102,7 +111,8 @@ async fn send(app: &App, source: &Path, to: Remote<'_>) -> Result<()> {
 }
 
 async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
-    let name = split(from.1).1.to_owned();
+    let (_, name) = split(from.path);
+    let name = name.to_owned();
     let scratch = unpack::scratch(&target, &name)?;
     let Open {
         // Keep the input open: closing it ends the command.
@@ -115,7 +125,7 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
         let done = unpack::unpack(unpack::Receiver::new(receiver), scratch.path());
         (scratch, done)
     });
-    let mut complaints = Vec::new();
+    let mut stderr = Vec::new();
     let exit = loop {
         match next(&mut from_guest).await? {
             Answer::Output(data) => {
@@ -124,7 +134,7 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
                     break None;
                 }
             }
-            Answer::Errors(data) => keep(&mut complaints, &data),
+            Answer::Errors(data) => append_bounded(&mut stderr, &data),
             Answer::Exit(exit) => break Some(exit),
             Answer::Opened(_) => {}
         }
@@ -132,9 +142,9 @@ async fn fetch(app: &App, from: Remote<'_>, target: PathBuf) -> Result<()> {
     drop((sender, to_guest));
     let (scratch, unpacked) = unpacking.await.context("unpack")?;
     if let Some(exit) = exit.filter(|exit| exit.code != 0) {
-        return Err(failed(&exit, &complaints));
+        return Err(failed(&exit, &stderr));
     }
-    unpacked.context(format!("what came from `{}`", from.0))?;
+    unpacked.context(format!("what came from `{}`", from.instance))?;
     unpack::place(scratch.path(), &name, &target)
 }
 
@@ -146,29 +156,30 @@ async fn next(from_guest: &mut Streaming<ExecResponse>) -> Result<Answer> {
 }
 
 /// Waits until the instance has unpacked the archive.
-async fn end(from_guest: &mut Streaming<ExecResponse>) -> Result<()> {
-    let mut complaints = Vec::new();
+async fn wait_for_exit(from_guest: &mut Streaming<ExecResponse>) -> Result<()> {
+    let mut stderr = Vec::new();
     loop {
         match next(from_guest).await? {
-            Answer::Errors(data) => keep(&mut complaints, &data),
+            Answer::Errors(data) => append_bounded(&mut stderr, &data),
             Answer::Exit(exit) if exit.code == 0 => return Ok(()),
-            Answer::Exit(exit) => return Err(failed(&exit, &complaints)),
+            Answer::Exit(exit) => return Err(failed(&exit, &stderr)),
             Answer::Output(_) | Answer::Opened(_) => {}
         }
     }
 }
 
-fn keep(complaints: &mut Vec<u8>, data: &[u8]) {
-    let capacity = COMPLAINTS_BYTES_MAX - complaints.len();
-    complaints.extend_from_slice(&data[..data.len().min(capacity)]);
+fn append_bounded(stderr: &mut Vec<u8>, data: &[u8]) {
+    let capacity = STDERR_BYTES_MAX - stderr.len();
+    stderr.extend_from_slice(&data[..data.len().min(capacity)]);
 }
 
-fn failed(exit: &ExecExit, complaints: &[u8]) -> Error {
-    let complaints = String::from_utf8_lossy(complaints);
-    let last = complaints.trim().lines().next_back().unwrap_or_default();
-    match (exit.reason.as_str(), last) {
+/// Returns the error for a failed copy: the exit's reason, or else the last line of `stderr`.
+fn failed(exit: &ExecExit, stderr: &[u8]) -> Error {
+    let stderr = String::from_utf8_lossy(stderr);
+    let last_line = stderr.trim().lines().next_back().unwrap_or_default();
+    match (exit.reason.as_str(), last_line) {
         ("", "") => Error::failed(format!("cp: it ended with code {}", exit.code)),
-        ("", said) | (said, _) => Error::failed(format!("cp: {}", escape(said))),
+        ("", cause) | (cause, _) => Error::failed(format!("cp: {}", escape(cause))),
     }
 }
 
@@ -178,7 +189,11 @@ mod test {
 
     #[test]
     fn a_side_is_here_or_in_an_instance() {
-        assert_eq!(remote("web:/srv").expect("a path"), Some(("web", "/srv")));
+        let expected = Remote {
+            instance: "web",
+            path: "/srv",
+        };
+        assert_eq!(remote("web:/srv").expect("a path"), Some(expected));
         for here in ["srv", "./a:b", "/a:/b"] {
             assert_eq!(remote(here).expect("a path"), None, "{here}");
         }

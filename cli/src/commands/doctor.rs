@@ -83,23 +83,23 @@ pub async fn run(app: &App, args: &Doctor) -> Result<u8> {
     let dir = cloud_dir(&app.global)?;
     let local = LocalCluster::read(&dir).ok().flatten();
     let is_host = Service::Agent.is_configured() && dir == std::path::Path::new(system::HOME);
-    let looks_here = args.host || local.is_some() || is_host;
+    let checks_host = args.host || local.is_some() || is_host;
     // The nodes of `up` have their own network namespaces, which this process cannot see.
-    let repeats_node = looks_here && local.is_none();
+    let rechecks_node = checks_host && local.is_none();
     match crate::client::open(&app.global) {
         Ok(client) => {
-            let of_image = match &args.image {
+            let image_checks = match &args.image {
                 Some(name) => image::check(app, &client, name).await,
                 None => Vec::new(),
             };
-            checks.extend(of_cloud(&client, args, repeats_node).await);
-            checks.extend(of_image);
+            checks.extend(check_cluster(&client, args, rechecks_node).await);
+            checks.extend(image_checks);
         }
         // A joined host has no operator certificate and needs none.
         Err(_) if is_host && !args.launch && !locations.config.exists() => {}
         Err(error) => checks.push(no_client(&error.render())),
     }
-    if looks_here {
+    if checks_host {
         let facts = tokio::task::spawn_blocking(move || machine::inspect(&dir, local.as_ref()));
         match facts.await {
             Ok(facts) => checks.extend(host::check(&facts)),
@@ -135,7 +135,8 @@ fn drop_own_problems(load: &mut nube_present::health::load::Load) {
     }
 }
 
-async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Check> {
+/// Checks the cluster through its API. With `rechecks_node`, this host is checked directly too.
+async fn check_cluster(client: &Client, args: &Doctor, rechecks_node: bool) -> Vec<Check> {
     // A tenant may not inspect the cluster. Any error shows up in the checks below.
     let me = tokio::time::timeout(survey::SILENT, super::whoami::get(client)).await;
     if let Ok(Ok(me)) = me
@@ -156,7 +157,7 @@ async fn of_cloud(client: &Client, args: &Doctor, repeats_node: bool) -> Vec<Che
         false => Vec::new(),
     };
     let adjust = |load: &mut nube_present::health::load::Load| {
-        if repeats_node && rustix::process::geteuid().is_root() {
+        if rechecks_node && rustix::process::geteuid().is_root() {
             drop_own_problems(load);
         }
     };

@@ -63,7 +63,7 @@ async fn follow(app: &App, client: &Client, args: &Events, after: u64) -> Result
                 continue;
             };
             // A listing after compaction repeats events that were already shown.
-            if event.revision > last && wanted(event, args) {
+            if event.revision > last && matches_filter(event, args) {
                 show(&app.output, event)?;
             }
         }
@@ -71,7 +71,7 @@ async fn follow(app: &App, client: &Client, args: &Events, after: u64) -> Result
     }
 }
 
-fn wanted(event: &Event, args: &Events) -> bool {
+fn matches_filter(event: &Event, args: &Events) -> bool {
     let about = |name: &String| event.resource_id == *name || event.resource_name == *name;
     args.actor
         .as_ref()
@@ -97,10 +97,10 @@ fn line(event: &Event) -> String {
     format!("{time}  {actor}  {}  {}{detail}", event.action, name(event))
 }
 
-fn table(style: Style, known: &ListEventsResponse) -> String {
-    let mut text = list(style, &known.events);
-    if known.oldest_revision > 0 {
-        let oldest = known.oldest_revision;
+fn table(style: Style, response: &ListEventsResponse) -> String {
+    let mut text = list(style, &response.events);
+    if response.oldest_revision > 0 {
+        let oldest = response.oldest_revision;
         text.push_str(&format!(
             "events before revision {oldest} are no longer retained\n"
         ));
@@ -165,10 +165,16 @@ pub mod test {
             last: 1,
             follow: true,
         };
-        assert!(wanted(&event, &args(None, None)));
-        assert!(wanted(&event, &args(Some("web"), Some("user/alice"))));
-        assert!(wanted(&event, &args(Some("i-00c0ffee00c0ffee"), None)));
-        assert!(!wanted(&event, &args(Some("we"), None)));
-        assert!(!wanted(&event, &args(None, Some("user/al"))));
+        assert!(matches_filter(&event, &args(None, None)));
+        assert!(matches_filter(
+            &event,
+            &args(Some("web"), Some("user/alice"))
+        ));
+        assert!(matches_filter(
+            &event,
+            &args(Some("i-00c0ffee00c0ffee"), None)
+        ));
+        assert!(!matches_filter(&event, &args(Some("we"), None)));
+        assert!(!matches_filter(&event, &args(None, Some("user/al"))));
     }
 }

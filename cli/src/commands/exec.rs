@@ -29,7 +29,7 @@ use super::terminal::{Raw, Signals};
 /// As with tunnels: small enough for keystrokes, large enough for files.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 /// The exit code that shells report for SIGPIPE: 128 + 13.
-const UNREAD: u32 = 141;
+const SIGPIPE_EXIT_CODE: u32 = 141;
 /// Used if the window size is unknown.
 const NO_WINDOW: TerminalSize = TerminalSize {
     columns: 80,
@@ -37,7 +37,7 @@ const NO_WINDOW: TerminalSize = TerminalSize {
 };
 
 /// In a VM the command starts only after its input ends. Print a reminder after this long.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REMINDER_DELAY: Duration = Duration::from_secs(3);
 /// Without arguments, these programs are interactive.
 const SHELLS: [&str; 6] = ["sh", "bash", "ash", "dash", "zsh", "fish"];
 
@@ -49,14 +49,16 @@ pub async fn run(app: &App, args: Exec) -> Result<u8> {
         to_guest,
         mut from_guest,
     } = guest::exec(&app.client()?, &args.instance).await?;
-    if is_machine && (args.tty || at_terminal && is_shell(&args.command)) {
+    let needs_terminal = args.tty || (at_terminal && is_shell(&args.command));
+    if is_machine && needs_terminal {
         let text = format!(
             "`{}` is a virtual machine: commands in it have no terminal",
             args.instance
         );
         return Err(Error::usage(text).hint(format!("cloudctl ssh {}", args.instance)));
     }
-    let has_terminal = !is_machine && (args.tty || at_terminal && std::io::stdout().is_terminal());
+    let wants_terminal = args.tty || (at_terminal && std::io::stdout().is_terminal());
+    let has_terminal = !is_machine && wants_terminal;
     let raw = match has_terminal && at_terminal {
         true => Some(Raw::enter().context("terminal")?),
         false => None,
@@ -70,8 +72,8 @@ pub async fn run(app: &App, args: Exec) -> Result<u8> {
     match is_machine {
         // A command in a VM cannot read from the terminal.
         true if at_terminal => drop(to_guest),
-        true => drop(tokio::spawn(remind(tokio::spawn(type_in(to_guest))))),
-        false => drop(tokio::spawn(type_in(to_guest))),
+        true => drop(tokio::spawn(remind(tokio::spawn(forward_stdin(to_guest))))),
+        false => drop(tokio::spawn(forward_stdin(to_guest))),
     }
     let ended = match &raw {
         Some(_) => {
@@ -126,7 +128,8 @@ fn size() -> TerminalSize {
 
 /// The standard output of a command that needs no input.
 pub(super) async fn ask(client: &Client, instance: &str, command: &[&str]) -> Result<String> {
-    Ok(capture(client, instance, command).await?.1)
+    let (_, output) = capture(client, instance, command).await?;
+    Ok(output)
 }
 
 /// The exit code and standard output of a command that needs no input.
@@ -146,7 +149,7 @@ pub(super) async fn capture(
     let mut output = Vec::new();
     let code = loop {
         let message = open.from_guest.message().await;
-        let message = message.map_err(|status| broken(&status))?;
+        let message = message.map_err(|status| stream_error(&status))?;
         match message.and_then(|message| message.message) {
             Some(Answer::Output(data)) if output.len() < CHUNK_BYTES => {
                 output.extend_from_slice(&data)
@@ -171,7 +174,7 @@ async fn print(from_guest: &mut Streaming<ExecResponse>) -> Result<ExecExit> {
     let mut stderr = tokio::io::stderr();
     loop {
         let message = from_guest.message().await;
-        let message = message.map_err(|status| broken(&status))?;
+        let message = message.map_err(|status| stream_error(&status))?;
         let message = message
             .ok_or_else(|| Error::failed("exec: the stream ended without an exit status"))?;
         let printed = match message.message {
@@ -183,7 +186,7 @@ async fn print(from_guest: &mut Streaming<ExecResponse>) -> Result<ExecExit> {
         match printed {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {
                 return Ok(ExecExit {
-                    code: UNREAD,
+                    code: SIGPIPE_EXIT_CODE,
                     reason: String::new(),
                 });
             }
@@ -198,7 +201,7 @@ pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), data: &[u8]) -> io
 }
 
 /// Unlike other calls, this one is not safe to repeat after a lost connection.
-fn broken(status: &Status) -> Error {
+fn stream_error(status: &Status) -> Error {
     let error = Error::from_status("exec", status);
     match is_lost(status) {
         true => error.hint("the command may have run: check before you repeat it"),
@@ -216,13 +219,13 @@ fn is_shell(command: &[String]) -> bool {
 
 /// Explains the delay if standard input stays open.
 async fn remind(typing: JoinHandle<()>) {
-    if timeout(PATIENCE, typing).await.is_err() {
+    if timeout(REMINDER_DELAY, typing).await.is_err() {
         eprintln!("exec: waiting for standard input to end; use `< /dev/null` for no input");
     }
 }
 
 /// Sends standard input until EOF.
-async fn type_in(to_guest: mpsc::Sender<ExecRequest>) {
+async fn forward_stdin(to_guest: mpsc::Sender<ExecRequest>) {
     let mut stdin = tokio::io::stdin();
     let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(count @ 1..) = stdin.read(&mut buffer).await {

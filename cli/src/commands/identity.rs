@@ -11,7 +11,7 @@ use crate::output::table::{Fields, lines};
 
 /// Prints the guest's identity as `name=value` lines. Containers skip the SMBIOS UUID, because they
 /// see the host's. Uses only shell builtins: each process is expensive in an emulated guest.
-const WHO: &str = r#"show() {
+const IDENTITY_SCRIPT: &str = r#"show() {
     name=$1 all=; shift
     for file; do value=; read -r value <"$file"; all="$all $value"; done
     echo "$name=${all# }"
@@ -23,44 +23,44 @@ show 'MAC address' /sys/class/net/*/address
 
 pub async fn run(app: &App, args: Identity) -> Result<()> {
     let client = app.client()?;
-    let now = instance::get(&client, &args.instance).await?;
+    let instance = instance::get(&client, &args.instance).await?;
     // Access to the instance implies access to its image, unless the image was deleted.
-    let image = image::get(&client, now.image_id.clone()).await.ok();
+    let image = image::get(&client, instance.image_id.clone()).await.ok();
     app.output
-        .message(&now, |_| details(&now, image.as_ref()))?;
+        .message(&instance, |_| details(&instance, image.as_ref()))?;
     match args.check {
-        true => verify(&now, &ask(&client, &now).await?),
+        true => verify(&instance, &ask(&client, &instance).await?),
         false => Ok(()),
     }
 }
 
-fn details(i: &Instance, image: Option<&Image>) -> String {
-    let fields = Fields::new("instance id", &i.id)
-        .with("host name", &i.name)
-        .with("MAC address", &i.mac_address)
-        .with("address", &i.private_ip)
-        .with("IPv6 address", &i.ipv6)
-        .with("SMBIOS UUID", &i.machine_uuid)
-        .with("machine-id", i.machine_uuid.replace('-', ""))
-        .with("  set by", who_sets(i, image))
+fn details(instance: &Instance, image: Option<&Image>) -> String {
+    let fields = Fields::new("instance id", &instance.id)
+        .with("host name", &instance.name)
+        .with("MAC address", &instance.mac_address)
+        .with("address", &instance.private_ip)
+        .with("IPv6 address", &instance.ipv6)
+        .with("SMBIOS UUID", &instance.machine_uuid)
+        .with("machine-id", instance.machine_uuid.replace('-', ""))
+        .with("  set by", machine_id_source(instance, image))
         // The default of DHCP clients: hardware type 1 (Ethernet) and the MAC address.
-        .with("DHCP client id", format!("01:{}", i.mac_address))
-        .with("SSH host key", &i.ssh_host_key_fingerprint)
+        .with("DHCP client id", format!("01:{}", instance.mac_address))
+        .with("SSH host key", &instance.ssh_host_key_fingerprint)
         .with("random seed", "new at each start");
     lines(fields)
 }
 
 /// The host sets the machine-id of containers and of VMs with direct kernel boot. A self-booting
 /// disk already has one, which only software in the guest can change.
-fn who_sets(i: &Instance, image: Option<&Image>) -> &'static str {
+fn machine_id_source(instance: &Instance, image: Option<&Image>) -> &'static str {
     let is_container = matches!(
-        i.kind(),
+        instance.kind(),
         InstanceKind::Container | InstanceKind::Application
     );
-    let is_given =
+    let is_set_by_host =
         is_container || image.is_some_and(|image| image.kernel.is_some() && image.initrd.is_some());
     match image.map(Image::datasource) {
-        _ if is_given => "",
+        _ if is_set_by_host => "",
         None => "not known: its image is gone",
         Some(Datasource::Ec2) => "not set: the image uses only the EC2 datasource",
         Some(_) => "cloud-init, if it is installed",
@@ -68,34 +68,35 @@ fn who_sets(i: &Instance, image: Option<&Image>) -> &'static str {
 }
 
 /// Reads the identity from inside the guest.
-pub async fn ask(client: &Client, now: &Instance) -> Result<String> {
-    exec::ask(client, &now.id, &["sh", "-c", WHO]).await
+pub async fn ask(client: &Client, instance: &Instance) -> Result<String> {
+    exec::ask(client, &instance.id, &["sh", "-c", IDENTITY_SCRIPT]).await
 }
 
-pub fn verify(now: &Instance, said: &str) -> Result<()> {
-    match differences(now, said) {
+pub fn verify(instance: &Instance, output: &str) -> Result<()> {
+    match differences(instance, output) {
         text if text.is_empty() => Ok(()),
         text => Err(
-            Error::failed(format!("`{}` differs inside: {text}", now.name))
+            Error::failed(format!("`{}` differs inside: {text}", instance.name))
                 .hint("`cloudctl ssh` it, write the ids shown here, and restart it"),
         ),
     }
 }
 
-fn differences(i: &Instance, said: &str) -> String {
+/// Lists the values in the guest's `output` that differ from the instance's record.
+fn differences(instance: &Instance, output: &str) -> String {
     let expected = [
-        ("machine-id", i.machine_uuid.replace('-', "")),
-        ("host name", i.name.clone()),
-        ("MAC address", i.mac_address.clone()),
-        ("SMBIOS UUID", i.machine_uuid.clone()),
+        ("machine-id", instance.machine_uuid.replace('-', "")),
+        ("host name", instance.name.clone()),
+        ("MAC address", instance.mac_address.clone()),
+        ("SMBIOS UUID", instance.machine_uuid.clone()),
     ];
-    let lines = said.lines().filter_map(|line| line.split_once('='));
+    let lines = output.lines().filter_map(|line| line.split_once('='));
     let differs = |(name, value): (&str, &str)| {
-        let (_, own) = expected.iter().find(|(known, _)| *known == name)?;
+        let (_, expected_value) = expected.iter().find(|(known, _)| *known == name)?;
         // The guest may have several interfaces, and its host name may include a domain.
         let is_there = value
             .split([' ', '.'])
-            .any(|value| value.eq_ignore_ascii_case(own));
+            .any(|value| value.eq_ignore_ascii_case(expected_value));
         (!is_there).then(|| format!("{name} {}", escape(value)))
     };
     lines.filter_map(differs).collect::<Vec<_>>().join(", ")

@@ -42,7 +42,7 @@ const PARTS: [(&str, &str); 3] = [
     ("client.toml", "client.toml"),
 ];
 /// A documentation address (RFC 5737), which only the default route matches.
-const BEYOND: &str = "203.0.113.1:9";
+const OUTSIDE_ADDRESS: &str = "203.0.113.1:9";
 /// The agent may spend a minute on its KVM probe.
 const READY: Duration = Duration::from_secs(180);
 
@@ -61,7 +61,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
         return Err(error.hint("leave out --dir and NUBE_DIR; `cloudctl up` takes any directory"));
     }
     let name = node_name(&args)?;
-    let _turn = system::take_turn()?;
+    let _lock = system::check_and_lock()?;
     keep_private();
     let progress = Progress::new();
     let track = progress.track("init");
@@ -78,8 +78,8 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
     track.doing("waiting for the controller");
     let is_ready =
         |status: &nube_proto::v1::Cluster| !cluster::is_upgrading(status) && status.projects > 0;
-    let has_members = async || Ok(Some(cluster::get(&client, false).await?).filter(is_ready));
-    let cluster = wait(Service::Controller, has_members).await?;
+    let ready_cluster = async || Ok(Some(cluster::get(&client, false).await?).filter(is_ready));
+    let cluster = wait(Service::Controller, ready_cluster).await?;
     super::price::set_currency(&client, args.currency.as_deref()).await?;
     track.done("the controller runs");
     if !Service::Agent.is_configured() {
@@ -111,7 +111,7 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
             Vec::new()
         }
     };
-    // Last, because the link cannot be shown again. Invitations need cluster version 2.
+    // The link comes last, because it cannot be shown again. Invitations need cluster version 2.
     let link = match cluster.cluster_version {
         0 | 1 => String::new(),
         _ => owners_link(&client).await?,
@@ -120,11 +120,11 @@ pub async fn run(app: &App, args: Init) -> Result<()> {
 }
 
 /// Whether there is neither a person nor an invitation to a cluster role.
-fn needs_link(principals: &[Principal], open: &[Invitation]) -> bool {
+fn needs_link(principals: &[Principal], invitations: &[Invitation]) -> bool {
     principals
         .iter()
         .all(|principal| principal.email.is_empty())
-        && open
+        && invitations
             .iter()
             .all(|invitation| !invitation.project_name.is_empty())
 }
@@ -171,9 +171,10 @@ fn create_cluster(args: &Init) -> Result<Vec<nube_os::problem::Problem>> {
         system::check(true, &[])?
     } else {
         refuse_member()?;
-        let address = args
-            .address
-            .map_or_else(|| system::address_towards(&[BEYOND.to_owned()]), Ok)?;
+        let address = args.address.map_or_else(
+            || system::address_towards(&[OUTSIDE_ADDRESS.to_owned()]),
+            Ok,
+        )?;
         let address = SocketAddr::new(address, args.port.unwrap_or(system::PORT));
         let listen = [address.to_string(), format!("127.0.0.1:{}", address.port())];
         let warnings = system::check(true, &listen)?;
@@ -209,13 +210,14 @@ fn refuse_other_address(args: &Init) -> Result<()> {
         context: None,
     }
     .read()?;
-    let fits = |endpoint: &String| {
+    let matches_options = |endpoint: &String| {
         endpoint.parse::<SocketAddr>().is_ok_and(|configured| {
             args.address.is_none_or(|ip| ip == configured.ip())
                 && args.port.is_none_or(|port| port == configured.port())
         })
     };
-    if args.address.is_none() && args.port.is_none() || profile.endpoints.iter().any(fits) {
+    let has_no_options = args.address.is_none() && args.port.is_none();
+    if has_no_options || profile.endpoints.iter().any(matches_options) {
         return Ok(());
     }
     let text = format!(
@@ -225,6 +227,7 @@ fn refuse_other_address(args: &Init) -> Result<()> {
     Err(Error::usage(text).hint("leave out --address and --port"))
 }
 
+/// Bootstraps a cluster of one controller in a temporary directory, then renames it to `STAGED`.
 fn stage(address: SocketAddr) -> Result<()> {
     let partial = home(&format!("{STAGED}.new"));
     let what = format!("`{}`", partial.display());
@@ -300,6 +303,7 @@ async fn own_node(client: &Client) -> Result<Option<Node>> {
     Ok(node::list_all(client).await?.nodes.into_iter().find(is_own))
 }
 
+/// Polls until there is a result, for at most `READY`. An unavailable service is polled again.
 async fn wait<T>(service: Service, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let mut waiter = Waiter::new(READY);
     loop {

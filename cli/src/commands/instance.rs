@@ -99,14 +99,14 @@ pub async fn show(app: &App, args: Show) -> Result<()> {
         .message(&instance, |_| lines(details(&instance, &volumes)))
 }
 
-/// A pipe gets the exact bytes, and a terminal no control characters.
+/// Prints the user-data. A pipe gets the exact bytes, and a terminal no control characters.
 async fn user_data(app: &App, client: &Client, request: GetInstanceRequest) -> Result<()> {
-    let got = client.call("show", rpc::GetUserData(request)).await?;
+    let response = client.call("show", rpc::GetUserData(request)).await?;
     if app.output.for_people() && !app.output.style().terminal {
-        return print_bytes(&got.data);
+        return print_bytes(&response.data);
     }
-    app.output.message(&got, |_| {
-        let text = String::from_utf8_lossy(&got.data);
+    app.output.message(&response, |_| {
+        let text = String::from_utf8_lossy(&response.data);
         text.lines().map(|line| escape(line) + "\n").collect()
     })
 }
@@ -156,6 +156,7 @@ pub fn print_changed(app: &App, changed: &ListInstancesResponse) -> Result<()> {
     }
 }
 
+/// Waits until each instance has reached the action's goal, and updates it in place.
 pub async fn settle(
     client: &Client,
     action: PowerAction,

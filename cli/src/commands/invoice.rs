@@ -107,15 +107,15 @@ async fn credit(app: &App, client: &Client, args: Credit) -> Result<()> {
         reason: args.reason,
         reissue: args.reissue,
     };
-    let new = client.call("credit", request).await?;
-    app.output.list(&new, &new.invoices)
+    let response = client.call("credit", request).await?;
+    app.output.list(&response, &response.invoices)
 }
 
 async fn close(app: &App, client: &Client, month: String, yes: Confirm) -> Result<()> {
-    if let Some(text) = hold(&details::get(client).await?, &month) {
+    if let Some(text) = closing_obstacle(&details::get(client).await?, &month) {
         crate::output::progress::warn(&text);
     }
-    // Only the oldest month's first cause is known, so it asks without one too.
+    // The confirmation is needed even without a warning, because only one cause is ever known.
     let effect = "This issues the invoices even if usage, addresses or exchange rates are missing, \
                   which cannot be undone.";
     confirm::ask_at_terminal(yes, effect, &month)?;
@@ -127,8 +127,8 @@ async fn close(app: &App, client: &Client, month: String, yes: Confirm) -> Resul
     app.output.line(&details, &text)
 }
 
-/// What holds back the months up to `last`.
-fn hold(details: &BillingDetails, last: &str) -> Option<String> {
+/// Returns a warning if something keeps the months up to `last` from closing.
+fn closing_obstacle(details: &BillingDetails, last: &str) -> Option<String> {
     let open = details.open_month.as_str();
     let cause = &details.closing_blocked;
     (open <= last && !cause.is_empty()).then(|| format!("{open} is held back: {cause}"))
@@ -154,7 +154,7 @@ async fn usage(client: &Client, invoice: String) -> Result<InvoiceUsage> {
 }
 
 async fn download(client: &Client, args: Download) -> Result<()> {
-    // Without the marks, which change, the same invoice always gives the same bytes.
+    // The payment and credit fields change later. Without them, an invoice has constant bytes.
     let invoice = Invoice {
         paid_at_ms: 0,
         credited_nanos: 0,
@@ -206,10 +206,13 @@ fn show(invoice: &Invoice) -> String {
     text
 }
 
-fn print_list(app: &App, all: &ListInvoicesResponse) -> Result<()> {
-    let table = |style| crate::output::table::list(style, &all.invoices);
-    app.output
-        .spreadsheet(all, || document::spreadsheet(&all.invoices), table)
+fn print_list(app: &App, response: &ListInvoicesResponse) -> Result<()> {
+    let table = |style| crate::output::table::list(style, &response.invoices);
+    app.output.spreadsheet(
+        response,
+        || document::spreadsheet(&response.invoices),
+        table,
+    )
 }
 
 async fn charge(app: &App, client: &Client, amount_nanos: i64, description: String) -> Result<()> {
@@ -233,11 +236,11 @@ mod test {
             open_month: "2026-11".to_owned(),
             ..BillingDetails::default()
         };
-        assert_eq!(hold(&details, "2026-11"), None);
+        assert_eq!(closing_obstacle(&details, "2026-11"), None);
         details.closing_blocked = "no rate".to_owned();
         let held = Some("2026-11 is held back: no rate");
         for (last, text) in [("2026-10", None), ("2026-11", held), ("2027-01", held)] {
-            assert_eq!(hold(&details, last).as_deref(), text);
+            assert_eq!(closing_obstacle(&details, last).as_deref(), text);
         }
     }
 }

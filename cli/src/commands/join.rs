@@ -32,8 +32,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub async fn run(app: &App, mut args: Join) -> Result<()> {
     let token = Token::read(&args.token)?;
     if args.as_controller && args.address.is_none() {
-        let own = system::address_towards(&args.controllers)?;
-        args.address = Some(SocketAddr::new(own, system::PORT).to_string());
+        let own_ip = system::address_towards(&args.controllers)?;
+        args.address = Some(SocketAddr::new(own_ip, system::PORT).to_string());
     }
     let Some(dir) = &app.global.dir else {
         return service::run(app, args, &token).await;
@@ -49,7 +49,10 @@ pub async fn run(app: &App, mut args: Join) -> Result<()> {
     }
     let (answer, config) = enroll(app, &dir, &args, &token).await?;
     let start = start_line(&dir, args.address.is_some());
-    let text = format!("Joined as {}. Start it with:\n  {start}\n", who(&answer));
+    let text = format!(
+        "Joined as {}. Start it with:\n  {start}\n",
+        describe_member(&answer)
+    );
     app.output.value(&json(&answer, &config, &start), |_| text)
 }
 
@@ -63,7 +66,7 @@ pub async fn enroll(
     crate::files::private_dir(dir)?;
     let key = files::key(dir)?;
     let deadline = app.global.timeout.unwrap_or(DEADLINE);
-    let answer = ask(args, token, &key, deadline).await?;
+    let answer = redeem_token(args, token, &key, deadline).await?;
     let config = files::write(dir, args, &answer)?;
     Ok((answer, config))
 }
@@ -79,7 +82,7 @@ fn json(answer: &JoinResponse, config: &Path, start: &str) -> serde_json::Value 
     })
 }
 
-fn who(answer: &JoinResponse) -> String {
+fn describe_member(answer: &JoinResponse) -> String {
     match answer.member_id {
         0 => format!("host {} ({})", answer.name, answer.node_id),
         id => format!("controller {} (member {id})", answer.name),
@@ -96,7 +99,7 @@ fn start_line(dir: &Path, controller: bool) -> String {
 }
 
 /// Tries the controllers in turn until one responds.
-async fn ask(
+async fn redeem_token(
     args: &Join,
     token: &Token,
     key: &KeyRequest,
@@ -104,20 +107,20 @@ async fn ask(
 ) -> Result<JoinResponse> {
     let mut waiter = Waiter::new(deadline).every(PAUSE);
     loop {
-        let mut last = String::new();
+        let mut last_failure = String::new();
         for controller in &args.controllers {
             let attempt = tokio::time::timeout(ATTEMPT, attempt(controller, args, token, key));
             match attempt.await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(Failed::Final(error))) => return Err(error),
-                Ok(Err(Failed::Retry(why))) => last = format!("{controller}: {why}"),
-                Err(_) => last = format!("{controller}: no answer in time"),
+                Ok(Err(Failed::Retry(why))) => last_failure = format!("{controller}: {why}"),
+                Err(_) => last_failure = format!("{controller}: no answer in time"),
             }
         }
         if !waiter.again().await {
             return Err(
                 Error::new(Exit::Unavailable, "join: no controller answered")
-                    .detail(last)
+                    .detail(last_failure)
                     .hint("repeat the same command: the token stays yours until it expires"),
             );
         }
@@ -153,6 +156,7 @@ async fn attempt(
 
 /// A certificate from another CA is a final error; other connection failures are retried.
 fn not_reached(controller: &str, error: &nube_tls::Error) -> Failed {
+    // The innermost cause has the most specific message.
     let mut text = error.to_string();
     let mut next = std::error::Error::source(error);
     while let Some(cause) = next {

@@ -50,7 +50,7 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
     let client = app.client()?;
     let kind = args.kind.replace('-', "_");
     let resource = args.resource;
-    let now = if args.edits.is_empty() {
+    let response = if args.edits.is_empty() {
         let request = GetLabelsRequest { kind, resource };
         client.call("label", request).await?
     } else {
@@ -65,9 +65,9 @@ pub async fn run(app: &App, args: Label) -> Result<()> {
         };
         client.call("label", request).await?
     };
-    app.output.message(&now, |style| {
+    app.output.message(&response, |style| {
         let mut table = Table::new(style, &["KEY", "VALUE"]);
-        for (key, value) in &now.labels {
+        for (key, value) in &response.labels {
             table.row([key.as_str().into(), value.as_str().into()]);
         }
         table.render_or("no labels")

@@ -65,20 +65,23 @@ pub async fn run(app: &App, args: Launch) -> Result<()> {
     follow_all(app, &client, answer, goal, timeout).await
 }
 
-pub fn no_key(new: &Instance) -> Option<String> {
-    let name = &new.name;
-    (new.ssh_key_ids.is_empty() && new.kind() != InstanceKind::Application && !runs_windows(new)).then(|| {
+/// Returns a warning if the instance needs an SSH key for logins and has none.
+pub fn no_key(instance: &Instance) -> Option<String> {
+    let name = &instance.name;
+    let needs_key = instance.kind() != InstanceKind::Application && !runs_windows(instance);
+    (needs_key && instance.ssh_key_ids.is_empty()).then(|| {
         format!(
             "`{name}` has no SSH key of the project; `cloudctl ssh-key attach KEY {name}` adds one"
         )
     })
 }
 
-async fn unroutable(client: &Client, new: &Instance) -> Option<String> {
-    let address = Some(&new.elastic_address).filter(|address| !address.is_empty())?;
+/// Returns a warning if the instance has an elastic address that its subnet cannot route.
+async fn unroutable(client: &Client, instance: &Instance) -> Option<String> {
+    let address = Some(&instance.elastic_address).filter(|address| !address.is_empty())?;
     let request = GetSubnetRequest {
-        subnet: new.subnet_id.clone(),
-        network: new.network_id.clone(),
+        subnet: instance.subnet_id.clone(),
+        network: instance.network_id.clone(),
     };
     // The launch has succeeded, so a failure here must not fail the command.
     let subnet = client.call("show subnet", request).await.ok()?;
@@ -114,7 +117,7 @@ pub async fn follow_all(
     let mut failure = None;
     for (instance, outcome) in answer.instances.iter_mut().zip(outcomes) {
         match outcome {
-            Ok(now) => *instance = now,
+            Ok(current) => *instance = current,
             Err(error) if failure.is_none() => failure = Some(error),
             Err(error) => eprint!("{}", error.render()),
         }
@@ -251,6 +254,7 @@ fn settings(args: &Template) -> Vec<u8> {
     settings.to_string().into_bytes()
 }
 
+/// Reports one instance's stages until it reaches `goal`, and returns its newest state.
 async fn follow(
     client: &Client,
     progress: &Progress,
@@ -259,23 +263,23 @@ async fn follow(
 ) -> Result<Instance> {
     let track = progress.track(&instance.name);
     let mut stages = Stages::new(&track);
-    stages.see(instance);
+    stages.observe(instance);
     if goal == Wait::None {
         return Ok(instance.clone());
     }
     let running = InstanceState::Running;
-    let now = wait::until(client, instance, running, |now| stages.see(now)).await?;
-    if goal == Wait::Ssh && runs_windows(&now) {
+    let current = wait::until(client, instance, running, |now| stages.observe(now)).await?;
+    if goal == Wait::Ssh && runs_windows(&current) {
         track.done("not waiting for ssh, which Windows lacks by default");
-    } else if goal == Wait::Ssh && now.kind() != InstanceKind::Application {
+    } else if goal == Wait::Ssh && current.kind() != InstanceKind::Application {
         track.doing("waiting for ssh");
         tokio::select! {
-            answer = tunnel::wait_for_ssh(client, &now, &track) => answer?,
-            error = wait::while_running(client, &now) => return Err(error),
+            answer = tunnel::wait_for_ssh(client, &current, &track) => answer?,
+            error = wait::while_running(client, &current) => return Err(error),
         }
         track.done("ssh answers");
     }
-    Ok(now)
+    Ok(current)
 }
 
 /// Reports each stage once, in order. Short stages may be skipped, because a watch delivers only
@@ -295,13 +299,13 @@ impl<'a> Stages<'a> {
         }
     }
 
-    fn see(&mut self, now: &Instance) {
-        if !self.placed && !now.node_name.is_empty() {
+    fn observe(&mut self, current: &Instance) {
+        if !self.placed && !current.node_name.is_empty() {
             self.placed = true;
-            self.track.done(&format!("placed on {}", now.node_name));
+            self.track.done(&format!("placed on {}", current.node_name));
             self.track.doing("the host prepares it");
         }
-        let stage = stage_of(now);
+        let stage = stage_of(current);
         if (stage as i32) <= (self.reached as i32) {
             return;
         }
@@ -318,10 +322,10 @@ impl<'a> Stages<'a> {
     }
 }
 
-fn stage_of(now: &Instance) -> InstanceStage {
-    match now.state() {
-        InstanceState::Running => InstanceStage::Running.max(now.stage()),
-        InstanceState::Starting => now.stage(),
+fn stage_of(current: &Instance) -> InstanceStage {
+    match current.state() {
+        InstanceState::Running => InstanceStage::Running.max(current.stage()),
+        InstanceState::Starting => current.stage(),
         _ => InstanceStage::Unspecified,
     }
 }
@@ -331,7 +335,7 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
     let Some(first) = answer.instances.first() else {
         return String::new();
     };
-    let sum = |total: i64, i: &Instance| total.saturating_add(i.price_nanos_per_hour);
+    let sum = |total: i64, instance: &Instance| total.saturating_add(instance.price_nanos_per_hour);
     let price = money(answer.instances.iter().fold(0, sum), 4);
     let count = plural(answer.instances.len(), "instance");
     let currency = &first.currency;
@@ -355,15 +359,15 @@ fn epilogue(answer: &LaunchInstancesResponse, image: &Image) -> String {
     };
     let mut text =
         format!("{log_in}{ports}price:  {price} {currency} per hour for {count}, while running\n");
-    let always = answer
+    let stopped_nanos_per_hour = answer
         .instances
         .iter()
         .map(|instance| instance.always_nanos_per_hour)
         .fold(0, i64::saturating_add);
-    if always > 0 {
+    if stopped_nanos_per_hour > 0 {
         text += &format!(
             "        {} {currency} of that also while stopped\n",
-            money(always, 4)
+            money(stopped_nanos_per_hour, 4)
         );
     }
     for exposed in answer
@@ -443,11 +447,11 @@ mod test {
         let mut stages = Stages::new(&track);
         let mut now = sample("web", InstanceState::Starting);
         now.stage = InstanceStage::Boot as i32;
-        stages.see(&now);
+        stages.observe(&now);
         now.stage = InstanceStage::Image as i32;
-        stages.see(&now);
+        stages.observe(&now);
         assert_eq!(stages.reached, InstanceStage::Boot);
-        stages.see(&sample("web", InstanceState::Running));
+        stages.observe(&sample("web", InstanceState::Running));
         assert_eq!(stages.reached, InstanceStage::Running);
     }
 }

@@ -43,6 +43,7 @@ pub struct Login {
     pub no_open: bool,
 }
 
+/// Derives a context's name from a project's, and avoids the reserved name `local`.
 fn context_name(project: &str) -> String {
     let plain = |c: char| {
         if c.is_ascii_alphanumeric() {
@@ -78,7 +79,7 @@ pub async fn run(app: &App, args: Login) -> Result<()> {
     let ca = dir.join(format!("{name}.ca.pem"));
     let profile = file
         .profile(&ca)
-        .settle(&format!("`{}`", args.file.display()), dir)?;
+        .validate(&format!("`{}`", args.file.display()), dir)?;
     let mut contexts = Contexts::read(&path)?;
     let is_other = contexts.contexts.get(&name).is_some_and(|existing| {
         existing.project != profile.project

@@ -66,8 +66,8 @@ pub async fn remove(app: &App, client: &Client, member: u64) -> Result<()> {
     let done = client
         .call("remove member", rpc::RemoveMember(request))
         .await?;
-    let say = |_| format!("member {member} is removed; its directory may be deleted\n");
-    app.output.message(&done, say)
+    let render = |_| format!("member {member} is removed; its directory may be deleted\n");
+    app.output.message(&done, render)
 }
 
 pub async fn promote(app: &App, client: &Client, member: u64) -> Result<()> {

@@ -43,19 +43,19 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<()> {
         node: args.to.unwrap_or_default(),
         cold: args.cold,
     };
-    let mut begun = [client.call("move", request).await?];
-    operation::follow_all(&client, &mut begun, args.wait).await?;
-    if !args.wait.no_wait && !begun[0].live {
-        await_restart(&client, &begun[0].resource_id).await?;
+    let mut operations = [client.call("move", request).await?];
+    operation::follow_all(&client, &mut operations, args.wait).await?;
+    if !args.wait.no_wait && !operations[0].live {
+        await_restart(&client, &operations[0].resource_id).await?;
     }
-    app.output.list(&begun[0], &begun)
+    app.output.list(&operations[0], &operations)
 }
 
 /// A cold move has succeeded before its instance runs again. The start has a deadline.
 async fn await_restart(client: &Client, id: &str) -> Result<()> {
-    let now = instance::get(client, id).await?;
-    if now.desired_state() == DesiredState::Running {
-        wait::until(client, &now, InstanceState::Running, |_| {}).await?;
+    let current = instance::get(client, id).await?;
+    if current.desired_state() == DesiredState::Running {
+        wait::until(client, &current, InstanceState::Running, |_| {}).await?;
     }
     Ok(())
 }

@@ -67,22 +67,23 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     }
 }
 
+/// Adds the entries that the network's ACL lacks.
 async fn open(app: &App, client: &Client, network: String) -> Result<()> {
-    let mut now = client
+    let mut current = client
         .call("show network", GetNetworkRequest { network })
         .await?;
-    let missing = nube_present::resource::network::missing_acl(&now);
+    let missing = nube_present::resource::network::missing_acl(&current);
     client.allow_mutations(missing.len())?;
     for entry in missing {
         let request = nube_proto::v1::SetAclEntryRequest {
             request_id: client.request_id(),
-            network: now.id,
+            network: current.id,
             entry: Some(entry),
             remove: false,
         };
-        now = client.call("change the ACL", request).await?;
+        current = client.call("change the ACL", request).await?;
     }
-    app.output.details(&now)
+    app.output.details(&current)
 }
 
 async fn gateway(app: &App, client: &Client, network: String, attached: bool) -> Result<()> {
@@ -91,8 +92,8 @@ async fn gateway(app: &App, client: &Client, network: String, attached: bool) ->
         network,
         attached,
     };
-    let now = client.call("change the gateway", request).await?;
-    app.output.details(&now)
+    let current = client.call("change the gateway", request).await?;
+    app.output.details(&current)
 }
 
 async fn map(

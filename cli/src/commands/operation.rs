@@ -105,23 +105,23 @@ pub async fn get(client: &Client, id: &str) -> Result<Operation> {
 
 /// Updates the operations until all have ended, so that one failure does not hide another.
 /// Each has a deadline in the cluster, so the wait ends without a timeout too.
-pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> Result<()> {
+pub async fn follow_all(client: &Client, operations: &mut [Operation], wait: Wait) -> Result<()> {
     if wait.no_wait {
         return Ok(());
     }
     let limit = wait.wait_timeout.unwrap_or(Duration::MAX);
     let progress = Progress::new();
     let mut waiter = Waiter::new(limit);
-    let mut reports: Vec<_> = all
+    let mut reports: Vec<_> = operations
         .iter()
         .map(|operation| Report::new(&progress, operation))
         .collect();
     loop {
-        for (report, one) in reports.iter_mut().zip(&*all) {
-            report.see(one);
+        for (report, operation) in reports.iter_mut().zip(&*operations) {
+            report.observe(operation);
         }
-        let Some(first) = all.iter().find(|operation| is_running(operation)) else {
-            return outcome(all);
+        let Some(first) = operations.iter().find(|operation| is_running(operation)) else {
+            return outcome(operations);
         };
         if !waiter.again().await {
             let text = format!(
@@ -132,12 +132,16 @@ pub async fn follow_all(client: &Client, all: &mut [Operation], wait: Wait) -> R
             let hint = format!("it continues: `cloudctl operation wait {}`", first.id);
             return Err(Error::new(Exit::Unavailable, text).hint(hint));
         }
-        for operation in all.iter_mut().filter(|operation| is_running(operation)) {
+        for operation in operations
+            .iter_mut()
+            .filter(|operation| is_running(operation))
+        {
             *operation = get(client, &operation.id).await?;
         }
     }
 }
 
+/// Shows the progress of one operation.
 struct Report<'a> {
     progress: &'a Progress,
     /// Absent while the operation is queued and after its end, so that spinners fit the screen.
@@ -148,20 +152,21 @@ struct Report<'a> {
 }
 
 impl<'a> Report<'a> {
-    fn new(progress: &'a Progress, one: &Operation) -> Self {
+    fn new(progress: &'a Progress, operation: &Operation) -> Self {
         Self {
             progress,
             track: None,
-            name: name(one).to_owned(),
+            name: name(operation).to_owned(),
             shown: None,
             shown_at: Instant::now(),
         }
     }
 
-    fn see(&mut self, now: &Operation) {
-        let stage = Some((now.state(), now.step()));
-        let line = summary(now);
-        let is_active = is_running(now) && now.step() != OperationStep::Queued;
+    /// Updates the spinner, and prints a line for a new stage and every `LINE_EVERY`.
+    fn observe(&mut self, operation: &Operation) {
+        let stage = Some((operation.state(), operation.step()));
+        let line = summary(operation);
+        let is_active = is_running(operation) && operation.step() != OperationStep::Queued;
         if is_active {
             let track = self
                 .track
@@ -177,6 +182,7 @@ impl<'a> Report<'a> {
     }
 }
 
+/// Returns one error that lists every operation that did not succeed.
 fn outcome(ended: &[Operation]) -> Result<()> {
     let mut failures = ended
         .iter()
@@ -195,8 +201,8 @@ fn outcome(ended: &[Operation]) -> Result<()> {
     }
 }
 
-fn subject(one: &Operation) -> String {
-    format!("the {} of `{}`", kind(one), name(one))
+fn subject(operation: &Operation) -> String {
+    format!("the {} of `{}`", kind(operation), name(operation))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub async fn run(app: &App, args: ExplainPath) -> Result<()> {
         to: args.to,
         protocol: args
             .protocol
-            .map(|p| p.word().to_owned())
+            .map(|protocol| protocol.word().to_owned())
             .unwrap_or_default(),
         port: args.port.unwrap_or_default(),
     };
@@ -40,6 +40,7 @@ fn view(style: Style, answer: &PathExplanation) -> String {
         let word = paint(style, word, tone);
         let stage = escape(&step.stage);
         out.push_str(&format!("{word}  {stage}\n"));
+        // The detail is indented to the stage's name, which follows `yes` and two spaces.
         out.push_str(&wrap(&escape(&step.detail), 5));
     }
     out

@@ -52,9 +52,9 @@ fn parse_ports(text: &str) -> std::result::Result<(u16, u16), String> {
 
 pub async fn run(app: &App, args: PortForward) -> Result<()> {
     let client = Arc::new(app.client()?);
-    let now = instance::get(&client, &args.instance).await?;
-    tunnel::waiting::check_state(&now)?;
-    let now = wait::until(&client, &now, InstanceState::Running, |_| {}).await?;
+    let current = instance::get(&client, &args.instance).await?;
+    tunnel::waiting::check_state(&current)?;
+    let current = wait::until(&client, &current, InstanceState::Running, |_| {}).await?;
     let mut serving = Vec::new();
     let mut forwards = Vec::new();
     let mut text = String::new();
@@ -71,20 +71,21 @@ pub async fn run(app: &App, args: PortForward) -> Result<()> {
                 ))
             })?;
         let local = listener.local_addr().context("the local port")?;
-        text += &format!("forwarding {local} to {}:{guest}\n", escape(&now.name));
+        text += &format!("forwarding {local} to {}:{guest}\n", escape(&current.name));
         forwards.push(serde_json::json!({ "local": local, "port": guest }));
-        serving.push(serve(&client, listener, &now.id, guest));
+        serving.push(serve(&client, listener, &current.id, guest));
     }
     let mut interrupt = signal(SignalKind::interrupt()).context("signals")?;
     app.output
         .value(&serde_json::json!({ "forwards": forwards }), |_| text)?;
     tokio::select! {
         _ = futures::future::join_all(serving) => Ok(()),
-        error = wait::while_running(&client, &now) => Err(error),
+        error = wait::while_running(&client, &current) => Err(error),
         _ = interrupt.recv() => Ok(()),
     }
 }
 
+/// Accepts local connections forever, and forwards each to the guest's port in its own task.
 async fn serve(client: &Arc<Client>, listener: TcpListener, instance: &str, port: u16) {
     let target = TunnelOpen {
         instance: instance.to_owned(),

@@ -20,40 +20,41 @@ pub async fn run(app: &App, args: Launch) -> Result<u8> {
     let request = launch::checked_request(&client, args).await?;
     let policy = request.on_host_failure();
     let preview = client.call("preview", rpc::PreviewLaunch(request)).await?;
-    let again = again(std::env::args(), preview.revision);
+    let command = command_to_launch(std::env::args(), preview.revision);
     app.output
-        .message(&preview, |style| view(style, &preview, policy, &again))?;
+        .message(&preview, |style| view(style, &preview, policy, &command))?;
     Ok(match preview.refusal.is_empty() {
         true => 0,
         false => Exit::NoCapacity.code(),
     })
 }
 
-/// The user's command line, with `--dry-run` replaced by `--if-revision`.
-fn again(typed: impl Iterator<Item = String>, revision: u64) -> String {
-    let mut words = Vec::new();
-    let mut skip = false;
-    let mut rest = None;
-    for word in typed {
-        if word == "--" && rest.is_none() {
-            rest = Some(words.len());
+/// Returns the user's command line, with `--dry-run` and any old condition replaced by
+/// `--if-revision`. Arguments after `--` stay as they are.
+fn command_to_launch(typed: impl Iterator<Item = String>, revision: u64) -> String {
+    let mut arguments = Vec::new();
+    let mut skips_value = false;
+    let mut separator_index = None;
+    for argument in typed {
+        if argument == "--" && separator_index.is_none() {
+            separator_index = Some(arguments.len());
         }
-        let condition = word == "--if-revision";
-        if std::mem::take(&mut skip) {
+        if std::mem::take(&mut skips_value) {
             continue;
         }
-        if rest.is_none()
-            && (condition || word == "--dry-run" || word.starts_with("--if-revision="))
-        {
-            skip = condition;
+        let has_separate_value = argument == "--if-revision";
+        let is_replaced =
+            has_separate_value || argument == "--dry-run" || argument.starts_with("--if-revision=");
+        if is_replaced && separator_index.is_none() {
+            skips_value = has_separate_value;
             continue;
         }
-        words.push(quoted(&word));
+        arguments.push(quoted(&argument));
     }
     // Flags must precede `--`.
-    let end = rest.unwrap_or(words.len());
-    words.insert(end, format!("--if-revision {revision}"));
-    words.join(" ")
+    let flags_end = separator_index.unwrap_or(arguments.len());
+    arguments.insert(flags_end, format!("--if-revision {revision}"));
+    arguments.join(" ")
 }
 
 /// Quotes one argument for a shell.
@@ -65,7 +66,7 @@ fn quoted(word: &str) -> String {
     }
 }
 
-fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again: &str) -> String {
+fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, command: &str) -> String {
     let month = money(preview.price_nanos_per_month, 2);
     let currency = &preview.currency;
     let price = nube_present::quote::hourly(
@@ -104,7 +105,7 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
     }
     if preview.refusal.is_empty() {
         let line = "Nothing was launched. To launch exactly this:";
-        text.push_str(&format!("\n{line}\n  {}\n", escape(again)));
+        text.push_str(&format!("\n{line}\n  {}\n", escape(command)));
     } else {
         let mut refusal = preview.refusal.trim_end().lines().map(escape);
         let first = refusal.next().unwrap_or_default();
@@ -117,11 +118,11 @@ fn view(style: Style, preview: &LaunchPreview, policy: HostFailurePolicy, again:
 fn quota(style: Style, quota: &[QuotaLeft]) -> String {
     let mut table = Table::new(style, &["QUOTA", ">USED", ">ASKED", ">LEFT", ">LIMIT"]);
     for part in quota {
-        let (name, size) = match part.resource.strip_suffix("_mib") {
+        let (name, is_mib) = match part.resource.strip_suffix("_mib") {
             Some(name) => (name, true),
             None => (part.resource.as_str(), false),
         };
-        let text = |amount: u64| match (amount, size) {
+        let text = |amount: u64| match (amount, is_mib) {
             (UNLIMITED, _) => "unlimited".to_owned(),
             (amount, true) => amount_mib(amount),
             (amount, false) => amount.to_string(),
@@ -194,9 +195,10 @@ mod test {
 
     #[test]
     fn the_command_is_the_one_that_was_typed() {
-        let again = |line: &[&str]| again(line.iter().map(|word| (*word).to_owned()), 7);
+        let again =
+            |line: &[&str]| command_to_launch(line.iter().map(|word| (*word).to_owned()), 7);
         assert_eq!(
-            again(&[
+            command_to_launch(&[
                 "cloudctl",
                 "launch",
                 "--dry-run",
@@ -207,7 +209,7 @@ mod test {
             "cloudctl launch micro --label 'a=b c' --if-revision 7"
         );
         assert_eq!(
-            again(&[
+            command_to_launch(&[
                 "cloudctl",
                 "launch",
                 "micro",
@@ -218,7 +220,7 @@ mod test {
             "cloudctl launch micro --if-revision 7"
         );
         assert_eq!(
-            again(&[
+            command_to_launch(&[
                 "cloudctl",
                 "launch",
                 "--if-revision=5",
@@ -229,7 +231,7 @@ mod test {
             "cloudctl launch --name 'it'\\''s' x --if-revision 7"
         );
         assert_eq!(
-            again(&["cloudctl", "launch", "--dry-run", "--", "--dry-run"]),
+            command_to_launch(&["cloudctl", "launch", "--dry-run", "--", "--dry-run"]),
             "cloudctl launch --if-revision 7 -- --dry-run"
         );
     }

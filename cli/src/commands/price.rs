@@ -76,7 +76,7 @@ async fn apply(client: &Client, currency: String, version: PriceVersion) -> Resu
 /// Sets the currency of a new cluster, and keeps the numbers of its prices.
 pub async fn set_currency(client: &Client, currency: Option<&str>) -> Result<()> {
     /// A new cluster raises its version within a few ticks of its first entry.
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const UPGRADE_WAIT: Duration = Duration::from_secs(30);
     let Some(currency) = currency else {
         return Ok(());
     };
@@ -88,7 +88,7 @@ pub async fn set_currency(client: &Client, currency: Option<&str>) -> Result<()>
         effective_from_ms: 0,
         ..book.versions.pop().unwrap_or_default()
     };
-    let mut waiter = Waiter::new(PATIENCE);
+    let mut waiter = Waiter::new(UPGRADE_WAIT);
     loop {
         match apply(client, currency.to_owned(), version.clone()).await {
             Err(error) if error.reason() == "UPGRADE_PENDING" && waiter.again().await => {}

@@ -45,7 +45,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
             let request = SetRoleRequest {
                 request_id: client.request_id(),
                 principal: name,
-                project: place(app, &client, cluster).await?,
+                project: scope(app, &client, cluster).await?,
                 role: access_role(role) as i32,
             };
             client.call("set role", request).await?
@@ -65,7 +65,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
 
 /// The scope of a role or key: --project, else the context's project, else the caller's own. Empty
 /// means the cluster, and only --cluster selects it.
-pub async fn place(app: &App, client: &Client, cluster: bool) -> Result<String> {
+pub async fn scope(app: &App, client: &Client, cluster: bool) -> Result<String> {
     if cluster {
         return Ok(String::new());
     }

@@ -88,11 +88,11 @@ async fn delete(
         )
     });
     let left = left.unwrap_or_default();
-    let say = |_| format!("deleted project {name}; its usage and its bill stay\n{left}");
-    app.output.message(&done, say)
+    let render = |_| format!("deleted project {name}; its usage and its bill stay\n{left}");
+    app.output.message(&done, render)
 }
 
-/// What remains once its usage is invoiced, if anything.
+/// Returns the credit that remains once the project's usage is invoiced, if there is any.
 async fn credit_left(client: &Client, project: &Project) -> Result<Option<String>> {
     let response = match nube_client::bill::accounts(client, &project.id).await {
         // A controller of 0.2.0 cannot tell.
@@ -121,17 +121,17 @@ async fn get(client: &Client, project: String) -> Result<Project> {
 async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project> {
     // The default quota is known only once the project exists, so a partial quota needs a second
     // request.
-    let whole = flags.over(None);
-    let partial = whole.is_none() && !flags.is_empty();
-    client.allow_mutations(if partial { 2 } else { 1 })?;
+    let complete_quota = flags.merge_into(None);
+    let is_partial = complete_quota.is_none() && !flags.is_empty();
+    client.allow_mutations(if is_partial { 2 } else { 1 })?;
     let request = CreateProjectRequest {
         request_id: client.request_id(),
         name,
-        quota: whole,
+        quota: complete_quota,
         ..Default::default()
     };
     let project = client.call("create project", request).await?;
-    match partial {
+    match is_partial {
         true => set(client, &project, flags).await,
         false => Ok(project),
     }
@@ -139,7 +139,7 @@ async fn create(client: &Client, name: String, flags: &Flags) -> Result<Project>
 
 async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
     let ca = files::read_text(&app.locations()?.read()?.ca)?;
-    let quota = args.quota.over(None);
+    let quota = args.quota.merge_into(None);
     let is_partial = quota.is_none() && !args.quota.is_empty();
     client.allow_mutations(if is_partial { 2 } else { 1 })?;
     nube_types::Name::general(&args.name).map_err(|rule| Error::usage(format!("NAME: {rule}")))?;
@@ -165,7 +165,7 @@ async fn onboard(app: &App, client: &Client, args: Onboard) -> Result<()> {
     let credentials = CredentialsFile {
         endpoints: onboarded.controllers.clone(),
         project: project.name.clone(),
-        // Only the file gets it, so that it cannot end up in a log of this output.
+        // Only the file gets the token, so that it cannot end up in a log of this output.
         token: std::mem::take(&mut onboarded.token),
         ca,
     };
@@ -192,7 +192,7 @@ async fn set(client: &Client, project: &Project, flags: &Flags) -> Result<Projec
     let request = SetProjectQuotaRequest {
         request_id: client.request_id(),
         project: project.id.clone(),
-        quota: flags.over(Some(&project.quota.unwrap_or_default())),
+        quota: flags.merge_into(Some(&project.quota.unwrap_or_default())),
     };
     client.call("set quota", request).await
 }
@@ -234,18 +234,24 @@ impl Flags {
     }
 
     /// Merges the flags over the current quota. `None` if a required limit is in neither.
-    fn over(&self, now: Option<&Quota>) -> Option<Quota> {
-        let pick = |flag: Option<u64>, part: fn(&Quota) -> u64| flag.or(now.map(part));
+    fn merge_into(&self, current: Option<&Quota>) -> Option<Quota> {
+        let pick = |flag: Option<u64>, part: fn(&Quota) -> u64| flag.or(current.map(part));
         Some(Quota {
-            instances: pick(self.instances, |q| q.instances)?,
-            vcpus: pick(self.vcpus, |q| q.vcpus)?,
-            memory_mib: pick(self.memory_mib, |q| q.memory_mib)?,
-            disk_mib: pick(self.disk_mib, |q| q.disk_mib)?,
-            ssh_keys: pick(self.ssh_keys, |q| q.ssh_keys)?,
-            images: pick(self.images, |q| q.images)?,
-            exposed_ports: pick(self.exposed_ports, |q| q.exposed_ports).unwrap_or(0),
-            addresses: self.addresses.or(now.map(|q| q.addresses)).unwrap_or(0),
-            image_mib: self.image_mib.or(now.map(|q| q.image_mib)).unwrap_or(0),
+            instances: pick(self.instances, |quota| quota.instances)?,
+            vcpus: pick(self.vcpus, |quota| quota.vcpus)?,
+            memory_mib: pick(self.memory_mib, |quota| quota.memory_mib)?,
+            disk_mib: pick(self.disk_mib, |quota| quota.disk_mib)?,
+            ssh_keys: pick(self.ssh_keys, |quota| quota.ssh_keys)?,
+            images: pick(self.images, |quota| quota.images)?,
+            exposed_ports: pick(self.exposed_ports, |quota| quota.exposed_ports).unwrap_or(0),
+            addresses: self
+                .addresses
+                .or(current.map(|quota| quota.addresses))
+                .unwrap_or(0),
+            image_mib: self
+                .image_mib
+                .or(current.map(|quota| quota.image_mib))
+                .unwrap_or(0),
         })
     }
 }
@@ -336,9 +342,9 @@ mod test {
             images: Some(UNLIMITED),
             ..Flags::default()
         };
-        let set = flags.over(Some(&now)).expect("whole");
+        let set = flags.merge_into(Some(&now)).expect("whole");
         assert_eq!(set, Quota { vcpus: 8, ..now });
-        assert_eq!(flags.over(None), None, "a part is not a quota");
+        assert_eq!(flags.merge_into(None), None, "a part is not a quota");
         assert!(Flags::default().is_empty() && !flags.is_empty());
     }
 }

@@ -79,34 +79,34 @@ fn preview_text(preview: &ResizePreview) -> String {
 }
 
 /// Describes the current size and any pending change.
-fn text(done: &ResizeInstanceResponse, disk_asked: bool) -> String {
-    let Some(now) = &done.instance else {
+fn text(response: &ResizeInstanceResponse, has_disk_size: bool) -> String {
+    let Some(instance) = &response.instance else {
         return String::new();
     };
-    let name = escape(&now.name);
+    let name = escape(&instance.name);
     let mut text = String::new();
-    if disk_asked {
-        let when = match done.disk_grown {
+    if has_disk_size {
+        let when = match response.disk_grown {
             true => "",
             false => " from its next start on",
         };
         text.push_str(&format!(
             "{name} has a disk of {}{when}\n",
-            mib(now.disk_mib)
+            mib(instance.disk_mib)
         ));
     }
-    match now.next_instance_type.as_str() {
+    match instance.next_instance_type.as_str() {
         "" => {
             let price = quote::hourly(
-                now.price_nanos_per_hour,
-                now.always_nanos_per_hour,
-                &now.currency,
+                instance.price_nanos_per_hour,
+                instance.always_nanos_per_hour,
+                &instance.currency,
             );
-            text.push_str(&format!("{name} is {}, {price}\n", now.instance_type));
+            text.push_str(&format!("{name} is {}, {price}\n", instance.instance_type));
         }
         next => text.push_str(&format!(
             "{name} is {next} from its next start or reboot on, and {} until then\n",
-            now.instance_type
+            instance.instance_type
         )),
     }
     text

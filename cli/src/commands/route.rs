@@ -16,7 +16,7 @@ use super::App;
 pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
     let client = app.client()?;
     let request_id = client.request_id();
-    let now = match verb {
+    let changed = match verb {
         GatewayVerb::Create => {
             let request = CreateGatewayRequest {
                 request_id,
@@ -54,12 +54,12 @@ pub async fn gateway(app: &App, verb: GatewayVerb) -> Result<()> {
             return app.output.line(&done, &text);
         }
     };
-    app.output.row(&now)
+    app.output.row(&changed)
 }
 
 pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
     let client = app.client()?;
-    let now = match verb {
+    let changed = match verb {
         TableVerb::Create(place) => {
             let request = CreateRouteTableRequest {
                 request_id: client.request_id(),
@@ -75,7 +75,7 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
         TableVerb::SetRoute { table, gateway } => {
             let gateway = match gateway {
                 Some(gateway) => gateway,
-                None => attached(&client, &table).await?,
+                None => attached_gateway(&client, &table).await?,
             };
             set_route(&client, table, gateway).await?
         }
@@ -98,7 +98,7 @@ pub async fn table(app: &App, verb: TableVerb) -> Result<()> {
             return app.output.line(&done, &text);
         }
     };
-    app.output.row(&now)
+    app.output.row(&changed)
 }
 
 async fn gateways(client: &Client) -> Result<ListGatewaysResponse> {
@@ -120,7 +120,7 @@ async fn find(client: &Client, id: &str) -> Result<RouteTable> {
 }
 
 /// The id of the gateway of a table's network.
-async fn attached(client: &Client, table: &str) -> Result<String> {
+async fn attached_gateway(client: &Client, table: &str) -> Result<String> {
     let table = find(client, table).await?;
     let mut candidates = gateways(client).await?.gateways.into_iter();
     let gateway = candidates.find(|gateway| gateway.network_id == table.network_id);

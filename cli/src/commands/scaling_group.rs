@@ -145,6 +145,7 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
     let mut waiter = Waiter::new(wait.wait_timeout);
     let track = progress.track(&group.name);
     let mut shown = String::new();
+    // This is the last time that the group was seen not to be blocked.
     let mut unblocked_at = Instant::now();
     while !wait.no_wait && group.state() != ScalingGroupState::Steady {
         let name = &group.name;
@@ -157,7 +158,7 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
             track.done(&escape(&line));
             shown = line;
         }
-        let look = format!("`cloudctl scaling-group members {name}` shows their health");
+        let members_hint = format!("`cloudctl scaling-group members {name}` shows their health");
         match group.state() {
             ScalingGroupState::GaveUp => {
                 let hint = format!("fix the cause, then `cloudctl scaling-group update {name}`");
@@ -170,7 +171,9 @@ async fn finish(app: &App, client: &Client, mut group: ScalingGroup, wait: Wait)
             _ if !waiter.again().await => {
                 let seconds = wait.wait_timeout.as_secs();
                 let text = format!("`{name}` is still changing after {seconds} s");
-                return Err(Error::new(Exit::Unavailable, text).detail(shown).hint(look));
+                return Err(Error::new(Exit::Unavailable, text)
+                    .detail(shown)
+                    .hint(members_hint));
             }
             ScalingGroupState::Blocked => {}
             _ => unblocked_at = Instant::now(),

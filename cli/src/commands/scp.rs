@@ -60,19 +60,19 @@ fn plan(paths: &[String]) -> Result<Plan> {
     else {
         return Err(usage("a source and a destination are needed"));
     };
-    let remote_side = |side: &(Option<String>, Path)| side.0.is_some();
-    let upload = remote_side(destination);
-    if sources.is_empty() || sources.iter().any(|source| remote_side(source) == upload) {
+    let is_remote = |(instance, _): &(Option<String>, Path)| instance.is_some();
+    let is_upload = is_remote(destination);
+    if sources.is_empty() || sources.iter().any(|source| is_remote(source) == is_upload) {
         return Err(usage("one side must be NAME:PATH, the other a local path"));
     }
-    let mut names = parsed.iter().filter_map(|side| side.0.clone());
+    let mut names = parsed.iter().filter_map(|(instance, _)| instance.clone());
     let instance = names.next().unwrap_or_default();
     if instance.is_empty() || names.any(|name| name != instance) {
         return Err(usage("all remote paths must be of one named instance"));
     }
     Ok(Plan {
         instance,
-        paths: parsed.into_iter().map(|side| side.1).collect(),
+        paths: parsed.into_iter().map(|(_, path)| path).collect(),
     })
 }
 

@@ -75,10 +75,10 @@ async fn add(client: &Client, args: AddRule) -> Result<SecurityGroup> {
     add_rules(client, &args.group, &rules, |_| client.request_id()).await
 }
 
-/// Resolves each group to its name first, because the instance lists its groups by name.
+/// Attaches or detaches groups. Each is resolved to its name, by which the instance lists it.
 async fn change(app: &App, client: &Client, members: Members, attach: bool) -> Result<()> {
-    let now = instance::get(client, &members.instance).await?;
-    let mut groups = now.security_groups;
+    let current = instance::get(client, &members.instance).await?;
+    let mut groups = current.security_groups;
     for named in members.groups {
         let name = get(client, named).await?.name;
         groups.retain(|attached| *attached != name);
@@ -88,12 +88,16 @@ async fn change(app: &App, client: &Client, members: Members, attach: bool) -> R
     }
     let request = SetInstanceSecurityGroupsRequest {
         request_id: client.request_id(),
-        instance: now.id,
+        instance: current.id,
         security_groups: groups,
     };
-    let now = client.call("set security groups", request).await?;
-    let text = format!("{} has {}", now.name, now.security_groups.join(", "));
-    app.output.line(&now, &text)
+    let updated = client.call("set security groups", request).await?;
+    let text = format!(
+        "{} has {}",
+        updated.name,
+        updated.security_groups.join(", ")
+    );
+    app.output.line(&updated, &text)
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ pub enum Verb {
 }
 
 pub async fn run(app: &App, verb: Verb) -> Result<()> {
-    let (names, sleep) = match verb {
+    let (names, sleep_until_woken) = match verb {
         Verb::Sleep { names, until_woken } => (names, Some(until_woken)),
         Verb::Wake(names) => (names, None),
     };
@@ -99,7 +99,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
     client.allow_mutations(names.instances.len())?;
     for instance in names.instances {
         let request_id = client.request_id();
-        changed.instances.push(match sleep {
+        changed.instances.push(match sleep_until_woken {
             Some(until_woken) => {
                 let request = SleepInstanceRequest {
                     request_id,
@@ -119,7 +119,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<()> {
         });
     }
     for instance in &mut changed.instances {
-        let settled = outcome(&client, instance, sleep.is_some());
+        let settled = outcome(&client, instance, sleep_until_woken.is_some());
         *instance = wait::limited(names.wait_timeout, instance.name.clone(), settled).await?;
         changed.revision = changed.revision.max(instance.revision);
     }

@@ -79,24 +79,24 @@ async fn restore(client: &Client, snapshot: String) -> Result<Instance> {
 async fn report_restore(
     app: &App,
     client: &Client,
-    now: Instance,
+    instance: Instance,
     wait: Option<Duration>,
 ) -> Result<()> {
-    let starts = now.desired_state() == DesiredState::Running;
-    let now = match wait {
+    let starts = instance.desired_state() == DesiredState::Running;
+    let instance = match wait {
         Some(limit) if starts => {
-            let running = wait::until(client, &now, InstanceState::Running, |_| {});
-            wait::limited(limit, now.name.clone(), running).await?
+            let running = wait::until(client, &instance, InstanceState::Running, |_| {});
+            wait::limited(limit, instance.name.clone(), running).await?
         }
-        _ => now,
+        _ => instance,
     };
-    let name = escape(&now.name);
-    let say = match now.state() {
+    let name = escape(&instance.name);
+    let text = match instance.state() {
         InstanceState::Running => format!("{name} runs with the restored disk\n"),
         _ if starts => format!("{name} starts with the restored disk\n"),
         _ => format!("{name} uses the restored disk at its next start\n"),
     };
-    app.output.message(&now, |_| say)
+    app.output.message(&instance, |_| text)
 }
 
 async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
@@ -109,8 +109,8 @@ async fn delete(app: &App, client: &Client, snapshot: String) -> Result<()> {
     app.output.line(&done, &text)
 }
 
-pub fn warn_if_crash_consistent(of: DiskUse) {
-    if of == DiskUse::WrittenTo {
+pub fn warn_if_crash_consistent(disk_use: DiskUse) {
+    if disk_use == DiskUse::WrittenTo {
         crate::output::progress::warn(
             "the copy is only crash-consistent, as a power cut would leave the disk: no guest \
              agent answered. Install qemu-guest-agent in the guest, or stop it first",

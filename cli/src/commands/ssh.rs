@@ -167,11 +167,11 @@ impl Session {
 /// Builds `<instance-id> <algorithm> <base64>`, validated so that the server cannot inject lines.
 fn known_hosts_line(id: InstanceId, instance: &Instance) -> Result<String> {
     let refuse = || Error::failed(format!("the cluster has no usable host key for `{id}`"));
-    let mut words = instance.ssh_host_public_key.split(' ');
-    let (Some("ssh-ed25519"), Some(key)) = (words.next(), words.next()) else {
+    let mut fields = instance.ssh_host_public_key.split(' ');
+    let (Some("ssh-ed25519"), Some(key)) = (fields.next(), fields.next()) else {
         return Err(refuse());
     };
-    let base64 = |b: u8| b.is_ascii_alphanumeric() || b"+/=".contains(&b);
+    let base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
     if key.is_empty() || !key.bytes().all(base64) {
         return Err(refuse());
     }
@@ -205,13 +205,13 @@ fn options(
     known_hosts: &Path,
     identities_only: bool,
 ) -> Vec<String> {
-    let private = [
+    let session_options = [
         "ControlMaster=no",
         "ControlPath=none",
         "ForwardAgent=no",
         "LogLevel=ERROR",
     ];
-    let options = HOST_KEY_OPTIONS.into_iter().chain(private);
+    let options = HOST_KEY_OPTIONS.into_iter().chain(session_options);
     let mut options: Vec<String> = options.map(str::to_owned).collect();
     options.push(format!("UserKnownHostsFile={}", known_hosts.display()));
     options.push(format!("HostKeyAlias={id}"));
@@ -283,15 +283,15 @@ impl Drop for KnownHosts {
     }
 }
 
-/// ssh splits this option at spaces and expands %, ~ and ${…} in it.
+/// Returns whether ssh takes the path literally. It splits at spaces, and expands %, ~ and ${…}.
 fn is_plain(path: &Path) -> bool {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"/._-".contains(&b);
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
     path.is_absolute()
         && path
             .as_os_str()
             .as_encoded_bytes()
             .iter()
-            .all(|b| plain(*b))
+            .all(|byte| plain(*byte))
 }
 
 #[cfg(test)]

@@ -96,7 +96,7 @@ async fn import(
 async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     let client = app.client()?;
     // Reserve the destination first, because the private key cannot be requested twice.
-    let place = Place::take(app, out)?;
+    let destination = KeyDestination::take(app, out)?;
     let request = GenerateSshKeyRequest {
         request_id: client.request_id(),
         name,
@@ -111,7 +111,7 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
             key.name
         )));
     }
-    let saved = place.save(&key.id, generated.private_key.as_bytes())?;
+    let saved = destination.save(&key.id, generated.private_key.as_bytes())?;
     let Some(saved) = saved else {
         // `--out -`: print only the private key, so that it can be piped.
         return print(&generated.private_key);
@@ -123,14 +123,15 @@ async fn generate(app: &App, name: String, out: Option<PathBuf>) -> Result<()> {
     })
 }
 
-enum Place {
+/// Where a generated private key is saved.
+enum KeyDestination {
     Stdout,
     File(files::Reserved),
     /// `keys/<key-id>`. The id is not known until the key is generated.
     Keys(PathBuf),
 }
 
-impl Place {
+impl KeyDestination {
     fn take(app: &App, out: Option<PathBuf>) -> Result<Self> {
         match out {
             Some(path) if path == Path::new("-") => Ok(Self::Stdout),

@@ -76,7 +76,7 @@ fn view(
 fn project(style: Style, states: &BTreeMap<String, usize>, bill: &Bill) -> String {
     let counts: Vec<_> = states
         .iter()
-        .map(|(word, n)| format!("{n} {word}"))
+        .map(|(word, count)| format!("{count} {word}"))
         .collect();
     let total: usize = states.values().sum();
     let instances = match total {
@@ -96,8 +96,8 @@ fn project(style: Style, states: &BTreeMap<String, usize>, bill: &Bill) -> Strin
 fn to_upgrade(cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
     let controllers = cluster.members.iter().map(|member| {
         // A controller of the first releases knows only its own version.
-        let is_own = member.version.is_empty() && member.id == cluster.answered_by;
-        let version = if is_own {
+        let uses_cluster_version = member.version.is_empty() && member.id == cluster.answered_by;
+        let version = if uses_cluster_version {
             &cluster.version
         } else {
             &member.version
@@ -107,7 +107,7 @@ fn to_upgrade(cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
     let agents = nodes
         .iter()
         .map(|node| (format!("node {}", node.name), node.agent_version.as_str()));
-    let all: Vec<(String, &str)> = controllers
+    let components: Vec<(String, &str)> = controllers
         .chain(agents)
         .filter(|(_, version)| !version.is_empty())
         .collect();
@@ -117,23 +117,23 @@ fn to_upgrade(cluster: &Cluster, nodes: &[Node]) -> Vec<String> {
             .map(|part| part.parse().unwrap_or(0))
             .collect()
     };
-    let versions = all
+    let versions = components
         .iter()
         .map(|(_, version)| *version)
         .chain([nube_os::version::text()]);
     let newest = versions.map(numbers).max();
-    let behind = all
+    let behind = components
         .iter()
         .filter(|(_, version)| Some(numbers(version)) < newest);
     behind
-        .map(|(who, version)| format!("{who} ({version})"))
+        .map(|(component, version)| format!("{component} ({version})"))
         .collect()
 }
 
 fn upgrade(cluster: &Cluster, nodes: &[Node]) -> String {
     let lines = to_upgrade(cluster, nodes).into_iter();
     let mut text: String = lines
-        .map(|who| format!("to upgrade: {}\n", escape(&who)))
+        .map(|component| format!("to upgrade: {}\n", escape(&component)))
         .collect();
     let supported = cluster
         .members
@@ -143,9 +143,10 @@ fn upgrade(cluster: &Cluster, nodes: &[Node]) -> String {
         .max()
         .filter(|next| *next > cluster.cluster_version)
     {
-        let now = cluster.cluster_version;
-        text +=
-            &format!("cluster version {now}; {next} follows when every controller supports it\n");
+        let current = cluster.cluster_version;
+        text += &format!(
+            "cluster version {current}; {next} follows when every controller supports it\n"
+        );
     }
     text
 }

@@ -84,7 +84,7 @@ impl Service {
 
 /// Checks that this host can run the packaged services, and returns a lock that excludes other runs
 /// of `init` and `join`.
-pub fn take_turn() -> Result<File> {
+pub fn check_and_lock() -> Result<File> {
     let elsewhere = "`cloudctl up` and `cloudctl join --dir` work without";
     if !rustix::process::geteuid().is_root() {
         return Err(Error::failed("this needs root").hint("run it again with sudo"));
@@ -108,7 +108,10 @@ pub fn take_turn() -> Result<File> {
 /// Checks this host for an agent, and for a controller that listens on these addresses. Changes
 /// nothing. Fails on fatal problems and returns the others.
 pub fn check(has_agent: bool, listen: &[String]) -> Result<Vec<Problem>> {
-    let mut problems: Vec<Problem> = listen.iter().filter_map(|address| taken(address)).collect();
+    let mut problems: Vec<Problem> = listen
+        .iter()
+        .filter_map(|address| port_problem(address))
+        .collect();
     let missing = preflight::programs_missing();
     if has_agent && !missing.is_empty() {
         let names: Vec<&str> = missing.iter().map(|missing| missing.proof).collect();
@@ -200,8 +203,8 @@ pub fn console_beside(listen: &[String]) -> Vec<String> {
 
 /// [`firewall`] for an agent, and for the packaged controller if this host has one.
 pub fn firewall_of_services() -> Vec<Problem> {
-    let own = Addresses::read();
-    firewall_for(true, &own.listen, &own.console_listen)
+    let addresses = Addresses::read();
+    firewall_for(true, &addresses.listen, &addresses.console_listen)
 }
 
 fn firewall_for(has_agent: bool, listen: &[String], console: &[String]) -> Vec<Problem> {
@@ -224,7 +227,8 @@ fn firewall_for(has_agent: bool, listen: &[String], console: &[String]) -> Vec<P
     firewall(has_agent.then_some(UPLINK_PREFIX), &ports)
 }
 
-fn taken(address: &str) -> Option<Problem> {
+/// Returns a problem if a controller could not listen on this address.
+fn port_problem(address: &str) -> Option<Problem> {
     let error = TcpListener::bind(address).err()?;
     let (cause, advice) = match error.kind() {
         ErrorKind::AddrInUse => (
@@ -239,7 +243,7 @@ fn taken(address: &str) -> Option<Problem> {
     Some(Problem::new("port", Effect::NoGuests, cause).advise(advice, []))
 }
 
-/// Only a warning, because the controller runs without its console.
+/// Returns a warning if the console's port is in use. The controller runs without its console.
 pub fn console_taken(address: &str) -> Option<Problem> {
     let error = TcpListener::bind(address).err()?;
     let cause = format!("another program listens on {address}, so the web console is not there");
@@ -272,7 +276,7 @@ pub fn warn(problem: &Problem) {
 
 /// This host's source address for the first target that has a route.
 pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
-    let own = |target: SocketAddr| {
+    let source_address = |target: SocketAddr| {
         let any: IpAddr = match target {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -286,7 +290,7 @@ pub fn address_towards(targets: &[String]) -> Result<IpAddr> {
         .iter()
         .filter_map(|target| target.to_socket_addrs().ok())
         .flatten();
-    resolved.find_map(own).ok_or_else(|| {
+    resolved.find_map(source_address).ok_or_else(|| {
         Error::usage("cannot determine this host's address from its routes")
             .hint("name it with --address")
     })

@@ -124,6 +124,7 @@ fn bytes(amount: u64) -> String {
     let mut tenths = u128::from(amount) * 10;
     let mut units = ["B", "K", "M", "G", "T", "P", "E"].iter();
     let mut unit = units.next();
+    // Move to the next unit while the number would have four digits.
     while tenths >= 10_000 {
         tenths /= 1024;
         unit = units.next();
@@ -192,7 +193,9 @@ fn chart(samples: &[&MetricsSample], value: fn(&MetricsSample) -> u64) -> String
         }
     }
     let highest = u128::from(peaks.iter().flatten().copied().max().unwrap_or(0).max(1));
-    let bar = |peak: u64| BARS[usize::try_from(u128::from(peak) * 7 / highest).unwrap_or(7)];
+    let top = BARS.len() - 1;
+    let bar =
+        |peak: u64| BARS[usize::try_from(u128::from(peak) * top as u128 / highest).unwrap_or(top)];
     peaks.iter().map(|peak| peak.map_or('·', bar)).collect()
 }
 

@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const QUEUE: usize = 8;
 /// Time to reach the guest's host, in addition to the time that the guest may take. It exceeds the
 /// controller's, so that a silent host is not taken for a silent controller.
-const WAY_MAX: Duration = Duration::from_secs(15);
+const REACH_HOST_MAX: Duration = Duration::from_secs(15);
 /// How long one attempt waits for the guest to accept. Each attempt looks up the guest's host
 /// again.
 const SSH_WAIT_MS: u32 = 10_000;
@@ -50,6 +50,7 @@ pub struct Open {
 pub async fn run(app: &App, args: Tunnel) -> Result<()> {
     let wait = Duration::from_millis(args.wait_ms.into());
     let open = waiting::connect(&app.client()?, &args.instance, args.port, wait).await?;
+    // The output is closed by replacing it with /dev/null.
     let close = |_| {
         // A person at a terminal does not expect to close the input too.
         if std::io::stdin().is_terminal() {
@@ -83,7 +84,10 @@ pub async fn open(
             }
         }
     };
-    client.slow(wait + WAY_MAX).retry("tunnel", attempt).await
+    client
+        .slow(wait + REACH_HOST_MAX)
+        .retry("tunnel", attempt)
+        .await
 }
 
 async fn open_once(
@@ -95,7 +99,11 @@ async fn open_once(
     to_guest.send(first).await.map_err(|_| closed())?;
     let response = client.open_tunnel(ReceiverStream::new(queue)).await?;
     let mut from_guest = response.into_inner();
-    match from_guest.message().await?.and_then(|m| m.message) {
+    match from_guest
+        .message()
+        .await?
+        .and_then(|response| response.message)
+    {
         Some(tunnel_response::Message::Opened(_)) => Ok(tonic::Response::new(Open {
             to_guest,
             from_guest,
@@ -117,7 +125,7 @@ pub async fn splice<W: AsyncWrite + Unpin>(
         to_guest,
         mut from_guest,
     } = tunnel;
-    let up = tokio::spawn(async move {
+    let upload = tokio::spawn(async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(len @ 1..) = input.read(&mut buffer).await {
             let data = Bytes::copy_from_slice(&buffer[..len]);
@@ -126,8 +134,8 @@ pub async fn splice<W: AsyncWrite + Unpin>(
             }
         }
     });
-    let down = async {
-        while let Some(message) = from_guest.message().await.map_err(broken)? {
+    let download = async {
+        while let Some(message) = from_guest.message().await.map_err(stream_error)? {
             match message.message {
                 Some(tunnel_response::Message::Data(data)) => {
                     output.write_all(&data).await.context("tunnel")?;
@@ -135,7 +143,7 @@ pub async fn splice<W: AsyncWrite + Unpin>(
                 }
                 Some(tunnel_response::Message::Closed(_)) => {
                     if close(output).context("tunnel")? {
-                        while from_guest.message().await.map_err(broken)?.is_some() {}
+                        while from_guest.message().await.map_err(stream_error)?.is_some() {}
                     }
                     break;
                 }
@@ -144,8 +152,8 @@ pub async fn splice<W: AsyncWrite + Unpin>(
         }
         Ok(())
     };
-    let result = down.await;
-    up.abort();
+    let result = download.await;
+    upload.abort();
     result
 }
 
@@ -189,24 +197,25 @@ async fn ssh_answers(client: &Client, instance: &Instance) -> Result<bool> {
         return Ok(true);
     }
     let banner = async {
-        let mut seen = Vec::new();
+        let mut received = Vec::new();
         while let Ok(Some(message)) = tunnel.from_guest.message().await {
             if let Some(tunnel_response::Message::Data(data)) = message.message {
-                seen.extend_from_slice(&data);
+                received.extend_from_slice(&data);
             }
-            if has_banner(&seen) || seen.len() > BANNER_BYTES_MAX {
+            if has_banner(&received) || received.len() > BANNER_BYTES_MAX {
                 break;
             }
         }
-        has_banner(&seen)
+        has_banner(&received)
     };
     Ok(tokio::time::timeout(BANNER_WAIT, banner)
         .await
         .unwrap_or(false))
 }
 
-fn has_banner(seen: &[u8]) -> bool {
-    seen.split(|byte| *byte == b'\n')
+fn has_banner(received: &[u8]) -> bool {
+    received
+        .split(|byte| *byte == b'\n')
         .any(|line| line.starts_with(b"SSH-2.0-"))
 }
 
@@ -216,7 +225,7 @@ fn data_message(data: Bytes) -> TunnelRequest {
     }
 }
 
-fn broken(status: Status) -> Error {
+fn stream_error(status: Status) -> Error {
     Error::from_status("tunnel", &status)
 }
 

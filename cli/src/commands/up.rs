@@ -40,22 +40,24 @@ const BASE_PORT: u16 = 7101;
 /// Fraction of the free memory and disk that the nodes offer to instances.
 const SHARE_NUMERATOR: u64 = 2;
 const SHARE_DENOMINATOR: u64 = 3;
+/// An error quotes this many of a failed command's last lines.
+const ERROR_LINES_MAX: usize = 5;
 
 pub async fn run(app: &App, args: Up) -> Result<()> {
     layout::keep_private();
     let dir = app.cloud_dir()?;
-    let turn = LocalCluster::read(&dir)?
+    let subnet_lock = LocalCluster::read(&dir)?
         .is_none()
-        .then(wait_for_turn)
+        .then(lock_subnets)
         .flatten();
     // Another `up` may have created the cluster while this one waited for the lock.
     let existing = LocalCluster::read(&dir)?;
-    let turn = turn.filter(|_| existing.is_none());
+    let subnet_lock = subnet_lock.filter(|_| existing.is_none());
     let cluster = match &existing {
-        Some(cluster) => keep(cluster, &args.sizes)?,
-        None => decide(&args.sizes)?,
+        Some(cluster) => check_sizes(cluster, &args.sizes)?,
+        None => new_cluster(&args.sizes)?,
     };
-    restore::refuse_half(&dir)?;
+    restore::refuse_unfinished(&dir)?;
     let progress = Progress::new();
     let track = progress.track("up");
     track.doing("checking this host");
@@ -72,10 +74,10 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     // Write the record first, so that `down --purge` finds everything created after it.
     cluster.write(&dir)?;
     // Concurrent runs would start the same processes twice.
-    let alone = File::open(&dir).and_then(|dir| dir.lock().map(|()| dir));
-    let _alone = alone.context(format!("locking `{}`", dir.display()))?;
+    let directory_lock = File::open(&dir).and_then(|dir| dir.lock().map(|()| dir));
+    let _directory_lock = directory_lock.context(format!("locking `{}`", dir.display()))?;
     let hosts = make_hosts(&cluster)?;
-    drop(turn);
+    drop(subnet_lock);
     track.done(&format!("{} hosts on {}/24", hosts.len(), cluster.subnet()));
     bootstrap(&dir, &cluster, &args.sizes, &hosts)?;
     renew_operator(&dir, &cluster)?;
@@ -93,7 +95,7 @@ pub async fn run(app: &App, args: Up) -> Result<()> {
     next_steps(app, &cluster, differences.as_ref())
 }
 
-/// Only once per cluster, so that a range that the operator has removed stays removed.
+/// Offers ports for `expose`, once per cluster, so that a removed range stays removed.
 async fn offer_ports(client: &Client, dir: &Path, cluster: &LocalCluster) -> Result<()> {
     let mark = dir.join("ports-offered");
     if !mark.exists() {
@@ -104,7 +106,7 @@ async fn offer_ports(client: &Client, dir: &Path, cluster: &LocalCluster) -> Res
 }
 
 /// Rejects flags that differ from the existing cluster's sizes.
-fn keep(cluster: &LocalCluster, args: &Sizes) -> Result<LocalCluster> {
+fn check_sizes(cluster: &LocalCluster, args: &Sizes) -> Result<LocalCluster> {
     let differs = |what: &str, have: u64, want: Option<u64>| match want {
         Some(want) if want != have => Err(Error::usage(format!(
             "this cluster was created with {have} {what}, not {want}"
@@ -131,7 +133,8 @@ fn keep(cluster: &LocalCluster, args: &Sizes) -> Result<LocalCluster> {
     Ok(cluster.clone())
 }
 
-fn decide(args: &Sizes) -> Result<LocalCluster> {
+/// Returns the record of a new cluster, with the defaults for the sizes that were not given.
+fn new_cluster(args: &Sizes) -> Result<LocalCluster> {
     let subnet_index = match args.subnet_index {
         Some(index) => index,
         None => free_subnet()?,
@@ -147,7 +150,7 @@ fn decide(args: &Sizes) -> Result<LocalCluster> {
 
 /// A lock held from choosing a free subnet until its addresses are assigned, so that concurrent
 /// runs do not choose the same one. `None` without privileges, which the preflight checks report.
-fn wait_for_turn() -> Option<File> {
+fn lock_subnets() -> Option<File> {
     std::fs::create_dir_all("/run/nube").ok()?;
     let file = File::create("/run/nube/up.lock").ok()?;
     file.lock().ok()?;
@@ -156,6 +159,7 @@ fn wait_for_turn() -> Option<File> {
 
 /// Finds a subnet whose first address is not assigned on this host.
 fn free_subnet() -> Result<u8> {
+    // Binding succeeds only if the address belongs to this host.
     let taken = |index: &u8| UdpSocket::bind((format!("10.213.{index}.1"), 0)).is_ok();
     (1..=254)
         .find(|index| !taken(index))
@@ -192,14 +196,9 @@ fn output(command: &mut Command, what: &str) -> Result<Vec<u8>> {
     }
     let text = String::from_utf8_lossy(&output.stderr);
     let error = Error::failed(format!("{what} failed ({})", output.status));
-    Err(text
-        .lines()
-        .rev()
-        .take(5)
-        .collect::<Vec<_>>()
-        .into_iter()
-        .rev()
-        .fold(error, Error::detail))
+    let lines: Vec<&str> = text.lines().collect();
+    let last_lines = &lines[lines.len().saturating_sub(ERROR_LINES_MAX)..];
+    Err(last_lines.iter().fold(error, Error::detail))
 }
 
 /// Creates the CA, certificates and configuration files on the first run.
@@ -209,7 +208,7 @@ fn bootstrap(dir: &Path, cluster: &LocalCluster, sizes: &Sizes, hosts: &[Host]) 
     }
     let mut command = Command::new(binary("cloud-controller")?);
     command.arg("bootstrap");
-    describe(&mut command, dir, cluster, sizes);
+    add_cluster_arguments(&mut command, dir, cluster, sizes);
     for host in hosts {
         command.args(["--node-address", &host.address]);
     }
@@ -218,7 +217,7 @@ fn bootstrap(dir: &Path, cluster: &LocalCluster, sizes: &Sizes, hosts: &[Host]) 
 }
 
 /// Adds the arguments that describe the cluster's size and addresses.
-fn describe(command: &mut Command, dir: &Path, cluster: &LocalCluster, sizes: &Sizes) {
+fn add_cluster_arguments(command: &mut Command, dir: &Path, cluster: &LocalCluster, sizes: &Sizes) {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let share = |free: u64| free * SHARE_NUMERATOR / SHARE_DENOMINATOR / u64::from(cluster.nodes);
     let memory = sizes
@@ -273,13 +272,13 @@ fn start_controllers(dir: &Path, cluster: &LocalCluster, track: &Track<'_>) -> R
 /// An agent can renew an expired certificate only for a limited time. The CA's key is on this host,
 /// so reissue certificates here instead of making nodes join again.
 fn certify(dir: &Path, hosts: &[Host]) -> Result<()> {
-    let mut off: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
-    off.retain(|node| !Process::in_directory(&dir.join(node)).is_running());
-    if off.is_empty() {
+    let mut stopped: Vec<&str> = hosts.iter().map(|host| host.node.as_str()).collect();
+    stopped.retain(|node| !Process::in_directory(&dir.join(node)).is_running());
+    if stopped.is_empty() {
         return Ok(());
     }
     let mut command = Command::new(binary("cloud-controller")?);
-    command.arg("certify").arg("--dir").arg(dir).args(off);
+    command.arg("certify").arg("--dir").arg(dir).args(stopped);
     output(&mut command, "checking the nodes' certificates").map(drop)
 }
 
@@ -338,14 +337,14 @@ async fn ready(
     track.doing("waiting for a leader and the nodes");
     loop {
         all_alive(dir, cluster)?;
-        let seen = not_ready(&client, cluster).await;
-        match seen {
+        let readiness = not_ready(&client, cluster).await;
+        match readiness {
             Ok(None) => break,
             Ok(Some(_)) | Err(_) if waiter.again().await => {}
-            Ok(Some(lacks)) => {
+            Ok(Some(obstacle)) => {
                 return Err(Error::new(
                     Exit::Unavailable,
-                    format!("not ready in time: {lacks}"),
+                    format!("not ready in time: {obstacle}"),
                 ));
             }
             Err(error) => return Err(error),
@@ -429,11 +428,13 @@ fn next_steps(
 
 /// How to call `cloudctl` for the local cluster.
 pub fn own_command(app: &App) -> String {
-    let other = app.locations().is_ok_and(|meant| meant.context.is_some());
+    let has_other_context = app
+        .locations()
+        .is_ok_and(|locations| locations.context.is_some());
     match &app.global.dir {
         Some(dir) => format!("cloudctl --dir {}", shell_word(&dir.display().to_string())),
         // Another context is current, so the suggested commands must select this cluster.
-        None if other => "cloudctl --context local".to_owned(),
+        None if has_other_context => "cloudctl --context local".to_owned(),
         None => "cloudctl".to_owned(),
     }
 }

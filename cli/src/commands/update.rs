@@ -118,9 +118,9 @@ fn parse_version(text: &str) -> Result<u32, String> {
 
 pub async fn update(app: &App, args: Update) -> Result<()> {
     let user_data = args.user_data.as_deref().map(launch::user_data::read);
-    let mut wanted = args.devices.message();
+    let mut hardware = args.devices.message();
     if let Some(version) = args.hardware_version {
-        wanted.get_or_insert_default().version = version;
+        hardware.get_or_insert_default().version = version;
     }
     let behavior = args.behavior.message();
     let sleep_policy = args.sleep.message();
@@ -132,7 +132,7 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
         user_data: user_data.transpose()?.map(Into::into),
         if_revision: args.if_revision.unwrap_or_default(),
-        hardware: wanted,
+        hardware: hardware,
         sleep_policy,
         behavior,
         ..UpdateInstanceRequest::default()
@@ -146,8 +146,8 @@ pub async fn rename(app: &App, args: Rename) -> Result<()> {
         name: args.name,
         ..UpdateInstanceRequest::default()
     };
-    send(app, request, |now| {
-        let name = escape(&now.name);
+    send(app, request, |updated| {
+        let name = escape(&updated.name);
         format!("renamed to {name}; the guest's host name follows at its next start\n")
     })
     .await
@@ -161,8 +161,8 @@ async fn send(
     app.output.refuse_csv()?;
     let client = app.client()?;
     request.request_id = client.request_id();
-    let now = client.call("update", request).await?;
-    app.output.message(&now, |_| text(&now))
+    let updated = client.call("update", request).await?;
+    app.output.message(&updated, |_| text(&updated))
 }
 
 pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
@@ -184,15 +184,15 @@ pub async fn rebuild(app: &App, args: Rebuild) -> Result<()> {
         image: args.image.unwrap_or_default(),
         user_data: user_data.map(Into::into),
     };
-    let now = client.call("rebuild", request).await?;
-    let goal = if now.desired_state() == DesiredState::Running {
+    let rebuilt = client.call("rebuild", request).await?;
+    let goal = if rebuilt.desired_state() == DesiredState::Running {
         args.wait
     } else {
         Wait::None
     };
     let answer = LaunchInstancesResponse {
-        revision: now.revision,
-        instances: vec![now],
+        revision: rebuilt.revision,
+        instances: vec![rebuilt],
         runway: None,
     };
     launch::follow_all(app, &client, answer, goal, args.wait_timeout).await

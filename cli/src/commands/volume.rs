@@ -160,7 +160,7 @@ pub async fn create(app: &App, client: &Client, args: Create) -> Result<()> {
         labels: labels.clone(),
     };
     let mut volume = client.call("create volume", request).await?;
-    // A controller of 0.2.0 has ignored them.
+    // A controller of release 0.2.0 ignores the request's labels, so they are set separately.
     if volume.labels.is_empty() && !labels.is_empty() {
         let request = SetLabelsRequest {
             request_id: uuid::Uuid::new_v4().to_string(),
@@ -244,14 +244,14 @@ async fn delete(app: &App, client: &Client, name: &str, confirm: Confirm) -> Res
     app.output.line(&done, &format!("deleted {}", volume.name))
 }
 
-/// `instance` is the id that the volume had in the answer to the request. Another user may attach
-/// the volume elsewhere between two polls.
+/// Returns whether the volume has reached the goal. `instance` is its instance in the response
+/// to the request, because another user may attach it elsewhere between two polls.
 fn verdict_on(goal: Goal, instance: &str, volume: &Volume) -> Verdict {
-    let is_there = !instance.is_empty() && volume.instance_id == instance;
+    let is_on_instance = !instance.is_empty() && volume.instance_id == instance;
     match (goal, volume.state()) {
-        (Goal::Detached, _) if !is_there => Verdict::Reached,
-        (Goal::Attached, VolumeState::Attached) if is_there => Verdict::Reached,
-        (Goal::Attached, VolumeState::Attaching) if is_there => Verdict::Pending,
+        (Goal::Detached, _) if !is_on_instance => Verdict::Reached,
+        (Goal::Attached, VolumeState::Attached) if is_on_instance => Verdict::Reached,
+        (Goal::Attached, VolumeState::Attaching) if is_on_instance => Verdict::Pending,
         (Goal::Detached, VolumeState::Detaching) => Verdict::Pending,
         (Goal::Attached | Goal::Detached, _) | (_, VolumeState::Lost) => Verdict::Failed,
         (Goal::Updated, _) if volume.settled => Verdict::Reached,
@@ -271,13 +271,13 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
     };
     let name = volume.name.clone();
     let instance = volume.instance_id.clone();
-    let look = format!("`cloudctl volume show {name}` shows its state");
+    let show_hint = format!("`cloudctl volume show {name}` shows its state");
     let progress = Progress::new();
     let mut waiter = Waiter::new(wait.wait_timeout);
     let track = progress.track(&name);
     track.doing(doing);
     let mut shown = String::new();
-    let mut well_at = Instant::now();
+    let mut problem_free_at = Instant::now();
     loop {
         let problem = &volume.problem;
         match verdict_on(goal, &instance, &volume) {
@@ -287,10 +287,14 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
                     "" => format!("it is now {}", state(&volume).text),
                     problem => problem.to_owned(),
                 };
-                return Err(Error::failed(format!("`{name}` was not {done}: {why}")).hint(look));
+                return Err(
+                    Error::failed(format!("`{name}` was not {done}: {why}")).hint(show_hint)
+                );
             }
-            Verdict::Pending if problem.is_empty() => well_at = Instant::now(),
-            Verdict::Pending if goal == Goal::Updated && well_at.elapsed() >= PROBLEM_MAX => {
+            Verdict::Pending if problem.is_empty() => problem_free_at = Instant::now(),
+            Verdict::Pending
+                if goal == Goal::Updated && problem_free_at.elapsed() >= PROBLEM_MAX =>
+            {
                 let text = format!("`{name}` has not changed yet: {problem}");
                 return Err(Error::failed(text).hint("its host keeps trying"));
             }
@@ -303,7 +307,7 @@ async fn settle(client: &Client, mut volume: Volume, goal: Goal, wait: Wait) -> 
         if !waiter.again().await {
             let seconds = wait.wait_timeout.as_secs();
             let text = format!("`{name}` is still {doing} after {seconds} s");
-            return Err(Error::new(Exit::Unavailable, text).hint(look));
+            return Err(Error::new(Exit::Unavailable, text).hint(show_hint));
         }
         volume = get(client, &volume.id).await?;
     }

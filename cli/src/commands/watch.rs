@@ -14,7 +14,7 @@ use crate::commands::event::args::Watch;
 use crate::output::print;
 use crate::output::progress::warn;
 use crate::output::table::{Style, Tone, paint};
-use difference::Known;
+use difference::History;
 
 pub async fn run(app: &App, args: Watch) -> Result<()> {
     let client = app.client()?;
@@ -26,12 +26,12 @@ pub async fn run(app: &App, args: Watch) -> Result<()> {
         all_projects: args.all_projects,
     };
     let mut changes = Changes::new(&client, request);
-    let mut known = Known::default();
+    let mut history = History::default();
     loop {
         match changes.next().await {
-            Ok(News::Message(message)) => show(app, &mut known, &message)?,
+            Ok(News::Message(message)) => show(app, &mut history, &message)?,
             Ok(News::Compacted { after }) => {
-                known = Known::default();
+                history = History::default();
                 warn(&format!(
                     "changes after revision {after} are no longer kept: everything is listed again"
                 ));
@@ -51,14 +51,16 @@ fn resumable(error: Error, revision: u64) -> Error {
     }
 }
 
-fn show(app: &App, known: &mut Known, message: &WatchResponse) -> Result<()> {
+fn show(app: &App, history: &mut History, message: &WatchResponse) -> Result<()> {
     match app.output.format() {
         Format::Json => print(&json_line(message)?),
         Format::Yaml => print(&format!("---\n{}", yaml(message)?)),
         _ => {
             let style = app.output.style();
             let lines = message.changes.iter();
-            let text: String = lines.map(|c| line(style, known, message, c)).collect();
+            let text: String = lines
+                .map(|change| line(style, history, message, change))
+                .collect();
             match text.is_empty() {
                 true => Ok(()),
                 false => print(&text),
@@ -68,12 +70,12 @@ fn show(app: &App, known: &mut Known, message: &WatchResponse) -> Result<()> {
 }
 
 /// Describes a change in one line: revision, time, kind, name, what changed.
-fn line(style: Style, known: &mut Known, message: &WatchResponse, change: &Change) -> String {
-    let seen = known.see(change, message.initial);
+fn line(style: Style, history: &mut History, message: &WatchResponse, change: &Change) -> String {
+    let summary = history.record(change, message.initial);
     let clock = time(message.time_ms);
-    let name = match seen.name.is_empty() {
+    let name = match summary.name.is_empty() {
         true => &change.id,
-        false => &seen.name,
+        false => &summary.name,
     };
     let kind = change.kind.as_str();
     let head = escape(&format!(
@@ -81,13 +83,13 @@ fn line(style: Style, known: &mut Known, message: &WatchResponse, change: &Chang
         message.revision
     ));
     // The colour only repeats what the words say, because not every terminal shows it.
-    let what = paint(style, &escape(&seen.what), seen.tone);
+    let what = paint(style, &escape(&summary.what), summary.tone);
     format!("{head}  {what}\n")
 }
 
-/// A change in words, made by [`Known::see`].
+/// A change in words, made by [`History::record`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct ChangeSummary {
     name: String,
     what: String,
     tone: Tone,
@@ -161,11 +163,11 @@ mod test {
     }
 
     fn lines(style: Style) -> String {
-        let mut known = Known::default();
+        let mut history = History::default();
         let mut text = String::new();
         for message in messages() {
             let changes = message.changes.iter();
-            text.extend(changes.map(|change| line(style, &mut known, &message, change)));
+            text.extend(changes.map(|change| line(style, &mut history, &message, change)));
         }
         text
     }

@@ -33,13 +33,13 @@ fn details(me: &WhoAmIResponse, context: &str) -> String {
         .with("context", context)
         .with("access key", &me.access_key_id)
         .with("project", project)
-        .with("project role", words(me.project_role(), false))
-        .with("cluster role", words(me.cell_role(), true));
+        .with("project role", describe_role(me.project_role(), false))
+        .with("cluster role", describe_role(me.cell_role(), true));
     lines(fields)
 }
 
-fn words(given: AccessRole, cluster: bool) -> String {
-    let meaning = match (given, cluster) {
+fn describe_role(access_role: AccessRole, cluster: bool) -> String {
+    let meaning = match (access_role, cluster) {
         (AccessRole::Unspecified, _) => return "no role".to_owned(),
         (AccessRole::Viewer, _) => "reads everything",
         (AccessRole::Member, _) => "reads, creates, changes and deletes",
@@ -47,7 +47,7 @@ fn words(given: AccessRole, cluster: bool) -> String {
         (AccessRole::Admin, false) => "everything, also roles and access keys",
         (AccessRole::Admin, true) => "everything",
     };
-    format!("{}: {meaning}", role(given))
+    format!("{}: {meaning}", role(access_role))
 }
 
 #[cfg(test)]

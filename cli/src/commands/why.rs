@@ -32,7 +32,7 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
     let (name, id, instance) = match with_boot_state(client, typed).await {
         Ok(instance) => (instance.name.clone(), instance.id.clone(), Some(instance)),
         Err(error) if error.exit() == Exit::NotFound => {
-            let (name, id) = remembered(client, typed, error).await?;
+            let (name, id) = find_in_events(client, typed, error).await?;
             (name, id, None)
         }
         Err(error) => return Err(error),
@@ -41,16 +41,20 @@ async fn find(client: &Client, typed: &str) -> Result<Timeline> {
 }
 
 /// Finds the newest instance with this name or id in the events.
-async fn remembered(client: &Client, typed: &str, absent: Error) -> Result<(String, String)> {
+async fn find_in_events(
+    client: &Client,
+    typed: &str,
+    not_found: Error,
+) -> Result<(String, String)> {
     let query = ListEventsRequest::default();
     let recent = event::newest(client, query, SEARCH_MAX).await?;
-    let about = |event: &&Event| {
+    let is_about_instance = |event: &&Event| {
         let named = event.resource_name == typed || event.resource_id == typed;
         event.resource_kind == "instance" && named
     };
-    match recent.events.iter().find(about) {
+    match recent.events.iter().find(is_about_instance) {
         Some(event) => Ok((event.resource_name.clone(), event.resource_id.clone())),
-        None => Err(absent),
+        None => Err(not_found),
     }
 }
 

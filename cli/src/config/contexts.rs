@@ -77,15 +77,15 @@ impl Contexts {
         let dir = path.parent().unwrap_or(Path::new("/"));
         files::private_dir(dir)?;
         let text = toml::to_string(self).context(&name)?;
-        let fresh = dir.join(format!(".config.toml.{}", std::process::id()));
-        let mut file = files::create_private(&fresh)?;
+        let temporary = dir.join(format!(".config.toml.{}", std::process::id()));
+        let mut file = files::create_private(&temporary)?;
         let written = file
             .write_all(format!("{HEAD}{text}").as_bytes())
             .and_then(|()| file.sync_all())
-            .and_then(|()| std::fs::rename(&fresh, path));
+            .and_then(|()| std::fs::rename(&temporary, path));
         if written.is_err() {
             // Best-effort cleanup; the write error is the one to report.
-            let _ = std::fs::remove_file(&fresh);
+            let _ = std::fs::remove_file(&temporary);
         }
         written.context(&name)
     }
@@ -100,10 +100,10 @@ impl Contexts {
 /// Context names follow the same rule as resource names.
 pub fn check_name(name: &str) -> Result<(), &'static str> {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    let ends = !name.starts_with('-') && !name.ends_with('-');
+    let has_valid_ends = !name.starts_with('-') && !name.ends_with('-');
     match name {
         LOCAL => Err("this name stands for the client.toml in --dir"),
-        _ if (1..=63).contains(&name.len()) && name.chars().all(plain) && ends => Ok(()),
+        _ if (1..=63).contains(&name.len()) && name.chars().all(plain) && has_valid_ends => Ok(()),
         _ => Err("1 to 63 of a-z, 0-9 and '-', neither first nor last"),
     }
 }

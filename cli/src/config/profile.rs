@@ -64,7 +64,7 @@ pub enum Credentials {
 impl Profile {
     /// Validates the profile without opening other files, and makes its paths absolute. `what`
     /// identifies it in errors.
-    pub fn settle(mut self, what: &str, dir: &Path) -> Result<Self> {
+    pub fn validate(mut self, what: &str, dir: &Path) -> Result<Self> {
         let bad = |text: &str| Err(Error::failed(format!("{what}: {text}")));
         if self.endpoints.is_empty() {
             return bad("`endpoints` is empty");
@@ -77,12 +77,12 @@ impl Profile {
                 return bad(&format!("`endpoints`: `{endpoint}`: {rule}"));
             }
         }
-        let ways = [
+        let credential_kinds = [
             self.cert.is_some() || self.key.is_some(),
             self.token.is_some(),
             self.token_file.is_some(),
         ];
-        match ways.iter().filter(|way| **way).count() {
+        match credential_kinds.iter().filter(|is_set| **is_set).count() {
             0 => return bad("`cert` and `key`, or `token_file`, or `token` is missing"),
             1 => {}
             _ => return bad("only one of `cert` with `key`, `token_file` and `token`"),

@@ -73,15 +73,18 @@ impl Table {
 
     /// The table as text. Each line ends with a newline.
     pub fn render(&self) -> String {
-        let shown = |(at, column): (usize, &Heading)| {
-            let is_unused = column.has("?") && self.rows.iter().all(|row| row[at].text.is_empty());
-            !column.has("/") && (self.style.wide || !(column.has("+*") || is_unused))
+        let shown = |(index, column): (usize, &Heading)| {
+            // The marks of `Heading` hide a column always, or unless the output is wide.
+            let is_unused =
+                column.has("?") && self.rows.iter().all(|row| row[index].text.is_empty());
+            let is_wide_only = column.has("+*") || is_unused;
+            !column.has("/") && (self.style.wide || !is_wide_only)
         };
         let keep: Vec<bool> = self.columns.iter().enumerate().map(shown).collect();
         let mut table = Comfy::new();
         table.load_style(comfy_table::presets::NOTHING);
-        let fold = self.style.terminal && !self.style.wide;
-        table.set_content_arrangement(match fold {
+        let wraps = self.style.terminal && !self.style.wide;
+        table.set_content_arrangement(match wraps {
             true => ContentArrangement::Dynamic,
             false => ContentArrangement::Disabled,
         });
@@ -91,7 +94,7 @@ impl Table {
             table.force_no_tty();
         }
         // `force_no_tty` also hides the width of the terminal, so it is set here.
-        if fold && !self.style.color {
+        if wraps && !self.style.color {
             table.set_width(Comfy::new().width().unwrap_or(80));
         }
         let header = self.columns.iter().map(|column| column.name());
@@ -100,8 +103,8 @@ impl Table {
             let cells = row.iter().map(|value| self.cell(value));
             table.add_row(pick(&keep, cells));
         }
-        let sides = pick(&keep, self.columns.iter().map(|column| column.has(">")));
-        for (column, is_right) in table.column_iter_mut().zip(sides) {
+        let right_aligned = pick(&keep, self.columns.iter().map(|column| column.has(">")));
+        for (column, is_right) in table.column_iter_mut().zip(right_aligned) {
             column.set_padding((0, 2));
             if is_right {
                 column.set_cell_alignment(CellAlignment::Right);
@@ -168,6 +171,7 @@ pub fn lines(Fields(mut fields): Fields) -> String {
     fields.iter().map(line).collect()
 }
 
+/// Returns the values whose position is true in `keep`.
 fn pick<T>(keep: &[bool], all: impl Iterator<Item = T>) -> Vec<T> {
     all.zip(keep)
         .filter_map(|(value, keep)| keep.then_some(value))

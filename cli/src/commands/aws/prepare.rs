@@ -68,15 +68,15 @@ fn show(app: &App, settings: &AwsSettings) -> Result<()> {
     app.output.message(settings, |_| text)
 }
 
-/// Each alias gets the smallest type with at least the memory of AWS's.
+/// Adds AWS's type names as aliases. Each gets the smallest type with at least as much memory.
 async fn alias_types(client: &Client, types: &[v1::InstanceType]) -> Result<()> {
     let mut added = 0;
     let mut left_out = Vec::new();
-    for (family, gib, sizes) in FAMILIES {
+    for (family, large_gib, sizes) in FAMILIES {
         for (step, size) in sizes.iter().enumerate() {
             let alias = format!("{family}.{size}");
-            // The first size, `xlarge`, has twice the memory of `large`.
-            let mib = (gib * 2048) >> step;
+            // The first size, `xlarge`, has twice the memory of `large`, and each step halves it.
+            let mib = (2 * large_gib * 1024) >> step;
             if types.iter().any(|instance_type| {
                 instance_type.name == alias || instance_type.aliases.contains(&alias)
             }) {

@@ -117,10 +117,11 @@ pub async fn feed(app: &App, client: &Client, cursor: String, all_projects: bool
     app.output.message(&page, |_| text)
 }
 
-pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) -> Result<()> {
-    let first = match first {
+/// Prints a month's usage and invoices as FOCUS CSV. The default is the current month.
+pub async fn export(client: &Client, first_day: Option<Date>, all_projects: bool) -> Result<()> {
+    let first_day = match first_day {
         Some(first) => first,
-        // The cluster's clock decides.
+        // The cluster's clock decides which month is the current one.
         None => {
             let now = crate::commands::price::get(client).await?.as_of_ms;
             let now = jiff::Timestamp::from_millisecond(now.cast_signed()).context("time")?;
@@ -131,8 +132,8 @@ pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) ->
     };
     let mut request = ReadUsageFeedRequest {
         all_projects,
-        from_day: first.to_string(),
-        to_day: first.last_of_month().to_string(),
+        from_day: first_day.to_string(),
+        to_day: first_day.last_of_month().to_string(),
         include_open: true,
         ..ReadUsageFeedRequest::default()
     };
@@ -148,7 +149,7 @@ pub async fn export(client: &Client, first: Option<Date>, all_projects: bool) ->
     }
     drop(track);
     // Drafts first: if the month closes in between, its invoices replace them.
-    let month = first.strftime("%Y-%m").to_string();
+    let month = first_day.strftime("%Y-%m").to_string();
     let drafts = invoice::list(client, month.clone(), true, all_projects).await?;
     let mut documents = invoice::list(client, month, false, all_projects)
         .await?

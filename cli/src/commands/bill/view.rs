@@ -102,7 +102,7 @@ fn open(open: bool) -> Value {
 
 /// CSV rows with plain numbers; the units are in the header.
 pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
-    let tail = [
+    let sum_columns = [
         "seconds",
         "minimum_seconds",
         "mib_seconds",
@@ -126,7 +126,7 @@ pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
             sum.open.to_string(),
         ]
     };
-    let (head, sums): (&[&str], _) = match by {
+    let (subject_columns, sums): (&[&str], _) = match by {
         By::Day => (&["day", "lines"], sums(bill, |line| line.day.clone())),
         By::Instance => (
             &["resource_id", "resource_name", "resource", "kind"],
@@ -147,7 +147,10 @@ pub fn bill_csv(bill: &Bill, by: By) -> Vec<Vec<String>> {
             sums(bill, |line| line.id.clone()),
         ),
     };
-    let titles = head.iter().chain(&tail).map(|word| (*word).to_owned());
+    let titles = subject_columns
+        .iter()
+        .chain(&sum_columns)
+        .map(|word| (*word).to_owned());
     let mut rows: Vec<Vec<String>> = vec![titles.collect()];
     for sum in &sums {
         rows.push([subject(sum, by), values(sum)].concat());
@@ -206,18 +209,22 @@ pub fn explanation(style: Style, explanation: &BillLineExplanation) -> String {
         text += &render_rows(style, rows.collect(), "no usage fell on this line");
         text.push('\n');
     }
-    for (n, step) in (1..).zip(&explanation.steps) {
-        text.push_str(&format!("{n}. {}\n", escape(step)));
+    for (number, step) in (1..).zip(&explanation.steps) {
+        text.push_str(&format!("{number}. {}\n", escape(step)));
     }
     text + &formula(explanation) + "\n"
 }
 
-pub fn verification(v: &BillVerification) -> String {
-    let mut text = named_lines(&compared(v));
-    for finding in &v.findings {
+pub fn verification(verification: &BillVerification) -> String {
+    let mut text = named_lines(&compared(verification));
+    for finding in &verification.findings {
         text.push_str(&format!("differs: {}\n", escape(finding)));
     }
-    text.push_str(if v.exact { "exact\n" } else { "NOT exact\n" });
+    text.push_str(if verification.exact {
+        "exact\n"
+    } else {
+        "NOT exact\n"
+    });
     text
 }
 

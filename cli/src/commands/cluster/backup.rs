@@ -15,7 +15,7 @@ use super::App;
 use crate::commands::cluster::args::Backup;
 use crate::output::table::{Fields, lines};
 
-type Fresh = Writer<BufWriter<tempfile::NamedTempFile>>;
+type TemporaryWriter = Writer<BufWriter<tempfile::NamedTempFile>>;
 
 pub async fn run(app: &App, args: &Backup) -> Result<()> {
     let path = &args.file;
@@ -41,16 +41,16 @@ pub async fn run(app: &App, args: &Backup) -> Result<()> {
         );
         return Err(Error::failed(text).hint("choose another name, and see the controller's log"));
     }
-    // Created with mode 0600.
-    let fresh = tempfile::NamedTempFile::new_in(dir).context(format!("`{}`", dir.display()))?;
-    let writer = Writer::new(BufWriter::new(fresh), &header).context("backup")?;
+    // The temporary file has mode 0600, and the backup keeps that mode.
+    let temporary = tempfile::NamedTempFile::new_in(dir).context(format!("`{}`", dir.display()))?;
+    let writer = Writer::new(BufWriter::new(temporary), &header).context("backup")?;
     let writer = receive(&mut stream, writer).await?;
     // `finish` verifies the size and digest.
     let buffer = writer.finish().context("backup")?;
-    let fresh = buffer
+    let temporary = buffer
         .into_inner()
         .context(format!("`{}`", path.display()))?;
-    keep(fresh, dir, path, args.force)?;
+    persist(temporary, dir, path, args.force)?;
     if header.missing_archive_files > 0 {
         crate::output::progress::warn(&format!(
             "the backup lacks {} archive files that no reachable controller could read; keep your \
@@ -68,7 +68,10 @@ async fn header(stream: &mut Streaming<BackupChunk>) -> Result<BackupHeader> {
     }
 }
 
-async fn receive(stream: &mut Streaming<BackupChunk>, mut writer: Fresh) -> Result<Fresh> {
+async fn receive(
+    stream: &mut Streaming<BackupChunk>,
+    mut writer: TemporaryWriter,
+) -> Result<TemporaryWriter> {
     while let Some(message) = next(stream).await? {
         let backup_chunk::Message::Data(data) = message else {
             return Err(Error::failed("backup: the controller sent two headers"));
@@ -85,14 +88,14 @@ async fn next(stream: &mut Streaming<BackupChunk>) -> Result<Option<backup_chunk
 }
 
 /// Syncs the file, then renames it to `path`.
-fn keep(fresh: tempfile::NamedTempFile, dir: &Path, path: &Path, force: bool) -> Result<()> {
+fn persist(temporary: tempfile::NamedTempFile, dir: &Path, path: &Path, force: bool) -> Result<()> {
     let name = || format!("`{}`", path.display());
-    fresh.as_file().sync_all().context(name())?;
-    let kept = match force {
-        true => fresh.persist(path),
-        false => fresh.persist_noclobber(path),
+    temporary.as_file().sync_all().context(name())?;
+    let renamed = match force {
+        true => temporary.persist(path),
+        false => temporary.persist_noclobber(path),
     };
-    match kept {
+    match renamed {
         Ok(_) => {}
         Err(error) if error.error.kind() == std::io::ErrorKind::AlreadyExists => {
             return Err(exists(path));
@@ -143,10 +146,10 @@ mod test {
         let path = dir.path().join("backup.nube");
         std::fs::write(&path, "older").expect("written");
         let fresh = || tempfile::NamedTempFile::new_in(dir.path()).expect("made");
-        let error = keep(fresh(), dir.path(), &path, false).expect_err("it exists");
+        let error = persist(fresh(), dir.path(), &path, false).expect_err("it exists");
         assert!(error.render().contains("--force"));
         assert_eq!(std::fs::read(&path).expect("there"), b"older");
-        keep(fresh(), dir.path(), &path, true).expect("forced");
+        persist(fresh(), dir.path(), &path, true).expect("forced");
         assert_eq!(std::fs::read(&path).expect("there"), b"");
     }
 }

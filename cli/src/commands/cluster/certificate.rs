@@ -24,7 +24,7 @@ pub async fn renew(app: &App) -> Result<()> {
 pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
     let what = "the access of every other operator certificate";
     crate::confirm::ask(confirm, what, "revoke")?;
-    // First, so that copies of this client's certificate are revoked too.
+    // This client's certificate is replaced first, so that copies of the old one are revoked too.
     let kept = match replace(app).await? {
         Some(_) => " but this client's new one",
         None => "",
@@ -39,7 +39,8 @@ pub async fn revoke(app: &App, confirm: Confirm) -> Result<()> {
     })
 }
 
-/// Returns when the new certificate expires; `None` if the context has no certificate.
+/// Replaces the context's certificate and key, and returns the new expiry in Unix milliseconds.
+/// Returns `None` if the context has no certificate.
 async fn replace(app: &App) -> Result<Option<u64>> {
     let profile = app.locations()?.read()?;
     let (Some(certificate), Some(key)) = (profile.cert, profile.key) else {

@@ -15,19 +15,19 @@ use tokio::sync::mpsc;
 
 use crate::commands::exec::{CHUNK_BYTES, request};
 
-/// The name of the copy in the target directory; empty to copy only the source's contents. `there`
-/// is the type of the existing target: see `CopyFiles`.
-pub fn name(source: &Path, is_dir: bool, target: &str, there: u8) -> Result<PathBuf> {
+/// Returns the name of the copy in the target directory. It is empty if only the source's contents
+/// are copied. `target_type` is `d` if the target is a directory and `f` if it is a file.
+pub fn name(source: &Path, is_dir: bool, target: &str, target_type: u8) -> Result<PathBuf> {
     let shown = source.display();
-    match there {
+    match target_type {
         b'd' => {
             // `Path` ignores a trailing dot.
             let text = source.as_os_str().as_encoded_bytes();
             if is_dir && (text == b"." || text.ends_with(b"/.")) {
                 return Ok(PathBuf::new());
             }
-            let whole = source.canonicalize().context(format!("`{shown}`"))?;
-            let name = source.file_name().or(whole.file_name());
+            let canonical = source.canonicalize().context(format!("`{shown}`"))?;
+            let name = source.file_name().or(canonical.file_name());
             Ok(name.map_or_else(OsString::new, ToOwned::to_owned).into())
         }
         b'f' if is_dir => Err(Error::failed(format!(
@@ -48,22 +48,24 @@ pub fn write(source: &Path, top: &Path, to: impl Write) -> io::Result<()> {
     let mut builder = Builder::new(BufWriter::with_capacity(CHUNK_BYTES, to));
     // Follow a symbolic link only if it is the source itself.
     let metadata = std::fs::metadata(source)?;
-    let mut waiting = vec![(source.to_owned(), top.to_owned(), metadata)];
-    while let Some((from, name, found)) = waiting.pop() {
+    let mut pending = vec![(source.to_owned(), top.to_owned(), metadata)];
+    while let Some((from, name, from_metadata)) = pending.pop() {
         let explain = |error: io::Error| {
             io::Error::new(error.kind(), format!("`{}`: {error}", from.display()))
         };
         if !name.as_os_str().is_empty() {
-            add(&mut builder, &from, &name, &found).map_err(|error| match error.kind() {
-                io::ErrorKind::BrokenPipe => error,
-                _ => explain(error),
+            add(&mut builder, &from, &name, &from_metadata).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::BrokenPipe => error,
+                    _ => explain(error),
+                }
             })?;
         }
-        if found.is_dir() {
+        if from_metadata.is_dir() {
             for entry in std::fs::read_dir(&from).map_err(explain)? {
                 let entry = entry?;
                 let metadata = entry.metadata().map_err(explain)?;
-                waiting.push((entry.path(), name.join(entry.file_name()), metadata));
+                pending.push((entry.path(), name.join(entry.file_name()), metadata));
             }
         }
     }
@@ -74,30 +76,30 @@ fn add(
     builder: &mut Builder<impl Write>,
     from: &Path,
     name: &Path,
-    found: &Metadata,
+    metadata: &Metadata,
 ) -> io::Result<()> {
     let mut header = Header::new_gnu();
-    header.set_metadata(found);
+    header.set_metadata(metadata);
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(0);
-    if found.is_symlink() {
+    if metadata.is_symlink() {
         return builder.append_link(&mut header, name, std::fs::read_link(from)?);
     }
-    if found.is_dir() {
+    if metadata.is_dir() {
         return builder.append_data(&mut header, name, io::empty());
     }
-    if !found.is_file() {
+    if !metadata.is_file() {
         eprintln!(
             "cp: left out `{}`: neither file nor directory",
             from.display()
         );
         return Ok(());
     }
-    header.set_size(found.len());
+    header.set_size(metadata.len());
     // The file may grow or shrink while it is read; the length must match the header.
-    let data = File::open(from)?.take(found.len()).chain(io::repeat(0));
-    builder.append_data(&mut header, name, data.take(found.len()))
+    let data = File::open(from)?.take(metadata.len()).chain(io::repeat(0));
+    builder.append_data(&mut header, name, data.take(metadata.len()))
 }
 
 /// Writes to the instance's input stream.

@@ -41,7 +41,7 @@ pub fn scratch(target: &Path, name: &str) -> Result<TempDir> {
     created.context(format!("`{}`", place.display()))
 }
 
-/// `to` must be an empty directory.
+/// Unpacks files, directories and links into `to`, which must be an empty directory.
 pub fn unpack(archive: impl Read, to: &Path) -> io::Result<()> {
     let (stream, records) = Stream::new(archive);
     let mut archive = Archive::new(stream);

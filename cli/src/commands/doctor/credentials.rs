@@ -60,6 +60,7 @@ fn validity(pem: &[u8]) -> Option<(i64, i64)> {
     ))
 }
 
+/// Checks a validity period against the current time. All three times are Unix seconds.
 pub fn expiry(name: &str, from: i64, to: i64, now: i64) -> Check {
     let at = |seconds: i64| time(u64::try_from(seconds).unwrap_or_default() * 1_000);
     let days = (to - now) / DAY;

@@ -11,6 +11,10 @@ const MEMORY_MIB_MIN: u64 = 1_024;
 /// Logs, snapshots and guests' disks grow; a full log stops writes.
 const DISK_MIB_MIN: u64 = 2_048;
 const DISK_PERCENT_MIN: u64 = 10;
+/// With less free space than this, the check fails instead of warning.
+const DISK_MIB_CRITICAL: u64 = DISK_MIB_MIN / 4;
+/// A lower limit on network namespaces gets a warning, because it limits the networks.
+const NAMESPACES_MIN: u64 = 64;
 /// Tunnels, sessions and guests all need file descriptors.
 const FILES_MIN: u64 = 4_096;
 /// The fsync latency that etcd recommends for its log.
@@ -71,6 +75,7 @@ pub fn check(facts: &Facts) -> Vec<Check> {
         limits(facts.files_max),
         memory(facts.memory_free_mib),
     ];
+    // A reported problem replaces the general check of the same name.
     for problem in &facts.problems {
         checks.retain(|check| check.name != problem.check);
         checks.push(Check::problem(
@@ -166,11 +171,11 @@ fn namespaces(facts: &Facts) -> Check {
             let todo = "sysctl user.max_net_namespaces=10000";
             Check::fail(AREA, name, "no network may be made", todo)
         }
-        Some(most) if most < 64 => {
+        Some(limit) if limit < NAMESPACES_MIN => {
             let todo = "sysctl user.max_net_namespaces=10000";
-            Check::warn(AREA, name, format!("at most {most} networks"), todo)
+            Check::warn(AREA, name, format!("at most {limit} networks"), todo)
         }
-        Some(most) => Check::ok(AREA, name, format!("up to {most} networks")),
+        Some(limit) => Check::ok(AREA, name, format!("up to {limit} networks")),
     }
 }
 
@@ -213,7 +218,7 @@ fn space(disk: &Disk) -> Check {
         .unwrap_or(0);
     let finding = format!("{} MiB free, {percent} %", disk.free_mib);
     let todo = "free some space: a full disk stops writes";
-    if disk.free_mib < DISK_MIB_MIN / 4 {
+    if disk.free_mib < DISK_MIB_CRITICAL {
         return Check::fail(AREA, name, finding, todo);
     }
     match disk.free_mib < DISK_MIB_MIN || percent < DISK_PERCENT_MIN {
@@ -234,9 +239,9 @@ fn speed(disk: &Disk) -> Check {
         );
     };
     let ms = |time: Duration| time.as_secs_f64() * 1_000.0;
-    let median = ms(middle);
-    let most = ms(slowest);
-    let finding = format!("4 KiB in {median:.1} ms (median), {most:.1} ms (slowest)");
+    let median_ms = ms(middle);
+    let slowest_ms = ms(slowest);
+    let finding = format!("4 KiB in {median_ms:.1} ms (median), {slowest_ms:.1} ms (slowest)");
     let todo = "put the log on a faster disk: each write waits for it";
     if middle >= SYNC_BAD {
         return Check::fail(AREA, name, finding, todo);

@@ -194,6 +194,7 @@ impl LoginFailure {
     }
 }
 
+/// Retries SSH until it works, for `START` without a server and for `SETTLING` with one.
 async fn log_in(session: &Session, login: &Login) -> Result<(), LoginFailure> {
     let mut booting = Waiter::new(START);
     let mut settling = None;
@@ -254,7 +255,7 @@ async fn inside_command(client: &Client, guest: &Instance) -> Result<String> {
     };
     client.call("rename", request).await?;
     let dns_name = format!("{name}.{}.internal", guest.network_name);
-    let words = [
+    let arguments = [
         "sh",
         "-c",
         SCRIPT,
@@ -263,7 +264,7 @@ async fn inside_command(client: &Client, guest: &Instance) -> Result<String> {
         &guest.ipv6,
         &dns_name,
     ];
-    Ok(words.map(quote).join(" "))
+    Ok(arguments.map(quote).join(" "))
 }
 
 /// Reads the output of [`SCRIPT`].

@@ -19,19 +19,33 @@ use crate::commands::{exec, image, node};
 use crate::output::progress::Progress;
 
 const AREA: &str = "launch";
-/// For each kind of instance: its display name, image and driver.
+/// A kind of instance that is launched on each node with its driver.
+#[derive(Clone, Copy)]
+struct Kind {
+    label: &'static str,
+    image: &'static str,
+    driver: &'static str,
+}
+
 const KINDS: [Kind; 2] = [
-    ("vm", "micro", "qemu"),
-    ("container", "micro-container", "container"),
+    Kind {
+        label: "vm",
+        image: "micro",
+        driver: "qemu",
+    },
+    Kind {
+        label: "container",
+        image: "micro-container",
+        driver: "container",
+    },
 ];
-type Kind = (&'static str, &'static str, &'static str);
 /// Identifies instances left over from an interrupted run.
 const LABEL: &str = "nube-doctor";
 /// A first start fetches the image, and an emulated guest boots slowly.
 pub(super) const START: Duration = Duration::from_secs(300);
-const AT_ONCE: usize = 8;
+const CONCURRENT_LAUNCHES: usize = 8;
 
-/// `probe` is a TCP server outside the cluster.
+/// Launches and tests the guests. `probe` is the host and port of a server outside the cluster.
 pub async fn check(client: &Client, probe: &(String, u16)) -> Vec<Check> {
     try_all(client, probe).await.unwrap_or_else(|error| {
         vec![Check::fail(
@@ -58,14 +72,15 @@ async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
     delete_leftovers(client).await?;
     let mut checks = Vec::new();
     let mut kinds = Vec::new();
-    for kind @ (word, name, _) in KINDS {
+    for kind in KINDS {
+        let name = kind.image;
         match image::get(client, name.to_owned()).await {
             Ok(_) => kinds.push(kind),
             Err(error) if error.exit() == Exit::NotFound => {
                 let finding = format!("not tried: this project has no image `{name}`");
                 checks.push(Check::warn(
                     AREA,
-                    word,
+                    kind.label,
                     finding,
                     format!("cloudctl image build {name}"),
                 ));
@@ -78,16 +93,17 @@ async fn try_all(client: &Client, probe: &(String, u16)) -> Result<Vec<Check>> {
         checks.push(Check::fail(AREA, "guests", "nothing was launched", todo));
     }
     let nodes = node::list_all(client).await?.nodes;
-    let open = nodes
+    let usable_nodes = nodes
         .iter()
         .filter(|node| node.state() == NodeState::Ready && !node.drained);
-    let pairs = open.flat_map(|node| kinds.iter().map(move |kind| (node, *kind)));
-    let pairs = pairs.filter(|(node, (.., driver))| node.drivers.iter().any(|has| has == driver));
+    let pairs = usable_nodes.flat_map(|node| kinds.iter().map(move |kind| (node, *kind)));
+    let pairs =
+        pairs.filter(|(node, kind)| node.drivers.iter().any(|driver| driver == kind.driver));
     let progress = Progress::new();
     let trials = pairs.map(|(node, kind)| try_one(client, &progress, node, kind, probe));
     checks.extend(
         futures::stream::iter(trials)
-            .buffered(AT_ONCE)
+            .buffered(CONCURRENT_LAUNCHES)
             .collect::<Vec<_>>()
             .await,
     );
@@ -98,16 +114,16 @@ async fn try_one(
     client: &Client,
     progress: &Progress,
     node: &Node,
-    (word, image, _): Kind,
+    kind: Kind,
     probe: &(String, u16),
 ) -> Check {
-    let name = format!("{}: {word}", node.name);
+    let name = format!("{}: {}", node.name, kind.label);
     let track = progress.track(&name);
     track.doing("launching");
     let request = LaunchInstancesRequest {
         request_id: uuid::Uuid::new_v4().to_string(),
         name: format!("doctor-{:08x}", rand::random::<u32>()),
-        image: image.to_owned(),
+        image: kind.image.to_owned(),
         node: node.id.clone(),
         labels: labels(),
         ..LaunchInstancesRequest::default()
@@ -154,7 +170,8 @@ async fn test(
         ));
     }
     let succeeds = async |command: &[&str]| {
-        Ok::<_, Error>(exec::capture(client, &guest.id, command).await?.0 == 0)
+        let (code, _) = exec::capture(client, &guest.id, command).await?;
+        Ok::<_, Error>(code == 0)
     };
     // A VM's guest agent starts after its boot, and the network's rules follow the start.
     let mut waiter = Waiter::new(START / 2);
@@ -164,13 +181,13 @@ async fn test(
         }
     }
     let is_name = host.parse::<std::net::IpAddr>().is_err();
-    let own = guest.private_ip.as_str();
+    let own_address = guest.private_ip.as_str();
     let port = port.to_string();
-    let other = "or name a server that it should reach with --probe";
+    let probe_hint = "or name a server that it should reach with --probe";
     let steps: [(bool, &[&str], String, String); 3] = [
         (
             true,
-            &["nslookup", own],
+            &["nslookup", own_address],
             "the cluster's DNS does not answer".into(),
             "read the agent's log".into(),
         ),
@@ -178,19 +195,20 @@ async fn test(
             is_name,
             &["nslookup", "-type=a", host],
             format!("DNS does not resolve {host}"),
-            format!("check /etc/resolv.conf on {}, {other}", node.name),
+            format!("check /etc/resolv.conf on {}, {probe_hint}", node.name),
         ),
         (
             true,
             &["nc", "-w", "10", host, &port, "-e", "true"],
             format!("no connection to {host}:{port}"),
             format!(
-                "check the firewall and the routes of {}, {other}",
+                "check the firewall and the routes of {}, {probe_hint}",
                 node.name
             ),
         ),
     ];
     for (applies, command, found, todo) in steps {
+        // A step fails only if its command fails twice.
         if applies && !succeeds(command).await? && !succeeds(command).await? {
             return Ok(Some((found, todo)));
         }

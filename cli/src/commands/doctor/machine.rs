@@ -44,7 +44,8 @@ pub fn inspect(dir: &Path, cluster: Option<&LocalCluster>) -> Facts {
     }
 }
 
-/// `up` passes this shell's limit on; the package's units raise their own.
+/// Returns the limit on open files that the services get. `up` passes on this shell's soft
+/// limit, while the package's units raise their own, so the hard limit counts for them.
 fn files_max() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let services = [system::Service::Agent, system::Service::Controller];
@@ -98,6 +99,7 @@ fn runs(program: &str, args: &[&str]) -> bool {
 fn cgroups(mountinfo: &str) -> Cgroups {
     let has = |wanted: &str| {
         mountinfo.lines().any(|line| {
+            // After ` - `, a line has the file system's type, its source and its options.
             let Some((_, rest)) = line.split_once(" - ") else {
                 return false;
             };

@@ -93,6 +93,7 @@ pub async fn pull(
     }
     let progress = Progress::new();
     let mut release = block_in_place(|| catalog.release(entry, &progress))?;
+    // The version is part of the vendor's checksum, so an equal version is the same build.
     match super::get(client, format!("{name}@{}", release.version)).await {
         Ok(existing) if existing.offered_by.is_empty() => {
             progress.print(&format!(

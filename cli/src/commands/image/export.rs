@@ -33,10 +33,12 @@ pub async fn run(
         let text = format!("`{}` {other}: it has no disk to write", image.name);
         return Err(Error::failed(text));
     }
-    let format = format.or_else(|| of_name(&file)).ok_or_else(|| {
-        Error::usage("cannot infer the format from the file name")
-            .hint("use --format qcow2, raw, vmdk, vdi, vhd or ova")
-    })?;
+    let format = format
+        .or_else(|| format_from_extension(&file))
+        .ok_or_else(|| {
+            Error::usage("cannot infer the format from the file name")
+                .hint("use --format qcow2, raw, vmdk, vdi, vhd or ova")
+        })?;
     if file.exists() {
         let text = format!("`{}` exists", file.display());
         return Err(Error::new(Exit::Conflict, text).hint("name a new file"));
@@ -66,7 +68,7 @@ pub async fn run(
     Ok(())
 }
 
-fn of_name(file: &Path) -> Option<ExportFormat> {
+fn format_from_extension(file: &Path) -> Option<ExportFormat> {
     match file.extension()?.to_str()?.to_ascii_lowercase().as_str() {
         "qcow2" => Some(ExportFormat::Qcow2),
         "raw" | "img" => Some(ExportFormat::Raw),
@@ -90,6 +92,7 @@ async fn download(
     let blob = blob.clone().unwrap_or_default();
     let base = !layer && image.layer.is_some();
     let meter = &progress.bytes("download", blob.size_bytes);
+    // The file and the number of bytes written to it outlive each attempt.
     let file = std::sync::Mutex::new((File::create(to).context("create a file")?, 0_u64));
     let file = std::sync::Arc::new(file);
     let fetch = |channel| {

@@ -46,7 +46,7 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
         Err(error) if !options.dry_run => return Err(error),
         client => client.ok(),
     };
-    // `--request-id` names one mutation, which is the image's registration.
+    // `--request-id` names one mutation, the image's registration, so no volumes can follow.
     options.boot_disk_only |= client
         .iter()
         .any(|client| client.allow_mutations(2).is_err());
@@ -80,7 +80,7 @@ pub async fn run(app: &App, source: String, mut options: ImportOptions) -> Resul
         (Ok(()), Some(client), false) => {
             send_all(&client, image, &files, data_disks, &progress).await
         }
-        (Ok(()), Some(client), true) => rehearse(&client, image).await,
+        (Ok(()), Some(client), true) => dry_run(&client, image).await,
         (Ok(()), None, _) => Ok(image),
     };
     // After a dry run or a failure, downloaded layers stay cached for the next import.
@@ -119,8 +119,8 @@ pub async fn release(
 
 /// cloud-init's EC2 datasource reads no vendor data, which is how the host key is delivered.
 fn warn_of_host_key(image: &Image) {
-    let is_ours = image.user_data_support() == UserDataSupport::Scripts;
-    if image.datasource() == Datasource::Ec2 && !is_ours {
+    let is_nube_image = image.user_data_support() == UserDataSupport::Scripts;
+    if image.datasource() == Datasource::Ec2 && !is_nube_image {
         warn(
             "with --datasource ec2 cloud-init makes its own SSH host key, which `cloudctl ssh` \
              refuses; leave the option out unless the image cannot read NoCloud",
@@ -128,7 +128,8 @@ fn warn_of_host_key(image: &Image) {
     }
 }
 
-async fn rehearse(client: &Client, image: Image) -> Result<Image> {
+/// Runs the cluster's checks for a dry run. If the cluster does not answer, it only warns.
+async fn dry_run(client: &Client, image: Image) -> Result<Image> {
     let checked = tokio::time::timeout(DRY_RUN_WAIT, preview(client, &image)).await;
     match checked {
         Ok(Ok(_)) => {}
@@ -245,8 +246,8 @@ async fn existing(client: &Client, wanted: &Image) -> Result<Option<Image>> {
 }
 
 /// Compares all fields except those that the cluster assigns.
-fn same_content(there: &Image, wanted: &Image) -> bool {
-    let mut stored = there.clone();
+fn same_content(existing: &Image, wanted: &Image) -> bool {
+    let mut stored = existing.clone();
     stored.id = wanted.id.clone();
     stored.project_id = wanted.project_id.clone();
     stored.created_at_ms = wanted.created_at_ms;

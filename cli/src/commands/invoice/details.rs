@@ -22,6 +22,7 @@ pub async fn get(client: &Client) -> Result<BillingDetails> {
     client.call("invoice", request).await
 }
 
+/// Applies the given options to a party, and warns if the default PDF font lacks its characters.
 fn merged(old: Option<Party>, new: args::Party) -> Option<Party> {
     let old = old.unwrap_or_default();
     let party = Party {
@@ -81,6 +82,7 @@ pub async fn buyer(app: &App, client: &Client, args: args::Buyer) -> Result<()> 
     }
     if args.approve || args.reject || args.party != args::Party::default() {
         // Without --approve, a cluster admin's change must not let the waiting details through.
+        // Only cluster roles get the next number, so its presence identifies one.
         let is_admin = !details.next_number.is_empty();
         let pending = details.pending_buyer.filter(|_| args.approve || !is_admin);
         let request = SetBuyerRequest {

@@ -3,7 +3,7 @@
 use nube_client::error::{Context, Error, Result};
 use sha2::{Digest, Sha256};
 
-use super::{Token, enroll, json, who};
+use super::{Token, describe_member, enroll, json};
 use crate::commands::App;
 use crate::commands::join::args::Join;
 use crate::commands::system::{self, Service};
@@ -13,7 +13,7 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
         Some(_) => Service::Controller,
         None => Service::Agent,
     };
-    let _turn = system::take_turn()?;
+    let _lock = system::check_and_lock()?;
     for service in [Service::Controller, Service::Agent] {
         refuse_another_cluster(service, token)?;
     }
@@ -37,7 +37,7 @@ pub async fn run(app: &App, mut args: Join, token: &Token) -> Result<()> {
     let (answer, config) = enroll(app, &service.dir(), &args, token).await?;
     service.start()?;
     warnings.iter().for_each(system::warn);
-    let text = format!("Joined as {}; {unit} runs.\n", who(&answer));
+    let text = format!("Joined as {}; {unit} runs.\n", describe_member(&answer));
     app.output.value(&json(&answer, &config, ""), |_| text)
 }
 

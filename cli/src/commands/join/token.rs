@@ -5,6 +5,8 @@ use nube_client::error::{Error, Result};
 use crate::files;
 
 const BYTES_MAX: usize = 200;
+/// The length of a SHA-256 digest in hexadecimal.
+const FINGERPRINT_DIGITS: usize = 64;
 
 /// A join token, which identifies its cluster by the CA's fingerprint.
 pub struct Token {
@@ -33,8 +35,10 @@ impl Token {
         let prefix = parts.next()?;
         let digits = parts.next()?;
         let secret = parts.next()?;
-        let whole = prefix == "nubejoin1" && !secret.is_empty() && parts.next().is_none();
-        if !whole || digits.len() != 64 || text.len() > BYTES_MAX || !text.is_ascii() {
+        let has_three_parts = !secret.is_empty() && parts.next().is_none();
+        let is_well_formed =
+            prefix == "nubejoin1" && has_three_parts && digits.len() == FINGERPRINT_DIGITS;
+        if !is_well_formed || text.len() > BYTES_MAX || !text.is_ascii() {
             return None;
         }
         let mut fingerprint = [0; 32];

@@ -19,6 +19,9 @@ const CLOUD_INIT: [&str; 6] = [
     "content-type:",
     "mime-version:",
 ];
+/// No prefix in `CLOUD_INIT` is longer than this.
+const PREFIX_CHARS_MAX: usize = 20;
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 pub fn read(file: &Path) -> Result<Vec<u8>> {
     Ok(normalize(files::read_argument(file)?))
@@ -43,7 +46,7 @@ fn normalize(bytes: Vec<u8>) -> Vec<u8> {
 }
 
 fn is_for_cloud_init(text: &str) -> bool {
-    let start: String = text.chars().take(20).collect();
+    let start: String = text.chars().take(PREFIX_CHARS_MAX).collect();
     let start = start.to_ascii_lowercase();
     CLOUD_INIT.iter().any(|prefix| start.starts_with(prefix))
 }
@@ -72,7 +75,7 @@ pub fn warning(user_data: &[u8], image: &Image) -> Option<String> {
         _ if text.lines().next().map(str::trim_end) == Some(CLOUD_CONFIG) => {
             cloud_config_warning(&text, &image.user)
         }
-        _ if is_for_cloud_init(&text) || user_data.starts_with(b"\x1f\x8b") => None,
+        _ if is_for_cloud_init(&text) || user_data.starts_with(GZIP_MAGIC) => None,
         _ => Some(format!(
             "user-data starts with neither `#!` nor `{CLOUD_CONFIG}`: cloud-init will ignore it"
         )),

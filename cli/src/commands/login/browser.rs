@@ -72,6 +72,7 @@ pub async fn credentials(
         }
     };
     block_in_place(poll)?;
+    // The code is the first 16 digits of the secret's digest, in groups of four.
     let digits = hex::encode_upper(Sha256::digest(&secret));
     let code = [0, 4, 8, 12]
         .map(|start| &digits[start..start + 4])

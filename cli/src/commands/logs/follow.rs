@@ -58,6 +58,7 @@ async fn follow(client: &Client, args: Logs) -> Result<()> {
                 Err(status) if is_lost(&status) => break,
                 Err(status) => return Err(Error::from_status("logs", &status)),
             };
+            // Only the first message after a reconnection repeats earlier output.
             let fresh = match std::mem::take(&mut resumes) {
                 true => tail.after(&data),
                 false => &data,

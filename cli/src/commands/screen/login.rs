@@ -13,6 +13,9 @@ use tokio::net::TcpStream;
 use super::rfb::{VERSION, array};
 
 const VNC_AUTHENTICATION: u8 = 2;
+/// The two values of the `SecurityResult` message.
+const SECURITY_OK: u32 = 0;
+const SECURITY_FAILED: u32 = 1;
 const ALPHABET: &[u8] = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
 /// A viewer asks its user for the password in the middle of the handshake.
 const LOGIN_MAX: Duration = Duration::from_secs(120);
@@ -42,6 +45,7 @@ impl Password {
     /// Checks a viewer's response to the challenge. A correct response replaces the password.
     fn redeem(&self, mut challenge: [u8; 16], response: [u8; 16]) -> bool {
         let mut password = self.bytes();
+        // VNC encrypts the challenge with DES. The key is the password, each byte bit-reversed.
         let cipher = Des::new(&password.map(u8::reverse_bits).into());
         challenge
             .chunks_mut(8)
@@ -68,6 +72,7 @@ impl Password {
         }
         // Any other version counts as 3.3, in which the server chooses.
         if version == VERSION || version == b"RFB 003.007\n" {
+            // The server offers a list of one security type, and the viewer confirms it.
             viewer.write_all(&[1, VNC_AUTHENTICATION]).await?;
             viewer.read_u8().await?;
         } else {
@@ -76,11 +81,12 @@ impl Password {
         let challenge: [u8; 16] = rand::random();
         viewer.write_all(&challenge).await?;
         if self.redeem(challenge, array(viewer).await?) {
-            viewer.write_u32(0).await?;
+            viewer.write_u32(SECURITY_OK).await?;
             return viewer.read_u8().await.map(drop);
         }
         tokio::time::sleep(WRONG_PASSWORD_PAUSE).await;
-        viewer.write_u32(1).await?;
+        viewer.write_u32(SECURITY_FAILED).await?;
+        // Only version 3.8 has a reason for the failure.
         if version == VERSION {
             viewer.write_u32(WRONG_PASSWORD.len() as u32).await?;
             viewer.write_all(WRONG_PASSWORD.as_bytes()).await?;

@@ -18,6 +18,7 @@ pub const DESKTOP_SIZE: i32 = -223;
 const EXTENDED_KEYS: i32 = -258;
 /// This is above the size of QEMU's largest screen at four bytes per pixel.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const PIXEL_BYTES_MAX: usize = 4;
 
 /// A screen's width and height, as on the wire.
 pub type Size = [u8; 4];
@@ -117,6 +118,7 @@ pub async fn from_viewer(viewer: &mut (impl AsyncRead + Unpin)) -> io::Result<Ve
     const EXTENDED_KEY: u8 = 255;
     loop {
         let mut message = vec![viewer.read_u8().await?];
+        // The sizes are those of RFC 6143, section 7.5, without the type byte.
         let layout = match message[0] {
             SET_PIXEL_FORMAT => Layout::fixed(19),
             SET_ENCODINGS => Layout::SET_ENCODINGS,
@@ -136,6 +138,7 @@ pub async fn from_viewer(viewer: &mut (impl AsyncRead + Unpin)) -> io::Result<Ve
 
 /// Whether a `SetEncodings` message lists `encoding`.
 pub fn lists_encoding(message: &[u8], encoding: i32) -> bool {
+    // The header and each encoding have four bytes.
     message
         .chunks(4)
         .skip(1)
@@ -154,6 +157,7 @@ pub fn encodings(viewer_message: &[u8]) -> Vec<u8> {
 
 /// Returns an update that changes the size of the viewer's screen.
 pub fn resize(size: Size) -> Vec<u8> {
+    // The header announces one rectangle, which has a position, a size and an encoding.
     [[0, 0, 0, 1], [0; 4], size, DESKTOP_SIZE.to_be_bytes()].concat()
 }
 
@@ -166,6 +170,7 @@ pub async fn from_vm(
     const COLOR_MAP: u8 = 1;
     let mut message = vec![vm.read_u8().await?];
     let mut size = None;
+    // An update has a byte of padding, and then the number of rectangles in 16 bits.
     let rectangles = match message[0] {
         UPDATE => read_bytes(vm, &mut message, 3).await? & 0xffff,
         COLOR_MAP => read_part(vm, &mut message, Layout::COLOR_MAP)
@@ -183,10 +188,14 @@ pub async fn from_vm(
                 let mut packed = Vec::new();
                 read_part(vm, &mut packed, Layout::ZLIB_DATA).await?;
                 // With a byte to spare, zlib also consumes the end of the block.
-                let room = 4 * (sides >> 16) * (sides & 0xffff) + 1;
+                let room = PIXEL_BYTES_MAX * (sides >> 16) * (sides & 0xffff) + 1;
                 let mut pixels = Vec::with_capacity(room.min(MESSAGE_BYTES_MAX));
-                zlib.decompress_vec(&packed[4..], &mut pixels, FlushDecompress::Sync)
-                    .map_err(|_| invalid("compression"))?;
+                zlib.decompress_vec(
+                    &packed[Layout::ZLIB_DATA.count_bytes..],
+                    &mut pixels,
+                    FlushDecompress::Sync,
+                )
+                .map_err(|_| invalid("compression"))?;
                 message.extend(pixels);
             }
             DESKTOP_SIZE => size = Some((sides as u32).to_be_bytes()),

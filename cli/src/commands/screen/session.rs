@@ -106,6 +106,7 @@ async fn send(to_vm: &mpsc::Sender<ConsoleRequest>, bytes: &[u8]) {
 }
 
 impl Session {
+    /// Opens a stream and relays over it, and opens another after each transient failure.
     async fn run(&mut self, client: &Client, instance: &str) -> Result<()> {
         let mut waiter = Waiter::endless().every(RETRY);
         loop {
@@ -175,7 +176,9 @@ impl Session {
     ) -> io::Result<()> {
         // The two bytes choose the security type None and a shared screen.
         send(to_vm, &[&rfb::VERSION[..], &[1, 1]].concat()).await;
-        if rfb::array::<18>(vm).await?[12..] != [1, 1, 0, 0, 0, 0] {
+        // After its version, the VM must offer one security type, None, and report success.
+        let reply = rfb::array::<18>(vm).await?;
+        if reply[rfb::VERSION.len()..] != [1, 1, 0, 0, 0, 0] {
             return Err(rfb::invalid("handshake"));
         }
         let size: Size = rfb::array(vm).await?;
@@ -198,6 +201,7 @@ impl Session {
                 ));
             }
         }
+        // Request a full update of the whole screen: not incremental, and from position 0, 0.
         send(
             to_vm,
             &[&[rfb::UPDATE_REQUEST, 0, 0, 0, 0, 0][..], &size].concat(),

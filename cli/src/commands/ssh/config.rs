@@ -79,7 +79,7 @@ fn plain(text: &std::ffi::OsStr) -> Result<&str> {
 fn program(locations: &Locations, project: &str) -> Result<String> {
     let program = std::env::current_exe().context("this program's path")?;
     let [flag, value] = locations.flags();
-    let mut words = Vec::new();
+    let mut arguments = Vec::new();
     // OpenSSH may run without this shell's variables, for example from cron.
     if let Some(base) = locations
         .config_dir()
@@ -88,20 +88,20 @@ fn program(locations: &Locations, project: &str) -> Result<String> {
     {
         let mut variable = std::ffi::OsString::from("XDG_CONFIG_HOME=");
         variable.push(base);
-        words.extend(["env".into(), variable]);
+        arguments.extend(["env".into(), variable]);
     }
-    words.extend([
+    arguments.extend([
         program.into(),
         flag,
         value,
         "--project".into(),
         project.into(),
     ]);
-    let words = words.iter().map(|word| plain(word).map(quote));
-    Ok(words.collect::<Result<Vec<_>>>()?.join(" "))
+    let arguments = arguments.iter().map(|word| plain(word).map(quote));
+    Ok(arguments.collect::<Result<Vec<_>>>()?.join(" "))
 }
 
-/// Atomic, because many connections may start at once.
+/// Replaces a file atomically, because many connections may start at once.
 fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let written =
         tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).and_then(|mut file| {
@@ -120,7 +120,7 @@ pub async fn run(app: &App, args: SshConfig) -> Result<()> {
     let hosts = dir.join("hosts");
     files::private_dir(&hosts)?;
     if let Some(host) = &args.host {
-        return describe(app, &locations, &hosts, host, domain).await;
+        return write_host_settings(app, &locations, &hosts, host, domain).await;
     }
     let client = app.client()?;
     let me = whoami::get(&client).await?;
@@ -168,7 +168,7 @@ pub async fn run(app: &App, args: SshConfig) -> Result<()> {
     Ok(())
 }
 
-/// Puts the line first: after a `Host` line it would apply to that host only.
+/// Adds the line to the top of `~/.ssh/config`: after a `Host` line it would cover only that host.
 fn install(line: &str) -> Result<PathBuf> {
     let home = std::env::home_dir().ok_or_else(|| Error::usage("HOME is not set"))?;
     files::private_dir(&home.join(".ssh"))?;
@@ -190,7 +190,8 @@ fn install(line: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-async fn describe(
+/// Writes the OpenSSH settings and the known_hosts file of the instance that `host` names.
+async fn write_host_settings(
     app: &App,
     locations: &Locations,
     hosts: &Path,
@@ -202,13 +203,13 @@ async fn describe(
     if name.parse::<InstanceId>().is_err() {
         Name::new(name).map_err(|rule| Error::usage(format!("`{host}` is no instance: {rule}")))?;
     }
-    let now = instance::get(&app.client()?, name).await?;
-    check_state(&now)?;
-    let id: InstanceId = now.id.parse().context("the instance")?;
+    let current = instance::get(&app.client()?, name).await?;
+    check_state(&current)?;
+    let id: InstanceId = current.id.parse().context("the instance")?;
     let keys = hosts.join(format!("{id}.keys"));
-    write(&keys, &known_hosts_line(id, &now)?, 0o600)?;
-    let program = program(locations, &now.project_id)?;
-    let user = login_user(&now)?;
+    write(&keys, &known_hosts_line(id, &current)?, 0o600)?;
+    let program = program(locations, &current.project_id)?;
+    let user = login_user(&current)?;
     let mut text = format!(
         "Match originalhost {name}.{domain}\n\
          User {user}\n\
@@ -220,14 +221,15 @@ async fn describe(
     for option in super::HOST_KEY_OPTIONS {
         text += &format!("{option}\n");
     }
-    for identity in saved_keys(&locations.keys(), &now.ssh_key_ids) {
+    for identity in saved_keys(&locations.keys(), &current.ssh_key_ids) {
         text += &format!("IdentityFile \"{}\"\n", plain(identity.as_os_str())?);
     }
     write(&hosts.join(format!("{name}.conf")), &text, 0o600)?;
-    forget_unused(hosts).context(format!("`{}`", hosts.display()))
+    remove_unused(hosts).context(format!("`{}`", hosts.display()))
 }
 
-fn forget_unused(hosts: &Path) -> std::io::Result<()> {
+/// Deletes the files of instances that were not written within `UNUSED_MAX`.
+fn remove_unused(hosts: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(hosts)? {
         let entry = entry?;
         let removed = entry

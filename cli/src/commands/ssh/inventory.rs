@@ -43,7 +43,7 @@ pub async fn run(app: &App, args: Inventory) -> Result<()> {
     app.output.value(&answer, |_| format!("{answer:#}"))
 }
 
-/// Ansible's group names are identifiers.
+/// Returns the group for a label. Ansible's group names must be identifiers.
 fn group(key: &str, value: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
     let name: String = format!("{key}_{value}").chars().map(plain).collect();
@@ -73,15 +73,15 @@ fn inventory(instances: &[Instance], domain: &str) -> Value {
         instance.state() == InstanceState::Running && instance.kind() != InstanceKind::Application
     };
     for instance in instances.iter().filter(has_login) {
-        let own = instance.labels.iter().map(|(key, value)| group(key, value));
-        for name in own.chain(["all".to_owned()]) {
+        let label_groups = instance.labels.iter().map(|(key, value)| group(key, value));
+        for name in label_groups.chain(["all".to_owned()]) {
             groups.entry(name).or_default().push(&instance.name);
         }
         let labels = instance
             .labels
             .iter()
             .map(|(key, value)| (plain_key(key), literal(value)));
-        let own = json!({
+        let host_variables = json!({
             "ansible_host": format!("{}.{domain}", instance.name),
             "nube_id": instance.id,
             "nube_kind": kind_word(instance.kind()),
@@ -89,7 +89,7 @@ fn inventory(instances: &[Instance], domain: &str) -> Value {
             "nube_private_ip": instance.private_ip,
             "nube_labels": labels.collect::<BTreeMap<_, _>>(),
         });
-        variables.insert(&instance.name, own);
+        variables.insert(&instance.name, host_variables);
     }
     let mut answer = json!({ "_meta": { "hostvars": variables } });
     for (name, mut hosts) in groups {

@@ -19,7 +19,7 @@ use crate::output::progress::Progress;
 use crate::output::progress::warn;
 use crate::output::table::{Table, Tone, Value};
 
-/// `detach` is absent to attach, and otherwise says whether the last key may go.
+/// Attaches the key if `detach` is `None`. Otherwise it detaches it, and `Some(true)` forces that.
 pub async fn change(app: &App, args: Change, detach: Option<bool>) -> Result<()> {
     let client = app.client()?;
     client.allow_mutations(args.instances.len())?;
@@ -74,7 +74,8 @@ async fn list(client: &Client, labels: Labels) -> Result<ListInstancesResponse> 
     Ok(response)
 }
 
-/// Waits through failures too, because a guest that is booting fails at first.
+/// Waits until the wanted guests have their keys. It also waits for those that have failed,
+/// because a booting guest fails at first.
 async fn follow(
     app: &App,
     client: &Client,
@@ -90,7 +91,7 @@ async fn follow(
     let mut waiter = Waiter::new(Duration::from_secs(wait.wait_timeout));
     let progress = Progress::new();
     let track = progress.track("keys");
-    let (all, behind) = loop {
+    let (listed, behind) = loop {
         let mut response = list(client, Labels::new()).await?;
         response.instances.retain(&is_wanted);
         let behind = response.instances.iter().filter(is_behind).count();
@@ -100,7 +101,7 @@ async fn follow(
         track.doing(&format!("waiting for {}", plural(behind, "guest")));
     };
     drop(track);
-    show(app, client, &all).await?;
+    show(app, client, &listed).await?;
     if behind == 0 || wait.wait_timeout == 0 {
         return Ok(());
     }
@@ -110,12 +111,12 @@ async fn follow(
     ))
 }
 
-async fn show(app: &App, client: &Client, all: &ListInstancesResponse) -> Result<()> {
+async fn show(app: &App, client: &Client, listed: &ListInstancesResponse) -> Result<()> {
     let keys = super::list_all(client, Labels::new()).await?.ssh_keys;
     let names: BTreeMap<_, _> = keys.iter().map(|key| (&key.id, &key.name)).collect();
-    app.output.message(all, |style| {
+    app.output.message(listed, |style| {
         let mut table = Table::new(style, &["INSTANCE", "KEYS", "GUEST"]);
-        for instance in &all.instances {
+        for instance in &listed.instances {
             let ids = instance.ssh_key_ids.iter();
             let keys: Vec<_> = ids
                 .map(|id| names.get(id).map_or(id, |name| name).as_str())

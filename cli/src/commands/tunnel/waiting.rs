@@ -73,7 +73,7 @@ pub fn check_state(instance: &Instance) -> Result<()> {
     })
 }
 
-/// Gives up when the guest has made no progress for `wait`.
+/// Opens a tunnel to the port. It gives up when the guest has made no progress for `wait`.
 pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> Result<Open> {
     let attempt = ATTEMPT
         .min(wait)
@@ -81,7 +81,7 @@ pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> 
     let begun = Instant::now();
     let progress = Progress::new();
     let mut boot = Boot::default();
-    let mut advanced = begun;
+    let mut advanced_at = begun;
     loop {
         let target = TunnelOpen {
             instance: name.to_owned(),
@@ -99,10 +99,12 @@ pub async fn connect(client: &Client, name: &str, port: u16, wait: Duration) -> 
         check_state(&instance)?;
         let is_first = boot.shown.is_empty();
         let progress_line = boot.progress_line(client, &instance).await;
-        if progress_line.is_some() && !is_first || instance.state() != InstanceState::Running {
-            advanced = Instant::now();
+        // The first line only shows where the boot is. A guest that does not run yet is not timed.
+        let has_advanced = progress_line.is_some() && !is_first;
+        if has_advanced || instance.state() != InstanceState::Running {
+            advanced_at = Instant::now();
         }
-        if wait.is_zero() || advanced.elapsed() >= wait || begun.elapsed() >= BOOT_MAX {
+        if wait.is_zero() || advanced_at.elapsed() >= wait || begun.elapsed() >= BOOT_MAX {
             let error = gave_up(&instance, port, &cause, &boot, begun.elapsed());
             return Err(match port {
                 22 if !wait.is_zero() => hardware::explain(client, &instance.id, error).await,

@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 const REMOVED: &str = "removed";
 /// Marks a trial cluster's directory; `down --purge` deletes no other.
 const MARKER: &str = "nube.cell";
+/// The first user ID of the guests of subnet 0.
+const UID_FIRST: u32 = 1_000_000;
+const UIDS_PER_NODE: u32 = 4096;
+pub const NODES_MAX: u32 = 64;
 
 /// The record of a trial cluster. The first `up` sets its values, and they never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +98,7 @@ impl LocalCluster {
     /// First user id of this cluster's guests. Each cluster has 4096 ids for each of 64 nodes, so
     /// that clusters on one host never share a user.
     pub fn uid_base(&self) -> u32 {
-        1_000_000 + u32::from(self.subnet_index) * 64 * 4096
+        UID_FIRST + u32::from(self.subnet_index) * NODES_MAX * UIDS_PER_NODE
     }
 
     /// `node-1`, `node-2`, …
@@ -162,8 +166,8 @@ pub fn remove(dir: &Path) -> Result<()> {
 
 /// The path of a program that must be installed beside this one.
 pub fn binary(name: &str) -> Result<PathBuf> {
-    let own = std::env::current_exe().context("finding this program's own path")?;
-    let path = own.with_file_name(name);
+    let this_program = std::env::current_exe().context("finding this program's own path")?;
+    let path = this_program.with_file_name(name);
     if path.exists() {
         return Ok(path);
     }

@@ -31,9 +31,13 @@ struct Identity {
 fn start_ticks(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The command name may hold spaces and brackets: count from its end.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    // The other threads of a zombie may still hold its files and locks.
-    if (fields.next()?, fields.nth(16)?) == ("Z", "1") {
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
+    // The state is field 3, and the number of threads is field 20.
+    let state = fields.next()?;
+    let threads = fields.nth(16)?;
+    // A zombie counts as dead only without other threads, which may still hold its files and locks.
+    if state == "Z" && threads == "1" {
         return None;
     }
     fields.nth(1)?.parse().ok()
@@ -103,6 +107,7 @@ impl Process {
 
     /// Waits for the process to exit, and sends SIGKILL after the grace period.
     pub async fn ended(&self) -> Result<()> {
+        // The first round waits for SIGTERM to work, and the second for SIGKILL.
         for _ in 0..2 {
             let mut waiter = Waiter::new(GRACE);
             while self.is_running() {

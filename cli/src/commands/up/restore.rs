@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{self, LocalCluster, binary};
 use super::process::Process;
-use super::{decide, describe, keep, output};
+use super::{add_cluster_arguments, check_sizes, new_cluster, output};
 use crate::commands::App;
 use crate::commands::cluster::args::Restore;
 use crate::commands::cluster::differences;
@@ -30,7 +30,7 @@ const HOSTS_WAIT: Duration = Duration::from_secs(20);
 
 /// What `cloud-controller backup-show` prints.
 #[derive(Debug, Deserialize)]
-struct Shown {
+struct BackupSummary {
     cluster_id: String,
     index: u64,
     state_hash: String,
@@ -81,7 +81,7 @@ fn keys_text(keys: &[SuspendedKey]) -> String {
 }
 
 /// Rejects an interrupted restore, which `up` would mistake for a new cluster.
-pub fn refuse_half(dir: &Path) -> Result<()> {
+pub fn refuse_unfinished(dir: &Path) -> Result<()> {
     if !dir.join(STAGING).exists() {
         return Ok(());
     }
@@ -98,16 +98,17 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     track.doing("reading the backup");
     // Verify the backup before changing anything.
     let mut show = Command::new(&program);
-    let shown = output(
+    let backup = output(
         show.arg("backup-show").arg(&args.file),
         "reading the backup",
     )?;
-    let shown: Shown = serde_json::from_slice(&shown).context("the backup's description")?;
+    let backup: BackupSummary =
+        serde_json::from_slice(&backup).context("the backup's description")?;
     track.done(&format!(
         "backup of {} at {}",
-        shown.cluster_id, shown.index
+        backup.cluster_id, backup.index
     ));
-    let cluster = cluster(&dir, &args, &shown)?;
+    let cluster = cluster(&dir, &args, &backup)?;
     if args.replace {
         stop(&dir, &cluster, &track).await?;
     }
@@ -119,16 +120,16 @@ pub async fn run(app: &App, args: Restore) -> Result<()> {
     if args.replace {
         command.arg("--replace");
     }
-    describe(&mut command, &dir, &cluster, &args.sizes);
+    add_cluster_arguments(&mut command, &dir, &cluster, &args.sizes);
     let answer = output(&mut command, "making the new cluster")?;
     let restored: Restored = serde_json::from_slice(&answer).context("the restore's answer")?;
-    if restored.state_hash != shown.state_hash {
+    if restored.state_hash != backup.state_hash {
         let text = "the restored state has another hash than the backup: do not start it";
         return Err(Error::failed(text));
     }
     std::fs::write(dir.join(UNREPORTED), "").context("noting the restore")?;
     drop(track);
-    print_result(app, &dir, &cluster, &shown, &restored)
+    print_result(app, &dir, &cluster, &backup, &restored)
 }
 
 /// How the hosts differ from the backup, at the first start after a restore.
@@ -141,12 +142,13 @@ pub async fn differences(
         return Ok(None);
     }
     let mut waiter = Waiter::new(HOSTS_WAIT);
-    let own = cluster.node_names();
+    let local_nodes = cluster.node_names();
     loop {
         let response = differences::list(client).await?;
         let mut reported = response.differences.iter();
         let is_early = reported.any(|difference| {
-            difference.kind() == DifferenceKind::SilentHost && own.contains(&difference.node_name)
+            difference.kind() == DifferenceKind::SilentHost
+                && local_nodes.contains(&difference.node_name)
         });
         if !is_early || !waiter.again().await {
             std::fs::remove_file(dir.join(UNREPORTED)).context("noting the report")?;
@@ -156,9 +158,9 @@ pub async fn differences(
 }
 
 /// The directory's existing record, or a new one sized for the backup's nodes.
-fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
+fn cluster(dir: &Path, args: &Restore, backup: &BackupSummary) -> Result<LocalCluster> {
     match (LocalCluster::read(dir)?, args.replace) {
-        (Some(cluster), true) => keep(&cluster, &args.sizes),
+        (Some(cluster), true) => check_sizes(&cluster, &args.sizes),
         (Some(_), false) => Err(Error::failed(format!(
             "`{}` already holds a cluster",
             dir.display()
@@ -170,9 +172,9 @@ fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
         ))
         .hint("leave --replace out to make one there")),
         (None, false) => {
-            let mut cluster = decide(&args.sizes)?;
+            let mut cluster = new_cluster(&args.sizes)?;
             if args.sizes.nodes.is_none() {
-                cluster.nodes = numbered(&shown.nodes).max(1);
+                cluster.nodes = highest_node_number(&backup.nodes).max(1);
             }
             Ok(cluster)
         }
@@ -180,12 +182,12 @@ fn cluster(dir: &Path, args: &Restore, shown: &Shown) -> Result<LocalCluster> {
 }
 
 /// Highest N among the names `node-N`, which are the nodes that `up` can start.
-fn numbered(nodes: &[String]) -> u32 {
+fn highest_node_number(nodes: &[String]) -> u32 {
     let number = |name: &String| name.strip_prefix("node-")?.parse::<u32>().ok();
     nodes
         .iter()
         .filter_map(number)
-        .filter(|number| (1..=64).contains(number))
+        .filter(|number| (1..=layout::NODES_MAX).contains(number))
         .max()
         .unwrap_or_default()
 }
@@ -212,12 +214,12 @@ fn print_result(
     app: &App,
     dir: &Path,
     cluster: &LocalCluster,
-    shown: &Shown,
+    backup: &BackupSummary,
     restored: &Restored,
 ) -> Result<()> {
     let foreign: Vec<&str> = {
         let local = cluster.node_names();
-        let others = shown.nodes.iter().filter(|name| !local.contains(name));
+        let others = backup.nodes.iter().filter(|name| !local.contains(name));
         others.map(String::as_str).collect()
     };
     let answer = serde_json::json!({
@@ -231,7 +233,7 @@ fn print_result(
     });
     let view = |_| {
         let mut fields = Fields::new("cluster", &restored.cluster_id)
-            .with("was", &shown.cluster_id)
+            .with("was", &backup.cluster_id)
             .with("index", restored.index)
             .with("state hash", &restored.state_hash);
         if let Some(aside) = &restored.aside {
@@ -265,17 +267,23 @@ mod test {
 
     #[test]
     fn hosts_that_up_can_start_are_counted_by_their_numbers() {
-        assert_eq!(numbered(&names(&["node-1", "node-3", "rack-b7"])), 3);
-        assert_eq!(numbered(&names(&["rack-b7", "node-x", "node-99999"])), 0);
-        assert_eq!(numbered(&[]), 0);
+        assert_eq!(
+            highest_node_number(&names(&["node-1", "node-3", "rack-b7"])),
+            3
+        );
+        assert_eq!(
+            highest_node_number(&names(&["rack-b7", "node-x", "node-99999"])),
+            0
+        );
+        assert_eq!(highest_node_number(&[]), 0);
     }
 
     #[test]
     fn half_a_restore_is_not_taken_for_a_cloud() {
         let dir = tempfile::tempdir().expect("a directory");
-        refuse_half(dir.path()).expect("nothing there");
+        refuse_unfinished(dir.path()).expect("nothing there");
         std::fs::create_dir(dir.path().join(STAGING)).expect("made");
-        let error = refuse_half(dir.path()).expect_err("half");
+        let error = refuse_unfinished(dir.path()).expect_err("half");
         assert!(error.render().contains("--replace"));
     }
 }

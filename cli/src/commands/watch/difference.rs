@@ -8,7 +8,7 @@ use nube_proto::v1::Change;
 use nube_proto::v1::change::Object;
 use serde_json::{Map, Value as Json};
 
-use super::Seen;
+use super::ChangeSummary;
 use crate::output::table::Tone;
 
 /// Beyond this many resources, entries are evicted, and their next change is shown without the
@@ -21,17 +21,17 @@ type Fields = Map<String, Json>;
 
 /// The last seen version of each resource.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct History {
     records: BTreeMap<(String, String), (String, Fields)>,
 }
 
-impl Known {
+impl History {
     /// Records a change and describes it.
-    pub fn see(&mut self, change: &Change, initial: bool) -> Seen {
+    pub fn record(&mut self, change: &Change, initial: bool) -> ChangeSummary {
         let key = (change.kind.clone(), change.id.clone());
         let Some(object) = change.object.as_ref().filter(|_| !change.removed) else {
             let old = self.records.remove(&key);
-            return Seen {
+            return ChangeSummary {
                 name: old.map(|(name, _)| name).unwrap_or_default(),
                 what: "removed".to_owned(),
                 tone: Tone::Neutral,
@@ -45,7 +45,7 @@ impl Known {
         if let Object::Event(_) = object {
             // Events never change, so they need not be stored.
             let what = summary;
-            return Seen { name, what, tone };
+            return ChangeSummary { name, what, tone };
         }
         let before = self.records.insert(key, (name.clone(), fields.clone()));
         while self.records.len() > RECORDS_MAX {
@@ -57,7 +57,7 @@ impl Known {
             (None, false) if summary.is_empty() => "set".to_owned(),
             (None, false) => summary,
         };
-        Seen { name, what, tone }
+        ChangeSummary { name, what, tone }
     }
 }
 
@@ -83,7 +83,7 @@ const IGNORED: [&str; 5] = [
 
 /// For example `state starting → running, reason no space`.
 fn differences(before: &Fields, now: &Fields) -> String {
-    let mut told = Vec::new();
+    let mut changes = Vec::new();
     // Show the state first, because it matters most.
     let first = now.get_key_value("state").into_iter();
     let rest = now.iter().filter(|(field, _)| *field != "state");
@@ -93,8 +93,11 @@ fn differences(before: &Fields, now: &Fields) -> String {
             continue;
         }
         let name = field.strip_suffix("_ms").unwrap_or(field).replace('_', " ");
-        told.push(
-            match (old.and_then(|v| word(field, v)), word(field, value)) {
+        changes.push(
+            match (
+                old.and_then(|old_value| display_value(field, old_value)),
+                display_value(field, value),
+            ) {
                 (_, None) => format!("{name} changed"),
                 (None, Some(now)) => format!("{name} {now}"),
                 (Some(old), Some(now)) if old.is_empty() => format!("{name} {now}"),
@@ -103,15 +106,15 @@ fn differences(before: &Fields, now: &Fields) -> String {
             },
         );
     }
-    match told.is_empty() {
+    match changes.is_empty() {
         // Only ignored fields changed.
         true => "touched".to_owned(),
-        false => told.join(", "),
+        false => changes.join(", "),
     }
 }
 
 /// Formats a value for display; `None` if it is long or structured.
-fn word(field: &str, value: &Json) -> Option<String> {
+fn display_value(field: &str, value: &Json) -> Option<String> {
     let text = match value {
         Json::Null => String::new(),
         Json::Bool(true) => "yes".to_owned(),

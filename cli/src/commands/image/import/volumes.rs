@@ -19,6 +19,7 @@ pub async fn create_all(
     progress: &Progress,
 ) -> Result<()> {
     let stem: String = boot.name.chars().take(STEM_CHARS_MAX).collect();
+    // The boot disk is number 1.
     for (number, disk) in (2..).zip(disks) {
         let name = format!("{stem}-disk{number}");
         let request = GetVolumeRequest {
