@@ -132,7 +132,7 @@ pub async fn update(app: &App, args: Update) -> Result<()> {
         expires_in_seconds: args.expires.unwrap_or_default().in_seconds,
         user_data: user_data.transpose()?.map(Into::into),
         if_revision: args.if_revision.unwrap_or_default(),
-        hardware: hardware,
+        hardware,
         sleep_policy,
         behavior,
         ..UpdateInstanceRequest::default()
