@@ -143,8 +143,8 @@ fn variant(name: &str) -> String {
 /// Generates a macro that passes all message types to another macro.
 fn messages(descriptors: &FileDescriptorSet) -> String {
     let mut types = String::new();
-    let own = |file: &&FileDescriptorProto| file.package().starts_with("nube.");
-    for file in descriptors.file.iter().filter(own) {
+    let is_nube_file = |file: &&FileDescriptorProto| file.package().starts_with("nube.");
+    for file in descriptors.file.iter().filter(is_nube_file) {
         for message in &file.message_type {
             types += &format!("$crate::{}::{},\n", module(file), message.name());
         }

@@ -23,6 +23,7 @@ pub fn signal(text: &str) -> Option<i32> {
     if let Some(at) = SIGNALS.iter().position(|signal| *signal == name) {
         return i32::try_from(at + 1).ok();
     }
+    // `rest` is empty, or a sign followed by the distance from `RTMIN` or `RTMAX`.
     let distance = |rest: &str| match rest {
         "" => Some(0),
         rest => rest.get(1..)?.parse::<u8>().ok().map(i32::from),

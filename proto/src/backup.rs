@@ -49,7 +49,9 @@ pub struct Writer<W> {
     out: W,
     header: BackupHeader,
     size_bytes: u64,
+    /// The digest of the data alone.
     data: Sha256,
+    /// The digest of everything written so far.
     all: Sha256,
 }
 
@@ -116,14 +118,15 @@ pub fn read(source: impl Read) -> Result<(BackupHeader, Vec<u8>), Error> {
         source,
         all: Sha256::new(),
     };
+    // A file that has only the start of the magic is a truncated backup, not another file.
     let mut magic = [0; 8];
-    let begins = source.source.read(&mut magic)?;
-    if begins == 0 || !MAGIC.starts_with(&magic[..begins]) {
+    let first_read_bytes = source.source.read(&mut magic)?;
+    if first_read_bytes == 0 || !MAGIC.starts_with(&magic[..first_read_bytes]) {
         return Err(Error::NotABackup);
     }
     source
         .source
-        .read_exact(&mut magic[begins..])
+        .read_exact(&mut magic[first_read_bytes..])
         .map_err(cut("magic"))?;
     if magic != *MAGIC {
         return Err(Error::NotABackup);
@@ -153,6 +156,7 @@ pub fn read(source: impl Read) -> Result<(BackupHeader, Vec<u8>), Error> {
     Ok((header, data))
 }
 
+/// Returns a function that reports an early end of the file as truncation within this part.
 fn cut(within: &'static str) -> impl Fn(io::Error) -> Error {
     move |error| match error.kind() {
         io::ErrorKind::UnexpectedEof => Error::Cut { within },
@@ -164,6 +168,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Reads the parts of a backup, and hashes everything that it reads.
 struct Hashing<R> {
     source: R,
     all: Sha256,

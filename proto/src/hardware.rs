@@ -10,6 +10,7 @@ use crate::v1;
 impl v1::Hardware {
     /// Returns the fields that are set. It fails for a value that this version does not know.
     pub fn choice(&self) -> Result<Choice, Violation> {
+        // Converts one field. The number 0 means that it is not set.
         fn read<T>(
             field: &'static str,
             number: i32,

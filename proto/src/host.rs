@@ -65,7 +65,7 @@ impl From<Problem> for HostProblem {
 }
 
 impl HostProblem {
-    /// Whether it keeps containers from starting, or else VMs.
+    /// Returns whether it keeps containers from starting or, if `containers` is false, VMs.
     pub fn stops(&self, containers: bool) -> bool {
         match self.effect() {
             HostProblemEffect::NoGuests => true,

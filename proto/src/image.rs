@@ -70,7 +70,8 @@ pub fn check_user(user: &str) -> Result<(), Violation> {
 }
 
 fn printable(field: &'static str, text: &str, bytes_max: usize) -> Result<(), Violation> {
-    match text.len() <= bytes_max && text.bytes().all(|byte| (0x20..0x7f).contains(&byte)) {
+    let is_printable = |byte: u8| (b' '..=b'~').contains(&byte);
+    match text.len() <= bytes_max && text.bytes().all(is_printable) {
         true => Ok(()),
         false => Err((
             field,

@@ -25,16 +25,16 @@ pub fn assemble(
     ports.append(&mut settings.ports);
     addresses.append(&mut settings.addresses);
     // A host's view names no hosts, so comparing an id also clears it.
-    let take_is_own = |id: &mut u64| std::mem::take(id) == node.0;
+    let take_and_is_this_node = |id: &mut u64| std::mem::take(id) == node.0;
     for port in &mut ports {
-        port.local |= take_is_own(&mut port.node);
+        port.local |= take_and_is_this_node(&mut port.node);
         if !port.local {
             port.image_id.clear();
         }
     }
     let has_gateway = settings.internet_gateway || settings.partial_gateway;
     for address in &mut addresses {
-        address.announced |= take_is_own(&mut address.announcer) && has_gateway;
+        address.announced |= take_and_is_this_node(&mut address.announcer) && has_gateway;
     }
     Some(DesiredNetwork {
         ports,

@@ -10,6 +10,7 @@ use tonic::codegen::{Body as HttpBody, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{Request, Response, Status, client};
 
+/// A codec that passes encoded messages through unchanged.
 #[derive(Clone, Copy, Default)]
 pub struct Raw;
 
@@ -52,6 +53,7 @@ fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
+/// Makes a typed unary call for a generated client, by encoding and decoding around [`Raw`].
 pub async fn call<T, Input: Message, Output: Message + Default>(
     grpc: &mut client::Grpc<T>,
     request: Request<Input>,
@@ -94,6 +96,7 @@ impl UnaryService<Bytes> for Method {
     }
 }
 
+/// Wraps a typed method of a generated server, so that it takes and returns encoded messages.
 pub fn method<Input: Message + Default, S>(mut typed: S) -> Method
 where
     S: UnaryService<Input, Response: Message, Future: Send + 'static> + Send + 'static,

@@ -7,7 +7,10 @@
 
 use crate::model::{Host, Request};
 
-/// MiB of memory per vCPU of a whole host, rounded to half a power of two. So hosts
+/// Memory is counted in 1/1024 MiB here, so an amount in MiB is shifted by this many bits.
+const FRACTION_BITS: u32 = 10;
+
+/// MiB of memory per vCPU of a whole host, stored as the nearest exponent of √2. So hosts
 /// that differ by a few MiB have the same ratio, and a request has the same weight on
 /// all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +64,7 @@ impl Ratio {
     /// The slack of the free part of a host.
     pub fn slack(self, host: &Host) -> Slack {
         let vcpus = self.memory_for(host.vcpus_free());
-        let memory = i128::from(host.memory_free().0) << 10;
+        let memory = i128::from(host.memory_free().0) << FRACTION_BITS;
         Slack {
             memory: narrow(2 * vcpus - memory),
             vcpus: narrow(2 * memory - vcpus),
@@ -73,12 +76,12 @@ impl Ratio {
     pub fn slack_needed(self, request: &Request) -> Slack {
         // Stranding less than a quarter of a vCPU, or the memory for it, does not
         // matter.
-        let trifle = self.memory_for(1) / 4;
+        let tolerance = self.memory_for(1) / 4;
         let vcpus = self.memory_for(u64::from(request.vcpus));
-        let memory = i128::from(request.memory.0) << 10;
+        let memory = i128::from(request.memory.0) << FRACTION_BITS;
         let needed = |taken: i128| {
-            if taken > trifle {
-                narrow(taken - trifle)
+            if taken > tolerance {
+                narrow(taken - tolerance)
             } else {
                 i64::MIN
             }
@@ -89,9 +92,11 @@ impl Ratio {
         }
     }
 
+    /// Classifies a host by its free memory, relative to the memory that goes with its free vCPUs.
+    /// The steps change at 1/2, 3/4, 4/3 and 2.
     pub(crate) fn lean(self, host: &Host) -> Lean {
         let vcpus = self.memory_for(host.vcpus_free());
-        let memory = i128::from(host.memory_free().0) << 10;
+        let memory = i128::from(host.memory_free().0) << FRACTION_BITS;
         if memory * 2 < vcpus {
             Lean::VcpusStranded
         } else if memory * 4 < vcpus * 3 {
@@ -112,6 +117,7 @@ impl Slack {
     }
 }
 
+/// Converts to `i64`, and saturates at its limits.
 fn narrow(amount: i128) -> i64 {
     i64::try_from(amount).unwrap_or(if amount < 0 { i64::MIN } else { i64::MAX })
 }

@@ -65,7 +65,7 @@ impl Fleet {
         self.ordinals.insert(host.id, self.hosts.len());
         self.slots.push(Slot { class, spot: None });
         self.hosts.push(host);
-        self.file(self.hosts.len() - 1);
+        self.add_to_index(self.hosts.len() - 1);
     }
 
     /// Removes a host. Returns false if there is none with this id.
@@ -73,7 +73,7 @@ impl Fleet {
         let Some(ordinal) = self.ordinals.remove(&id) else {
             return false;
         };
-        self.unfile(ordinal);
+        self.remove_from_index(ordinal);
         self.index.leave(self.slots[ordinal].class);
         self.hosts.swap_remove(ordinal);
         self.slots.swap_remove(ordinal);
@@ -162,19 +162,21 @@ impl Fleet {
             .map(|host| host.id)
     }
 
+    /// Changes a host and updates the index. Returns false if there is no such host.
     fn change(&mut self, id: NodeId, change: impl FnOnce(&mut Host)) -> bool {
         let Some(&ordinal) = self.ordinals.get(&id) else {
             return false;
         };
-        self.unfile(ordinal);
+        self.remove_from_index(ordinal);
         change(&mut self.hosts[ordinal]);
-        self.file(ordinal);
+        self.add_to_index(ordinal);
         true
     }
 
     /// Adds a host to the index if it can take instances.
-    fn file(&mut self, ordinal: usize) {
-        let (host, slot) = (&self.hosts[ordinal], &mut self.slots[ordinal]);
+    fn add_to_index(&mut self, ordinal: usize) {
+        let host = &self.hosts[ordinal];
+        let slot = &mut self.slots[ordinal];
         if host.same_group > 0 {
             self.grouped.insert(host.id);
         }
@@ -183,8 +185,9 @@ impl Fleet {
         }
     }
 
-    fn unfile(&mut self, ordinal: usize) {
-        let (host, slot) = (&self.hosts[ordinal], &mut self.slots[ordinal]);
+    fn remove_from_index(&mut self, ordinal: usize) {
+        let host = &self.hosts[ordinal];
+        let slot = &mut self.slots[ordinal];
         if host.same_group > 0 {
             self.grouped.remove(&host.id);
         }

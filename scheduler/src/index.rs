@@ -45,11 +45,14 @@ struct Class {
 /// The position of a host in the lists of its class.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spot {
+    /// False for a host with instances of the current group, which is only counted.
     listed: bool,
     census: Census,
     in_use: bool,
     lean: Lean,
+    /// The host's level for spreading.
     spread: i32,
+    /// The host's level for packing.
     pack: i32,
 }
 
@@ -65,7 +68,7 @@ pub(crate) struct Index {
 }
 
 impl Kind {
-    fn of(host: &Host) -> Self {
+    fn of_host(host: &Host) -> Self {
         Self {
             zone: host.zone.clone(),
             accelerator: host.accelerator,
@@ -107,13 +110,15 @@ impl Class {
         )
     }
 
-    fn best(&self, request: &Request, opening: bool, mut best: Best) -> Best {
+    /// Returns the better of `best` and this class's best host. `may_open_host` is the verdict of
+    /// `Census::may_open_host`, which turns the bonus for balance on.
+    fn best(&self, request: &Request, may_open_host: bool, mut best: Best) -> Best {
         let needed = Capacity::needed_by(request);
         if request.strategy == Strategy::Spread {
             return better(best, &self.spread, &needed, 0);
         }
         let in_use = in_use_part(true);
-        if opening {
+        if may_open_host {
             let balanced = needed.with_slack(self.kind.ratio.slack_needed(request));
             // The lists with the highest possible scores come first, so that most
             // others are skipped.
@@ -136,17 +141,17 @@ fn better(best: Best, list: &Order, needed: &Capacity, base: i64) -> Best {
     if list.top().is_none_or(|top| i64::from(top) < floor) {
         return best;
     }
-    let found = list.first_fitting(needed, floor);
-    best.max(found.map(|(level, id)| (base + i64::from(level), Reverse(id))))
+    let fitting = list.first_fitting(needed, floor);
+    best.max(fitting.map(|(level, id)| (base + i64::from(level), Reverse(id))))
 }
 
 impl Index {
     /// The best host in the index that passes every filter.
     pub fn best(&self, request: &Request) -> Option<NodeId> {
-        let opening = self.census(request).opening();
+        let may_open_host = self.census(request).may_open_host();
         let mut best = None;
         for class in self.suited(request) {
-            best = class.best(request, opening, best);
+            best = class.best(request, may_open_host, best);
         }
         best.map(|(_, Reverse(id))| id)
     }
@@ -164,11 +169,12 @@ impl Index {
         self.classes.iter().filter(|class| class.suits(request))
     }
 
-    /// Counts a host as a member of its class, without adding it to any list.
+    /// Counts a host as a member of its class, without adding it to any list. Returns the class.
     pub fn join(&mut self, host: &Host) -> usize {
-        let kind = Kind::of(host);
+        let kind = Kind::of_host(host);
         let class = match (self.by_kind.get(&kind), self.vacant.pop()) {
             (Some(class), vacant) => {
+                // The class exists, so the vacant position is put back.
                 self.vacant.extend(vacant);
                 *class
             }

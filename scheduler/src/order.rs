@@ -87,17 +87,22 @@ impl Capacity {
         pairs.fold(true, |all, (free, needed)| all & (free >= needed))
     }
 
+    /// Returns the larger amount of each resource.
     fn max(self, other: Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at].max(other.0[at])))
     }
 
+    /// Returns whether at least one resource is as large as in `limit`.
     fn reaches_any(&self, limit: &Self) -> bool {
-        self.0.iter().zip(&limit.0).any(|(own, limit)| own >= limit)
+        self.0
+            .iter()
+            .zip(&limit.0)
+            .any(|(amount, limit)| amount >= limit)
     }
 }
 
 impl Head {
-    fn of(block: &[Entry]) -> Self {
+    fn of_block(block: &[Entry]) -> Self {
         let Entry {
             key: first,
             capacity,
@@ -115,14 +120,15 @@ impl Order {
     /// `floor` too.
     pub fn first_fitting(&self, needed: &Capacity, floor: i64) -> Option<(i32, NodeId)> {
         for (head, block) in self.heads.iter().zip(&self.blocks) {
-            if i64::from(head.first.0.0) < floor {
+            let (Reverse(highest_level), _) = head.first;
+            if i64::from(highest_level) < floor {
                 return None;
             }
             if !head.capacity.holds(needed) {
                 continue;
             }
-            if let Some(found) = block.iter().find(|entry| entry.capacity.holds(needed)) {
-                let (Reverse(level), id) = found.key;
+            if let Some(fitting) = block.iter().find(|entry| entry.capacity.holds(needed)) {
+                let (Reverse(level), id) = fitting.key;
                 return Some((level, id));
             }
         }
@@ -131,26 +137,28 @@ impl Order {
 
     /// An upper bound for all levels in the list.
     pub fn top(&self) -> Option<i32> {
-        self.heads.first().map(|head| head.first.0.0)
+        let (Reverse(highest_level), _) = self.heads.first()?.first;
+        Some(highest_level)
     }
 
     /// Adds a host that is not in the list yet.
     pub fn insert(&mut self, entry: Entry) {
         if self.blocks.is_empty() {
-            self.heads.push(Head::of(&[entry]));
+            self.heads.push(Head::of_block(&[entry]));
             self.blocks.push(vec![entry]);
             return;
         }
         let at = self.block_of(entry.key);
-        let (head, block) = (&mut self.heads[at], &mut self.blocks[at]);
+        let head = &mut self.heads[at];
+        let block = &mut self.blocks[at];
         let within = block.partition_point(|other| other.key < entry.key);
         block.insert(within, entry);
         head.first = head.first.min(entry.key);
         head.capacity = head.capacity.max(entry.capacity);
         if block.len() > BLOCK_MAX {
             let second = block.split_off(BLOCK_MAX / 2);
-            *head = Head::of(block);
-            self.heads.insert(at + 1, Head::of(&second));
+            *head = Head::of_block(block);
+            self.heads.insert(at + 1, Head::of_block(&second));
             self.blocks.insert(at + 1, second);
         }
     }
@@ -172,12 +180,14 @@ impl Order {
         } else if block.len() < BLOCK_MIN && self.join(at) {
             // The joined block has a new summary already.
         } else if removed.capacity.reaches_any(&self.heads[at].capacity) {
-            self.heads[at].capacity = Head::of(&self.blocks[at]).capacity;
+            // The removed host held the block's maximum of some resource.
+            self.heads[at].capacity = Head::of_block(&self.blocks[at]).capacity;
         }
     }
 
-    /// Joins a block with the next one, if both are small.
+    /// Joins a block with the next one, if both are small. Returns whether they were joined.
     fn join(&mut self, at: usize) -> bool {
+        // The last block has no successor, which counts as a full one.
         let next = self.blocks.get(at + 1).map_or(BLOCK_MAX, Vec::len);
         if self.blocks[at].len() + next > BLOCK_MAX / 2 {
             return false;
@@ -185,7 +195,7 @@ impl Order {
         let second = self.blocks.remove(at + 1);
         self.heads.remove(at + 1);
         self.blocks[at].extend(second);
-        self.heads[at] = Head::of(&self.blocks[at]);
+        self.heads[at] = Head::of_block(&self.blocks[at]);
         true
     }
 

@@ -75,13 +75,14 @@ impl Census {
     /// capacity.
     pub fn of(hosts: &[Host], request: &Request) -> Self {
         if request.strategy == Strategy::Spread {
-            return Self::default(); // spreading does not ask
+            // Only packing uses the census.
+            return Self::default();
         }
         let suited = hosts.iter().filter(|host| suits_host(host, request));
         suited.fold(Self::default(), |sum, host| sum.plus(Self::of_host(host)))
     }
 
-    /// Counts a single host. Only hosts in use add capacity, because `opening` is about them.
+    /// Counts a single host. Only hosts in use add capacity, because `may_open_host` is about them.
     pub(crate) fn of_host(host: &Host) -> Self {
         if host.instances == 0 {
             return Self {
@@ -89,8 +90,10 @@ impl Census {
                 ..Self::default()
             };
         }
-        let (vcpus, memory_mib) = (host.vcpus_capacity(), host.memory_total.0);
-        let (vcpus_free, memory_free) = (host.vcpus_free(), host.memory_free().0);
+        let vcpus = host.vcpus_capacity();
+        let vcpus_free = host.vcpus_free();
+        let memory_mib = host.memory_total.0;
+        let memory_free = host.memory_free().0;
         let roomy = vcpus_free >= vcpus.div_ceil(ROOMY_PART)
             && memory_free >= memory_mib.div_ceil(ROOMY_PART);
         Self {
@@ -128,10 +131,10 @@ impl Census {
 
     /// Whether packing may open an empty host when the placement would strand something
     /// on all others.
-    pub(crate) fn opening(self) -> bool {
-        let full = |used, all| used * 100 >= all * OPENING_PERCENT;
+    pub(crate) fn may_open_host(self) -> bool {
+        let is_full = |used, capacity| used * 100 >= capacity * OPENING_PERCENT;
         let in_use_full =
-            full(self.vcpus_used, self.vcpus) || full(self.memory_used_mib, self.memory_mib);
+            is_full(self.vcpus_used, self.vcpus) || is_full(self.memory_used_mib, self.memory_mib);
         in_use_full && self.roomy * HOSTS_PER_ROOMY < self.hosts
     }
 }
@@ -175,7 +178,7 @@ pub fn score(host: &Host, request: &Request, census: Census) -> Score {
         Strategy::Pack => {
             let ratio = Ratio::of(host);
             let balanced =
-                census.opening() && ratio.slack(host).covers(ratio.slack_needed(request));
+                census.may_open_host() && ratio.slack(host).covers(ratio.slack_needed(request));
             Score {
                 group,
                 balance: if balanced { BALANCE } else { 0 },
@@ -209,6 +212,7 @@ fn parts(host: &Host, strategy: Strategy) -> Score {
 /// The levels of a host for spreading and for packing.
 pub(crate) fn levels(host: &Host) -> (i32, i32) {
     let spread = parts(host, Strategy::Spread).level();
+    // Packing counts what spreading does not: the used part of each of the three resources.
     let pack = 3 * SCALE.cast_signed() - spread;
     let narrow = |level| i32::try_from(level).expect("a level is within 4,000 of zero");
     (narrow(spread), narrow(pack))
@@ -223,6 +227,7 @@ pub(crate) fn in_use_part(in_use: bool) -> i64 {
 fn free_permille(free: u64, capacity: u64) -> i64 {
     let permille = match free.checked_mul(SCALE) {
         Some(scaled) => scaled.checked_div(capacity).unwrap_or(0),
+        // The product overflows 64 bits, so the slower 128-bit division is needed.
         None => {
             let scaled = u128::from(free) * u128::from(SCALE);
             let permille = scaled.checked_div(u128::from(capacity)).unwrap_or(0);

@@ -15,6 +15,8 @@ const DAY_MAX: u64 = u64::MAX / (SECONDS_PER_DAY * 1000) - 1;
 const DAYS_PER_ERA: u64 = 146_097;
 /// Days from 0000-03-01 to 1970-01-01.
 const EPOCH_SHIFT: u64 = 719_468;
+/// An error repeats this many characters of the refused text.
+const ECHOED_CHARS_MAX: usize = 40;
 
 /// A day in UTC, counted from 1970-01-01. Prints as `2026-11-22`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -67,6 +69,7 @@ impl UtcDay {
         let shifted = if month <= 2 { year - 1 } else { year };
         let era = shifted / 400;
         let year_of_era = shifted % 400;
+        // From March on, every five months have 153 days. `(month + 9) % 12` counts from March.
         let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
         let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
         let days = (era * DAYS_PER_ERA + day_of_era).checked_sub(EPOCH_SHIFT)?;
@@ -78,9 +81,11 @@ impl UtcDay {
 
     /// Year, month (1-12) and day of the month (1-31).
     pub fn date(self) -> (u64, u64, u64) {
+        // This is the inverse of `from_date`, with the same eras and years that start in March.
         let shifted = self.0.min(DAY_MAX) + EPOCH_SHIFT;
         let era = shifted / DAYS_PER_ERA;
         let day_of_era = shifted % DAYS_PER_ERA;
+        // Without the leap days (every 4 years, except every 100, but every 400), a year has 365.
         let year_of_era =
             (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
@@ -113,7 +118,7 @@ impl FromStr for UtcDay {
         let refuse = || ParseDayError {
             value: text
                 .chars()
-                .take(40)
+                .take(ECHOED_CHARS_MAX)
                 .collect::<String>()
                 .escape_debug()
                 .to_string(),
@@ -135,7 +140,7 @@ impl FromStr for UtcDay {
 /// In whole seconds, as `2026-11-30T23:59:59Z`.
 pub fn rfc3339(time: TimestampMs) -> String {
     let day = UtcDay::from(time);
-    let second = time.seconds() % 86_400;
+    let second = time.seconds() % SECONDS_PER_DAY;
     let hour = second / 3600;
     let minute = second / 60 % 60;
     format!("{day}T{hour:02}:{minute:02}:{:02}Z", second % 60)

@@ -74,12 +74,12 @@ impl fmt::Display for Step {
                 ..
             } => {
                 let end = end_index.map_or("still open".to_owned(), |i| format!("closed by {i}"));
-                let what = match size {
+                let usage = match size {
                     1 => "use".to_owned(),
                     _ => Mib(*size).to_string(),
                 };
                 format!(
-                    "run {run}: {seconds} s of {what}; opened by log entry {start_index}, {end}"
+                    "run {run}: {seconds} s of {usage}; opened by log entry {start_index}, {end}"
                 )
             }
             Self::Minimum {
@@ -211,6 +211,7 @@ fn run_steps(line: &RatedLine, book: &PriceBook) -> Vec<Step> {
     steps
 }
 
+/// Adds up the line's runs, and fails if the line states other totals.
 fn charged_step(line: &RatedLine) -> Result<Step, ExplainError> {
     let seconds: u64 = line.parts.iter().map(|part| part.seconds()).sum();
     let added: u64 = line
@@ -220,8 +221,8 @@ fn charged_step(line: &RatedLine) -> Result<Step, ExplainError> {
         .sum();
     let quantities = line.parts.iter().map(LinePart::quantity);
     let quantity = quantities.fold(0, u64::saturating_add);
-    let told = (line.seconds, line.minimum_seconds_added, line.quantity);
-    if (seconds, added, quantity) != told {
+    let stated_by_line = (line.seconds, line.minimum_seconds_added, line.quantity);
+    if (seconds, added, quantity) != stated_by_line {
         return Err(ExplainError::SecondsDiffer {
             line: line.id(),
             line_seconds: line.charged_seconds(),
@@ -236,6 +237,7 @@ fn charged_step(line: &RatedLine) -> Result<Step, ExplainError> {
     })
 }
 
+/// Looks up the line's price in the book, and fails if the book has another one.
 fn price_step(line: &RatedLine, book: &PriceBook) -> Result<Step, ExplainError> {
     if !line.is_priced() && line.price_nanos == 0 {
         return Ok(Step::Unpriced);

@@ -127,7 +127,8 @@ impl UsageInterval {
         end.seconds().max(self.start_second())
     }
 
-    /// What it is charged on top of its use. Of the runs of one start, only the last owes anything.
+    /// Returns the seconds that the run lacks to reach the minimum charge. Of runs that are
+    /// separated only by sleep, the last one owes them for all.
     pub fn short_of(&self, minimum_seconds: u32, as_of: TimestampMs) -> u64 {
         if !self.subject.has_minimum() || self.end_reason == Some(EndReason::Slept) {
             return 0;
@@ -135,6 +136,7 @@ impl UsageInterval {
         u64::from(minimum_seconds).saturating_sub(self.seconds_since_start(as_of))
     }
 
+    /// Returns the seconds of this run and of the runs that it continues after a sleep.
     pub fn seconds_since_start(&self, as_of: TimestampMs) -> u64 {
         self.seconds(as_of)
             .saturating_add(self.earlier_seconds.unwrap_or(0))

@@ -84,6 +84,7 @@ pub struct Credited {
 }
 
 impl Credited {
+    /// Returns these totals with one more credit note added.
     pub fn with(self, note: &Document) -> Self {
         Self {
             net: self.net.saturating_add(note.net()),
@@ -178,6 +179,7 @@ impl Document {
         items
     }
 
+    /// Returns the credit that this document uses. Granted credit is always its last line.
     pub fn credit_used(&self) -> Credit {
         let last = self.lines.last();
         let granted = last.filter(|line| line.item.charge == Charge::GrantedCredit);
@@ -211,6 +213,7 @@ impl Document {
         self.national_tax.or_else(|| self.converted(self.tax()))
     }
 
+    /// Converts VAT into the currency of the exchange rate; `None` if there is no rate.
     fn converted(&self, tax: Nanos) -> Option<Nanos> {
         let ExchangeRate { currency, rate } = self.exchange_rate.as_ref()?;
         let exact = i128::from(tax.0) * i128::from(rate.0) / i128::from(Nanos::PER_UNIT);
@@ -221,10 +224,13 @@ impl Document {
     /// The amounts of a credit note for a part of this invoice's net amount. Each is what all notes
     /// together owe, less what the earlier ones gave, so that their rounding does not add up.
     pub fn part(&self, earlier: Credited, amount: Nanos) -> Self {
+        // `net` and `gross` are totals of all notes including this one; `tax` is this note's share.
         let net = earlier.net.saturating_add(amount);
         let tax = self.tax_on(net).saturating_sub(earlier.tax).max(Nanos(0));
         let gross = net.saturating_add(earlier.tax).saturating_add(tax);
+        // The notes first cancel the amount due. Only the rest refunds prepaid credit.
         let prepaid = gross.saturating_sub(self.due()).min(self.prepaid);
+        // Granted credit is given back only by the note that completes the cancellation.
         let granted = match net == self.net() {
             true => self.credit_used().granted,
             false => Nanos(0),
@@ -236,11 +242,13 @@ impl Document {
         let mut lines = vec![line(Charge::Correction, amount.saturating_add(granted))];
         lines.extend((granted.0 > 0).then(|| line(Charge::GrantedCredit, Nanos(-granted.0))));
         let prepaid = prepaid.saturating_sub(earlier.prepaid);
-        let given = self.converted(earlier.tax).unwrap_or_default();
-        let owed = self.converted(earlier.tax.saturating_add(tax));
-        let national = owed.map(|owed| owed.saturating_sub(given));
+        // The VAT in the national currency is also a difference of totals.
+        let national_earlier = self.converted(earlier.tax).unwrap_or_default();
+        let national_total = self.converted(earlier.tax.saturating_add(tax));
+        let national = national_total.map(|total| total.saturating_sub(national_earlier));
         Self {
             lines,
+            // These two are stored only if they differ from what the note would compute itself.
             national_tax: national.filter(|_| national != self.converted(tax)),
             tax: (tax != self.tax_on(amount)).then_some(tax),
             prepaid: prepaid.clamp(Nanos(0), amount.saturating_add(tax)),
@@ -265,6 +273,7 @@ impl Document {
 impl Credit {
     /// The most net usage that it pays for, in whole minor units.
     pub fn covers(self, vat: Vat, currency: &str) -> Nanos {
+        // Paid credit is a gross amount, so the VAT is taken out of it.
         let Nanos(paid) = scale(self.paid, BASIS_POINTS, BASIS_POINTS + vat.basis_points());
         let paid = Nanos(paid - paid % code::minor_unit(currency).0);
         self.granted.saturating_add(paid)
@@ -272,6 +281,7 @@ impl Credit {
 
     /// What is left after this net usage.
     pub fn balance(self, vat: Vat, net: Nanos) -> Nanos {
+        // Granted credit is used first. What it leaves unpaid is taken from paid credit, with VAT.
         let left = self.granted.saturating_sub(net);
         let left = match left.0 {
             0.. => left,
@@ -281,30 +291,34 @@ impl Credit {
     }
 }
 
-/// Whether the items make an invoice.
+/// Returns whether any item rounds to a positive amount, so that an invoice is needed.
 pub fn is_billable(items: &[Item], currency: &str) -> bool {
     let unit = code::minor_unit(currency);
     items.iter().any(|item| round(item.exact, unit).0 > 0)
 }
 
+/// Rounds each item to the currency's minor unit. A charge is rounded by itself. A reduction takes
+/// the amount that makes the lines so far add up to their rounded exact sum, but is never positive.
 fn rounded(items: &[Item], currency: &str) -> Vec<Line> {
     let unit = code::minor_unit(currency);
-    let mut exact = Nanos(0);
-    let mut sum = Nanos(0);
+    let mut exact_sum = Nanos(0);
+    let mut rounded_sum = Nanos(0);
     let line = |item: &Item| {
-        exact = exact.saturating_add(item.exact);
+        exact_sum = exact_sum.saturating_add(item.exact);
         let amount = match item.exact.0 {
             0.. => round(item.exact, unit),
-            _ => round(exact, unit).saturating_sub(sum).min(Nanos(0)),
+            _ => round(exact_sum, unit)
+                .saturating_sub(rounded_sum)
+                .min(Nanos(0)),
         };
-        sum = sum.saturating_add(amount);
+        rounded_sum = rounded_sum.saturating_add(amount);
         let item = item.clone();
         Line { item, amount }
     };
     items.iter().map(line).collect()
 }
 
-/// Half up, and never below zero.
+/// Rounds to a multiple of `unit`, half up, and never below zero.
 fn round(Nanos(amount): Nanos, Nanos(unit): Nanos) -> Nanos {
     Nanos(amount.max(0).saturating_add(unit / 2) / unit * unit)
 }

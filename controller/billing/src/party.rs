@@ -8,6 +8,10 @@ use crate::{code, vat_id};
 /// Each invoice keeps a copy of every text.
 pub const TEXT_BYTES_MAX: usize = 200;
 const PAYMENT_DAYS_MAX: u32 = 365;
+/// The length of a VAT ID, including its two-letter prefix.
+const VAT_ID_BYTES: std::ops::RangeInclusive<usize> = 4..=20;
+/// An error repeats this many characters of a refused IBAN.
+const ECHOED_CHARS_MAX: usize = 40;
 /// Parts of member states that Article 6 of Directive 2006/112/EC excludes from VAT, by the start
 /// of their postal codes.
 const EXCLUDED: [(&str, &[&str], &str); 9] = [
@@ -25,7 +29,7 @@ const EXCLUDED: [(&str, &[&str], &str); 9] = [
 /// A field and the rule that it breaks.
 pub type Broken = (&'static str, String);
 
-/// Empty texts are absent.
+/// The seller or the buyer of an invoice. An empty text means that the value is absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Party {
     #[n(0)]
@@ -91,6 +95,7 @@ pub fn check_text(field: &'static str, text: &str) -> Result<(), Broken> {
 }
 
 impl Party {
+    /// Checks the form of every field, and returns the first rule that is broken.
     pub fn check(&self) -> Result<(), Broken> {
         let texts = [
             ("name", &self.name),
@@ -118,7 +123,7 @@ impl Party {
         }
         // Greece and Northern Ireland have prefixes of their own.
         let has_prefix = |prefix| code::is_country(prefix) || ["EL", "XI"].contains(&prefix);
-        let is_id = (4..=20).contains(&id.len())
+        let is_id = VAT_ID_BYTES.contains(&id.len())
             && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
             && has_prefix(&id[..2]);
         if !id.is_empty() && !is_id {
@@ -156,6 +161,7 @@ impl Party {
         });
         match (self.country.as_str(), excluded) {
             (_, Some((.., name))) => name,
+            // Monaco counts as France for VAT.
             ("MC", None) => "FR",
             (country, None) => country,
         }
@@ -181,7 +187,7 @@ impl Seller {
             return Err(("vat_id", "required to charge VAT".to_owned()));
         }
         if !self.iban.is_empty() && !vat_id::is_iban(&self.iban) {
-            let shown: String = self.iban.chars().take(40).collect();
+            let shown: String = self.iban.chars().take(ECHOED_CHARS_MAX).collect();
             let rule = format!("`{}` has a wrong form or check digit", shown.escape_debug());
             return Err(("iban", rule));
         }
@@ -196,12 +202,12 @@ impl Seller {
 }
 
 impl Vat {
-    /// `rate` is the operator's override for this buyer.
+    /// Returns the VAT treatment of a sale. `rate` is the operator's override for this buyer.
     pub fn between(seller: Option<&Seller>, buyer: Option<&Party>, rate: Option<u32>) -> Self {
         Self::by_place(seller, buyer, rate, Party::territory)
     }
 
-    /// `place` says where a party is.
+    /// Does the same as [`Self::between`], with `place` giving the territory of a party.
     pub fn by_place(
         seller: Option<&Seller>,
         buyer: Option<&Party>,
@@ -212,7 +218,10 @@ impl Vat {
             return Self::NotSubject;
         };
         let home = place(&seller.party);
-        match (buyer.filter(|buyer| place(buyer) != home), rate) {
+        let foreign_buyer = buyer.filter(|buyer| place(buyer) != home);
+        // Without an override, a sale across the EU's border or outside the EU has no VAT, and a
+        // buyer with a VAT ID in another member state owes the VAT there.
+        match (foreign_buyer, rate) {
             (Some(buyer), None) if !code::is_in_eu(home) || !code::is_in_eu(place(buyer)) => {
                 Self::NotSubject
             }

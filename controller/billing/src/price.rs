@@ -27,6 +27,8 @@ pub const ENTRIES_MAX: usize = 1_000;
 pub const VERSIONS_MAX: usize = 1_000;
 /// A resource name becomes a column of a table and a part of a line id.
 pub const RESOURCE_BYTES_MAX: usize = 63;
+/// An error repeats this many characters of a refused resource name.
+const ECHOED_CHARS_MAX: usize = 40;
 
 /// The prices from one instant until the next version takes over.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -51,6 +53,7 @@ pub struct PriceVersion {
 }
 
 impl PriceVersion {
+    /// Returns the monthly terms of a resource, which are empty if it has only a plain price.
     pub fn terms(&self, resource: &str) -> &Terms {
         static NONE: Terms = Terms {
             monthly_cap: 0,
@@ -64,7 +67,7 @@ impl PriceVersion {
         terms.unwrap_or(&NONE)
     }
 
-    /// In basis points.
+    /// Returns the project's discount in basis points.
     pub fn discount(&self, project: ProjectId) -> u32 {
         let points = self
             .rules
@@ -248,6 +251,7 @@ impl PriceBook {
         Ok(version)
     }
 
+    /// Checks that a version may follow the newest one, and returns the number that it gets.
     fn check_successor(
         &self,
         effective_from: TimestampMs,
@@ -292,6 +296,7 @@ impl PriceBook {
         let versions = &self.versions;
         let started = versions.partition_point(|version| version.effective_from <= month.start());
         let end = versions.partition_point(|version| version.effective_from < month.end());
+        // The last version that started by the beginning of the month is still in force then.
         &versions[started.saturating_sub(1).min(end)..end]
     }
 
@@ -343,7 +348,7 @@ pub fn check_entries(entries: &BTreeMap<String, u64>) -> Result<(), PriceError> 
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b".-".contains(&b);
     for (resource, price) in entries {
         if !(1..=RESOURCE_BYTES_MAX).contains(&resource.len()) || !resource.bytes().all(allowed) {
-            let shown: String = resource.chars().take(40).collect();
+            let shown: String = resource.chars().take(ECHOED_CHARS_MAX).collect();
             return Err(PriceError::BadResource {
                 resource: shown.escape_debug().to_string(),
             });

@@ -88,11 +88,11 @@ pub fn rate_traffic(
 /// What the seconds asleep in these lines would have cost awake, less what sleeping has cost.
 pub fn saved_by_sleep(lines: &[RatedLine], book: &PriceBook) -> Nanos {
     let saved = |line: &RatedLine| {
-        let awake = line
+        let awake_resource = line
             .resource
             .strip_prefix(nube_types::sleep::RESOURCE_PREFIX);
         let costs = line.parts.iter().filter_map(|part| {
-            let (_, price) = book.price_at(awake?, part.from)?;
+            let (_, price) = book.price_at(awake_resource?, part.from)?;
             Some(price_of(part.seconds(), price, Unit::Second).amount)
         });
         costs.sum::<Nanos>().saturating_sub(line.amount)
@@ -104,6 +104,7 @@ pub fn saved_by_sleep(lines: &[RatedLine], book: &PriceBook) -> Nanos {
         .sum()
 }
 
+/// Cuts the part of a run within `range` at midnights and price changes, and adds each piece.
 fn add_interval(
     lines: &mut BTreeMap<Key, RatedLine>,
     interval: &UsageInterval,
@@ -146,6 +147,7 @@ fn minimum_extra(interval: &UsageInterval, book: &PriceBook, as_of: TimestampMs)
     interval.short_of(minimum, as_of)
 }
 
+/// Adds seconds of one day and price version to their line, with `extra` seconds of minimum charge.
 fn add_piece(
     lines: &mut BTreeMap<Key, RatedLine>,
     interval: &UsageInterval,
@@ -202,6 +204,7 @@ fn empty_line(key: &Key, price_nanos: u64) -> RatedLine {
     }
 }
 
+/// Sorts the parts of a line and computes its amount.
 fn finish(mut line: RatedLine) -> RatedLine {
     line.parts
         .sort_by_key(|part| (part.run, part.from, part.start_index));

@@ -99,6 +99,7 @@ pub fn price_of(quantity: u64, price: u64, unit: Unit) -> Rounded {
     divide(u128::from(quantity) * u128::from(price), unit.per_price())
 }
 
+/// Divides nano-units by `per`, and rounds half to even.
 pub(crate) fn divide(numerator: u128, per: u64) -> Rounded {
     let denominator = u128::from(per);
     let quotient = numerator / denominator;
@@ -110,8 +111,8 @@ pub(crate) fn divide(numerator: u128, per: u64) -> Rounded {
         std::cmp::Ordering::Equal if quotient.is_multiple_of(2) => Rounding::TieDownToEven,
         std::cmp::Ordering::Equal => Rounding::TieUpToEven,
     };
-    let up = matches!(rounding, Rounding::Up | Rounding::TieUpToEven);
-    let (amount, rounding) = match i64::try_from(quotient + u128::from(up)) {
+    let rounds_up = matches!(rounding, Rounding::Up | Rounding::TieUpToEven);
+    let (amount, rounding) = match i64::try_from(quotient + u128::from(rounds_up)) {
         Ok(nanos) => (Nanos(nanos), rounding),
         Err(_) => (Nanos(i64::MAX), Rounding::Pinned),
     };

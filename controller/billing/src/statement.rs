@@ -57,7 +57,8 @@ pub fn net(items: &[Item]) -> Nanos {
     items.iter().map(|item| item.exact).sum()
 }
 
-/// The part of [`net`] that is at most due to running instances.
+/// Returns the part of [`net`] that instances cause: their time and caps, and the reduction for a
+/// spending limit. It is never negative and never more than the net amount.
 pub fn compute(items: &[Item]) -> Nanos {
     let is_compute = |item: &&Item| match &item.charge {
         Charge::Usage { resource, .. } | Charge::MonthlyCap(resource) => {
@@ -86,6 +87,7 @@ impl<'a> Windows<'a> {
         let from = month.start().seconds();
         let mut to = month.end().seconds();
         let mut windows = Vec::new();
+        // The newest version comes first, because each window ends where the next one begins.
         for version in book.during(month).iter().rev() {
             let from = version.effective_from.0.div_ceil(1000).clamp(from, to);
             windows.insert(0, Window { version, from, to });
@@ -109,6 +111,7 @@ impl<'a> Windows<'a> {
         let end = interval.end_second(as_of);
         self.0.iter().map(move |window| {
             let mut seconds = end.min(window.to).saturating_sub(start.max(window.from));
+            // The minimum charge belongs to the window in which the run starts.
             if (window.from..window.to).contains(&start) {
                 seconds += interval.short_of(window.version.minimum_seconds, as_of);
             }
@@ -139,9 +142,10 @@ impl<'a> Windows<'a> {
 /// One resource in one window.
 #[derive(Clone, Copy, Default)]
 struct Sum {
-    /// Of the current subject.
-    own: u64,
+    /// The current subject's share of `quantity`. It is kept only for resources with a cap.
+    subject_quantity: u64,
     quantity: u64,
+    /// The nano-units that monthly caps take off.
     excess: i64,
 }
 
@@ -183,12 +187,12 @@ impl<'a> Meter<'a> {
         if self.subject.replace(interval.subject) != Some(interval.subject) {
             self.apply_caps();
         }
-        let resource = self.resource(&interval.resource);
+        let resource = self.resource_index(&interval.resource);
         let Resource { has_cap, sums, .. } = &mut self.resources[resource];
         for (quantity, sum) in self.windows.quantities(interval, self.as_of).zip(sums) {
             sum.quantity = sum.quantity.saturating_add(quantity);
             if *has_cap {
-                sum.own = sum.own.saturating_add(quantity);
+                sum.subject_quantity = sum.subject_quantity.saturating_add(quantity);
             }
         }
     }
@@ -197,15 +201,17 @@ impl<'a> Meter<'a> {
     /// their seconds of the same resource under a price version.
     pub fn add_last(&mut self, interval: &'a UsageInterval, earlier: impl Fn(u32) -> u64) {
         self.add(interval);
-        let resource = self.resource(&interval.resource);
+        let resource = self.resource_index(&interval.resource);
         let Resource { has_cap, sums, .. } = &mut self.resources[resource];
         if *has_cap {
+            // `apply_caps` will compute the excess of all the subject's seconds, so the excess of
+            // the earlier ones, which `add_sum` has counted already, is taken out.
             let seconds: Vec<_> = self.windows.versions().map(earlier).collect();
             let counted = self
                 .windows
                 .excess(&interval.resource, seconds.iter().copied());
             for ((sum, seconds), counted) in sums.iter_mut().zip(&seconds).zip(counted) {
-                sum.own = sum.own.saturating_add(*seconds);
+                sum.subject_quantity = sum.subject_quantity.saturating_add(*seconds);
                 sum.excess = sum.excess.saturating_sub(counted);
             }
         }
@@ -213,7 +219,7 @@ impl<'a> Meter<'a> {
 
     /// Adds a quantity of this month, and the nano-units that caps take off it.
     pub fn add_sum(&mut self, resource: &'a str, price_version: u32, quantity: u64, excess: i64) {
-        let resource = self.resource(resource);
+        let resource = self.resource_index(resource);
         let sums = &mut self.resources[resource].sums;
         for (version, sum) in self.windows.versions().zip(sums) {
             if version == price_version {
@@ -228,7 +234,8 @@ impl<'a> Meter<'a> {
         self.add_sum(INTERNET_OUT, price_version, bytes_out, 0);
     }
 
-    fn resource(&mut self, name: &'a str) -> usize {
+    /// Returns the position of a resource in `resources`, and adds the resource if it is new.
+    fn resource_index(&mut self, name: &'a str) -> usize {
         let position = self
             .resources
             .iter()
@@ -244,37 +251,40 @@ impl<'a> Meter<'a> {
         })
     }
 
-    /// Ends the current subject.
+    /// Adds what the current subject costs above its monthly caps, and resets its quantities.
     fn apply_caps(&mut self) {
         for resource in self
             .resources
             .iter_mut()
             .filter(|resource| resource.has_cap)
         {
-            let own = resource
+            let subject_seconds = resource
                 .sums
                 .iter_mut()
-                .map(|sum| std::mem::take(&mut sum.own));
-            let excess: Vec<_> = self.windows.excess(resource.name, own).collect();
+                .map(|sum| std::mem::take(&mut sum.subject_quantity));
+            let excess: Vec<_> = self
+                .windows
+                .excess(resource.name, subject_seconds)
+                .collect();
             for (sum, excess) in resource.sums.iter_mut().zip(excess) {
                 sum.excess = sum.excess.saturating_add(excess);
             }
         }
     }
 
-    /// Usage, then caps, then discounts.
+    /// Returns the month's items in this order: usage, caps, discounts.
     pub fn finish(mut self) -> Vec<Item> {
         self.apply_caps();
         self.resources.sort_by_key(|resource| resource.name);
         let mut items = Vec::new();
         let mut reductions = Vec::new();
-        let mut bases = BTreeMap::new();
+        let mut discount_bases = BTreeMap::new();
         for resource in &self.resources {
-            items.extend(self.usage(resource, &mut bases));
+            items.extend(self.usage(resource, &mut discount_bases));
             let excess: Nanos = resource.sums.iter().map(|sum| Nanos(sum.excess)).sum();
             reductions.push((Charge::MonthlyCap(resource.name.to_owned()), excess));
         }
-        for (points, Nanos(base)) in bases {
+        for (points, Nanos(base)) in discount_bases {
             let product = u128::from(base.max(0).unsigned_abs()) * u128::from(points);
             let discount = divide(product, BASIS_POINTS.into()).amount;
             reductions.push((Charge::Discount(points), discount));
@@ -287,24 +297,31 @@ impl<'a> Meter<'a> {
         items
     }
 
-    /// One item per price. Adds to the base of each discount.
-    fn usage(&self, resource: &Resource<'_>, bases: &mut BTreeMap<u32, Nanos>) -> Vec<Item> {
+    /// Returns one item for each price of a resource. It also adds the capped cost to
+    /// `discount_bases`, which maps a discount in basis points to the amount that it applies to.
+    fn usage(
+        &self,
+        resource: &Resource<'_>,
+        discount_bases: &mut BTreeMap<u32, Nanos>,
+    ) -> Vec<Item> {
         let unit = Unit::for_resource(resource.name);
         let mut by_price: BTreeMap<u64, u64> = BTreeMap::new();
-        let mut before = 0;
+        let mut earlier_quantity = 0;
         for (Window { version, .. }, sum) in self.windows.0.iter().zip(&resource.sums) {
             let Some(price) = version.entries.get(resource.name) else {
                 continue;
             };
-            let base = bases.entry(version.discount(self.project)).or_default();
+            let base = discount_bases
+                .entry(version.discount(self.project))
+                .or_default();
             let terms: &Terms = version.terms(resource.name);
-            for (price, quantity) in terms.split(*price, unit, before, sum.quantity) {
+            for (price, quantity) in terms.split(*price, unit, earlier_quantity, sum.quantity) {
                 let total = by_price.entry(price).or_default();
                 *total = total.saturating_add(quantity);
                 *base = base.saturating_add(price_of(quantity, price, unit).amount);
             }
             *base = base.saturating_sub(Nanos(sum.excess));
-            before = before.saturating_add(sum.quantity);
+            earlier_quantity = earlier_quantity.saturating_add(sum.quantity);
         }
         let item = |(price, quantity)| Item {
             charge: Charge::Usage {

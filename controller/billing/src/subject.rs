@@ -86,6 +86,7 @@ impl Subject {
         }
     }
 
+    /// Returns whether the minimum charge applies. Storage and time asleep have none.
     pub fn has_minimum(self) -> bool {
         self.unit() == Unit::Second && !matches!(self, Self::Asleep(_))
     }
@@ -211,17 +212,14 @@ impl FromStr for Subject {
                 .parse()
                 .map(Self::Kept);
         }
-        let address = text.parse().map(Self::Address);
-        let image = || text.parse().map(Self::Image);
-        let snapshot = || text.parse().map(Self::Snapshot);
-        let instance = || text.parse().map(Self::Instance);
-        address
-            .or_else(|_| image())
-            .or_else(|_| snapshot())
+        text.parse()
+            .map(Self::Address)
+            .or_else(|_| text.parse().map(Self::Image))
+            .or_else(|_| text.parse().map(Self::Snapshot))
             .or_else(|_| text.parse().map(Self::Volume))
             .or_else(|_| text.parse().map(Self::Backup))
             .or_else(|_| text.parse().map(Self::ExposedPort))
-            .or_else(|_| instance())
+            .or_else(|_| text.parse().map(Self::Instance))
     }
 }
 

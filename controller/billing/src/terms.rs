@@ -38,7 +38,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// The error is the rule.
+    /// Checks the terms for a resource with this unit. The error states the broken rule.
     pub(crate) fn check(&self, unit: Unit) -> Result<(), &'static str> {
         let starts = self.tiers.iter().map(|(from, _)| *from);
         let is_too_high = |(_, price): &(u64, u64)| *price > PRICE_NANOS_PER_HOUR_MAX;
@@ -69,12 +69,15 @@ impl Terms {
         before: u64,
         quantity: u64,
     ) -> impl Iterator<Item = (u64, u64)> {
+        // The free allowance is a first tier with the price 0, and the plain price is the second.
         let steps = [(0, 0), (self.free, price)].into_iter();
         let steps = steps.chain(self.tiers.iter().copied());
         let mut end = before.saturating_add(quantity);
+        // From the highest tier down, each takes what lies above its start.
         steps.rev().filter_map(move |(from, price)| {
             let start = from.saturating_mul(unit.per_price()).clamp(before, end);
-            let quantity = std::mem::replace(&mut end, start) - start;
+            let quantity = end - start;
+            end = start;
             (quantity > 0).then_some((price, quantity))
         })
     }

@@ -15,6 +15,7 @@ pub fn check(id: &str, country: &str, territory: &str) -> Result<(), String> {
     let Some((prefix, number)) = id.split_at_checked(2).filter(|_| is_plain) else {
         return Err("is not a country prefix and a number".to_owned());
     };
+    // Greece uses the prefix EL, and Monaco uses French IDs.
     let expected = match (country, territory) {
         ("GR", _) => "EL",
         (_, "FR") => "FR",
@@ -27,7 +28,9 @@ pub fn check(id: &str, country: &str, territory: &str) -> Result<(), String> {
             "must start with {expected} for the country {country}"
         ));
     }
-    match verdict.unwrap_or_else(|| number.contains(|character: char| character.is_ascii_digit())) {
+    // Where the rules are not known, any number with a digit is accepted.
+    let has_digit = || number.contains(|character: char| character.is_ascii_digit());
+    match verdict.unwrap_or_else(has_digit) {
         true => Ok(()),
         false => Err(format!(
             "does not have the form and check digit of {prefix}"
@@ -42,11 +45,13 @@ pub fn is_iban(text: &str) -> bool {
     (15..=34).contains(&text.len())
         && text.bytes().all(is_plain)
         && text.bytes().take(2).all(|byte| byte.is_ascii_uppercase())
+// The check is made with the country code and the check digits moved to the end.
         && modulo_97(&format!("{}{}", &text[4..], &text[..4])) == 1
 }
 
 /// Checks the number after the prefix. Returns `None` for a prefix whose rules are not known.
 fn is_valid(prefix: &str, number: &str) -> Option<bool> {
+    // Returns the digits between a required prefix and one of several optional suffixes.
     let between = |before: &str, after: &[&str]| {
         let rest = number.strip_prefix(before).unwrap_or_default();
         let stripped = after.iter().find_map(|suffix| rest.strip_suffix(suffix));
@@ -78,10 +83,14 @@ fn numeric(prefix: &str, digits: &[u64]) -> bool {
         return false;
     };
     let weigh = |weights: &[u64]| weighted(rest, weights);
+    // Returns what must be added to the weighted sum to reach a multiple of 11.
     let to_eleven = |weights: &[u64]| (11 - weigh(weights) % 11) % 11;
+    // Each arm is one country's rule, chosen by prefix, number of digits and first digit.
     match (prefix, digits.len(), digits[0]) {
         ("BE", 10, 0..=1) => (value(&digits[..8]) + value(&digits[8..])).is_multiple_of(97),
         ("BG", 9, _) | ("LT", 9 | 12, _) => {
+            // The weights count up from 1 and wrap around after `length`. If they leave a
+            // remainder of 10, a second pass with weights that start at 3 decides.
             let cycle = |from: u64, length: u64| {
                 (from..from + 11).map(move |position| position % length + 1)
             };
@@ -133,7 +142,9 @@ fn numeric(prefix: &str, digits: &[u64]) -> bool {
     }
 }
 
+/// Checks eight digits and a check letter.
 fn cyprus(number: &str) -> bool {
+    // The value that a digit has in an even position, counted from zero.
     const EVEN: [u64; 10] = [1, 0, 5, 7, 9, 13, 15, 17, 19, 21];
     let Some((body, letter)) = number.split_at_checked(8) else {
         return false;
@@ -146,6 +157,7 @@ fn cyprus(number: &str) -> bool {
     !body_digits.is_empty() && letter == nth("ABCDEFGHIJKLMNOPQRSTUVWXYZ", sum % 26)
 }
 
+/// Checks a first character that gives the kind of holder, seven digits and a check character.
 fn spain(number: &str) -> bool {
     if number.len() != 9 || digits(&number[1..8]).is_empty() {
         return false;
@@ -153,21 +165,24 @@ fn spain(number: &str) -> bool {
     let kind = &number[..1];
     let body = digits(&number[1..8]);
     let last = &number[8..];
-    let person = match kind {
+    // A person's first character stands for a leading digit. Other letters mark organizations.
+    let leading_digit = match kind {
         "K" | "L" | "M" | "X" => Some(0),
         "Y" => Some(1),
         "Z" => Some(2),
         _ => digits(kind).pop(),
     };
-    if let Some(first) = person {
+    if let Some(first) = leading_digit {
         let value = first * 10_000_000 + value(&body);
         return last == nth("TRWAGMYFPDXBNJZSQVHLCKE", value % 23);
     }
+    // An organization's Luhn check digit is written as a digit or as a letter.
     let check = (10 - luhn(&[&body[..], &[0]].concat())) % 10;
     "ABCDEFGHJNPQRSUVW".contains(kind)
         && [nth("0123456789", check), nth("JABCDEFGHI", check)].contains(&last)
 }
 
+/// Checks a key of two characters, followed by the company's nine-digit SIREN.
 fn france(number: &str) -> bool {
     let (key, company) = number.split_at_checked(2).unwrap_or_default();
     let key: Vec<_> = key
@@ -179,11 +194,13 @@ fn france(number: &str) -> bool {
         return false;
     };
     // Monaco's numbers start with three zeros.
-    if company_digits.len() != 9 || !company.starts_with("000") && luhn(&company_digits) != 0 {
+    let has_valid_luhn = || company.starts_with("000") || luhn(&company_digits) == 0;
+    if company_digits.len() != 9 || !has_valid_luhn() {
         return false;
     }
     let [first, second] = [first, second].map(|position| position as u64);
     let company = value(&company_digits);
+    // A key of two digits is checked modulo 97, and a key with a letter modulo 11.
     let key = match (first, second) {
         (0..=9, 0..=9) => return first * 10 + second == (company * 100 + 12) % 97,
         (0..=9, _) => first * 24 + second - 10,
@@ -192,6 +209,7 @@ fn france(number: &str) -> bool {
     (company + 1 + key / 11) % 11 == key % 11
 }
 
+/// Checks seven digits, a check letter and an optional second letter, which has the weight 9.
 fn ireland(number: &str) -> bool {
     if !(8..=9).contains(&number.len()) {
         return false;
@@ -210,6 +228,7 @@ fn ireland(number: &str) -> bool {
             .is_some_and(|extra_value| letter == nth(IRISH, sum(extra_value) % 23))
 }
 
+/// Checks nine digits, `B` and a two-digit branch. Either of two checksums may hold.
 fn netherlands(number: &str) -> bool {
     let (holder, branch) = number.split_once('B').unwrap_or_default();
     let body_digits = digits(holder);
@@ -220,12 +239,14 @@ fn netherlands(number: &str) -> bool {
             || modulo_97(&format!("NL{number}")) == 1)
 }
 
+/// Checks nine digits, optionally followed by a three-digit branch, or a public body's number.
 fn britain(number: &str) -> bool {
     let body_digits = digits(number);
     if [9, 12].contains(&body_digits.len()) {
         let sum = weighted(&body_digits, &[8, 7, 6, 5, 4, 3, 2, 10, 1]) % 97;
-        return value(&body_digits) > 0
-            && (sum == 0 || body_digits[0] > 0 && [42, 55].contains(&sum));
+        // Newer numbers, which never start with zero, have an offset of 55 in the checksum.
+        let is_newer_series = body_digits[0] > 0 && [42, 55].contains(&sum);
+        return value(&body_digits) > 0 && (sum == 0 || is_newer_series);
     }
     // Government departments and health authorities have no check digit.
     let body = number.strip_prefix("GD").or(number.strip_prefix("HA"));
@@ -248,6 +269,7 @@ fn value(digits: &[u64]) -> u64 {
     digits.iter().fold(0, |value, digit| value * 10 + digit)
 }
 
+/// Returns the letter at this position, counted from zero.
 fn nth(letters: &str, at: u64) -> &str {
     &letters[at as usize..=at as usize]
 }

@@ -264,6 +264,7 @@ pub fn verify(
     }
 }
 
+/// Reports each rated line that differs from the history's sum, and each sum without a line.
 fn compare_lines(lines: &[RatedLine], mut proven: LineSums, findings: &mut Vec<Finding>) {
     for line in lines {
         let ledger = LineSum {

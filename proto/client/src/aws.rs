@@ -23,13 +23,15 @@ pub async fn key(
     role: Option<AccessRole>,
     now_ms: u64,
 ) -> Result<Option<AccessKey>> {
-    let me = client.call("whoami", WhoAmIRequest {}).await?;
-    match me.cell_role() {
+    let caller = client.call("whoami", WhoAmIRequest {}).await?;
+    match caller.cell_role() {
         AccessRole::Admin => {
             let role = role.unwrap_or(AccessRole::Member);
-            service_key(client, &me, role, now_ms).await.map(Some)
+            service_key(client, &caller, role, now_ms).await.map(Some)
         }
-        AccessRole::Unspecified if role.is_none_or(|role| role == me.project_role()) => Ok(None),
+        AccessRole::Unspecified if role.is_none_or(|role| role == caller.project_role()) => {
+            Ok(None)
+        }
         AccessRole::Unspecified => {
             let text = "AWS clients act as your access key, which has another role";
             Err(Error::failed(text).hint("leave out --role, or use a key with that role"))
@@ -44,19 +46,20 @@ pub async fn key(
 /// Returns the oldest valid key with this role, and creates one if there is none.
 async fn service_key(
     client: &Client,
-    me: &WhoAmIResponse,
+    caller: &WhoAmIResponse,
     role: AccessRole,
     now_ms: u64,
 ) -> Result<AccessKey> {
+    // It may create the principal, set its role and create the key.
     client.allow_mutations(3)?;
-    let principal = service_principal(client, me).await?;
+    let principal = service_principal(client, caller).await?;
     // Never lower the role, because that would restrict the principal's other keys.
     let mut roles = principal.roles.iter();
-    if !roles.any(|binding| binding.project_id == me.project_id && binding.role() >= role) {
+    if !roles.any(|binding| binding.project_id == caller.project_id && binding.role() >= role) {
         let request = SetRoleRequest {
             request_id: client.request_id(),
             principal: principal.id.clone(),
-            project: me.project_id.clone(),
+            project: caller.project_id.clone(),
             role: role.into(),
         };
         client.call("set role", request).await?;
@@ -67,7 +70,7 @@ async fn service_key(
         let is_valid = !key.asleep && (key.expires_at_ms == 0 || key.expires_at_ms > now_ms);
         is_valid
             && key.principal_id == principal.id
-            && key.project_id == me.project_id
+            && key.project_id == caller.project_id
             && key.role() == role
     };
     let fitting = listed.access_keys.into_iter().filter(fits);
@@ -77,7 +80,7 @@ async fn service_key(
     let request = CreateAccessKeyRequest {
         request_id: client.request_id(),
         principal: principal.id,
-        project: me.project_id.clone(),
+        project: caller.project_id.clone(),
         role: role.into(),
         ttl_seconds: 0,
     };
@@ -87,9 +90,11 @@ async fn service_key(
         .ok_or_else(|| Error::failed("create access key: the answer has no key"))
 }
 
-async fn service_principal(client: &Client, me: &WhoAmIResponse) -> Result<Principal> {
-    let name = Some(format!("aws-{}", me.project_name)).filter(|name| name.len() <= NAME_BYTES_MAX);
-    let name = name.unwrap_or_else(|| format!("aws-{}", me.project_id));
+/// Returns the project's service principal for AWS clients, and creates it if it is missing.
+async fn service_principal(client: &Client, caller: &WhoAmIResponse) -> Result<Principal> {
+    let name =
+        Some(format!("aws-{}", caller.project_name)).filter(|name| name.len() <= NAME_BYTES_MAX);
+    let name = name.unwrap_or_else(|| format!("aws-{}", caller.project_id));
     let request = GetPrincipalRequest {
         principal: name.clone(),
     };

@@ -35,7 +35,8 @@ impl Client {
         }
     }
 
-    /// Not generic, so that the retries are compiled once instead of once per method.
+    /// Sends an encoded request with retries, and returns the encoded response. It is not generic,
+    /// so that the retries are compiled once instead of once per method.
     fn exchange<'a>(
         &'a self,
         action: &'a str,

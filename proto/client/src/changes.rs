@@ -46,6 +46,7 @@ pub struct Changes<'a> {
     request: WatchRequest,
     stream: Option<Streaming<WatchResponse>>,
     listing: Option<WatchResponse>,
+    /// The number of consecutive streams that ended without a complete message.
     fruitless: u32,
     opened_before: bool,
     silence_max: Duration,
@@ -87,9 +88,9 @@ impl<'a> Changes<'a> {
             match tokio::time::timeout(self.silence_max, stream.message()).await {
                 Ok(Ok(Some(message))) => {
                     self.stream = Some(stream);
-                    if let Some(whole) = self.take(message)? {
+                    if let Some(complete) = self.take(message)? {
                         self.fruitless = 0;
-                        return Ok(News::Message(whole));
+                        return Ok(News::Message(complete));
                     }
                 }
                 Ok(Err(status)) if reason_of(&status) == "COMPACTED" => {
@@ -145,9 +146,9 @@ impl<'a> Changes<'a> {
     fn broken(&mut self, status: &Status) -> Result<()> {
         self.fruitless += 1;
         // A controller disconnects a watcher that reads too slowly, but lets it resume.
-        let slow = status.code() == Code::ResourceExhausted;
-        let refused = verdict(status) == Verdict::Final && !slow;
-        if refused || self.fruitless >= FRUITLESS_MAX {
+        let is_too_slow = status.code() == Code::ResourceExhausted;
+        let is_refused = verdict(status) == Verdict::Final && !is_too_slow;
+        if is_refused || self.fruitless >= FRUITLESS_MAX {
             return Err(Error::from_status("watch", status));
         }
         Ok(())

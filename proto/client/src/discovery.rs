@@ -12,14 +12,17 @@ use tonic::metadata::MetadataMap;
 
 /// Far more than any cluster has.
 pub const ENDPOINTS_MAX: usize = 64;
+/// The longest name that DNS allows.
+const HOST_BYTES_MAX: usize = 253;
 
 /// `host:port`, without a scheme or a path.
 pub fn check_endpoint(endpoint: &str) -> Result<(), &'static str> {
     let rule = "an endpoint has the form HOST:PORT";
     let (host, port) = endpoint.rsplit_once(':').ok_or(rule)?;
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
-    let port = nube_types::port::parse(port).is_ok();
-    match port && !host.is_empty() && host.len() <= 253 && host.chars().all(plain) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._:[]".contains(c);
+    let is_port = nube_types::port::parse(port).is_ok();
+    let is_host = !host.is_empty() && host.len() <= HOST_BYTES_MAX && host.chars().all(is_allowed);
+    match is_port && is_host {
         true => Ok(()),
         false => Err(rule),
     }
@@ -40,6 +43,7 @@ struct Known {
     removed: Vec<String>,
 }
 
+/// Returns the valid addresses of a comma-separated list.
 fn list(text: &str) -> Vec<String> {
     let is_valid = |address: &&str| {
         check_endpoint(address).is_ok() && address.parse::<tonic::transport::Uri>().is_ok()
@@ -72,7 +76,8 @@ impl Discovery {
         self.configured.contains(address)
     }
 
-    /// All addresses in the order in which to try them, and how many of them are equally good.
+    /// Returns all addresses in the order in which to try them, and how many of the first are
+    /// equally good. Configured ones come first, then other members, then removed ones.
     pub(crate) fn addresses(&self) -> (Vec<String>, usize) {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let (removed, mut addresses): (Vec<_>, Vec<_>) = self
@@ -96,6 +101,7 @@ impl Discovery {
         )
     }
 
+    /// Takes the cluster's members from a response's metadata, and stores them if they changed.
     pub(crate) fn learn(&self, metadata: &MetadataMap) {
         let header = metadata.get(nube_proto::CONTROLLERS_METADATA);
         let members = list(
@@ -116,13 +122,13 @@ impl Discovery {
             .collect();
         let text = format!("{}\n{}\n", members.join(","), removed.join(","));
         *known = Known { members, removed };
-        let fresh = self.file.with_extension(std::process::id().to_string());
+        let temporary = self.file.with_extension(std::process::id().to_string());
         let mut private = std::fs::File::options();
         private.write(true).create(true).truncate(true).mode(0o600);
         // A client whose directory is read-only keeps to its configuration.
         let _ = std::fs::create_dir_all(self.file.parent().unwrap_or(Path::new(".")))
-            .and_then(|()| private.open(&fresh)?.write_all(text.as_bytes()))
-            .and_then(|()| std::fs::rename(&fresh, &self.file));
+            .and_then(|()| private.open(&temporary)?.write_all(text.as_bytes()))
+            .and_then(|()| std::fs::rename(&temporary, &self.file));
     }
 }
 

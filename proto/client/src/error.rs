@@ -120,17 +120,17 @@ impl Error {
         };
         let details = status.get_error_details();
         let mut lines = Vec::new();
-        if let Some(bad) = details.bad_request() {
-            let lines_of = bad.field_violations.iter();
-            lines.extend(lines_of.map(|v| format!("{}: {}", v.field, v.description)));
+        if let Some(bad_request) = details.bad_request() {
+            let violations = bad_request.field_violations.iter();
+            lines.extend(violations.map(|v| format!("{}: {}", v.field, v.description)));
         }
         if let Some(precondition) = details.precondition_failure() {
-            let lines_of = precondition.violations.iter();
-            lines.extend(lines_of.map(|v| format!("{}: {}", v.subject, v.description)));
+            let violations = precondition.violations.iter();
+            lines.extend(violations.map(|v| format!("{}: {}", v.subject, v.description)));
         }
         if let Some(quota) = details.quota_failure() {
-            let lines_of = quota.violations.iter();
-            lines.extend(lines_of.map(|v| format!("{}: {}", v.subject, v.description)));
+            let violations = quota.violations.iter();
+            lines.extend(violations.map(|v| format!("{}: {}", v.subject, v.description)));
         }
         // The first violation often repeats the message.
         lines.retain(|line| !message.contains(line.as_str()));

@@ -41,7 +41,7 @@ pub async fn console(client: &Client, instance: &str) -> Result<Console> {
     client.slow(WAY_MAX).retry("console", attempt).await
 }
 
-/// Its data is RFB.
+/// Opens a VM's screen. The stream carries RFB, the protocol of VNC.
 pub async fn screen(client: &Client, instance: &str) -> Result<Console> {
     let attempt = |link| console_once(link, instance.to_owned(), true);
     client.slow(WAY_MAX).retry("screen", attempt).await
@@ -56,6 +56,7 @@ pub async fn exec(client: &Client, instance: &str) -> Result<Exec> {
     client.slow(WAY_MAX).retry("exec", attempt).await
 }
 
+/// Makes one attempt to open a console or a screen, and waits for the confirmation.
 async fn console_once(
     link: Link,
     instance: String,
@@ -86,6 +87,7 @@ async fn console_once(
     }
 }
 
+/// Makes one attempt to open an exec stream, and waits for the confirmation.
 async fn exec_once(link: Link, instance: String) -> Result<Response<Exec>, Status> {
     let (to_guest, queue) = mpsc::channel(QUEUE);
     let closed = || Status::unavailable("the exec stream was closed before it opened");

@@ -56,6 +56,7 @@ pub async fn with_boot_state(client: &Client, instance: &str) -> Result<Instance
     client.slow(BOOT_STATE_MAX).call("show", request).await
 }
 
+/// Requests a power action. It does not wait until the action is complete.
 pub async fn ask(
     client: &Client,
     action: PowerAction,

@@ -42,6 +42,8 @@ const SERVER_NAME: &str = "controller.nube.internal";
 
 /// Message of the status that the client itself makes when no answer came in time.
 const SILENT: &str = "no answer in time";
+/// An attempt gets at least this long, even just before the deadline.
+const ATTEMPT_MIN: Duration = Duration::from_millis(100);
 
 pub struct Options<'a> {
     /// `host:port` of each controller.
@@ -248,14 +250,14 @@ impl Client {
     /// Switches to the controller after `address`, unless another task has done so
     /// already.
     fn skip(&self, address: &str) {
-        let now = self.current.load(Ordering::Relaxed);
+        let index = self.current.load(Ordering::Relaxed);
         let len = self.targets.len().max(1);
         if self
             .targets
-            .get(now % len)
+            .get(index % len)
             .is_some_and(|t| t.address == address)
         {
-            self.current.store((now + 1) % len, Ordering::Relaxed);
+            self.current.store((index + 1) % len, Ordering::Relaxed);
         }
     }
 
@@ -273,6 +275,7 @@ struct Tries<'a> {
     failures: u32,
     /// Whether every attempt so far ended with a refused connection.
     all_refused: bool,
+    /// Whether the user was notified that the call is slow.
     noticed: bool,
 }
 
@@ -290,20 +293,21 @@ impl<'a> Tries<'a> {
     /// The time limit for the whole call: `--timeout` if given, a short time if no cluster seems to
     /// be running, otherwise the default, which is at least that of one attempt.
     fn deadline(&self) -> Duration {
-        let usual = retry::DEADLINE.max(self.client.attempt_max);
-        let absent = self.all_refused && self.failures > 0;
+        let default = retry::DEADLINE.max(self.client.attempt_max);
+        let is_cluster_absent = self.all_refused && self.failures > 0;
         match self.client.deadline {
             Some(deadline) => deadline,
-            None if absent && !self.client.reached.load(Ordering::Relaxed) => retry::REFUSED_MAX,
-            None => usual,
+            None if is_cluster_absent && !self.client.reached.load(Ordering::Relaxed) => {
+                retry::REFUSED_MAX
+            }
+            None => default,
         }
     }
 
+    /// Returns the time limit for the next attempt, which ends with the call's deadline.
     fn attempt_max(&self) -> Duration {
         let left = self.deadline().saturating_sub(self.started.elapsed());
-        self.client
-            .attempt_max
-            .min(left.max(Duration::from_millis(100)))
+        self.client.attempt_max.min(left.max(ATTEMPT_MIN))
     }
 
     fn pause(&self) -> Duration {
@@ -337,6 +341,7 @@ impl<'a> Tries<'a> {
         Ok(())
     }
 
+    /// Returns the error for a call whose deadline has passed.
     fn gave_up(&self, action: &str, address: &str, status: &Status, reason: &str) -> Error {
         // If a controller answered with a reason, that reason is better than ours.
         if by_controller(status) {
@@ -371,6 +376,7 @@ fn by_controller(status: &Status) -> bool {
     std::error::Error::source(status).is_none() && status.message() != SILENT
 }
 
+/// Prepares a TLS channel to each address. A channel connects when it is first used.
 fn targets(options: &Options<'_>, addresses: &[String]) -> Result<Vec<Target>> {
     let tls = ClientTlsConfig::new()
         .domain_name(SERVER_NAME)
@@ -394,8 +400,8 @@ fn targets(options: &Options<'_>, addresses: &[String]) -> Result<Vec<Target>> {
     addresses.iter().map(target).collect()
 }
 
-/// HTTP/2 pings detect a paused or partitioned controller. Without them a watch or a tunnel would
-/// hang forever.
+/// Sets the timeouts of a connection. Its HTTP/2 pings detect a paused or partitioned controller,
+/// for which a watch or a tunnel would otherwise wait forever.
 fn tuned(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(Duration::from_secs(3))

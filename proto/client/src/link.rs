@@ -80,9 +80,11 @@ impl Stamp {
     /// `None` keeps the project.
     pub fn with_project(mut self, project: Option<&str>) -> Result<Self> {
         if let Some(project) = project {
+            let is_well_formed = project.len() <= nube_types::limits::NAME_BYTES_MAX
+                && project.chars().all(|c| c.is_ascii_graphic());
             let value = MetadataValue::try_from(project)
                 .ok()
-                .filter(|_| project.len() <= 63 && project.chars().all(|c| c.is_ascii_graphic()));
+                .filter(|_| is_well_formed);
             let rule = "--project: a project's name or id";
             self.project = Some(value.ok_or_else(|| Error::usage(rule))?);
         }

@@ -24,27 +24,28 @@ pub async fn add_rules(
         return add_rule(client, request_id("add 0"), group, rule).await;
     }
     let before = get(client, group.to_owned()).await?;
-    let mut now = before.clone();
+    let mut current = before.clone();
     for (index, rule) in rules.iter().enumerate() {
         let error = match add_rule(client, request_id(&format!("add {index}")), group, rule).await {
             Ok(group) => {
-                now = group;
+                current = group;
                 continue;
             }
             Err(error) => error,
         };
-        for added in now.rules {
+        // Roll back: remove each rule that is new and has the ports of a requested one.
+        for added in current.rules {
             let ports = (added.port_min, added.port_max);
             let has_ports = rules
                 .iter()
                 .any(|rule| (rule.port_min, rule.port_max) == ports);
             if has_ports && before.rules.iter().all(|rule| rule.id != added.id) {
-                remove_rule(client, request_id(&added.id), now.id.clone(), added.id).await?;
+                remove_rule(client, request_id(&added.id), current.id.clone(), added.id).await?;
             }
         }
         return Err(error);
     }
-    Ok(now)
+    Ok(current)
 }
 
 async fn add_rule(

@@ -54,21 +54,21 @@ impl Waiter {
     }
 }
 
-/// Waits until `instance` reaches `goal` for its current generation. `seen` is called with each
+/// Waits until `instance` reaches `goal` for its current generation. `on_state` is called with each
 /// observed state.
 pub async fn until(
     client: &Client,
     instance: &Instance,
     goal: InstanceState,
-    mut seen: impl FnMut(&Instance),
+    mut on_state: impl FnMut(&Instance),
 ) -> Result<Instance> {
     let generation = instance.generation;
     let mut watch = Watch::new(client, &instance.id);
     loop {
-        let now = watch.next().await?;
-        seen(&now);
-        match progress(&now, goal, generation) {
-            Step::Reached => return Ok(now),
+        let current = watch.next().await?;
+        on_state(&current);
+        match progress(&current, goal, generation) {
+            Step::Reached => return Ok(current),
             Step::Hopeless(error) => return Err(error),
             Step::OnTheWay => {}
         }
@@ -96,19 +96,25 @@ pub async fn while_running(client: &Client, instance: &Instance) -> Error {
     let mut watch = Watch::new(client, &instance.id);
     loop {
         match watch.next().await {
-            Ok(now) if now.state() == InstanceState::Running => {}
-            Ok(now) => {
-                let word = format!("{:?}", now.state()).to_lowercase();
-                return Error::failed(format!("`{}` is {word}: {}", now.name, reason(&now))).hint(
-                    format!("`cloudctl logs {0}`, `cloudctl show {0}`", now.name),
-                );
+            Ok(current) if current.state() == InstanceState::Running => {}
+            Ok(current) => {
+                let state_name = format!("{:?}", current.state()).to_lowercase();
+                return Error::failed(format!(
+                    "`{}` is {state_name}: {}",
+                    current.name,
+                    reason(&current)
+                ))
+                .hint(format!(
+                    "`cloudctl logs {0}`, `cloudctl show {0}`",
+                    current.name
+                ));
             }
             Err(error) => return error,
         }
     }
 }
 
-/// Waits for a request to delete it. Fails when the access key is revoked.
+/// Waits until the deletion of an instance is requested. Fails when the access key is revoked.
 pub async fn until_deleted(client: &Client, id: &str) -> Result<()> {
     let mut watch = Watch::new(client, id);
     while watch.next().await?.desired_state() != DesiredState::Deleted {}
@@ -139,32 +145,33 @@ enum Step {
     Hopeless(Error),
 }
 
-/// A state counts only once the host has applied `generation`: after `reboot`, the old `running`
-/// must not end the wait.
-fn progress(now: &Instance, goal: InstanceState, generation: u64) -> Step {
-    let state = now.state();
-    let applied = now.applied_generation >= generation || goal == InstanceState::Deleted;
+/// Decides whether a wait is over. A state counts only once the host has applied `generation`:
+/// after `reboot`, the old `running` must not end the wait.
+fn progress(current: &Instance, goal: InstanceState, generation: u64) -> Step {
+    let state = current.state();
+    let applied = current.applied_generation >= generation || goal == InstanceState::Deleted;
     if state == goal && applied {
         return Step::Reached;
     }
     let fail = |text: String| {
-        let hint = format!("`cloudctl logs {0}`, `cloudctl show {0}`", now.name);
+        let hint = format!("`cloudctl logs {0}`, `cloudctl show {0}`", current.name);
         Step::Hopeless(Error::failed(text).hint(hint))
     };
     if state == InstanceState::Failed && goal != InstanceState::Deleted {
         // This controller may still show a failure from before the request. Compare with
         // `generation`, because a failed start never advances `applied_generation`.
-        if now.generation < generation {
+        if current.generation < generation {
             return Step::OnTheWay;
         }
-        return fail(format!("`{}` failed: {}", now.name, reason(now)));
+        return fail(format!("`{}` failed: {}", current.name, reason(current)));
     }
-    let other = now.generation > generation && now.desired_state() != requested_by(goal);
-    let gone = matches!(state, InstanceState::Deleting | InstanceState::Deleted);
-    if goal != InstanceState::Deleted && (gone || other) {
+    let is_overridden =
+        current.generation > generation && current.desired_state() != requested_by(goal);
+    let is_gone = matches!(state, InstanceState::Deleting | InstanceState::Deleted);
+    if goal != InstanceState::Deleted && (is_gone || is_overridden) {
         return fail(format!(
             "`{}`: another request changed its desired state",
-            now.name
+            current.name
         ));
     }
     Step::OnTheWay

@@ -14,10 +14,14 @@ pub fn is_supported(name: &str) -> bool {
     names.iter().any(|alias| alias.eq_ignore_ascii_case(name))
 }
 
+/// Detects by the `e_machine` field in the ELF header of a program.
 pub fn of_elf(head: &[u8]) -> Option<&'static str> {
-    let field = slice(head, 18, 2).filter(|_| head.starts_with(b"\x7fELF"))?;
-    let machine = match head[5] {
-        2 => u16::from_be_bytes([field[0], field[1]]),
+    const BYTE_ORDER_AT: usize = 5;
+    const BIG_ENDIAN: u8 = 2;
+    const MACHINE_AT: u64 = 18;
+    let field = slice(head, MACHINE_AT, 2).filter(|_| head.starts_with(b"\x7fELF"))?;
+    let machine = match head[BYTE_ORDER_AT] {
+        BIG_ENDIAN => u16::from_be_bytes([field[0], field[1]]),
         _ => u16::from_le_bytes([field[0], field[1]]),
     };
     match machine {
@@ -56,12 +60,14 @@ pub fn of_esp(start: &[u8]) -> Option<&'static str> {
         (b"BOOTAA64EFI", "arm64"),
         (b"BOOTARM EFI", "arm"),
     ];
+    // A FAT directory entry has 32 bytes and starts with the file name.
     let entries = start.chunks_exact(32).filter(|entry| entry[0] == b'B');
     let positions = entries.filter_map(|entry| {
         loaders
             .iter()
             .position(|&(file_name, _)| contains(entry, file_name))
     });
+    // If there are several loaders, the first in the list wins.
     let (_, architecture) = loaders[positions.min()?];
     Some(architecture)
 }
@@ -78,5 +84,6 @@ pub fn in_text(text: &str) -> Option<&'static str> {
         "s390x" => Some("s390x"),
         _ => None,
     });
+    // If the text names several architectures, x86 wins.
     architectures.min_by_key(|name| *name != X86)
 }

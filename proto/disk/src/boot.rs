@@ -19,6 +19,12 @@ const MBR_ESP: u8 = 0xef;
 /// Covers a GPT disk, often with the largest possible length.
 const MBR_PROTECTIVE: u8 = 0xee;
 const PARTITIONS_MAX: u64 = 128;
+/// A boot sector starts with this many bytes of code.
+const BOOT_CODE_BYTES: u64 = 440;
+const GPT_ENTRY_BYTES: u64 = 128;
+const MBR_TABLE_AT: usize = 446;
+const MBR_ENTRY_BYTES: usize = 16;
+const MBR_ENTRIES: usize = 4;
 
 /// The firmware that starts a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,15 +54,20 @@ enum Kind {
     Other,
 }
 
+/// Returns whether the first sector ends with the two bytes that mark a boot sector.
+pub(crate) fn has_boot_signature(start: &[u8]) -> bool {
+    slice(start, SECTOR - 2, 2) == Some(&[0x55, 0xaa])
+}
+
 /// The firmwares that can start a disk with these first [`BYTES`], the preferred one first. A
 /// BIOS boots faster, but beside an EFI partition only a BIOS boot partition proves that its
 /// boot code works.
 pub fn firmwares(start: &[u8]) -> Vec<Firmware> {
     let partitions = partitions(start);
     let has = |kind| partitions.iter().any(|partition| partition.kind == kind);
-    let has_code = slice(start, 0, 440).is_some_and(|code| code.iter().any(|byte| *byte != 0));
-    let is_signed = slice(start, 510, 2) == Some(&[0x55, 0xaa]);
-    match (has(Kind::Esp), is_signed && has_code) {
+    let has_code =
+        slice(start, 0, BOOT_CODE_BYTES).is_some_and(|code| code.iter().any(|byte| *byte != 0));
+    match (has(Kind::Esp), has_boot_signature(start) && has_code) {
         (false, true) => vec![Firmware::Bios],
         (true, true) if has(Kind::BiosBoot) => vec![Firmware::Bios, Firmware::Uefi],
         (true, true) => vec![Firmware::Uefi, Firmware::Bios],
@@ -74,10 +85,17 @@ pub fn partitions(start: &[u8]) -> Vec<Partition> {
 
 /// Refuses a disk without partitions that is shorter than the ext4 file system on it.
 pub fn check_ext4_size(start: &[u8], len: u64) -> Result<(), Refused> {
+    const SUPERBLOCK_AT: u64 = 1024;
+    const SUPERBLOCK_BYTES: u64 = 1024;
+    const BLOCK_COUNT_AT: u64 = 4;
+    const LOG_BLOCK_SIZE_AT: u64 = 24;
+    const MAGIC_AT: usize = 56;
     let size = || {
-        let superblock = slice(start, 1024, 1024).filter(|block| block[56..58] == [0x53, 0xef])?;
-        let block = 1024_u64.checked_shl(u32_le(superblock, 24)?)?;
-        block.checked_mul(u32_le(superblock, 4)?.into())
+        let superblock = slice(start, SUPERBLOCK_AT, SUPERBLOCK_BYTES)
+            .filter(|block| block[MAGIC_AT..].starts_with(&[0x53, 0xef]))?;
+        // The block size is stored as a power of two of KiB.
+        let block = 1024_u64.checked_shl(u32_le(superblock, LOG_BLOCK_SIZE_AT)?)?;
+        block.checked_mul(u32_le(superblock, BLOCK_COUNT_AT)?.into())
     };
     match size() {
         Some(size) if size > len => Err(Refused::Cut("the end of its file system")),
@@ -85,11 +103,18 @@ pub fn check_ext4_size(start: &[u8], len: u64) -> Result<(), Refused> {
     }
 }
 
+/// Returns the used entries of a GPT, which start in the third sector with their type GUID.
 fn gpt(start: &[u8]) -> Vec<Partition> {
+    const FIRST_SECTOR_AT: u64 = 32;
+    const LAST_SECTOR_AT: u64 = 40;
     let entry = |number| {
-        let entry = slice(start, 2 * SECTOR + 128 * number, 128)?;
-        let first = u64_le(entry, 32)?;
-        let last = u64_le(entry, 40)?;
+        let entry = slice(
+            start,
+            2 * SECTOR + GPT_ENTRY_BYTES * number,
+            GPT_ENTRY_BYTES,
+        )?;
+        let first = u64_le(entry, FIRST_SECTOR_AT)?;
+        let last = u64_le(entry, LAST_SECTOR_AT)?;
         let kind = match &entry[..16] {
             id if id.iter().all(|byte| *byte == 0) => return None,
             id if id == ESP => Kind::Esp,
@@ -103,17 +128,23 @@ fn gpt(start: &[u8]) -> Vec<Partition> {
     (0..PARTITIONS_MAX).filter_map(entry).collect()
 }
 
+/// Returns the primary partitions of an MBR.
 fn mbr(start: &[u8]) -> Vec<Partition> {
-    // The boot sector of a file system has code or text where the table would be.
-    let is_entry = |number: usize| matches!(start[446 + 16 * number], 0 | 0x80);
-    if slice(start, 510, 2) != Some(&[0x55, 0xaa]) || !(0..4).all(is_entry) {
+    const TYPE_AT: usize = 4;
+    const FIRST_SECTOR_AT: u64 = 8;
+    const SECTOR_COUNT_AT: u64 = 12;
+    let entry_at = |number: usize| MBR_TABLE_AT + MBR_ENTRY_BYTES * number;
+    // An entry starts with its boot flag, 0 or 0x80. The boot sector of a file system has code or
+    // text there.
+    let is_entry = |number: usize| matches!(start[entry_at(number)], 0 | 0x80);
+    if !has_boot_signature(start) || !(0..MBR_ENTRIES).all(is_entry) {
         return Vec::new();
     }
-    let entry = |number| {
-        let entry = slice(start, 446 + 16 * number, 16)?;
-        let first = u64::from(u32_le(entry, 8)?);
-        let sectors = u64::from(u32_le(entry, 12)?);
-        let kind = match entry[4] {
+    let entry = |number: usize| {
+        let entry = start.get(entry_at(number)..entry_at(number + 1))?;
+        let first = u64::from(u32_le(entry, FIRST_SECTOR_AT)?);
+        let sectors = u64::from(u32_le(entry, SECTOR_COUNT_AT)?);
+        let kind = match entry[TYPE_AT] {
             0 | MBR_PROTECTIVE => return None,
             MBR_ESP => Kind::Esp,
             _ => Kind::Other,
@@ -125,7 +156,7 @@ fn mbr(start: &[u8]) -> Vec<Partition> {
             bytes,
         })
     };
-    (0..4_u64).filter_map(entry).collect()
+    (0..MBR_ENTRIES).filter_map(entry).collect()
 }
 
 #[cfg(test)]

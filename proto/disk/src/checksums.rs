@@ -33,7 +33,8 @@ pub fn read(text: &[u8]) -> Result<Vec<Checksum>, Refused> {
 pub fn find(text: &[u8], file: &str) -> Option<Checksum> {
     let text = String::from_utf8_lossy(text);
     let text = text.trim_start_matches('\u{feff}').trim();
-    let gnu = |line: &str| {
+    // A GNU line is `DIGEST *NAME`. A text that is only a digest applies to the wanted file.
+    let parse_gnu = |line: &str| {
         let (digest, name) = line
             .split_once([' ', '\t'])
             .or((line == text).then_some((line, file)))?;
@@ -43,7 +44,8 @@ pub fn find(text: &[u8], file: &str) -> Option<Checksum> {
     text.lines().map(str::trim).find_map(|line| {
         let (digest, name) = parse(line)
             .map(|parsed| (parsed.digest, parsed.file))
-            .or_else(|| gnu(line))?;
+            .or_else(|| parse_gnu(line))?;
+        // The number of hexadecimal digits gives the algorithm.
         let algorithm = match digest.len() {
             64 => Algorithm::Sha256,
             128 => Algorithm::Sha512,
@@ -58,6 +60,7 @@ pub fn find(text: &[u8], file: &str) -> Option<Checksum> {
     })
 }
 
+/// Parses a line of the form `SHA256(FILE)= DIGEST`.
 fn parse(line: &str) -> Option<Checksum> {
     let (left, digest) = line.rsplit_once('=')?;
     let (algorithm, file) = left.trim_end().strip_suffix(')')?.split_once('(')?;

@@ -66,6 +66,7 @@ pub enum Descriptor {
     Vmx,
 }
 
+/// Returns the kind of archive or descriptor that a file is, or `None` for any other file.
 pub fn wrapper(head: &[u8]) -> Option<Wrapper> {
     // Xen writes tar headers without the `ustar` mark.
     if head.starts_with(b"ova.xml\0") {
@@ -200,18 +201,26 @@ pub fn is_cd(head: &[u8]) -> bool {
 
 /// The volume label of an ISO. Rejects a truncated one.
 pub fn cd_label(pieces: Pieces<'_>) -> Result<String, Refused> {
-    let volume = slice(pieces.head, CD_AT - 1, 2048).ok_or(Refused::Cut("the ISO's header"))?;
-    let blocks = u64::from(u32_le(volume, 80).unwrap_or(0));
-    // Type 1 is the primary volume descriptor.
-    if volume[0] == 1 && blocks * u64::from(u16_le(volume, 128).unwrap_or(0)) > pieces.len {
+    const DESCRIPTOR_BYTES: u64 = 2048;
+    const PRIMARY_DESCRIPTOR: u8 = 1;
+    const LABEL: std::ops::Range<usize> = 40..72;
+    const BLOCK_COUNT_AT: u64 = 80;
+    const BLOCK_SIZE_AT: u64 = 128;
+    // A volume descriptor has one byte for its type before the signature.
+    let volume =
+        slice(pieces.head, CD_AT - 1, DESCRIPTOR_BYTES).ok_or(Refused::Cut("the ISO's header"))?;
+    let blocks = u64::from(u32_le(volume, BLOCK_COUNT_AT).unwrap_or(0));
+    let block_bytes = u64::from(u16_le(volume, BLOCK_SIZE_AT).unwrap_or(0));
+    if volume[0] == PRIMARY_DESCRIPTOR && blocks * block_bytes > pieces.len {
         return Err(Refused::Cut("some of the ISO's data"));
     }
-    Ok(String::from_utf8_lossy(&volume[40..72]).into_owned())
+    Ok(String::from_utf8_lossy(&volume[LABEL]).into_owned())
 }
 
 /// Rejects a squashfs that is shorter than the size in its superblock.
 pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
-    match u64_le(pieces.head, 40) {
+    const BYTES_USED_AT: u64 = 40;
+    match u64_le(pieces.head, BYTES_USED_AT) {
         Some(used) if used <= pieces.len => Ok(()),
         _ => Err(Refused::Cut("some of the squashfs's data")),
     }
@@ -219,7 +228,8 @@ pub fn check_squashfs(pieces: Pieces<'_>) -> Result<(), Refused> {
 
 /// Whether the file is a tar archive.
 pub fn is_archive(head: &[u8]) -> bool {
-    slice(head, 257, 5) == Some(b"ustar")
+    const MAGIC_AT: u64 = 257;
+    slice(head, MAGIC_AT, 5) == Some(b"ustar")
 }
 
 /// Detects a disk's format. A file without a known header counts as raw only if it can boot.
@@ -234,7 +244,7 @@ pub fn detect(pieces: Pieces<'_>) -> Result<Format, Refused> {
     if let Some(format) = claimed(pieces) {
         return Ok(format);
     }
-    match slice(head, 510, 2) == Some(&[0x55, 0xaa]) {
+    match crate::boot::has_boot_signature(head) {
         true => Ok(Format::Raw),
         false => Err(Refused::Unknown),
     }
@@ -252,6 +262,7 @@ fn claimed(pieces: Pieces<'_>) -> Option<Format> {
     if let Some((_, format)) = at_start.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some(*format);
     }
+    // A VDI has its signature after 64 bytes of text.
     if slice(head, 0x40, 4) == Some(&[0x7f, 0x10, 0xda, 0xbe]) {
         return Some(Format::Vdi);
     }

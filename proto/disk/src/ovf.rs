@@ -38,16 +38,16 @@ fn disks<'a, 'b>(root: Node<'a, 'b>) -> Result<(Node<'a, 'b>, Vec<Node<'a, 'b>>)
     }
     let disks = all(root, "Disk").filter(|disk| attribute(*disk, "fileRef").is_some());
     let mut disks: Vec<_> = disks.collect();
-    // As `ovf:/disk/vmdisk1`.
+    // The first drive is the boot disk. It names its disk as `ovf:/disk/vmdisk1`.
     let drive = item(root, DISK_DRIVE).and_then(|drive| field(drive, "HostResource"));
-    let first = drive.and_then(|text| text.rsplit('/').next());
+    let boot_disk_id = drive.and_then(|text| text.rsplit('/').next());
     if disks.is_empty() {
         return Err(wrong("names no disk with a file"));
     }
-    let named = disks
+    let boot_position = disks
         .iter()
-        .position(|disk| attribute(*disk, "diskId") == first);
-    Ok((disks.remove(named.unwrap_or(0)), disks))
+        .position(|disk| attribute(*disk, "diskId") == boot_disk_id);
+    Ok((disks.remove(boot_position.unwrap_or(0)), disks))
 }
 
 fn file_of(root: Node<'_, '_>, disk: Node<'_, '_>) -> Result<File, Refused> {
@@ -95,8 +95,10 @@ pub fn read(text: &[u8]) -> Result<(File, Machine), Refused> {
     Ok((file, machine))
 }
 
-/// VirtualBox's own section says more than its items, which name no virtio network card.
+/// Returns the VM's devices. VirtualBox's own section takes precedence over the standard items,
+/// which name no virtio network card.
 fn devices(root: Node<'_, '_>) -> Machine {
+    // The boot drive's `Parent` is the ID of its controller.
     let parent = item(root, DISK_DRIVE).and_then(|drive| field(drive, "Parent"));
     let is_parent = |node: &Node<'_, '_>| {
         parent.is_some()
@@ -148,7 +150,8 @@ fn field<'a>(item: Node<'a, '_>, name: &str) -> Option<&'a str> {
     Some(child(item, name)?.text()?.trim())
 }
 
-/// The standard writes units as `byte * 2^20`; VirtualBox writes `MegaBytes`.
+/// Converts an amount to bytes. Without a unit, it is multiplied by `default`. The standard writes
+/// units as `byte * 2^20`; VirtualBox writes `MegaBytes`.
 fn bytes(amount: &str, unit: Option<&str>, default: u64) -> Option<u64> {
     let unit = unit.map(|unit| unit.replace(' ', "").to_ascii_lowercase());
     let factor = match unit.as_deref() {

@@ -13,6 +13,31 @@ const DATA_FILE: u64 = 1 << 2;
 /// that are harmless.
 const HARMLESS: u64 = 0b1_1000;
 
+pub(crate) const EXTENDED_L2: u64 = 1 << 4;
+
+/// The offsets of the header's fields, with the names of the qcow2 specification.
+pub(crate) const VERSION_AT: u64 = 4;
+const BACKING_FILE_OFFSET_AT: u64 = 8;
+const BACKING_FILE_SIZE_AT: u64 = 16;
+pub(crate) const CLUSTER_BITS_AT: u64 = 20;
+pub(crate) const SIZE_AT: u64 = 24;
+const CRYPT_METHOD_AT: u64 = 32;
+pub(crate) const L1_SIZE_AT: u64 = 36;
+pub(crate) const L1_TABLE_OFFSET_AT: u64 = 40;
+const REFCOUNT_TABLE_OFFSET_AT: u64 = 48;
+const REFCOUNT_TABLE_CLUSTERS_AT: u64 = 56;
+const SNAPSHOT_COUNT_AT: u64 = 60;
+pub(crate) const INCOMPATIBLE_FEATURES_AT: u64 = 72;
+const HEADER_LENGTH_AT: u64 = 100;
+
+const V2_HEADER_BYTES: u32 = 72;
+const V3_HEADER_BYTES_MIN: u32 = 104;
+const CLUSTER_BYTES_MAX: usize = 2 << 20;
+const L1_ENTRY_BYTES: u64 = 8;
+/// QEMU has the same limits, because it reads these tables into memory.
+const L1_TABLE_BYTES_MAX: u64 = 32 << 20;
+const REFCOUNT_TABLE_BYTES_MAX: u64 = 8 << 20;
+
 const EXTENSION_END: u32 = 0;
 const EXTENSION_BACKING_FORMAT: u32 = 0xe279_2aca;
 const EXTENSION_DATA_FILE: u32 = 0x4441_5441;
@@ -33,50 +58,51 @@ fn damaged(problem: &'static str) -> Refused {
 /// Checks the header and its extensions, which are in the first cluster (usually 64
 /// KiB), and returns the size of the disk.
 pub fn inspect(head: &[u8]) -> Result<u64, Refused> {
-    let size = header(head)?;
+    let size = check_header(head)?;
     match has_snapshots(head) {
         true => Err(Refused::Snapshots),
         false => Ok(size),
     }
 }
 
-/// An import uses the current state of such a file; a host rejects it.
+/// Returns whether it has internal snapshots. An import ignores them; a host rejects the file.
 pub fn has_snapshots(head: &[u8]) -> bool {
-    u32_be(head, 60).is_some_and(|count| count > 0)
+    u32_be(head, SNAPSHOT_COUNT_AT).is_some_and(|count| count > 0)
 }
 
-fn header(head: &[u8]) -> Result<u64, Refused> {
+/// Checks the header and its extensions, and returns the size of the disk in bytes.
+fn check_header(head: &[u8]) -> Result<u64, Refused> {
     if !is_qcow2(head) {
         return Err(Refused::Other(Format::Qcow2));
     }
-    let word = |at| u32_be(head, at).ok_or(damaged("it ends early"));
-    let long = |at| u64_be(head, at).ok_or(damaged("it ends early"));
-    let version = word(4)?;
-    if long(8)? != 0 || word(16)? != 0 {
+    let read_u32 = |at| u32_be(head, at).ok_or(damaged("it ends early"));
+    let read_u64 = |at| u64_be(head, at).ok_or(damaged("it ends early"));
+    let version = read_u32(VERSION_AT)?;
+    if read_u64(BACKING_FILE_OFFSET_AT)? != 0 || read_u32(BACKING_FILE_SIZE_AT)? != 0 {
         return Err(Refused::Parent("qcow2 backing file"));
     }
-    if !(9..=21).contains(&word(20)?) {
+    if !(9..=21).contains(&read_u32(CLUSTER_BITS_AT)?) {
         return Err(damaged("clusters are 512 bytes to 2 MiB"));
     }
-    if word(32)? != 0 {
+    if read_u32(CRYPT_METHOD_AT)? != 0 {
         return Err(Refused::Encrypted("qcow2"));
     }
     let (header_bytes, header_bytes_min) = match version {
-        2 => (72, 72),
+        2 => (V2_HEADER_BYTES, V2_HEADER_BYTES),
         3 => {
-            features(long(72)?)?;
-            (word(100)?, 104)
+            check_features(read_u64(INCOMPATIBLE_FEATURES_AT)?)?;
+            (read_u32(HEADER_LENGTH_AT)?, V3_HEADER_BYTES_MIN)
         }
         _ => return Err(Refused::Feature("qcow2 version")),
     };
     if header_bytes < header_bytes_min || header_bytes % 8 != 0 {
         return Err(damaged("its own length is impossible"));
     }
-    extensions(head, u64::from(header_bytes))?;
-    long(24)
+    check_extensions(head, u64::from(header_bytes))?;
+    read_u64(SIZE_AT)
 }
 
-fn features(incompatible: u64) -> Result<(), Refused> {
+fn check_features(incompatible: u64) -> Result<(), Refused> {
     match incompatible {
         bits if bits & DATA_FILE != 0 => Err(Refused::DataElsewhere("qcow2 data file")),
         bits if bits & DIRTY != 0 => Err(Refused::Dirty("qcow2 dirty bit")),
@@ -86,7 +112,9 @@ fn features(incompatible: u64) -> Result<(), Refused> {
     }
 }
 
-fn extensions(head: &[u8], mut at: u64) -> Result<(), Refused> {
+/// Walks the header extensions from `at`. Each has a 32-bit type, a 32-bit length, and data that is
+/// padded to eight bytes.
+fn check_extensions(head: &[u8], mut at: u64) -> Result<(), Refused> {
     let endless = || damaged("its extensions do not end");
     loop {
         let kind = u32_be(head, at).ok_or_else(endless)?;
@@ -106,25 +134,27 @@ fn extensions(head: &[u8], mut at: u64) -> Result<(), Refused> {
 
 /// Checks the header, and that its tables are inside the file and cover the whole disk.
 pub(crate) fn inspect_file(pieces: Pieces<'_>) -> Result<u64, Refused> {
-    let head = &pieces.head[..pieces.head.len().min(2 << 20)];
-    let size = header(head)?;
-    let word = |at| {
+    // The header and its extensions are in the first cluster.
+    let head = &pieces.head[..pieces.head.len().min(CLUSTER_BYTES_MAX)];
+    let size = check_header(head)?;
+    let read_u32 = |at| {
         u32_be(head, at)
             .map(u64::from)
             .ok_or(damaged("it ends early"))
     };
-    let long = |at| u64_be(head, at).ok_or(damaged("it ends early"));
-    let cluster_bits = word(20)?;
-    let entries = word(36)?;
+    let read_u64 = |at| u64_be(head, at).ok_or(damaged("it ends early"));
+    let cluster_bits = read_u32(CLUSTER_BITS_AT)?;
+    let entries = read_u32(L1_SIZE_AT)?;
     // An entry of the first table stands for one cluster full of entries, which have 8
     // bytes each, or 16 if they are extended.
-    let extended = word(4)? == 3 && long(72)? & (1 << 4) != 0;
-    let covered_bits = cluster_bits + cluster_bits - if extended { 4 } else { 3 };
+    let is_extended =
+        read_u32(VERSION_AT)? == 3 && read_u64(INCOMPATIBLE_FEATURES_AT)? & EXTENDED_L2 != 0;
+    let l2_entry_bits = if is_extended { 4 } else { 3 };
+    let covered_bits = cluster_bits + cluster_bits - l2_entry_bits;
     if entries < size.div_ceil(1 << covered_bits) {
         return Err(damaged("its first table is shorter than the disk"));
     }
-    // QEMU has the same limit, because it reads the whole table into memory.
-    if entries * 8 > 32 << 20 {
+    if entries * L1_ENTRY_BYTES > L1_TABLE_BYTES_MAX {
         return Err(damaged("its first table is longer than 32 MiB"));
     }
     let within = |start: u64, bytes: u64| {
@@ -132,16 +162,16 @@ pub(crate) fn inspect_file(pieces: Pieces<'_>) -> Result<u64, Refused> {
             .checked_add(bytes)
             .is_some_and(|end| end <= pieces.len)
     };
-    if !within(long(40)?, entries * 8) {
+    if !within(read_u64(L1_TABLE_OFFSET_AT)?, entries * L1_ENTRY_BYTES) {
         return Err(Refused::Cut("the qcow2's first table"));
     }
-    let clusters = word(56)?;
-    if clusters == 0 || clusters << cluster_bits > 8 << 20 {
+    let clusters = read_u32(REFCOUNT_TABLE_CLUSTERS_AT)?;
+    if clusters == 0 || clusters << cluster_bits > REFCOUNT_TABLE_BYTES_MAX {
         return Err(damaged(
             "its table of reference counts is empty or longer than 8 MiB",
         ));
     }
-    if !within(long(48)?, 0) {
+    if !within(read_u64(REFCOUNT_TABLE_OFFSET_AT)?, 0) {
         return Err(Refused::Cut("the qcow2's table of reference counts"));
     }
     Ok(size)

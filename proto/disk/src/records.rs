@@ -89,6 +89,7 @@ impl<R: Read + Seek> Stream<R> {
 impl<R: Read> Read for Stream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut shared = self.shared.borrow_mut();
+        // When the library reaches the PAX records, read them ahead to mask their line breaks.
         if shared.is_between_entries
             && let Some(range) = pax_range(&shared.records)
             && range.start == shared.records.len()
@@ -106,17 +107,19 @@ impl<R: Read> Read for Stream<R> {
             shared.at += count as u64;
             return Ok(count);
         }
+        // Only reads between entries are limited and recorded.
         let left = match shared.is_between_entries {
             true => RECORDS_BYTES_MAX as usize - shared.records.len(),
             false => usize::MAX,
         };
         if left == 0 {
-            let most = RECORDS_BYTES_MAX >> 20;
-            let text = format!("the name or the attributes of a file take more than {most} MiB");
+            let limit_mib = RECORDS_BYTES_MAX >> 20;
+            let text =
+                format!("the name or the attributes of a file take more than {limit_mib} MiB");
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
-        let most = buffer.len().min(left);
-        let count = self.inner.read(&mut buffer[..most])?;
+        let read_max = buffer.len().min(left);
+        let count = self.inner.read(&mut buffer[..read_max])?;
         shared.at += count as u64;
         if shared.is_between_entries {
             shared.records.extend_from_slice(&buffer[..count]);
@@ -170,11 +173,17 @@ fn number(digits: &[u8], radix: u32) -> Option<usize> {
 
 /// Where the PAX records are among the headers of an entry. They may not have been read yet.
 fn pax_range(headers: &[u8]) -> Option<Range<usize>> {
+    const HEADER_BYTES: usize = 512;
+    // The size is written in octal digits.
+    const SIZE_FIELD: Range<usize> = 124..136;
+    const TYPE_AT: usize = 156;
     let mut at = 0;
     loop {
-        let header = headers.get(at..)?.get(..512)?;
-        let body = at + 512..(at + 512).checked_add(number(&header[124..136], 8)?)?;
-        match header[156] {
+        let header = headers.get(at..)?.get(..HEADER_BYTES)?;
+        let body_at = at + HEADER_BYTES;
+        let body = body_at..body_at.checked_add(number(&header[SIZE_FIELD], 8)?)?;
+        // Type `x` holds PAX records. GNU's long names and link targets may come before it.
+        match header[TYPE_AT] {
             b'x' => return Some(body),
             b'L' | b'K' => at = body.end,
             _ => return None,
@@ -194,18 +203,19 @@ fn record(body: &[u8], at: usize) -> Option<(&[u8], Range<usize>)> {
     Some((key, at + equals + 1..at + record.len()))
 }
 
-/// Up to the first malformed record.
+/// Returns the PAX records among an entry's headers, up to the first malformed one.
 fn pax(headers: &[u8]) -> Vec<Record> {
     let body = pax_range(headers).and_then(|range| headers.get(range));
     let body = body.unwrap_or_default();
+    // The next record starts after the line break that follows the value.
     let records = std::iter::successors(record(body, 0), |(_, value)| record(body, value.end + 1));
     let records =
         records.map(|(key, value)| (String::from_utf8_lossy(key).into(), body[value].to_vec()));
     records.take(PAX_RECORDS_MAX).collect()
 }
 
-/// The library would stop at a line break in an attribute and miss the path, size and owner
-/// after it, or take the rest of the attribute for one of them.
+/// Replaces line breaks in PAX values, except paths, with spaces. The library would stop at one and
+/// miss the path, size and owner after it, or take the rest of the value for one of them.
 fn mask_line_breaks(body: &mut [u8]) {
     let mut at = 0;
     while let Some((key, value)) = record(body, at) {

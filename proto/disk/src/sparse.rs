@@ -21,7 +21,7 @@ impl Map {
 
     fn try_parse(content: &[u8], len: u64) -> Option<Self> {
         let mut at = 0;
-        let mut number = || {
+        let mut next_number = || {
             let line = content[at..]
                 .split_inclusive(|byte| *byte == b'\n')
                 .next()?;
@@ -31,13 +31,16 @@ impl Map {
         };
         let mut ranges = Vec::new();
         let mut end = 0;
-        for _ in 0..number()? {
-            let start = number().filter(|start| *start >= end)?;
-            end = start.checked_add(number()?).filter(|end| *end <= len)?;
+        for _ in 0..next_number()? {
+            let start = next_number().filter(|start| *start >= end)?;
+            end = start
+                .checked_add(next_number()?)
+                .filter(|end| *end <= len)?;
             if start < end {
                 ranges.push(start..end);
             }
         }
+        // The map is padded to a whole tar block.
         let data_at = (at as u64).next_multiple_of(512);
         Some(Self { ranges, data_at })
     }

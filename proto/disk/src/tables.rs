@@ -71,6 +71,7 @@ impl<'a> Tables<'a> {
         }
     }
 
+    /// Refuses the file as truncated unless it contains these bytes, which `problem` names.
     fn require(&self, at: u64, len: u64, problem: &'static str) -> Result<(), Refused> {
         match at.checked_add(len) {
             Some(end) if end <= self.file.len() => Ok(()),
@@ -78,6 +79,7 @@ impl<'a> Tables<'a> {
         }
     }
 
+    /// Reads a table, and counts it against the bytes that may be read in total.
     fn read(&mut self, at: u64, len: u64) -> Result<Vec<u8>, Refused> {
         self.require(at, len, "one of its tables")?;
         let left = self.bytes_left.checked_sub(len);
@@ -90,39 +92,49 @@ impl<'a> Tables<'a> {
     }
 }
 
+/// Checks that the file contains every cluster that its L1 and L2 tables refer to.
 fn qcow2(file: &dyn ReadAt) -> Result<(), Refused> {
+    use crate::qcow2::{
+        CLUSTER_BITS_AT, EXTENDED_L2, INCOMPATIBLE_FEATURES_AT, L1_SIZE_AT, L1_TABLE_OFFSET_AT,
+        SIZE_AT, VERSION_AT,
+    };
+    // These are the bits of a table entry.
     const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
     const COMPRESSED: u64 = 1 << 62;
     const ZERO: u64 = 1;
     let mut tables = Tables::new(file, Format::Qcow2);
-    let header = tables.read(0, 80)?;
-    let word = |at| u64::from(u32_be(&header, at).unwrap_or(0));
-    let long = |at| u64_be(&header, at).unwrap_or(0);
-    let bits = word(20).clamp(9, 21);
+    let header = tables.read(0, INCOMPATIBLE_FEATURES_AT + 8)?;
+    let read_u32 = |at| u64::from(u32_be(&header, at).unwrap_or(0));
+    let read_u64 = |at| u64_be(&header, at).unwrap_or(0);
+    let bits = read_u32(CLUSTER_BITS_AT).clamp(9, 21);
     let cluster = 1 << bits;
-    let size = long(24);
-    let is_extended = word(4) == 3 && long(72) & (1 << 4) != 0;
+    let size = read_u64(SIZE_AT);
+    let is_extended =
+        read_u32(VERSION_AT) == 3 && read_u64(INCOMPATIBLE_FEATURES_AT) & EXTENDED_L2 != 0;
     let entry_bytes = if is_extended { 16 } else { 8 };
-    let first = tables.read(long(40), word(36) * 8)?;
-    for (index, entry) in (0_u64..).zip(first.chunks_exact(8)) {
+    let l1_table = tables.read(read_u64(L1_TABLE_OFFSET_AT), read_u32(L1_SIZE_AT) * 8)?;
+    for (index, entry) in (0_u64..).zip(l1_table.chunks_exact(8)) {
         let at = u64_be(entry, 0).unwrap_or(0) & OFFSET;
         if at == 0 {
             continue;
         }
-        let second = tables.read(at, cluster)?;
-        let numbers = index * (cluster / entry_bytes)..;
-        for (number, bytes) in numbers.zip(second.chunks_exact(entry_bytes as usize)) {
+        let l2_table = tables.read(at, cluster)?;
+        let cluster_numbers = index * (cluster / entry_bytes)..;
+        for (cluster_number, bytes) in
+            cluster_numbers.zip(l2_table.chunks_exact(entry_bytes as usize))
+        {
             let entry = u64_be(bytes, 0).unwrap_or(0);
             let (at, len) = if entry & COMPRESSED != 0 {
-                // The length is in whole sectors, of which the last may be partly used.
-                let split = 62 - (bits - 8);
-                let more_sectors = (entry & (COMPRESSED - 1)) >> split;
-                let at = entry & ((1 << split) - 1);
+                // The low bits are the offset, and the rest count the sectors after the first.
+                // The last sector may be partly used, so only one byte of it is required.
+                let offset_bits = 62 - (bits - 8);
+                let more_sectors = (entry & (COMPRESSED - 1)) >> offset_bits;
+                let at = entry & ((1 << offset_bits) - 1);
                 (at / SECTOR * SECTOR, more_sectors * SECTOR + 1)
             } else if entry & OFFSET == 0 || (entry & ZERO != 0 && !is_extended) {
                 continue;
             } else if is_extended {
-                // One bit for each of 32 subclusters.
+                // Each of 32 subclusters has a bit. The data ends with the highest allocated one.
                 let allocated = u32_be(bytes, 12).unwrap_or(0);
                 let count = u64::from(32 - allocated.leading_zeros());
                 (entry & OFFSET, count * (cluster / 32))
@@ -130,7 +142,7 @@ fn qcow2(file: &dyn ReadAt) -> Result<(), Refused> {
                 (entry & OFFSET, cluster)
             };
             // The disk may end inside its last cluster.
-            let len = len.min(size.saturating_sub(number.saturating_mul(cluster)));
+            let len = len.min(size.saturating_sub(cluster_number.saturating_mul(cluster)));
             if len > 0 {
                 tables.require(at, len, "some of the qcow2's data")?;
             }
@@ -153,34 +165,46 @@ pub struct Grain {
 pub fn vmdk_grains(
     file: &dyn ReadAt,
 ) -> Result<impl Iterator<Item = Result<Grain, Refused>>, Refused> {
+    use crate::vmdk::{
+        COMPRESSION_AT, DIRECTORY_OFFSET_AT, FLAGS_AT, GRAIN_SIZE_AT, TABLE_ENTRIES_AT,
+    };
     const ZEROED_GRAINS: u32 = 1 << 2;
+    // A compressed grain starts with a marker: its 64-bit sector and its 32-bit compressed length.
+    const MARKER_BYTES: u64 = 12;
+    const MARKER_LENGTH_AT: u64 = 8;
     let mut tables = Tables::new(file, Format::Vmdk);
     let mut header = tables.read(0, SECTOR)?;
-    if u64_le(&header, 56) == Some(crate::vmdk::AT_END) {
+    if u64_le(&header, DIRECTORY_OFFSET_AT) == Some(crate::vmdk::AT_END) {
         header = tables.read(file.len().saturating_sub(2 * SECTOR), SECTOR)?;
     }
     let size = crate::vmdk::header(&header)?.saturating_mul(SECTOR);
-    let grain = u64_le(&header, 20).unwrap_or(0) * SECTOR;
-    let per_table = u64::from(u32_le(&header, 44).unwrap_or(0));
-    let is_compressed = u16_le(&header, 77) == Some(1);
+    let grain = u64_le(&header, GRAIN_SIZE_AT).unwrap_or(0) * SECTOR;
+    let per_table = u64::from(u32_le(&header, TABLE_ENTRIES_AT).unwrap_or(0));
+    let is_compressed = u16_le(&header, COMPRESSION_AT) == Some(1);
     // With this flag, sector 1 stands for zeros.
-    let unallocated = u32::from(u32_le(&header, 8).unwrap_or(0) & ZEROED_GRAINS != 0);
-    let directory_at = u64_le(&header, 56).unwrap_or(0).saturating_mul(SECTOR);
+    let unallocated = u32::from(u32_le(&header, FLAGS_AT).unwrap_or(0) & ZEROED_GRAINS != 0);
+    let directory_at = u64_le(&header, DIRECTORY_OFFSET_AT)
+        .unwrap_or(0)
+        .saturating_mul(SECTOR);
     let directory = tables.read(directory_at, size.div_ceil(grain * per_table) * 4)?;
+    // The directory and its tables are both arrays of 32-bit sector numbers. This returns the index
+    // and the file offset of each entry in use.
     let allocated = move |table: Vec<u8>| {
         (0..table.len() as u64 / 4).filter_map(move |index| {
             let sector = u32_le(&table, 4 * index).filter(|sector| *sector > unallocated)?;
             Some((index, u64::from(sector) * SECTOR))
         })
     };
-    let mut of_table = move |(table, at): (u64, u64)| {
+    let mut grains_of_table = move |(table, at): (u64, u64)| {
         let mut grains = Vec::new();
         for (index, at) in allocated(tables.read(at, per_table * 4)?) {
             let guest_at = (table * per_table + index).saturating_mul(grain);
             let len = grain.min(size.saturating_sub(guest_at));
             let stored = match is_compressed {
-                // A marker with the sector and the compressed length comes first.
-                true => 12 + u64::from(u32_le(&tables.read(at, 12)?, 8).unwrap_or(0)),
+                true => {
+                    let marker = tables.read(at, MARKER_BYTES)?;
+                    MARKER_BYTES + u64::from(u32_le(&marker, MARKER_LENGTH_AT).unwrap_or(0))
+                }
                 false => len,
             };
             tables.require(at, stored, "some of the VMDK's data")?;
@@ -194,10 +218,14 @@ pub fn vmdk_grains(
         Ok(grains)
     };
     Ok(allocated(directory)
-        .flat_map(move |table| of_table(table).unwrap_or_else(|refused| vec![Err(refused)])))
+        .flat_map(move |table| grains_of_table(table).unwrap_or_else(|refused| vec![Err(refused)])))
 }
 
+/// Checks that the file contains every block that its allocation table marks as present.
 fn vhdx(file: &dyn ReadAt) -> Result<(), Refused> {
+    // An entry has its state in the lowest three bits, and its offset in whole MiB from bit 20.
+    const STATE: u64 = 0b111;
+    const OFFSET: u64 = u64::MAX << 20;
     const PRESENT: u64 = 6;
     let mut tables = Tables::new(file, Format::Vhdx);
     let head = tables.read(0, file.len().min(HEAD_BYTES_MAX as u64))?;
@@ -208,12 +236,12 @@ fn vhdx(file: &dyn ReadAt) -> Result<(), Refused> {
     };
     let table = tables.read(at, len)?;
     let entries = table.chunks_exact(8).filter_map(|entry| u64_le(entry, 0));
-    let mut present = entries.filter(|entry| entry & 7 == PRESENT).peekable();
+    let mut present = entries.filter(|entry| entry & STATE == PRESENT).peekable();
     while let Some(entry) = present.next() {
         // The disk may end inside its last block.
         let rest = size.checked_rem(block).filter(|rest| *rest > 0);
         let len = rest.filter(|_| present.peek().is_none()).unwrap_or(block);
-        tables.require(entry >> 20 << 20, len, "some of the VHDX's data")?;
+        tables.require(entry & OFFSET, len, "some of the VHDX's data")?;
     }
     Ok(())
 }

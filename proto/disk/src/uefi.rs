@@ -24,6 +24,7 @@ const ADDED: u8 = 0x3f;
 /// A record in this state stays in effect unless its successor is complete.
 const BEING_REPLACED: u8 = 0x3e;
 const NAME_SIZE_AT: u64 = 36;
+const DATA_SIZE_AT: usize = 40;
 /// The vendor and the name follow each other, and identify a variable.
 const VENDOR_AT: usize = 44;
 const HEADER_BYTES: usize = 60;
@@ -101,20 +102,21 @@ pub fn write(mut flash: Vec<u8>, variables: &[u8]) -> Option<Vec<u8>> {
     Some(flash)
 }
 
-/// Returns the records of `own`, with the Secure Boot keys of `template` that it lacks. Each added
+/// Returns the records of `current`, with the Secure Boot keys of `template` it lacks. Each added
 /// key also gets the DER `certificates` with its name. Keys that a guest has updated are kept.
-pub fn enroll(own: &[u8], template: &[u8], certificates: &[(&str, Vec<u8>)]) -> Vec<u8> {
-    let mut log = own.to_vec();
+pub fn enroll(current: &[u8], template: &[u8], certificates: &[(&str, Vec<u8>)]) -> Vec<u8> {
+    let mut log = current.to_vec();
     for (record, key) in records(template) {
         let is_named = |name: &str| key[HEADER_BYTES - VENDOR_AT..] == utf16(name);
         let is_secure_boot_variable = KEYS.into_iter().chain([SWITCH]).any(is_named);
-        if !is_secure_boot_variable || records(own).any(|(_, own_key)| own_key == key) {
+        if !is_secure_boot_variable || records(current).any(|(_, current_key)| current_key == key) {
             continue;
         }
         let mut extended = record.to_vec();
         for (name, der) in certificates {
             if is_named(name) && !record.windows(der.len()).any(|window| window == der) {
-                // An `EFI_SIGNATURE_LIST` has three sizes: its own, its header's and an entry's.
+                // An `EFI_SIGNATURE_LIST` starts with 28 bytes: its type and three sizes, which are
+                // its own, its optional header's and an entry's.
                 let entry_bytes = (MICROSOFT.len() + der.len()) as u32;
                 let sizes = [28 + entry_bytes, 0, entry_bytes]
                     .map(u32::to_le_bytes)
@@ -123,16 +125,16 @@ pub fn enroll(own: &[u8], template: &[u8], certificates: &[(&str, Vec<u8>)]) -> 
             }
         }
         let data_bytes = (extended.len() - VENDOR_AT - key.len()) as u32;
-        extended[40..VENDOR_AT].copy_from_slice(&data_bytes.to_le_bytes());
+        extended[DATA_SIZE_AT..VENDOR_AT].copy_from_slice(&data_bytes.to_le_bytes());
         push(&mut log, &extended);
     }
     log
 }
 
 /// Turns Secure Boot on or off, and keeps its keys.
-pub fn switch(own: &[u8], is_on: bool) -> Vec<u8> {
+pub fn switch(current: &[u8], is_on: bool) -> Vec<u8> {
     let mut log = Vec::new();
-    for (record, _) in records(own) {
+    for (record, _) in records(current) {
         let mut record = record.to_vec();
         if let [name @ .., value] = &mut record[HEADER_BYTES..]
             && *name == utf16(SWITCH)
@@ -144,6 +146,7 @@ pub fn switch(own: &[u8], is_on: bool) -> Vec<u8> {
     log
 }
 
+/// Encodes a text as UEFI does: in little-endian UTF-16, with a terminating zero.
 fn utf16(text: &str) -> Vec<u8> {
     text.encode_utf16()
         .chain([0])
@@ -151,9 +154,11 @@ fn utf16(text: &str) -> Vec<u8> {
         .collect()
 }
 
+/// Appends a new variable of the global vendor to a log.
 fn push_global(log: &mut Vec<u8>, name: &str, data: &[u8]) {
     let name = utf16(name);
-    let mut record = vec![0; 36];
+    // Of the fields before the two sizes, only the start mark and the attributes are set here.
+    let mut record = vec![0; NAME_SIZE_AT as usize];
     record[..2].copy_from_slice(&START);
     record[4..8].copy_from_slice(&ATTRIBUTES.to_le_bytes());
     record.extend((name.len() as u32).to_le_bytes());
@@ -165,13 +170,16 @@ fn push_global(log: &mut Vec<u8>, name: &str, data: &[u8]) {
 /// They name no device, so the firmware searches all partitions on any bus.
 pub fn boot_entries(paths: &[String]) -> Vec<u8> {
     const ACTIVE: u32 = 1;
+    // These are the type and subtype of a file path node, and the whole node that ends a path.
     const FILE_PATH: [u8; 2] = [4, 4];
     const END: [u8; 4] = [0x7f, 0xff, 4, 0];
     let mut log = Vec::new();
     let mut order = Vec::new();
     for (number, path) in (0_u16..).zip(paths) {
         let file = utf16(path);
+        // A node has a header of four bytes, which is also all that the end node has.
         let node_bytes = file.len() as u16 + 4;
+        // An `EFI_LOAD_OPTION` has attributes, the device path's length, a title, and the path.
         let option = [
             &ACTIVE.to_le_bytes()[..],
             &(node_bytes + 4).to_le_bytes(),

@@ -15,6 +15,18 @@ pub(crate) const AT_END: u64 = u64::MAX;
 /// Distance of that header from the end of the file: a marker, the header, and the end
 /// marker.
 const FOOTER_BYTES: usize = 3 * SECTOR as usize;
+/// The descriptor must start within this many sectors of the beginning.
+const DESCRIPTOR_SECTOR_MAX: u64 = 64;
+
+/// The offsets of the header's fields. Sizes and positions in them count sectors.
+const VERSION_AT: u64 = 4;
+pub(crate) const FLAGS_AT: u64 = 8;
+const CAPACITY_AT: u64 = 12;
+pub(crate) const GRAIN_SIZE_AT: u64 = 20;
+const DESCRIPTOR_OFFSET_AT: u64 = 28;
+pub(crate) const TABLE_ENTRIES_AT: u64 = 44;
+pub(crate) const DIRECTORY_OFFSET_AT: u64 = 56;
+pub(crate) const COMPRESSION_AT: u64 = 77;
 
 fn damaged(problem: &'static str) -> Refused {
     Refused::Damaged {
@@ -23,10 +35,11 @@ fn damaged(problem: &'static str) -> Refused {
     }
 }
 
+/// Checks the headers and the embedded descriptor, and returns the size of the disk in bytes.
 pub(crate) fn inspect(pieces: Pieces<'_>) -> Result<u64, Refused> {
     let sectors = header(pieces.head)?;
-    description(pieces.head)?;
-    if u64_le(pieces.head, 56) == Some(AT_END) {
+    check_descriptors(pieces.head)?;
+    if u64_le(pieces.head, DIRECTORY_OFFSET_AT) == Some(AT_END) {
         let start = pieces.tail.len().checked_sub(FOOTER_BYTES);
         let footer = start.and_then(|start| pieces.tail.get(start + SECTOR as usize..));
         let footer = footer.ok_or(Refused::Cut("the VMDK's last header"))?;
@@ -48,35 +61,36 @@ pub(crate) fn header(bytes: &[u8]) -> Result<u64, Refused> {
     if !bytes.starts_with(b"KDMV") {
         return Err(Refused::Other(Format::Vmdk));
     }
-    let long = |at| u64_le(bytes, at).ok_or(damaged("it ends early"));
-    let word = |at| u32_le(bytes, at).ok_or(damaged("it ends early"));
-    if !(1..=3).contains(&word(4)?) {
+    let read_u64 = |at| u64_le(bytes, at).ok_or(damaged("it ends early"));
+    let read_u32 = |at| u32_le(bytes, at).ok_or(damaged("it ends early"));
+    if !(1..=3).contains(&read_u32(VERSION_AT)?) {
         return Err(Refused::Feature("VMDK version"));
     }
-    let sectors = long(12)?;
+    let sectors = read_u64(CAPACITY_AT)?;
     if sectors == 0 {
         return Err(Refused::DataElsewhere("VMDK without a size of its own"));
     }
-    let grain = long(20)?;
+    let grain = read_u64(GRAIN_SIZE_AT)?;
     if !grain.is_power_of_two() || !(8..=1 << 16).contains(&grain) {
         return Err(damaged("grains are 4 KiB to 32 MiB"));
     }
-    if !(1..=512).contains(&word(44)?) {
+    if !(1..=512).contains(&read_u32(TABLE_ENTRIES_AT)?) {
         return Err(damaged("its tables have 1 to 512 entries"));
     }
-    if u16_le(bytes, 77).ok_or(damaged("it ends early"))? > 1 {
+    // Zero means no compression, and one means deflate.
+    if u16_le(bytes, COMPRESSION_AT).ok_or(damaged("it ends early"))? > 1 {
         return Err(Refused::Feature("VMDK compression"));
     }
     Ok(sectors)
 }
 
 /// Checks both descriptor locations: the one in the header, and the one that QEMU reads.
-fn description(head: &[u8]) -> Result<(), Refused> {
-    let named = u64_le(head, 28).unwrap_or_default();
-    if named > 64 {
+fn check_descriptors(head: &[u8]) -> Result<(), Refused> {
+    let descriptor_sector = u64_le(head, DESCRIPTOR_OFFSET_AT).unwrap_or_default();
+    if descriptor_sector > DESCRIPTOR_SECTOR_MAX {
         return Err(damaged("its description is not at the beginning"));
     }
-    for at in [DESCRIPTION_AT, named * SECTOR] {
+    for at in [DESCRIPTION_AT, descriptor_sector * SECTOR] {
         let rest = (head.len() as u64).saturating_sub(at);
         let Some(text) = slice(head, at, rest.min(DESCRIPTION_BYTES_MAX)) else {
             continue;
@@ -86,10 +100,10 @@ fn description(head: &[u8]) -> Result<(), Refused> {
         }
         let text = String::from_utf8_lossy(text.split(|byte| *byte == 0).next().unwrap_or(text));
         for line in text.lines() {
-            line_of_description(line.trim())?;
+            check_descriptor_line(line.trim())?;
         }
     }
-    match named {
+    match descriptor_sector {
         0 => Err(Refused::Foreign {
             what: "one extent of a split VMDK",
             next: "import the small .vmdk file that lists the extents, or their folder",
@@ -111,7 +125,7 @@ pub fn extents(text: &[u8]) -> Result<Vec<(u64, Extent)>, Refused> {
     let text = String::from_utf8_lossy(text);
     let mut extents = Vec::new();
     for line in text.lines().map(str::trim) {
-        no_parent(line)?;
+        refuse_parent(line)?;
         if let Some(("RW" | "RDONLY" | "NOACCESS", rest)) = line.split_once([' ', '\t']) {
             extents.push(extent(rest)?);
         }
@@ -122,9 +136,9 @@ pub fn extents(text: &[u8]) -> Result<Vec<(u64, Extent)>, Refused> {
     }
 }
 
-/// `SECTORS KIND "FILE" OFFSET`.
+/// Parses `SECTORS KIND "FILE" OFFSET` into the extent's length in bytes and its location.
 fn extent(line: &str) -> Result<(u64, Extent), Refused> {
-    let bytes = |sectors: &str| {
+    let sectors_to_bytes = |sectors: &str| {
         let bytes = sectors
             .parse::<u64>()
             .ok()
@@ -133,12 +147,12 @@ fn extent(line: &str) -> Result<(u64, Extent), Refused> {
     };
     let mut parts = line.split('"');
     let mut words = parts.next().unwrap_or_default().split_whitespace();
-    let len = bytes(words.next().unwrap_or_default())?;
+    let len = sectors_to_bytes(words.next().unwrap_or_default())?;
     let file = parts.next().unwrap_or_default().to_owned();
     let extent = match words.next() {
         Some("FLAT" | "VMFS") => {
             let offset = parts.next().and_then(|rest| rest.split_whitespace().next());
-            let at = offset.map_or(Ok(0), bytes)?;
+            let at = offset.map_or(Ok(0), sectors_to_bytes)?;
             Extent::Flat { file, at }
         }
         Some("SPARSE") => Extent::Sparse { file },
@@ -148,7 +162,8 @@ fn extent(line: &str) -> Result<(u64, Extent), Refused> {
     Ok((len, extent))
 }
 
-fn no_parent(line: &str) -> Result<(), Refused> {
+/// Refuses a descriptor line that names a parent disk. The parent ID `ffffffff` means none.
+fn refuse_parent(line: &str) -> Result<(), Refused> {
     match line
         .split_once('=')
         .map(|(key, value)| (key.trim(), value.trim()))
@@ -161,8 +176,9 @@ fn no_parent(line: &str) -> Result<(), Refused> {
     }
 }
 
-fn line_of_description(line: &str) -> Result<(), Refused> {
-    no_parent(line)?;
+/// Refuses a line of an embedded descriptor that refers to data outside the file.
+fn check_descriptor_line(line: &str) -> Result<(), Refused> {
+    refuse_parent(line)?;
     if let Some(kind) = line.strip_prefix("createType=") {
         let kind = kind.trim().trim_matches('"');
         if !matches!(kind, "monolithicSparse" | "streamOptimized") {

@@ -17,6 +17,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     };
     let settings: BTreeMap<String, String> = lines.map(entry).collect();
     let value = |key: &str| settings.get(key).map(String::as_str);
+    // Collect the drive and the file of each disk that is not switched off.
     let mut disks: Vec<(&str, &str)> = Vec::new();
     for (key, file) in &settings {
         if let Some(drive) = key.strip_suffix(".filename")
@@ -29,17 +30,19 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     }
     let order = value("bios.hddorder").and_then(|order| order.split(',').next());
     let boot = disks.iter().find(|(drive, _)| Some(*drive) == order);
-    // Between buses the name decides: the first disk is NAME, later ones NAME_1 or NAME-0.
+    // Without a boot order, the lowest position wins. Between buses the shorter file name does,
+    // because the first disk is NAME, and later ones are NAME_1 or NAME-0.
     let rank = |(drive, file): &&(&str, &str)| (position(drive), file.len());
     let disk = boot.or_else(|| disks.iter().min_by_key(rank));
-    let none = || Refused::Description("VMX", "names no disk with a file".to_owned());
-    let (drive, disk) = disk.ok_or_else(none)?;
+    let no_disk = || Refused::Description("VMX", "names no disk with a file".to_owned());
+    let (drive, disk) = disk.ok_or_else(no_disk)?;
     let controller = drive.split(':').next().unwrap_or_default();
     let controller = match controller.trim_end_matches(|character: char| character.is_ascii_digit())
     {
         "scsi" => value(&format!("{controller}.virtualdev")).unwrap_or("buslogic"),
         bus => bus,
     };
+    // Find the model of the first network card. VMware allows ten cards.
     let card = (0..10).find_map(|number| {
         let card_setting = |key: &str| value(&format!("ethernet{number}.{key}"));
         let is_present =
@@ -51,7 +54,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     });
     let memory_mib = value("memsize").and_then(|mib| mib.parse::<u64>().ok());
     let os = value("guestos").and_then(architecture::in_text);
-    let switch = |key| value(key).map(|word| word.eq_ignore_ascii_case("true"));
+    let flag = |key| value(key).map(|word| word.eq_ignore_ascii_case("true"));
     let machine = Machine {
         firmware: value("firmware").and_then(machine::firmware),
         memory_bytes: memory_mib.and_then(|mib| mib.checked_mul(1 << 20)),
@@ -62,8 +65,8 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         network_card: card.map(Into::into),
         system: value("guestos").map(Into::into),
         has_local_clock: value("rtc.difffromutc").map(|seconds| seconds != "0"),
-        has_secure_boot: switch("uefi.secureboot.enabled"),
-        has_tpm: switch("vtpm.present"),
+        has_secure_boot: flag("uefi.secureboot.enabled"),
+        has_tpm: flag("vtpm.present"),
         ..Machine::default()
     };
     Ok(((*disk).to_owned(), machine))

@@ -11,6 +11,7 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
     let document = machine::xml("XVA", text)?;
     let list = member(document.root_element(), "objects");
     let list = list.and_then(|list| child(child(list, "array")?, "data"));
+    // Returns the ID and the record of each object of a class.
     let objects = |class: &'static str| {
         let objects = list.into_iter().flat_map(|list| list.children());
         let of_class = objects.filter(move |object| field(*object, "class") == Some(class));
@@ -20,21 +21,23 @@ pub fn read(text: &[u8]) -> Result<(String, Machine), Refused> {
         what: "a Xen export (XVA) that describes no bootable VM",
         next: "export the VM again with `xe vm-export`, or its disk with `xe vdi-export format=vhd`",
     };
+    // The VM itself is preferred to its snapshots.
     let vm = objects("VM").min_by_key(|(_, vm)| is_set(*vm, "is_a_snapshot"));
     let (id, vm) = vm.ok_or_else(no_disk)?;
     let drives = objects("VBD").map(|(_, drive)| drive);
     let drives = drives
         .filter(|drive| (field(*drive, "VM"), field(*drive, "type")) == (Some(id), Some("Disk")));
     let drives: Vec<_> = drives.collect();
+    // The boot disk is the bootable drive with the lowest device number.
     let order = |drive: &&Node<'_, '_>| {
         let number = number(**drive, "userdevice");
         (!is_set(**drive, "bootable"), number.unwrap_or(u64::MAX))
     };
-    let wanted = drives
+    let boot_disk_id = drives
         .iter()
         .min_by_key(order)
         .and_then(|drive| field(*drive, "VDI"));
-    let disk = objects("VDI").find(|(id, _)| Some(*id) == wanted);
+    let disk = objects("VDI").find(|(id, _)| Some(*id) == boot_disk_id);
     let (folder, disk) = disk.ok_or_else(no_disk)?;
     let firmware =
         member(vm, "HVM_boot_params").and_then(|parameters| field(parameters, "firmware"));

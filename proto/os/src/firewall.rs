@@ -68,18 +68,18 @@ impl Firewall {
         let ruleset = run("nft", &["--terse", "list", "ruleset"])?;
         let mut filters = of_families(&ruleset, &["ip ", "inet "]);
         let mut ipv6 = of_families(&ruleset, &["ip6 "]);
-        for (found, program, tables) in [
+        for (family_filters, program, tables) in [
             (&mut filters, "iptables-legacy", "ip_tables_names"),
             (&mut ipv6, "ip6tables-legacy", "ip6_tables_names"),
         ] {
             // Asking the program would load its modules, so only where it is in use.
             let is_used = proc_net(tables).lines().any(|name| name == "filter");
             if is_used && needs::find(program).is_some() {
-                found.extend(legacy_filters(program, &run(program, &["-w", "-S"])?));
+                family_filters.extend(legacy_filters(program, &run(program, &["-w", "-S"])?));
             }
         }
-        let ways = [Traffic::From(UPLINK_PREFIX), Traffic::To(UPLINK_PREFIX)];
-        ipv6.retain(|filter| ways.iter().any(|way| filter.blocks(*way)));
+        let directions = [Traffic::From(UPLINK_PREFIX), Traffic::To(UPLINK_PREFIX)];
+        ipv6.retain(|filter| directions.iter().any(|direction| filter.blocks(*direction)));
         // The routes are read last, because a host with a routing daemon may have very many.
         if !ipv6.is_empty() && !routes_public_ipv6() {
             ipv6.clear();
@@ -87,7 +87,7 @@ impl Firewall {
         Ok(Self { filters, ipv6 })
     }
 
-    /// Whether guests behind links whose name begins with `links` reach the outside.
+    /// Returns the problem if a firewall drops forwarded packets of links that start with `links`.
     pub fn forwarding(&self, links: &str) -> Option<Problem> {
         let outbound = self.commands(Traffic::From(links));
         let inbound = self.commands(Traffic::To(links));
@@ -97,14 +97,15 @@ impl Firewall {
             (true, true) => (Effect::Degraded, "public IPv6 addresses may be unreachable"),
         };
         let mut commands = [outbound, inbound].concat();
+        // Public IPv6 only passes through the uplinks.
         for filter in self.ipv6.iter().filter(|_| links == UPLINK_PREFIX) {
-            for way in [Traffic::From(links), Traffic::To(links)] {
+            for direction in [Traffic::From(links), Traffic::To(links)] {
                 // One command of ufw covers both families.
                 let command = filter
                     .tool
-                    .allow(way)
+                    .allow(direction)
                     .filter(|command| !commands.contains(command));
-                commands.extend(command.filter(|_| filter.blocks(way)));
+                commands.extend(command.filter(|_| filter.blocks(direction)));
             }
         }
         let cause = format!("the host's firewall drops forwarded packets: {cause}");
@@ -113,8 +114,8 @@ impl Firewall {
             .then(|| Problem::new(FORWARDING, effect, cause).advise(advice, commands))
     }
 
-    /// Whether a local port is open. A rule that allows it by its source alone is not
-    /// recognized, so this is never more than a warning.
+    /// Returns a problem if no rule opens a local port. A rule that allows it by its source alone
+    /// is not recognized, so this is never more than a warning.
     pub fn port(&self, protocol: &str, port: u16) -> Option<Problem> {
         let commands = self.commands(Traffic::Port(protocol, port));
         let cause = format!("the host's firewall has no rule for {port}/{protocol}");
@@ -123,6 +124,7 @@ impl Firewall {
         (!commands.is_empty()).then(|| problem.advise("allow it for the other hosts", commands))
     }
 
+    /// Returns the commands that let this traffic pass all IPv4 filters that block it.
     fn commands(&self, traffic: Traffic<'_>) -> Vec<String> {
         let blocking = self.filters.iter().filter(|filter| filter.blocks(traffic));
         let mut commands: Vec<String> = blocking
@@ -133,7 +135,7 @@ impl Firewall {
     }
 }
 
-/// Empty if the kernel lacks the file's module.
+/// Reads a file of `/proc/net`. The text is empty if the kernel lacks the file's module.
 fn proc_net(name: &str) -> String {
     std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
 }
@@ -141,10 +143,11 @@ fn proc_net(name: &str) -> String {
 /// Whether an IPv6 route leads into a tenant's network. A link's own routes have no next hop. The
 /// forwarding sysctl would not tell, since Docker sets it too.
 fn routes_public_ipv6() -> bool {
+    const NEXT_HOP_FIELD: usize = 4;
     proc_net("ipv6_route").lines().any(|route| {
         let mut fields = route.split_whitespace();
         let has_next_hop = fields
-            .nth(4)
+            .nth(NEXT_HOP_FIELD)
             .is_some_and(|next_hop| next_hop.bytes().any(|digit| digit != b'0'));
         has_next_hop
             && fields
@@ -153,6 +156,7 @@ fn routes_public_ipv6() -> bool {
     })
 }
 
+/// Returns the filters in those tables of an `nft list ruleset` that have one of these families.
 fn of_families(ruleset: &str, families: &[&str]) -> Vec<Filter> {
     let ruleset = format!("\n{ruleset}");
     let tables = ruleset.split("\ntable ").skip(1);
@@ -161,19 +165,23 @@ fn of_families(ruleset: &str, families: &[&str]) -> Vec<Filter> {
     named.flat_map(nft_filters).collect()
 }
 
-/// `table` is the text of one table, as `nft list` prints it.
+/// Returns the base chains of a table that drop by policy or by their last rule. `table` is the
+/// table's text, as `nft list` prints it. Nube's own tables are skipped.
 fn nft_filters((name, table): (&str, &str)) -> Vec<Filter> {
     if name.starts_with("inet nube") {
         return Vec::new();
     }
-    let passes = |rule: &&str| {
-        let is_zone = name == "inet firewalld" && rule.ends_with("_trusted");
-        is_zone || !rule.starts_with("type ") && rule.split(' ').any(|word| word == "accept")
+    let is_accept_rule = |rule: &&str| {
+        // firewalld accepts by jumping to its zone `trusted`.
+        let is_trusted_zone = name == "inet firewalld" && rule.ends_with("_trusted");
+        // The `accept` in a chain's `type` line is its policy, not a rule.
+        let accepts = !rule.starts_with("type ") && rule.split(' ').any(|word| word == "accept");
+        is_trusted_zone || accepts
     };
     let accepts: Vec<String> = table
         .lines()
         .map(str::trim)
-        .filter(passes)
+        .filter(is_accept_rule)
         .map(str::to_owned)
         .collect();
     let filter = |chain: &str| {
@@ -193,6 +201,7 @@ fn nft_filters((name, table): (&str, &str)) -> Vec<Filter> {
             _ => Tool::Nft(format!("{name} {chain}")),
         };
         drops.then(|| Filter {
+            // The hook's name is the fourth word of `type filter hook NAME`.
             hook: head.split(' ').nth(3).unwrap_or_default().to_owned(),
             tool,
             accepts: accepts.clone(),
@@ -216,16 +225,16 @@ fn drops_all(rule: &str) -> bool {
     )
 }
 
-/// `rules` is what `program -S` prints.
+/// Returns the chains whose policy is to drop. `rules` is what `program -S` prints.
 fn legacy_filters(program: &'static str, rules: &str) -> Vec<Filter> {
-    let in_nft_words = |rule: &str| {
+    let to_nft_syntax = |rule: &str| {
         let rule = rule
             .replace(" -i ", " iifname \"")
             .replace(" -o ", " oifname \"");
         rule.replace('+', "*\"").replace("--dport", "dport")
     };
     let accepts = rules.lines().filter(|rule| rule.ends_with("-j ACCEPT"));
-    let accepts: Vec<String> = accepts.map(in_nft_words).collect();
+    let accepts: Vec<String> = accepts.map(to_nft_syntax).collect();
     let is_ufw = rules.contains("-N ufw-user-forward") || rules.contains("-N ufw6-user-forward");
     let tool = match is_ufw {
         true => Tool::Ufw,
@@ -243,6 +252,7 @@ fn legacy_filters(program: &'static str, rules: &str) -> Vec<Filter> {
 }
 
 impl Filter {
+    /// Returns whether the traffic passes this filter's hook, and no rule accepts it.
     fn blocks(&self, traffic: Traffic<'_>) -> bool {
         let hook = match traffic {
             Traffic::Port(..) => "input",
@@ -261,6 +271,7 @@ impl Filter {
 }
 
 impl Tool {
+    /// Returns the command that allows the traffic, or `None` if there is no general one.
     fn allow(&self, traffic: Traffic<'_>) -> Option<String> {
         use Traffic::{From, Port, To};
         Some(match (self, traffic) {

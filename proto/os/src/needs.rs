@@ -54,14 +54,15 @@ pub fn all() -> impl Iterator<Item = Need> {
     LIST.lines().filter_map(parse)
 }
 
+/// Parses a line of the form `USE PACKAGE PROOF,PROOF PURPOSE`.
 fn parse(line: &'static str) -> Option<Need> {
     let mut rest = line;
-    let mut word = || {
+    let mut next_word = || {
         let (word, after) = rest.trim_start().split_once(' ')?;
         rest = after;
         Some(word)
     };
-    let needed_for = match word()? {
+    let needed_for = match next_word()? {
         "host" => Use::Host,
         "build" => Use::Build,
         "image" => Use::Image,
@@ -71,8 +72,8 @@ fn parse(line: &'static str) -> Option<Need> {
         "lint" => Use::Lint,
         _ => return None,
     };
-    let package = word()?;
-    let proofs = word()?.split(',').collect();
+    let package = next_word()?;
+    let proofs = next_word()?.split(',').collect();
     Some(Need {
         needed_for,
         package,
@@ -85,7 +86,7 @@ fn parse(line: &'static str) -> Option<Need> {
 pub fn missing(uses: &[Use]) -> Vec<Missing> {
     let needed = all().filter(|need| uses.contains(&need.needed_for));
     let lacks = needed.flat_map(|need| {
-        let absent = need.proofs.into_iter().filter(|proof| !is_here(proof));
+        let absent = need.proofs.into_iter().filter(|proof| !is_installed(proof));
         absent.map(move |proof| Missing {
             proof,
             package: need.package,
@@ -98,16 +99,17 @@ pub fn missing(uses: &[Use]) -> Vec<Missing> {
 /// The command that installs what is missing for these uses. A plain `apt-get install` may remove
 /// packages, and follows recommendations as far as a kernel.
 pub fn install_command(uses: &[Use]) -> String {
-    let words = uses
+    let use_names = uses
         .iter()
         .map(|purpose| format!("{purpose:?}").to_lowercase());
     format!(
         "cloudctl install-packages {}",
-        words.collect::<Vec<_>>().join(" ")
+        use_names.collect::<Vec<_>>().join(" ")
     )
 }
 
-fn is_here(proof: &str) -> bool {
+/// Returns whether a file, given by its absolute path, or a program exists on this machine.
+fn is_installed(proof: &str) -> bool {
     match proof.starts_with('/') {
         true => Path::new(proof).exists(),
         false => find(proof).is_some(),
@@ -143,7 +145,7 @@ mod test {
     #[test]
     fn programs_and_files_are_found() {
         assert!(find("no-such-program-anywhere").is_none());
-        assert!(is_here("sh") && is_here("/etc") && !is_here("/etc/no/such/file"));
+        assert!(is_installed("sh") && is_installed("/etc") && !is_installed("/etc/no/such/file"));
         let command = install_command(&[Use::Host, Use::Image]);
         assert_eq!(command, "cloudctl install-packages host image");
     }

@@ -25,6 +25,7 @@ pub fn release(text: &str) -> &str {
     text.split_once('+').map_or(text, |(release, _)| release)
 }
 
+/// Returns the first four bytes of the running program's build ID.
 fn build_id() -> Option<u32> {
     let mut head = Vec::new();
     let program = std::fs::File::open("/proc/self/exe").ok()?;

@@ -54,6 +54,7 @@ fn fallbacks(mut lacking: String) -> Vec<Vec<u8>> {
             files = font_files(&directory, DEPTH_MAX);
             // Regular weights are taken first, and the order is the same on every machine.
             files.sort_by_key(|file| (!file.to_string_lossy().contains("Regular"), file.clone()));
+            // The files are taken from the end.
             files.reverse();
         } else {
             break;
@@ -62,6 +63,7 @@ fn fallbacks(mut lacking: String) -> Vec<Vec<u8>> {
     fonts
 }
 
+/// Returns the font files at or below `path`, at most `depth` directories deep.
 fn font_files(path: &Path, depth: u32) -> Vec<PathBuf> {
     let extension = path
         .extension()

@@ -38,7 +38,7 @@ pub async fn controllers(client: &Client) -> Vec<Answer> {
             0 => newer,
             _ => answers.into_iter().zip(newer).map(merge).collect(),
         };
-        if have_met(&answers) {
+        if share_a_log_index(&answers) {
             break;
         }
     }
@@ -62,7 +62,7 @@ pub async fn ask_all(client: &Client) -> Vec<Answer> {
 }
 
 /// Whether all responding controllers were observed at a common log index.
-fn have_met(answers: &[Answer]) -> bool {
+fn share_a_log_index(answers: &[Answer]) -> bool {
     let replies: Vec<&Reply> = answers
         .iter()
         .filter_map(|answer| answer.said.as_ref().ok())
@@ -90,6 +90,7 @@ fn merge((older, newer): (Answer, Answer)) -> Answer {
     }
 }
 
+/// Requests one controller's local view, and measures its response time and clock skew.
 async fn ask(channel: Link) -> std::result::Result<Reply, String> {
     let begun = Instant::now();
     let mut service = ClusterServiceClient::new(channel);
@@ -126,7 +127,8 @@ fn reason(status: &tonic::Status) -> String {
     text
 }
 
-/// Clock skew from the `date` header, which is truncated to seconds, so 500 ms are added.
+/// Returns how far a controller's clock is ahead of ours at the middle of the call. Its `date`
+/// header is truncated to seconds, so half a second is added.
 fn skew_ms(date: &str, took: Duration) -> Option<i64> {
     let theirs = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();
     let ours =
@@ -164,10 +166,10 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
             "run this again",
         )),
     }
-    let todo = "upgrade all controllers, and run this again";
+    let advice = "upgrade all controllers, and run this again";
     match billing(client).await.map_err(first_line) {
         Ok(billing) => checks.extend(billing),
-        Err(problem) => checks.push(Check::warn("bill", "prices", problem, todo)),
+        Err(problem) => checks.push(Check::warn("bill", "prices", problem, advice)),
     }
     match client
         .call("show site", nube_proto::v1::GetSiteRequest {})
@@ -185,6 +187,7 @@ pub async fn check_usage(client: &Client, adjust: impl FnOnce(&mut Load)) -> Vec
     checks
 }
 
+/// Fetches the cluster's time, its nodes, and the instances of all projects.
 async fn load(client: &Client) -> Result<Load> {
     let request = GetClusterRequest { stale: false };
     let cluster = client.call("cluster status", request).await?;
@@ -202,6 +205,7 @@ async fn load(client: &Client) -> Result<Load> {
     })
 }
 
+/// Runs the checks of prices, buyers, unpaid invoices and stored files.
 async fn billing(client: &Client) -> Result<Vec<Check>> {
     let book = client.call("price", GetPricesRequest {}).await?;
     let request = GetBillingDetailsRequest {};
@@ -228,7 +232,8 @@ async fn billing(client: &Client) -> Result<Vec<Check>> {
     Ok(checks)
 }
 
-/// A controller that does not answer is reported by the cluster's checks.
+/// Returns each controller's address and its check of its stored files. One that does not answer is
+/// left out, because the cluster's checks report it.
 async fn stores(client: &Client) -> Vec<(String, StorageCheck)> {
     let mut calls = Vec::new();
     for (address, link) in client.each() {

@@ -63,6 +63,7 @@ impl Source {
         Some(text)
     }
 
+    /// Returns the cached page, and renders it again if it is older than [`FRESH`].
     async fn metrics(self: &Arc<Self>) -> Option<Bytes> {
         let mut page = self.page.lock().await;
         if let Some((rendered_at, bytes)) = page.as_ref()
@@ -93,7 +94,7 @@ impl Source {
         if request.uri().path() == "/healthz" {
             return match (self.health)() {
                 Ok(()) => plain(StatusCode::OK, "ok\n"),
-                Err(lacks) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{lacks}\n")),
+                Err(problem) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
             };
         }
         match self.metrics().await {

@@ -29,8 +29,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// A value that cannot be read is ignored, because a typing error must not silence
-    /// a controller.
+    /// Parses the variable's value. One that cannot be read gives the default, because a typing
+    /// error must not silence a controller.
     fn targets(self, chosen: Option<String>) -> Targets {
         let chosen = chosen.filter(|text| !text.trim().is_empty());
         let chosen = chosen.and_then(|text| text.parse().ok());

@@ -21,18 +21,18 @@ pub fn collector(version: &'static str, data_dir: PathBuf) -> Box<dyn Collector>
             "version",
             [(version, 1_i64)],
         );
-        own(writer);
-        disk(writer, &data_dir);
+        write_process_metrics(writer);
+        write_disk_metrics(writer, &data_dir);
     })
 }
 
-fn own(writer: &mut MetricsWriter<'_>) {
+fn write_process_metrics(writer: &mut MetricsWriter<'_>) {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let kib = |key: &str| field(&status, key).unwrap_or_default() * 1024;
+    let bytes_from_kib = |key: &str| field(&status, key).unwrap_or_default() * 1024;
     writer.gauge(
         "process_resident_memory_bytes",
         "Memory of this process in RAM",
-        kib("VmRSS:"),
+        bytes_from_kib("VmRSS:"),
     );
     writer.gauge(
         "process_threads",
@@ -73,20 +73,26 @@ pub fn descriptors_max() -> u64 {
 /// Seconds of CPU time used, and seconds from the boot of the host to the start of the
 /// process.
 fn times(stat: &str) -> Option<(f64, f64)> {
+    // These positions count from the field after the name.
+    const USER_TIME: usize = 11;
+    const SYSTEM_TIME: usize = 12;
+    const START_TIME: usize = 19;
     // The second field is the name of the program in parentheses, which may contain
     // anything.
     let (_, rest) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let ticks = |index: usize| fields.get(index)?.parse::<f64>().ok();
-    Some(((ticks(11)? + ticks(12)?) / HZ, ticks(19)? / HZ))
+    let cpu_ticks = ticks(USER_TIME)? + ticks(SYSTEM_TIME)?;
+    Some((cpu_ticks / HZ, ticks(START_TIME)? / HZ))
 }
 
+/// Returns the time of the host's boot, in seconds since the epoch.
 fn booted_at() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     field(&stat, "btime ").unwrap_or_default() as f64
 }
 
-fn disk(writer: &mut MetricsWriter<'_>, dir: &std::path::Path) {
+fn write_disk_metrics(writer: &mut MetricsWriter<'_>, dir: &std::path::Path) {
     let Ok(stat) = rustix::fs::statvfs(dir) else {
         return;
     };

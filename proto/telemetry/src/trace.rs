@@ -37,12 +37,12 @@ pub struct Exporter {
 pub fn check(endpoint: &str) -> Result<(), String> {
     let rule = "`http://HOST:PORT` of an OTLP collector (gRPC) is needed";
     let uri: Uri = endpoint.parse().map_err(|_| rule.to_owned())?;
-    let plain = uri.scheme_str() == Some("http") && uri.port_u16().is_some();
-    let bare = matches!(
+    let is_http_with_port = uri.scheme_str() == Some("http") && uri.port_u16().is_some();
+    let has_no_path = matches!(
         uri.path_and_query().map(|rest| rest.as_str()),
         None | Some("/")
     );
-    if plain && bare && uri.host().is_some_and(|host| !host.is_empty()) {
+    if is_http_with_port && has_no_path && uri.host().is_some_and(|host| !host.is_empty()) {
         return Ok(());
     }
     Err(rule.to_owned())

@@ -37,14 +37,14 @@ impl MetricsWriter<'_> {
         label: &str,
         values: impl IntoIterator<Item = (W, V)>,
     ) {
-        let all = |mut encoder: prometheus_client::encoding::MetricEncoder<'_>| {
-            for (word, value) in values {
-                let labels = [(label, word.as_ref())];
+        let encode_values = |mut encoder: prometheus_client::encoding::MetricEncoder<'_>| {
+            for (label_value, value) in values {
+                let labels = [(label, label_value.as_ref())];
                 ConstGauge::new(value).encode(encoder.encode_family(&labels)?)?;
             }
             Ok(())
         };
-        self.put(name, help, all, MetricType::Gauge);
+        self.put(name, help, encode_values, MetricType::Gauge);
     }
 
     /// Writes one value that only grows. The library adds `_total` to the name.

@@ -80,7 +80,8 @@ async fn dial(
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from(SERVER_NAME).map_err(|_| wrong("no server name"))?;
     let stream = connector.connect(name, tcp).await?;
-    if stream.get_ref().1.alpn_protocol() != Some(ALPN) {
+    let (_, session) = stream.get_ref();
+    if session.alpn_protocol() != Some(ALPN) {
         return Err(io::Error::other("the other side does not speak HTTP/2"));
     }
     Ok(TokioIo::new(stream))

@@ -108,12 +108,13 @@ impl Current {
     /// The CA is sent with the certificate, because a new host knows only its
     /// fingerprint and looks for it in the chain.
     fn new(
-        own: CertificateDer<'static>,
+        certificate: CertificateDer<'static>,
         ca: CertificateDer<'static>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, Error> {
-        let life = Life::from_certificate(&own)?;
-        let key = CertifiedKey::from_der(vec![own, ca], key, &provider()).map_err(Error::Key)?;
+        let life = Life::from_certificate(&certificate)?;
+        let key =
+            CertifiedKey::from_der(vec![certificate, ca], key, &provider()).map_err(Error::Key)?;
         Ok(Self {
             key: Arc::new(key),
             life,
@@ -121,21 +122,22 @@ impl Current {
     }
 }
 
+/// Reads certificate and key from disk, and completes a replacement that a crash interrupted.
 fn stored(files: &Files, ca: &CertificateDer<'static>) -> Result<Current, Error> {
     let name = files.certificate.display().to_string();
-    let own = first_certificate(&read(&files.certificate)?, &name)?;
-    let with = |path: &Path| {
+    let certificate = first_certificate(&read(&files.certificate)?, &name)?;
+    let with_key_file = |path: &Path| {
         let key = private_key(&read(path)?, &path.display().to_string())?;
-        Current::new(own.clone(), ca.clone(), key)
+        Current::new(certificate.clone(), ca.clone(), key)
     };
     let next = files.key.with_added_extension(NEXT);
-    match with(&files.key) {
+    match with_key_file(&files.key) {
         Ok(current) => Ok(current),
         Err(error) if !next.exists() => Err(error),
         // The process ended after writing the certificate and before renaming the key.
         // Do the last step again.
         Err(_) => {
-            let current = with(&next)?;
+            let current = with_key_file(&next)?;
             durable::rename(&next, &files.key)
                 .map_err(|source| fault("write", &files.key, source))?;
             Ok(current)

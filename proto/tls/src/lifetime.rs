@@ -44,13 +44,13 @@ impl Life {
         (self.issued_s.saturating_sub(SLACK_S)..self.expires_s).contains(&now_s)
     }
 
-    /// Whether to renew now: if it is not valid yet, or after about two thirds of the validity period, which leaves a third
-    /// for retries. `jitter`, from 0 to 1 and chosen once per holder, spreads the renewals of
-    /// certificates that were issued together over a tenth of the period.
+    /// Whether to renew now: if it is not valid yet, or after about two thirds of the validity
+    /// period, which leaves a third for retries. `jitter`, from 0 to 1 and chosen once per holder,
+    /// spreads the renewals of certificates that were issued together over a tenth of the period.
     pub fn is_due(&self, now_s: u64, jitter: f64) -> bool {
-        let early = (self.seconds() as f64 / 10.0 * jitter.clamp(0.0, 1.0)) as u64;
-        !self.is_valid(now_s)
-            || now_s >= self.issued_s + (self.seconds() / 3 * 2).saturating_sub(early)
+        let jitter_s = (self.seconds() as f64 / 10.0 * jitter.clamp(0.0, 1.0)) as u64;
+        let renewal_age_s = (self.seconds() / 3 * 2).saturating_sub(jitter_s);
+        !self.is_valid(now_s) || now_s >= self.issued_s + renewal_age_s
     }
 
     /// The time until the next check of the clock.
@@ -61,8 +61,8 @@ impl Life {
     /// The pause after this many failed renewals. It doubles each time, but stays short enough for
     /// several attempts in the last third of the validity period.
     pub fn retry_after(&self, failures: u32) -> Duration {
-        let full = self.look_again_after();
-        full.min(Duration::from_secs(1) * 2_u32.saturating_pow(failures.min(10)))
+        let pause_max = self.look_again_after();
+        pause_max.min(Duration::from_secs(1) * 2_u32.saturating_pow(failures.min(10)))
     }
 }
 

@@ -35,14 +35,14 @@ impl ServerCertVerifier for Pinned {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let outsider = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let pinned = |der: &&CertificateDer<'_>| Sha256::digest(der)[..] == self.fingerprint;
-        let ca = chain.iter().find(pinned).ok_or_else(outsider)?;
+        let unknown_issuer = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let is_pinned = |der: &&CertificateDer<'_>| Sha256::digest(der)[..] == self.fingerprint;
+        let ca = chain.iter().find(is_pinned).ok_or_else(unknown_issuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone())
             .build()
-            .map_err(|_| outsider())?
+            .map_err(|_| unknown_issuer())?
             .verify_server_cert(leaf, chain, name, ocsp, now)
     }
 
@@ -74,6 +74,7 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
+/// Connects without a client certificate, and trusts only the CA with this SHA-256 fingerprint.
 pub async fn connect(endpoint: &Endpoint, fingerprint: [u8; 32]) -> Result<Channel, Error> {
     let provider = provider();
     let verifier = Pinned {

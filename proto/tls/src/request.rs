@@ -15,16 +15,16 @@ pub struct KeyRequest {
 impl KeyRequest {
     /// Generates a P-256 key.
     pub fn generate() -> Result<Self, Error> {
-        Self::of(&KeyPair::generate().map_err(Error::Generate)?)
+        Self::for_key(&KeyPair::generate().map_err(Error::Generate)?)
     }
 
     /// Makes a request for an existing key. A join token accepts a second request only
     /// with the same key.
     pub fn from_pem(key_pem: &str) -> Result<Self, Error> {
-        Self::of(&KeyPair::from_pem(key_pem).map_err(Error::Generate)?)
+        Self::for_key(&KeyPair::from_pem(key_pem).map_err(Error::Generate)?)
     }
 
-    fn of(key: &KeyPair) -> Result<Self, Error> {
+    fn for_key(key: &KeyPair) -> Result<Self, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         let request = params.serialize_request(key).map_err(Error::Generate)?;

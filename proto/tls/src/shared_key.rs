@@ -40,13 +40,13 @@ impl SharedKey {
 
     /// `name` tells the other host which key to use. It is sent unencrypted.
     pub async fn connect(&self, name: &str, tcp: TcpStream) -> io::Result<Stream> {
-        let own = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.0));
+        let resolver = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.0));
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&version::TLS13])
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.clone()))
-            .with_client_cert_resolver(Arc::new(own));
+            .with_client_cert_resolver(Arc::new(resolver));
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(Arc::new(config));
         Ok(connector.connect(name, tcp).await?.into())
@@ -57,20 +57,24 @@ impl SharedKey {
         tcp: TcpStream,
         find: impl FnOnce(&str) -> Option<(Self, T)>,
     ) -> io::Result<(Stream, T)> {
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
-        let found = begun.client_hello().server_name().and_then(find);
-        let (key, found) = found.ok_or(io::ErrorKind::NotFound)?;
-        let own = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key.0));
+        let handshake = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let lookup = handshake.client_hello().server_name().and_then(find);
+        let (key, context) = lookup.ok_or(io::ErrorKind::NotFound)?;
+        let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key.0));
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&version::TLS13])
             .map_err(io::Error::other)?
             .with_client_cert_verifier(Arc::new(key))
-            .with_cert_resolver(Arc::new(own));
+            .with_cert_resolver(Arc::new(resolver));
         // A client that only writes would close with unread tickets, which resets the connection.
         config.send_tls13_tickets = 0;
-        Ok((begun.into_stream(Arc::new(config)).await?.into(), found))
+        Ok((
+            handshake.into_stream(Arc::new(config)).await?.into(),
+            context,
+        ))
     }
 
+    /// Accepts only a peer that presents this same public key.
     fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
         match self.0.cert.first() == Some(presented) {
             true => Ok(()),

@@ -45,6 +45,8 @@ pub fn read(bytes: &[u8]) -> Result<Vec<String>, Refused> {
             None => wrapped(line, lines.by_ref().map(|(_, line)| line)),
         };
         let key = key.ok_or_else(|| {
+            // In `authorized_keys`, options come before the type, so the key's data is the third
+            // word or later. The data of every key starts with `AAAA`.
             let is_key = |word: &str| word.starts_with("AAAA") && from_wire(word).is_some();
             match line.split_whitespace().skip(2).any(is_key) {
                 true => Refused::Options(number),
@@ -76,6 +78,7 @@ fn wrapped<'a>(first: &str, mut following: impl Iterator<Item = &'a str>) -> Opt
         if let Some(key) = openssh(&line) {
             return Some(key);
         }
+        // After the type comes a space. Data that was cut continues without one.
         let separator = match line.split_whitespace().count() {
             1 => " ",
             2 if line.len() < SSH_PUBLIC_KEY_BYTES_MAX => "",
@@ -94,6 +97,7 @@ fn openssh(line: &str) -> Option<PublicKey> {
     Some(with_comment(key, comment))
 }
 
+/// Decodes a key from SSH's wire format in base64.
 fn from_wire(base64: &str) -> Option<KeyData> {
     let key = PublicKey::from_bytes(&BASE64.decode(base64).ok()?).ok()?;
     // The library keeps the bytes of an unknown algorithm without parsing them.
@@ -110,6 +114,7 @@ fn block<'a>(kind: &str, mut lines: impl Iterator<Item = &'a str>) -> Option<Pub
             continue;
         };
         let mut value = value.to_owned();
+        // A backslash continues a header on the next line.
         while value.ends_with('\\') {
             value.pop();
             value.push_str(lines.next()?);
@@ -127,6 +132,7 @@ fn block<'a>(kind: &str, mut lines: impl Iterator<Item = &'a str>) -> Option<Pub
     Some(with_comment(key, comment.trim().trim_matches('"')))
 }
 
+/// Decodes an RSA public key in the PKCS #1 format.
 fn pkcs1(der: &[u8]) -> Option<KeyData> {
     let (_, key) = RSAPublicKey::from_der(der).ok()?;
     // A private key under a public label starts with its version, 0, and then the modulus.
@@ -136,6 +142,7 @@ fn pkcs1(der: &[u8]) -> Option<KeyData> {
     }))
 }
 
+/// Decodes an X.509 `SubjectPublicKeyInfo` that holds an RSA, Ed25519 or NIST curve key.
 fn spki(der: &[u8]) -> Option<KeyData> {
     let (_, info) = SubjectPublicKeyInfo::from_der(der).ok()?;
     let algorithm = &info.algorithm.algorithm;

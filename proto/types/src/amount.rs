@@ -24,7 +24,7 @@ impl Mib {
         let split = text.find(|letter: char| letter.is_alphabetic());
         let (number, suffix) = text.split_at(split.unwrap_or(text.len()));
         let rule = || format!("a size such as 512M, 2G or 1.5T; a bare number counts in {unit}");
-        let kib: u128 = match suffix {
+        let kib_per_unit: u128 = match suffix {
             "" => u128::from(unit.0) << 10,
             "k" | "kb" | "ki" | "kib" => 1,
             "m" | "mb" | "mi" | "mib" => 1 << 10,
@@ -33,14 +33,16 @@ impl Mib {
             _ => return Err(rule()),
         };
         let number = number.trim_end();
+        // The digits are read without the point, so `1.5` is 15, which is divided by 10 below.
         let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
         let digits = format!("{whole}{decimals}")
             .parse::<u64>()
             .map_err(|_| rule())?;
-        let scale = u32::try_from(decimals.len()).ok().filter(|len| *len <= 9);
-        let scale = 10_u128.pow(scale.ok_or_else(rule)?) << 10;
+        let decimal_count = u32::try_from(decimals.len()).ok().filter(|len| *len <= 9);
+        // The divisor also turns KiB into MiB. The result is rounded up.
+        let scale = 10_u128.pow(decimal_count.ok_or_else(rule)?) << 10;
         let mib = u128::from(digits)
-            .checked_mul(kib)
+            .checked_mul(kib_per_unit)
             .map(|kib| kib.div_ceil(scale));
         mib.and_then(|mib| mib.try_into().ok())
             .map(Self)
@@ -90,6 +92,8 @@ impl Nanos {
         if significant.is_empty() {
             return Ok(Self(0));
         }
+        // The amount is `significant` × 10^`shift` nano-units. The 9 converts units to nano-units.
+        // A negative shift would need fractions of a nano-unit.
         let shift = 9 + i64::from(exponent) + whole.len() as i64 - significant.len() as i64;
         let shift = u32::try_from(shift).map_err(|_| "at most nine decimals".to_owned())?;
         let nanos = significant.parse::<i64>().ok();
@@ -100,6 +104,7 @@ impl Nanos {
     /// With at least `decimals_min` decimals, and with more only if they are not zero.
     pub fn text(self, decimals_min: usize) -> String {
         let mut text = self.to_string();
+        // `Display` prints nine decimals.
         let shortest = text.len() - 9 + decimals_min.min(9);
         text.truncate(text.trim_end_matches('0').len().max(shortest));
         text

@@ -1,7 +1,7 @@
 //! Parses SHA-256 digests as users paste them.
 
-/// Takes either case, the prefix `sha256:`, and a line of `sha256sum`. Returns 64 lower-case
-/// hexadecimal digits, or the rule.
+/// Parses a digest in either case, with an optional prefix `sha256:`, or a line of `sha256sum`.
+/// Returns 64 lower-case hexadecimal digits, or the rule that the text breaks.
 pub fn parse(text: &str) -> Result<String, String> {
     let text = text.trim().to_ascii_lowercase();
     let rest = text.strip_prefix("sha256:").unwrap_or(&text);

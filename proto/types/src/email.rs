@@ -23,6 +23,7 @@ pub fn parse(text: &str) -> Result<String, String> {
         .map_or(trimmed, |(_, address)| address)
         .to_ascii_lowercase();
     let address = address.strip_prefix("mailto:").unwrap_or(&address);
+    // Checks for non-empty parts between dots, made of letters, digits and `others`.
     let is_dotted = |text: &str, others: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || others.contains(c);
         text.split('.')

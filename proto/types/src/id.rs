@@ -125,6 +125,7 @@ pub struct ParseIdError {
     pub prefix: &'static str,
 }
 
+/// Parses a prefix followed by exactly 16 lower-case hexadecimal digits.
 fn parse_prefixed(text: &str, prefix: &'static str) -> Result<u64, ParseIdError> {
     let refuse = || ParseIdError {
         value: text.chars().take(40).collect(),

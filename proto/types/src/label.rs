@@ -15,6 +15,7 @@ pub const AWS_PREFIX: &str = "aws:";
 
 /// Checks the labels of a project's resource. The error names the label and the rule.
 pub fn check(labels: &Labels) -> Result<(), String> {
+    // Up to `AWS_LABELS_MAX` reserved labels do not count towards the limit.
     let reserved = labels.keys().filter(|key| key.starts_with(AWS_PREFIX));
     let count = labels.len() - reserved.take(AWS_LABELS_MAX).count();
     if count > LABELS_MAX {
@@ -98,10 +99,12 @@ pub fn parse(text: &str) -> Result<Labels, String> {
             .split_once('=')
             .map(|(key, value)| (key.trim(), value));
         match (pairs.last_mut(), pair) {
+            // The comma before this piece was escaped.
             (Some((_, value)), _) if value.ends_with('\\') => {
                 value.pop();
                 value.extend([",", piece]);
             }
+            // This piece starts no new label, so it continues the last value.
             (Some((_, value)), _) if !pair.is_some_and(|(key, _)| is_key(key)) => {
                 value.extend([",", piece]);
             }

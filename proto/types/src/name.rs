@@ -32,6 +32,7 @@ impl Name {
         Self::checked(text, valid, rule)
     }
 
+    /// A general name, which may also have capitals, dots and underscores, and start with a digit.
     pub fn general(text: &str) -> Result<Self, InvalidName> {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
         let valid = text.bytes().all(allowed)

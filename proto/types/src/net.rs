@@ -42,6 +42,7 @@ pub enum InvalidPrefix {
     },
 }
 
+/// Returns the start of a refused text, escaped for an error message.
 fn shown(text: &str) -> String {
     text.chars()
         .take(60)
@@ -305,6 +306,7 @@ impl PublicPrefix {
         Self((address.to_bits() >> 64) as u64)
     }
 
+    /// Returns the public IPv6 address of the guest with this IPv4 address in a network.
     pub fn address(self, network_number: u32, address: Ipv4Addr) -> Ipv6Addr {
         let network = u128::from(0x4c << 24 | network_number);
         Ipv6Addr::from_bits(
@@ -312,6 +314,7 @@ impl PublicPrefix {
         )
     }
 
+    /// Returns the operator's whole /64.
     pub fn whole(self) -> IpPrefix {
         IpPrefix::around(self.guests().address(), 64)
     }
@@ -321,10 +324,12 @@ impl PublicPrefix {
         IpPrefix::around(self.network(0).address(), 72)
     }
 
+    /// Returns the /96 of a network.
     pub fn network(self, number: u32) -> IpPrefix {
         self.subnet(number, Ipv4Prefix::fixed([0; 4], 0))
     }
 
+    /// Returns the range that corresponds to a subnet's IPv4 range, which fills the last 32 bits.
     pub fn subnet(self, network_number: u32, range: Ipv4Prefix) -> IpPrefix {
         IpPrefix::around(
             self.address(network_number, range.address()),
@@ -359,10 +364,12 @@ pub fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let [first, second, ..] = address.octets();
-            let is_of_a_carrier = first == 100 && (64..128).contains(&second);
-            !(first == 0
-                || first >= 240
-                || is_of_a_carrier
+            let is_this_network = first == 0;
+            let is_reserved = first >= 240;
+            let is_carrier_nat = first == 100 && (64..128).contains(&second);
+            !(is_this_network
+                || is_reserved
+                || is_carrier_nat
                 || address.is_private()
                 || address.is_loopback()
                 || address.is_link_local()
@@ -382,7 +389,8 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// What limits per address count: an IPv6 client has at least a /64.
+/// Returns the address under which limits count a client: an IPv4 address, or the /64 of an IPv6
+/// address, because one client has at least that.
 pub fn subscriber(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

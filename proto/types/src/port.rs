@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-/// Each becomes a request.
+/// The number of ranges is limited, because each becomes a request.
 const RANGES_MAX: usize = 64;
 
 pub fn parse(text: &str) -> Result<u16, String> {

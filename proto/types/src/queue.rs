@@ -138,6 +138,7 @@ impl<K: Ord + Clone> State<K> {
         (taken_slots < usable_slots).then(|| (caller.clone(), ticket))
     }
 
+    /// Gives free slots to waiting tickets, and wakes their tasks.
     fn grant(&mut self) {
         while let Some((caller, ticket)) = self.next() {
             let waker = self.leave(&caller, ticket);

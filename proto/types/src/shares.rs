@@ -40,11 +40,12 @@ impl<K: Ord + Clone> Shares<K> {
         let state = Arc::clone(&self.0);
         let mut held = state.held.lock().unwrap_or_else(PoisonError::into_inner);
         let free = state.places.saturating_sub(held.values().sum());
-        let own = held.get(&holder).copied().unwrap_or_default();
-        if free == 0 || own >= state.each_max || (own > 0 && own >= free / 8) {
+        let holder_slots = held.get(&holder).copied().unwrap_or_default();
+        let has_fair_share = holder_slots > 0 && holder_slots >= free / 8;
+        if free == 0 || holder_slots >= state.each_max || has_fair_share {
             return None;
         }
-        held.insert(holder.clone(), own + 1);
+        held.insert(holder.clone(), holder_slots + 1);
         drop(held);
         Some(Share { state, holder })
     }
@@ -62,9 +63,9 @@ impl<K: Ord> Drop for Share<K> {
     fn drop(&mut self) {
         let held = self.state.held.lock();
         let mut held = held.unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = held.get_mut(&self.holder) {
-            *own -= 1;
-            if *own == 0 {
+        if let Some(holder_slots) = held.get_mut(&self.holder) {
+            *holder_slots -= 1;
+            if *holder_slots == 0 {
                 held.remove(&self.holder);
             }
         }

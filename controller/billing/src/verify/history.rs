@@ -38,26 +38,32 @@ pub(super) fn runs(
     findings: &mut Vec<Finding>,
 ) -> Vec<ProvenRun> {
     let mut runs: Vec<ProvenRun> = Vec::new();
+    // This maps a subject to the position of its open run in `runs`.
     let mut open: BTreeMap<Subject, usize> = BTreeMap::new();
     let mut ordinals: BTreeMap<Subject, u32> = BTreeMap::new();
-    let mut last = (0, TimestampMs(0));
+    let mut previous_index = 0;
+    let mut previous_time = TimestampMs(0);
+    // This holds the seconds that each sleeping subject has been awake since its start.
     let mut asleep: BTreeMap<Subject, u64> = BTreeMap::new();
     for transition in transitions {
-        if transition.index < last.0 || transition.at < last.1 {
+        if transition.index < previous_index || transition.at < previous_time {
             findings.push(Finding::HistoryOutOfOrder {
                 index: transition.index,
             });
         }
-        last = (transition.index, transition.at);
+        previous_index = transition.index;
+        previous_time = transition.at;
         let started = transition.kind == TransitionKind::Started;
         // Repeated reports of the same fact change nothing.
         if started && open.contains_key(&transition.subject) {
             continue;
         }
+        // Every other transition ends the subject's open run.
         if let Some(position) = open.remove(&transition.subject) {
             let run = &mut runs[position];
             let end = end_of(transition, run.start);
-            (run.end, run.end_index) = (Some(end), Some(transition.index));
+            run.end = Some(end);
+            run.end_index = Some(transition.index);
             run.has_slept = matches!(transition.kind, TransitionKind::Slept(_));
             if run.has_slept {
                 asleep.insert(
@@ -73,11 +79,13 @@ pub(super) fn runs(
             let earlier = asleep.remove(&transition.subject).unwrap_or(0);
             match transition.kind {
                 TransitionKind::StartedAt(start) => {
-                    (run.start, run.earlier_seconds) = (start.min(transition.at), earlier)
+                    run.start = start.min(transition.at);
+                    run.earlier_seconds = earlier;
                 }
                 TransitionKind::EndedAsleep => {
-                    (run.end, run.end_index, run.earlier_seconds) =
-                        (Some(transition.at), Some(transition.index), earlier)
+                    run.end = Some(transition.at);
+                    run.end_index = Some(transition.index);
+                    run.earlier_seconds = earlier;
                 }
                 _ => {}
             }
@@ -87,6 +95,7 @@ pub(super) fn runs(
             runs.push(run);
         }
     }
+    // Cut the runs off at `as_of`, and round their ends down to whole seconds.
     runs.retain(|run| run.start <= as_of);
     for run in &mut runs {
         run.from = run.start.0 / 1000;
@@ -114,7 +123,8 @@ fn begin(transition: &Transition, run: u32) -> ProvenRun {
     }
 }
 
-/// On a lost host a run ends at the last heartbeat, not when the loss was detected.
+/// Returns when a transition ends a run: at the earlier time that it names, such as a lost host's
+/// last heartbeat, or else at its own time, but never before `start`.
 fn end_of(transition: &Transition, start: TimestampMs) -> TimestampMs {
     let end = match transition.kind {
         TransitionKind::HostLost { last_proven: end }

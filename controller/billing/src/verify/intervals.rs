@@ -17,10 +17,10 @@ pub(super) fn compare(
     as_of: TimestampMs,
     findings: &mut Vec<Finding>,
 ) {
-    let single = without_doubles(ledger, findings);
-    findings.extend(single.iter().filter_map(|interval| malformed(interval)));
-    overlaps(&single, as_of, findings);
-    let mut by_start: BTreeMap<(Subject, u64), &UsageInterval> = single
+    let unique = without_doubles(ledger, findings);
+    findings.extend(unique.iter().filter_map(|interval| malformed(interval)));
+    overlaps(&unique, as_of, findings);
+    let mut by_start: BTreeMap<(Subject, u64), &UsageInterval> = unique
         .iter()
         .map(|interval| ((interval.subject, interval.start_index), *interval))
         .collect();
@@ -42,13 +42,14 @@ pub(super) fn compare(
     }));
 }
 
+/// Returns the intervals that repeat neither a run nor a start index, and reports the others.
 fn without_doubles<'a>(
     ledger: &[&'a UsageInterval],
     findings: &mut Vec<Finding>,
 ) -> Vec<&'a UsageInterval> {
     let mut seen_runs = BTreeSet::new();
     let mut seen_starts = BTreeSet::new();
-    let mut single = Vec::new();
+    let mut unique = Vec::new();
     for interval in ledger {
         let subject = interval.subject;
         let run = interval.run;
@@ -56,7 +57,7 @@ fn without_doubles<'a>(
         let new_run = seen_runs.insert((subject, run));
         let new_start = seen_starts.insert((subject, start_index));
         if new_run && new_start {
-            single.push(*interval);
+            unique.push(*interval);
         } else {
             findings.push(Finding::Double {
                 subject,
@@ -65,28 +66,31 @@ fn without_doubles<'a>(
             });
         }
     }
-    single
+    unique
 }
 
 fn malformed(interval: &UsageInterval) -> Option<Finding> {
-    let set = [
+    let end_fields_set = [
         interval.end.is_some(),
         interval.end_index.is_some(),
         interval.end_reason.is_some(),
     ];
-    let together = set.iter().all(|value| *value == set[0]);
-    let half_open = interval.end.is_none_or(|end| end >= interval.start);
-    let later = interval
+    let is_consistent = end_fields_set
+        .iter()
+        .all(|value| *value == end_fields_set[0]);
+    let ends_after_start = interval.end.is_none_or(|end| end >= interval.start);
+    let closed_after_opened = interval
         .end_index
         .is_none_or(|index| index >= interval.start_index);
-    (!together || !half_open || !later).then_some(Finding::Malformed {
+    (!is_consistent || !ends_after_start || !closed_after_opened).then_some(Finding::Malformed {
         subject: interval.subject,
         run: interval.run,
     })
 }
 
-fn overlaps(single: &[&UsageInterval], as_of: TimestampMs, findings: &mut Vec<Finding>) {
-    let mut sorted = single.to_vec();
+/// Reports each interval that starts before an earlier one of the same subject has ended.
+fn overlaps(unique: &[&UsageInterval], as_of: TimestampMs, findings: &mut Vec<Finding>) {
+    let mut sorted = unique.to_vec();
     sorted.sort_by_key(|interval| (interval.subject, interval.start, interval.start_index));
     let mut longest: Option<&UsageInterval> = None;
     for interval in sorted {
@@ -112,6 +116,7 @@ fn overlaps(single: &[&UsageInterval], as_of: TimestampMs, findings: &mut Vec<Fi
     }
 }
 
+/// Compares an interval with its proven run: first the seconds at both ends, then each field.
 fn compare_one(
     run: &ProvenRun,
     interval: &UsageInterval,
@@ -122,7 +127,7 @@ fn compare_one(
     let ordinal = interval.run;
     let from = interval.start_second();
     let to = interval.end_second(as_of);
-    let mut edges = |billed_from: u64, proven_from: u64, billed_to: u64, proven_to: u64| {
+    let mut compare_ends = |billed_from: u64, proven_from: u64, billed_to: u64, proven_to: u64| {
         if billed_from > proven_from {
             findings.push(Finding::Gap {
                 subject,
@@ -160,7 +165,8 @@ fn compare_one(
             });
         }
     };
-    edges(from, run.from, to, run.to);
+    compare_ends(from, run.from, to, run.to);
+    // A start or end in another second was reported above, so it passes here.
     let checks = [
         (Field::Project, interval.project == run.project),
         (Field::Resource, interval.resource == run.resource),

@@ -16,6 +16,17 @@ use crate::round::Unit;
 /// The sums of every line, by the project that pays.
 pub(super) type LineSums = BTreeMap<(ProjectId, LineId), LineSum>;
 
+/// The arithmetic here is independent of `day`, so it has a constant of its own.
+const DAY_SECONDS: u64 = 86_400;
+
+/// What is known about a line before its amount is computed.
+#[derive(Default)]
+struct Tally {
+    sum: LineSum,
+    quantity: u64,
+    price: u64,
+}
+
 /// The seconds in which one price version holds; `to` is excluded.
 struct Window {
     version: u32,
@@ -27,16 +38,17 @@ struct Window {
 
 /// Sums the runs to lines. Lines without any seconds are left out.
 pub(super) fn line_sums(runs: &[ProvenRun], book: &PriceBook) -> LineSums {
-    let mut sums: BTreeMap<_, (LineSum, u64, u64)> = BTreeMap::new();
+    let mut tallies: BTreeMap<_, Tally> = BTreeMap::new();
     for run in runs {
         let windows = windows(book, &run.resource);
         for window in &windows {
-            for day in run.from / 86_400..=run.to / 86_400 {
-                let from = run.from.max(window.from).max(day * 86_400);
-                let to = run.to.min(window.to).min((day + 1) * 86_400);
+            let first_day = run.from / DAY_SECONDS;
+            for day in first_day..=run.to / DAY_SECONDS {
+                let from = run.from.max(window.from).max(day * DAY_SECONDS);
+                let to = run.to.min(window.to).min((day + 1) * DAY_SECONDS);
                 let seconds = to.saturating_sub(from);
                 let starts_here =
-                    window.from <= run.from && run.from < window.to && day == run.from / 86_400;
+                    window.from <= run.from && run.from < window.to && day == first_day;
                 let lacking = window
                     .minimum_seconds
                     .saturating_sub(run.earlier_seconds + run.to - run.from);
@@ -51,18 +63,24 @@ pub(super) fn line_sums(runs: &[ProvenRun], book: &PriceBook) -> LineSums {
                     resource: run.resource.clone(),
                     price_version: window.version,
                 };
-                let (sum, quantity, price) = sums.entry((run.project, line)).or_default();
-                sum.seconds += seconds;
-                sum.minimum_seconds_added += minimum;
-                let held = (seconds + minimum).saturating_mul(run.size);
-                *quantity = quantity.saturating_add(held);
-                *price = window.nanos_per_hour;
+                let tally = tallies.entry((run.project, line)).or_default();
+                tally.sum.seconds += seconds;
+                tally.sum.minimum_seconds_added += minimum;
+                let quantity = (seconds + minimum).saturating_mul(run.size);
+                tally.quantity = tally.quantity.saturating_add(quantity);
+                tally.price = window.nanos_per_hour;
             }
         }
     }
-    let priced = sums.into_iter().map(|(key, (mut sum, quantity, price))| {
-        sum.amount = amount_again(quantity, price, key.1.subject.unit());
-        (key, sum)
+    let priced = tallies.into_iter().map(|((project, line), tally)| {
+        let amount = amount_again(tally.quantity, tally.price, line.subject.unit());
+        (
+            (project, line),
+            LineSum {
+                amount,
+                ..tally.sum
+            },
+        )
     });
     priced.collect()
 }

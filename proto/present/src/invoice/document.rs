@@ -50,7 +50,8 @@ impl Document {
         }
         let draft = (invoice.kind() == InvoiceKind::Draft)
             .then_some("This is a draft, not a request for payment. The amounts may change.");
-        let ([_, iban, terms], national) = (payment(invoice), national_vat(invoice));
+        let [_, iban, terms] = payment(invoice);
+        let national = national_vat(invoice);
         let notes = [
             ("", draft.unwrap_or_default()),
             ("Reason: ", invoice.reason.as_str()),
@@ -85,15 +86,16 @@ impl Document {
     }
 }
 
+/// Returns the note with the VAT in the seller's national currency; empty if there is none.
 fn national_vat(invoice: &Invoice) -> String {
-    let own = &invoice.currency;
+    let currency = &invoice.currency;
     let national = &invoice.tax_currency;
     if national.is_empty() {
         return String::new();
     }
     let vat = money(invoice.national_vat_nanos, 2);
     let rate = money(invoice.exchange_rate_nanos, 2);
-    format!("VAT in {national}: {vat}, at 1 {own} = {rate} {national}.")
+    format!("VAT in {national}: {vat}, at 1 {currency} = {rate} {national}.")
 }
 
 /// Why no VAT is charged; empty if it is.
@@ -117,6 +119,7 @@ fn labeled(values: &[(&str, &str)]) -> Vec<String> {
         .collect()
 }
 
+/// Returns the lines of a party's address. From wording 1 on, the country has its name.
 fn address(party: &Party, wording: u32) -> Vec<String> {
     let city = format!("{} {}", party.postal_code, party.city);
     labeled(&[
@@ -144,10 +147,11 @@ fn facts(invoice: &Invoice) -> Vec<(&'static str, String)> {
         _ => "Replaces invoice",
     };
     let period = format!("{} to {}", invoice.first_day, invoice.last_day);
+    let [due_day, ..] = payment(invoice);
     let project = format!("{} ({})", invoice.project_name, invoice.project_id);
     [
         ("Date of issue", invoice.issue_day.as_str()),
-        ("Due date", payment(invoice)[0]),
+        ("Due date", due_day),
         ("Service period", &period),
         ("Project", &project),
         (corrects, &invoice.corrects),
@@ -161,15 +165,22 @@ fn facts(invoice: &Invoice) -> Vec<(&'static str, String)> {
 fn rows(invoice: &Invoice) -> Vec<Row> {
     // All prices get the decimals of the most precise one, so that their points align.
     let prices = invoice.lines.iter().map(|line| money(line.price_nanos, 0));
-    let needed = prices.filter_map(|price| Some(price.split_once('.')?.1.len() as u32));
+    let needed = prices.filter_map(|price| {
+        let (_, fraction) = price.split_once('.')?;
+        Some(fraction.len() as u32)
+    });
     let decimals = needed.fold(invoice.decimals.min(9), u32::max);
-    // Three decimals read as thousands where a point separates those.
-    let three = if invoice.wording > 0 { 4 } else { 3 };
-    let decimals = if decimals == 3 { three } else { decimals };
+    // From wording 1 on, three decimals become four, because they could be read as thousands.
+    let instead_of_three = if invoice.wording > 0 { 4 } else { 3 };
+    let decimals = if decimals == 3 {
+        instead_of_three
+    } else {
+        decimals
+    };
     let rows = invoice.lines.iter().map(|line| {
         let ((count, unit), price) = match line.kind() {
             InvoiceLineKind::Usage => (
-                quantity_with(line, three),
+                quantity_with(line, instead_of_three),
                 decimal(line.price_nanos.into(), Nanos::PER_UNIT, decimals),
             ),
             _ => ((String::new(), ""), String::new()),

@@ -16,6 +16,10 @@ const BOTTOM: f32 = 76.0;
 const GAP: f32 = 20.0;
 /// Above and below a rule.
 const PADDING: f32 = 3.0;
+/// The width of the labels of the facts, such as "Date of issue".
+const FACT_LABEL_WIDTH: f32 = 100.0;
+const TOTAL_AMOUNT_WIDTH_MIN: f32 = 60.0;
+const TOTAL_LABEL_WIDTH_MIN: f32 = 160.0;
 /// The distance between lines, as a multiple of the font size.
 const LEADING: f32 = 1.5;
 
@@ -97,6 +101,7 @@ pub(super) fn pages(document: &Document, fonts: &[Font<'_>]) -> Vec<Vec<Mark>> {
         layout.row(&[layout.block(FULL, BODY, note)]);
     }
     layout.break_page();
+    // The footers come last, because they state the number of pages.
     let mut pages = std::mem::take(&mut layout.full_pages);
     let count = pages.len();
     for (index, page) in pages.iter_mut().enumerate() {
@@ -107,6 +112,7 @@ pub(super) fn pages(document: &Document, fonts: &[Font<'_>]) -> Vec<Vec<Mark>> {
 }
 
 impl Layout<'_> {
+    /// Places the title, the parties side by side, and the facts.
     fn head(&mut self, document: &Document) {
         self.row(&[self.block(FULL, TITLE, document.title)]);
         self.row(&[self.block(FULL, NUMBER, &document.number)]);
@@ -126,7 +132,7 @@ impl Layout<'_> {
         }
         self.row(&parties);
         self.y -= GAP;
-        let edge = LEFT + 100.0;
+        let edge = LEFT + FACT_LABEL_WIDTH;
         for (label, value) in &document.facts {
             self.row(&[
                 self.block(Column::Left(LEFT, edge), LABEL, label),
@@ -136,12 +142,14 @@ impl Layout<'_> {
         self.y -= GAP;
     }
 
+    /// Places the invoice's lines, and repeats the header on each page.
     fn table(&mut self, document: &Document) {
         let width = |column: usize| {
             let rows = once(&document.header).chain(&document.rows);
             rows.map(|row| self.width(STRONG, &row[column]))
                 .fold(0.0, f32::max)
         };
+        // These are the left edges of the columns, from the right. The description gets the rest.
         let amount = RIGHT - width(4) - GAP;
         let price = amount - width(3) - GAP;
         let unit = price - width(2) - PADDING;
@@ -170,9 +178,11 @@ impl Layout<'_> {
         }
     }
 
+    /// Places the subtotals and the total, all on one page.
     fn totals(&mut self, document: &Document) {
-        let edge = RIGHT - self.width(TOTAL, &document.total.1).max(60.0) - GAP;
-        let left = MIDDLE.min(edge - 160.0);
+        let (_, total_amount) = &document.total;
+        let edge = RIGHT - self.width(TOTAL, total_amount).max(TOTAL_AMOUNT_WIDTH_MIN) - GAP;
+        let left = MIDDLE.min(edge - TOTAL_LABEL_WIDTH_MIN);
         let sum = |style: Style, (label, amount): &(String, String)| {
             [
                 self.block(Column::Left(left, edge), style, label),
@@ -244,6 +254,7 @@ impl Layout<'_> {
         }
     }
 
+    /// Places one line of text at the current height, without moving down.
     fn put(&mut self, column: Column, style: Style, text: &str) {
         let x = match column {
             Column::Left(left, _) => left,
@@ -278,6 +289,7 @@ impl Layout<'_> {
     }
 }
 
+/// Returns the height of each line of blocks that stand side by side.
 fn line_heights(blocks: &[Block]) -> impl Iterator<Item = f32> {
     (0_usize..).map_while(move |index| {
         let lines = blocks.iter().filter_map(|block| block.lines.get(index));

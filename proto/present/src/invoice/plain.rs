@@ -43,20 +43,21 @@ fn field(label: &str, values: &[String]) -> Vec<String> {
 
 fn table(document: &Document) -> Vec<String> {
     let rows = || once(&document.header).chain(&document.rows);
-    let [w1, w2, w3, w4] = [1_usize, 2, 3, 4].map(|column| {
+    let [count_width, unit_width, price_width, amount_width] = [1_usize, 2, 3, 4].map(|column| {
         let widths = rows().map(|row| row[column].chars().count());
         widths.fold(0, usize::max).min(WIDTH)
     });
     // 7 is the sum of the gaps between the columns.
-    let numbers = w1 + w2 + w3 + w4 + 7;
-    let w0 = WIDTH.saturating_sub(numbers).max(DESCRIPTION_WIDTH_MIN);
-    let rule = "-".repeat(w0 + numbers);
+    let numbers = count_width + unit_width + price_width + amount_width + 7;
+    let text_width = WIDTH.saturating_sub(numbers).max(DESCRIPTION_WIDTH_MIN);
+    let rule = "-".repeat(text_width + numbers);
     let mut lines = Vec::new();
     for (index, [description, count, unit, price, amount]) in rows().enumerate() {
-        let mut parts = wrap(description, |line| line.chars().count() <= w0).into_iter();
+        let mut parts = wrap(description, |line| line.chars().count() <= text_width).into_iter();
         let first = parts.next().unwrap_or_default();
         lines.push(format!(
-            "{first:w0$}  {count:>w1$} {unit:w2$}  {price:>w3$}  {amount:>w4$}"
+            "{first:text_width$}  {count:>count_width$} {unit:unit_width$}  \
+             {price:>price_width$}  {amount:>amount_width$}"
         ));
         lines.extend(parts);
         if index == 0 {
@@ -64,9 +65,10 @@ fn table(document: &Document) -> Vec<String> {
         }
     }
     lines.push(rule);
-    let label_width = w0 + numbers - w4 - 2;
+    // A total's label ends two spaces before the column of amounts.
+    let label_width = text_width + numbers - amount_width - 2;
     for (label, amount) in document.subtotals.iter().chain([&document.total]) {
-        lines.push(format!("{label:>label_width$}  {amount:>w4$}"));
+        lines.push(format!("{label:>label_width$}  {amount:>amount_width$}"));
     }
     lines
 }

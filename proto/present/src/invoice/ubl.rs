@@ -79,6 +79,7 @@ pub fn ubl(invoice: &Invoice) -> Result<String, String> {
     ))
 }
 
+/// Returns the elements for the service period and for the invoice that this one corrects.
 fn references(invoice: &Invoice) -> String {
     let days = [
         leaf("StartDate", &invoice.first_day),
@@ -88,6 +89,7 @@ fn references(invoice: &Invoice) -> String {
     group("InvoicePeriod", &days) + &group("BillingReference", &[corrected])
 }
 
+/// Returns the element that states how to pay. Its code is from UNTDID 4461.
 fn payment_means(invoice: &Invoice, seller: &Party, iban: &str) -> String {
     let code = match (iban, seller.country.as_str()) {
         // DE-R-001 requires the element; 1 leaves the means open.
@@ -95,6 +97,7 @@ fn payment_means(invoice: &Invoice, seller: &Party, iban: &str) -> String {
         ("", _) => return String::new(),
         // A SEPA transfer. DK-R-005 allows no other with an IBAN alone.
         (_, country) if invoice.currency == "EUR" || country == "DK" => "58",
+        // This is a general credit transfer.
         _ => "30",
     };
     let parts = [
@@ -108,7 +111,7 @@ fn payment_means(invoice: &Invoice, seller: &Party, iban: &str) -> String {
     group("PaymentMeans", &parts)
 }
 
-/// BT-111.
+/// Returns the VAT total in the seller's national currency (BT-111), if there is one.
 fn national_tax(invoice: &Invoice) -> String {
     if invoice.tax_currency.is_empty() {
         return String::new();
@@ -118,7 +121,7 @@ fn national_tax(invoice: &Invoice) -> String {
     group("TaxTotal", &[amount])
 }
 
-/// DK-R-014 and NL-R-003 require the trade register's scheme.
+/// Returns the party's company ID. DK-R-014 and NL-R-003 require the trade register's scheme.
 fn registration(party: &Party) -> String {
     let scheme = match party.country.as_str() {
         _ if party.endpoint.is_empty() || party.registration.is_empty() => None,
@@ -132,6 +135,7 @@ fn registration(party: &Party) -> String {
     }
 }
 
+/// Returns the error for an invoice that lacks its seller or buyer.
 fn missing_party(invoice: &Invoice) -> String {
     let number = match invoice.kind() {
         InvoiceKind::CreditNote => "NUMBER".to_owned(),
@@ -187,6 +191,7 @@ fn party(invoice: &Invoice, party: &Party, is_seller: bool) -> String {
     group("Party", &parts)
 }
 
+/// Returns the element for a line with a negative amount, which UBL calls an allowance.
 fn allowance(invoice: &Invoice, line: &InvoiceLine) -> String {
     let parts = [
         leaf("ChargeIndicator", "false"),
