@@ -71,7 +71,7 @@ impl Networks {
         let turn = self.turn().await;
         let namespace = self.namespace(number);
         let uplink = self.uplink(number).await?;
-        let (true, Some(uplink)) = (namespace.exists(), uplink) else {
+        let Some(uplink) = uplink.filter(|_| namespace.exists()) else {
             return Ok((Changes::new(), None));
         };
         // Rules may name devices that do not exist yet, so they are ready when a container starts.
@@ -79,6 +79,7 @@ impl Networks {
         let present: BTreeSet<InstanceId> = guests.keys().copied().collect();
         let guests = plugged_guests(&namespace, guests).await?;
         let plan = plan(spec, overlay, &guests, uplink);
+        // Choose the tables and the device. Without a spec there are only the closed rules.
         let mut tables = vec![rules::closed()];
         let mut device = None;
         let mut installed = None;
@@ -92,9 +93,9 @@ impl Networks {
                 overlay,
                 guests: &present,
             };
-            let (new, rules, sources) = Installed::new(&policy, uplink);
-            installed = Some(new);
-            tables = vec![guard_rules(closed, &ways), rules];
+            let (record, policy_table, sources) = Installed::new(&policy, uplink);
+            installed = Some(record);
+            tables = vec![guard_rules(closed, &ways), policy_table];
             limits = Some(Limits::for_network(&policy));
             device = sources.zip(overlay).map(|(table, own)| Overlay {
                 number,
@@ -103,7 +104,8 @@ impl Networks {
                 table,
             });
         }
-        // The error is returned later: a revoked rule must go even if a device or route fails.
+        // Set up the device and the routes. An error is returned later, because a revoked rule must
+        // go even if a device or route fails.
         let configured = async {
             let mut changes = Changes::new();
             if let Some(device) = device {
@@ -137,32 +139,34 @@ impl Networks {
         Ok((changes, installed))
     }
 
+    /// Creates the network's VXLAN device unless a matching one exists, and brings it up.
     async fn ensure_overlay(&self, device: Overlay) -> io::Result<Changes> {
         let number = device.number;
         let own = device.own;
         let namespace = self.namespace(number);
-        let is_there = self.has_overlay(number, own).await?;
-        if !is_there {
+        let existed = self.has_overlay(number, own).await?;
+        if !existed {
             let inside = namespace.open()?;
             let outside = self.wireguard().namespace();
             outside.create()?;
-            let create = move || async move { make(number, own, inside.as_fd()).await };
+            let create = move || async move { create_vxlan(number, own, inside.as_fd()).await };
             outside.run_async(create).await?;
         }
         namespace.run_async(move || device.switch_on()).await?;
-        Ok(counted("device", u64::from(!is_there)))
+        Ok(counted("device", u64::from(!existed)))
     }
 
+    /// Returns whether the VXLAN device has this VNI and local address. Deletes one that differs.
     async fn has_overlay(&self, number: u32, own: Ipv4Addr) -> io::Result<bool> {
         let inside = self.namespace(number);
         inside
             .run_async(move || async move {
                 let links = Links::open()?;
-                let is = found(&links).await? == Some((number, own));
-                if !is {
+                let is_matching = read_vxlan(&links).await? == Some((number, own));
+                if !is_matching {
                     links.delete(OVERLAY).await?;
                 }
-                Ok(is)
+                Ok(is_matching)
             })
             .await
     }
@@ -188,6 +192,7 @@ impl Networks {
     }
 }
 
+/// Returns this number of changes of one kind, without an entry for zero.
 pub(super) fn counted(kind: &'static str, changes: u64) -> Changes {
     match changes {
         0 => Changes::new(),
@@ -218,22 +223,23 @@ impl Overlay {
     }
 }
 
+/// Whether the device is up, with this host's transit MAC and this MTU.
 async fn is_on(links: &Links, index: u32, own: Ipv4Addr, mtu: u16) -> io::Result<bool> {
     let get = links.handle().link().get().match_index(index).execute();
     let messages: Vec<_> = get.try_collect().await.map_err(fault)?;
     Ok(messages.iter().any(|link| {
         let attributes = &link.attributes;
         let mac = LinkAttribute::Address(transit_mac(own).to_vec());
-        let up = link
+        let is_up = link
             .header
             .flags
             .contains(rtnetlink::packet_route::link::LinkFlags::Up);
-        up && attributes.contains(&mac) && attributes.contains(&LinkAttribute::Mtu(mtu.into()))
+        is_up && attributes.contains(&mac) && attributes.contains(&LinkAttribute::Mtu(mtu.into()))
     }))
 }
 
 /// VNI and local address of the existing device.
-async fn found(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
+async fn read_vxlan(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
     let Some(index) = links.index(OVERLAY).await? else {
         return Ok(None);
     };
@@ -262,7 +268,7 @@ async fn found(links: &Links) -> io::Result<Option<(u32, Ipv4Addr)>> {
 
 /// Runs in the WireGuard namespace, where the device's socket stays. The device itself is created
 /// in the network's namespace.
-async fn make(vni: u32, own: Ipv4Addr, inside: BorrowedFd<'_>) -> io::Result<()> {
+async fn create_vxlan(vni: u32, own: Ipv4Addr, inside: BorrowedFd<'_>) -> io::Result<()> {
     let device = LinkVxlan::new(OVERLAY, vni)
         .local(own)
         .port(OVERLAY_PORT)

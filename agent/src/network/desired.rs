@@ -98,7 +98,7 @@ impl Desired {
         }
     }
 
-    /// Returns whether a host has come or gone.
+    /// Counts a record's hosts as added or removed. Returns whether a host has come or gone.
     fn count_hosts(&mut self, part: &[u8], is_added: bool) -> bool {
         let mut has_changed = false;
         // `check` reports a part that cannot be decoded.
@@ -107,7 +107,7 @@ impl Desired {
             let before = self.hosts.remove(&key).unwrap_or_default();
             let after = before.saturating_add_signed(if is_added { 1 } else { -1 });
             self.hosts.extend((after > 0).then_some((key, after)));
-            has_changed |= before.min(after) == 0;
+            has_changed |= before == 0 || after == 0;
         }
         has_changed
     }
@@ -118,6 +118,7 @@ impl Desired {
             return Ok(());
         };
         let checked = self.checked.get_mut(&change.network);
+        // Taking the addresses out marks the network as invalid until this validation succeeds.
         let (number, taken) = checked
             .map(|checked| (checked.number, checked.taken.take()))
             .unzip();
@@ -127,6 +128,7 @@ impl Desired {
             .zip(taken.flatten())
             .filter(|_| !change.replaces)
             .unzip();
+        // An incremental validation needs only the changed records and the settings.
         let ids: BTreeSet<u64> = match base {
             Some(_) => change
                 .records
@@ -159,6 +161,7 @@ impl Desired {
         )?;
         let number = spec.number;
         let taken = Some(taken);
+        // The network's number may have changed.
         if let Some(before) = self
             .checked
             .insert(change.network, Checked { number, taken })

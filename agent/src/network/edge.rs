@@ -69,10 +69,11 @@ impl Networks {
         before: Option<BTreeSet<u32>>,
         has_guests: impl Fn(u32) -> bool,
     ) -> io::Result<()> {
-        let policy = self.turn().await;
+        let host_policy = self.turn().await;
         let is_new = |number: &&u32| before.as_ref().is_none_or(|held| !held.contains(*number));
+        // Create and mark the namespaces that are newly wanted.
         for number in wanted.iter().filter(is_new) {
-            self.host_rules(policy.clone()).await?;
+            self.host_rules(host_policy.clone()).await?;
             self.ensure_network(*number, None).await?;
             let mark = || {
                 nft::replace(
@@ -82,6 +83,7 @@ impl Networks {
             };
             self.namespace(*number).run(mark).await?;
         }
+        // Release the others: one with guests only loses its mark, and an empty one is removed.
         let candidates = before.map_or_else(|| self.numbers(), Ok)?;
         for number in candidates.difference(wanted) {
             let namespace = self.namespace(*number);

@@ -37,15 +37,17 @@ struct KernelState {
 }
 
 impl Announced {
+    /// Returns the addresses that the host answers for on this device. One without a named
+    /// interface belongs on each device that has a routable address, and an address of its family.
     fn proxies_on(&self, device: &Device) -> impl Iterator<Item = IpAddr> {
-        let belongs = |(address, only): &(&IpAddr, &Option<String>)| match only {
+        let belongs = |(address, interface): &(&IpAddr, &Option<String>)| match interface {
             Some(name) => *name == device.name,
             None => {
                 device.routable().next().is_some()
                     && device
                         .addresses
                         .iter()
-                        .any(|(own, _)| own.is_ipv4() == address.is_ipv4())
+                        .any(|(device_address, _)| device_address.is_ipv4() == address.is_ipv4())
             }
         };
         self.proxies
@@ -89,18 +91,23 @@ pub async fn withdraw(wanted: &Announced) -> io::Result<u64> {
 pub async fn announce(wanted: &Announced) -> io::Result<u64> {
     let links = Links::open()?;
     let installed = KernelState::read(&links).await?;
+    // First the routes, so that no address is announced before it leads anywhere.
     let mut rerouted = BTreeSet::new();
-    for (address, (link, inside)) in &wanted.routes {
-        let Some(&Device { index, .. }) =
-            installed.uplinks.iter().find(|uplink| uplink.name == *link)
+    for (address, (uplink_name, inner_address)) in &wanted.routes {
+        let Some(&Device { index, .. }) = installed
+            .uplinks
+            .iter()
+            .find(|uplink| uplink.name == *uplink_name)
         else {
             continue;
         };
         let current = installed.routes.get(address);
-        if current.is_none_or(|(by, via, _)| (*by, *via) != (index, *inside)) {
+        if current.is_none_or(|(device_index, gateway, _)| {
+            (*device_index, *gateway) != (index, *inner_address)
+        }) {
             let route = RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(*address, 32)
-                .gateway(*inside)
+                .gateway(*inner_address)
                 .output_interface(index);
             links.route_message(route.build()).await?;
             rerouted.insert(IpAddr::from(*address));
@@ -119,6 +126,7 @@ pub async fn announce(wanted: &Announced) -> io::Result<u64> {
             set_sysctl(&format!("ipv6/neigh/{name}/proxy_delay"), "0")?;
             set_sysctl("ipv6/conf/all/proxy_ndp", "1")?;
         }
+        // Only new and rerouted addresses are added and announced.
         addresses.retain(|address| {
             rerouted.contains(address) || !installed.proxies.contains_key(&(wire.index, *address))
         });

@@ -33,6 +33,12 @@ pub const OVERLAY_PORT: u16 = 4789;
 /// The table that filters packets from other hosts.
 pub const OVERLAY_TABLE: &str = "nube_hosts";
 const MULTICAST_AND_ABOVE: Ipv4Prefix = Ipv4Prefix::fixed([224, 0, 0, 0], 3);
+/// The ICMPv6 types of neighbour discovery.
+const NEIGHBOUR_SOLICITATION: u16 = 135;
+const NEIGHBOUR_ADVERTISEMENT: u16 = 136;
+/// The ends of Linux's default range of ephemeral ports.
+const EPHEMERAL_PORT_FIRST: u16 = 32_768;
+const EPHEMERAL_PORT_LAST: u16 = 60_999;
 
 /// Inbound traffic that the host forwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,6 +56,7 @@ pub fn is_uplink(name: &str) -> bool {
     name.starts_with(UPLINK_PATTERN.trim_end_matches('*'))
 }
 
+/// Accepts TCP and UDP packets to these ranges of ports.
 fn open_ports(rules: &mut Rules, chain: &str, ranges: &BTreeSet<OpenRange>) {
     for (address, first, last) in ranges {
         rules.rule(
@@ -125,7 +132,9 @@ fn routed_addresses(rules: &mut Rules, policy: &HostPolicy) {
         let elsewhere = |link| differs(meta(link), json!(lan.interface));
         let from = || within("saddr", *range);
         let to = || within("daddr", *range);
+        // Guests of different networks in one LAN reach each other directly.
         rules.rule("forward", vec![outward(), from(), inward(), to(), accept()]);
+        // Otherwise the range's traffic enters and leaves only through the LAN's interface.
         rules.rule(
             "forward",
             vec![inward(), to(), elsewhere("iifname"), drop()],
@@ -155,7 +164,10 @@ pub fn neighbour_discovery(link: &str) -> Vec<Value> {
     vec![
         from_link(link),
         is_near,
-        matches(payload("icmpv6", "type"), between(135, 136)),
+        matches(
+            payload("icmpv6", "type"),
+            between(NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT),
+        ),
         accept(),
     ]
 }
@@ -163,7 +175,8 @@ pub fn neighbour_discovery(link: &str) -> Vec<Value> {
 /// Keeps masquerading away from the ports that can be exposed. A guest that left from such a port
 /// would get, as replies, what a client sends to it.
 fn keep_offered_ports(rules: &mut Rules, ranges: &BTreeSet<OpenRange>) {
-    let elsewhere = json!({ "masquerade": { "port": between(32_768, 60_999) } });
+    let ephemeral_ports = between(EPHEMERAL_PORT_FIRST, EPHEMERAL_PORT_LAST);
+    let elsewhere = json!({ "masquerade": { "port": ephemeral_ports } });
     for (_, first, last) in ranges {
         for protocol in ["tcp", "udp"] {
             let is_offered = matches(payload(protocol, "sport"), between(*first, *last));
@@ -214,7 +227,7 @@ pub fn host_rules(table: &str, closed: &[IpPrefix], policy: &HostPolicy) -> Tabl
         &mut rules,
         "forward",
         &[from_link(UPLINK_PATTERN)],
-        closed.chain(never()).collect(),
+        closed.chain(always_closed()).collect(),
     );
     // Only replies may enter a network. This also isolates networks from each other.
     rules.rule("forward", vec![to_link(UPLINK_PATTERN), drop()]);
@@ -257,6 +270,7 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
         "forward",
         vec![to_link(UPLINK), direction("original"), jump(chain)],
     );
+    // The first match decides, so each exception comes before the wider range that is closed.
     rules.rule(
         chain,
         vec![matches(payload("ip", "daddr"), json!("@elastic")), accept()],
@@ -273,7 +287,7 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
         &mut rules,
         chain,
         &[],
-        [closed.always.clone(), machines.collect(), never()].concat(),
+        [closed.always.clone(), machines.collect(), always_closed()].concat(),
     );
     let guests = ways.open_prefixes.iter().map(|prefix| prefix.guests());
     for range in guests.chain(ways.lan.as_ref().map(|lan| lan.whole.into())) {
@@ -286,7 +300,8 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
         &[],
         whole.chain(closed.ranges.iter().copied()).collect(),
     );
-    // Unique local addresses are the operator's, and NAT64 would lead back to closed ranges.
+    // Only global unicast addresses are open. Unique local addresses are the operator's, and NAT64
+    // would lead back to closed ranges.
     rules.rule(
         chain,
         vec![
@@ -298,7 +313,7 @@ pub fn guard_rules(closed: &Closed, ways: &Ways) -> Table {
 }
 
 /// Returns the ranges that are closed on every host.
-fn never() -> Vec<IpPrefix> {
+fn always_closed() -> Vec<IpPrefix> {
     vec![LINK_LOCAL.into(), MULTICAST_AND_ABOVE.into()]
 }
 
@@ -370,7 +385,7 @@ pub fn testbed_rules(table: &str, bridge: &str, subnet: Ipv4Prefix, gateway: Ipv
     rules.finish()
 }
 
-/// Prefixes that no other prefix of the list contains: nft refuses overlaps.
+/// Returns the prefixes that no other prefix of the list contains, because nft refuses overlaps.
 fn outermost(mut prefixes: Vec<IpPrefix>) -> Vec<IpPrefix> {
     prefixes.sort_by_key(|prefix| (prefix.address(), prefix.length()));
     prefixes.dedup_by(|next, outer| outer.contains(*next));

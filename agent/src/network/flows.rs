@@ -31,8 +31,8 @@ pub struct Translations {
     translates_sources: bool,
 }
 
-/// A draining target keeps its TCP connections. A UDP flow has no end, so it goes to another target
-/// if there is one.
+/// Returns the targets that open flows may go on reaching. A draining target keeps its TCP
+/// connections. A UDP flow has no end, so it goes to another target if there is one.
 fn targets(spec: &NetworkSpec, balancer: &LoadBalancerSpec, protocol: u8) -> Vec<Ipv4Addr> {
     let has_healthy_target = balancer.targets.values().any(|takes_new| *takes_new);
     let keeps_draining = protocol == TCP || !has_healthy_target;
@@ -82,6 +82,7 @@ impl Translations {
         {
             let protocol = if port.protocol == "udp" { UDP } else { TCP };
             let target = *port.target.ip();
+            // An exposed port leads to a balancer's targets, or else to the one guest.
             let balanced =
                 translations
                     .listeners
@@ -114,8 +115,10 @@ impl Translations {
             .await
     }
 
+    /// Whether the current rules would translate this flow differently than conntrack has.
     fn is_stale(&self, flow: &Flow) -> bool {
         let [(source, _), (destination, destination_port)] = flow.original;
+        // The reply direction has the translated addresses, in reverse.
         let [(new_destination, _), (new_source, _)] = flow.reply;
         let addresses = [source, destination, new_source, new_destination];
         // Only IPv4 is translated.
@@ -138,6 +141,7 @@ impl Translations {
         if let Some((guest, _)) = self.elastic.get(&destination) {
             return new_destination != *guest;
         }
+        // No rule translates this destination any more.
         if new_destination != destination {
             return true;
         }
@@ -145,14 +149,15 @@ impl Translations {
             && !self.may_leave_as(flow.protocol, source, new_source)
     }
 
+    /// Whether the flow goes from a guest to the internet, so that its source is translated.
     fn is_outbound(&self, source: Ipv4Addr, destination: Ipv4Addr) -> bool {
         let is_inside = |address| self.subnets.iter().any(|range| range.has(address));
-        let is_near = is_inside(destination)
+        let stays_in_network = is_inside(destination)
             || TRANSIT.has(destination)
             || destination.is_link_local()
             || destination.is_multicast()
             || destination.is_broadcast();
-        self.translates_sources && is_inside(source) && !is_near
+        self.translates_sources && is_inside(source) && !stays_in_network
     }
 
     /// Returns whether a guest's flow may keep its translated source. A masqueraded TCP connection
@@ -161,7 +166,7 @@ impl Translations {
         let is_masqueraded = UPLINK_PREFIX.has(new_source);
         if let Some(nat) = self.nats.iter().find(|nat| nat.range.has(guest)) {
             return match Some(nat.edge) == self.own {
-                true => new_source == nat.address || is_masqueraded && protocol == TCP,
+                true => new_source == nat.address || (is_masqueraded && protocol == TCP),
                 // The gateway's edge translates the flow.
                 false => new_source == guest,
             };

@@ -33,16 +33,18 @@ pub struct Asked {
 }
 
 impl Asked {
+    /// Sets one of the times to now.
     pub fn note(time: &AtomicU64) {
         time.store(crate::host::clock::boot_time_ms(), Ordering::Relaxed);
     }
 
+    /// Whether one of the times is later than `started_ms`.
     pub fn since(time: &AtomicU64, started_ms: u64) -> bool {
         time.load(Ordering::Relaxed) > started_ms
     }
 }
 
-/// A request is no change of the guest.
+/// All values are equal, so that a request to a service does not count as a change of the guest.
 impl PartialEq for Asked {
     fn eq(&self, _: &Self) -> bool {
         true

@@ -45,7 +45,7 @@ pub struct Verdict {
     pub healthy: bool,
     pub reason: String,
     /// Consecutive results that contradict the verdict.
-    against: u8,
+    contradictions: u8,
 }
 
 impl Default for Verdict {
@@ -53,7 +53,7 @@ impl Default for Verdict {
         Self {
             healthy: false,
             reason: "not checked yet".to_owned(),
-            against: 0,
+            contradictions: 0,
         }
     }
 }
@@ -65,7 +65,7 @@ impl Verdict {
         Self {
             healthy: true,
             reason: String::new(),
-            against: u8::MAX,
+            contradictions: u8::MAX,
         }
     }
 
@@ -73,16 +73,16 @@ impl Verdict {
     pub fn take(&mut self, answer: Result<(), String>, threshold: u8) -> bool {
         let before = (self.healthy, self.reason.clone());
         if answer.is_ok() == self.healthy {
-            self.against = 0;
+            self.contradictions = 0;
         } else {
-            self.against = self.against.saturating_add(1);
+            self.contradictions = self.contradictions.saturating_add(1);
         }
-        if self.against >= threshold.max(1) {
+        if self.contradictions >= threshold.max(1) {
             self.healthy = !self.healthy;
-            self.against = 0;
+            self.contradictions = 0;
         }
         match (self.healthy, answer) {
-            (false, Err(reason)) => self.reason = cut(reason),
+            (false, Err(reason)) => self.reason = truncated(reason),
             (false, Ok(())) => self.reason = "answers, but not often enough yet".to_owned(),
             (true, _) => self.reason.clear(),
         }
@@ -90,7 +90,8 @@ impl Verdict {
     }
 }
 
-fn cut(mut reason: String) -> String {
+/// Truncates a reason to the longest that the leader accepts, at a character boundary.
+fn truncated(mut reason: String) -> String {
     let mut end = REASON_BYTES_MAX.min(reason.len());
     while !reason.is_char_boundary(end) {
         end -= 1;
@@ -102,12 +103,12 @@ fn cut(mut reason: String) -> String {
 struct Target {
     check: Check,
     verdict: Verdict,
-    asking: AbortHandle,
+    prober: AbortHandle,
 }
 
 impl Drop for Target {
     fn drop(&mut self) {
-        self.asking.abort();
+        self.prober.abort();
     }
 }
 
@@ -115,7 +116,7 @@ pub struct Health {
     targets: BTreeMap<Key, Target>,
     answers: mpsc::Sender<Answer>,
     /// The last report was not empty, so the next one is sent even if it is.
-    told: bool,
+    had_targets: bool,
 }
 
 /// The result of one check. It carries the `Check`, so that stale results can be ignored.
@@ -126,7 +127,7 @@ impl Health {
         Self {
             targets: BTreeMap::new(),
             answers,
-            told: false,
+            had_targets: false,
         }
     }
 
@@ -141,14 +142,14 @@ impl Health {
             if self.targets.contains_key(&key) {
                 continue;
             }
-            let asking = tokio::spawn(ask_on(key, check.clone(), self.answers.clone()));
+            let prober = tokio::spawn(probe_repeatedly(key, check.clone(), self.answers.clone()));
             let target = Target {
                 check,
                 verdict: match is_in_service {
                     true => Verdict::inherited(),
                     false => Verdict::default(),
                 },
-                asking: asking.abort_handle(),
+                prober: prober.abort_handle(),
             };
             self.targets.insert(key, target);
         }
@@ -174,8 +175,8 @@ impl Health {
             reason: target.verdict.reason.clone(),
         };
         let targets: Vec<_> = self.targets.iter().map(message).collect();
-        let due = self.told || !targets.is_empty();
-        self.told = !targets.is_empty();
+        let due = self.had_targets || !targets.is_empty();
+        self.had_targets = !targets.is_empty();
         due.then_some(HealthReport { targets })
     }
 }
@@ -214,26 +215,27 @@ pub fn checks(
     checks
 }
 
-async fn ask_on(key: Key, check: Check, answers: mpsc::Sender<Answer>) {
+/// Checks a target at its interval and sends each result, until the receiver is gone.
+async fn probe_repeatedly(key: Key, check: Check, answers: mpsc::Sender<Answer>) {
     let interval = Duration::from_millis(check.interval_ms.into());
-    let mut last = Ok(());
+    let mut last_result = Ok(());
     loop {
         // A sleeping target keeps its result. Checks would fill a frozen container's backlog.
         let begun_ms = crate::host::clock::boot_time_ms();
         let has_slept = || Asked::since(&check.guest.asleep_until_ms, begun_ms);
-        let asking = async {
+        let probe = async {
             if has_slept() {
                 Ok(())
             } else {
-                ask(&check).await
+                connect(&check).await
             }
         };
-        let answer = match tokio::time::timeout(DEADLINE, asking).await {
-            _ if has_slept() => last,
+        let answer = match tokio::time::timeout(DEADLINE, probe).await {
+            _ if has_slept() => last_result,
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err("no answer".to_owned()),
         };
-        last = answer.clone();
+        last_result = answer.clone();
         if answers.send((key, check.clone(), answer)).await.is_err() {
             return;
         }
@@ -241,7 +243,8 @@ async fn ask_on(key: Key, check: Check, answers: mpsc::Sender<Answer>) {
     }
 }
 
-async fn ask(check: &Check) -> io::Result<()> {
+/// Opens a TCP connection from the subnet's gateway to the target's health port.
+async fn connect(check: &Check) -> io::Result<()> {
     let make = || -> io::Result<OwnedFd> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let kind = SocketType::STREAM;

@@ -72,12 +72,13 @@ impl Hosts {
     /// Updates WireGuard, then publishes this host's keys. In that order, because peers may expect
     /// a key as soon as they receive it.
     pub async fn connect(&mut self, networks: &Networks) -> io::Result<Changes> {
-        let changes = self.make(networks).await?;
+        let changes = self.update_wireguard(networks).await?;
         self.handshake();
         Ok(changes)
     }
 
-    async fn make(&mut self, networks: &Networks) -> io::Result<Changes> {
+    /// Gives WireGuard the current key and peers, unless it already has them.
+    async fn update_wireguard(&mut self, networks: &Networks) -> io::Result<Changes> {
         let Some(own) = self.own else {
             return Ok(Changes::new());
         };
@@ -118,13 +119,14 @@ impl Hosts {
 
     /// Rotates this host's key if that is due. The next [`Hosts::connect`] applies it.
     pub fn renew_key(&mut self, now_s: u64) {
-        let shown = self.own.and_then(|own| self.known.get(&own));
-        if let Err(error) = self.keys.renew(now_s, shown) {
+        let listed_keys = self.own.and_then(|own| self.known.get(&own));
+        if let Err(error) = self.keys.renew(now_s, listed_keys) {
             // The old keys stay in use.
             tracing::error!(%error, "cannot change this host's key");
         }
     }
 
+    /// Publishes this host's public keys, if they have changed.
     fn handshake(&self) {
         let keys = Some(self.keys.public());
         let replace = |current: &mut Option<PublicKeys>| std::mem::replace(current, keys) != keys;

@@ -26,7 +26,7 @@ pub type Changes = BTreeMap<&'static str, u64>;
 
 /// The kernel's current state, with the messages needed to delete each entry.
 #[derive(Default)]
-struct Found {
+struct KernelState {
     links: BTreeMap<String, u32>,
     addresses: BTreeMap<(String, IpAddr, u8), AddressMessage>,
     routes: BTreeMap<(IpAddr, u8), (Way, RouteMessage)>,
@@ -37,7 +37,7 @@ struct Found {
 /// Applies the plan to the calling thread's namespace.
 pub async fn apply(plan: &Plan) -> io::Result<Changes> {
     let links = Links::open()?;
-    let installed = Found::read(&links).await?;
+    let installed = KernelState::read(&links).await?;
     let mut changes = Changes::new();
     let mut count = |kind: &'static str| *changes.entry(kind).or_default() += 1;
     installed.add_addresses(plan, &links, &mut count).await?;
@@ -50,7 +50,7 @@ pub async fn apply(plan: &Plan) -> io::Result<Changes> {
 /// Writes `added` and deletes what only `before` has, without reading the namespace.
 pub async fn change(before: &Plan, after: &Plan, added: &Plan) -> io::Result<Changes> {
     let links = Links::open()?;
-    let mut installed = Found::default();
+    let mut installed = KernelState::default();
     for device in BTreeSet::from_iter(before.devices().chain(added.devices())) {
         let index = links.index(device).await?;
         installed
@@ -67,8 +67,9 @@ pub async fn change(before: &Plan, after: &Plan, added: &Plan) -> io::Result<Cha
     Ok(changes)
 }
 
-impl Found {
-    /// Takes a plan as written. The entries of a device are gone with it.
+impl KernelState {
+    /// Records a plan's entries as installed, without reading the kernel. Entries of a missing
+    /// device are skipped, because they have gone with it.
     fn assume(&mut self, plan: &Plan, links: &Links) {
         let handle = links.handle();
         let index = |device: &str| self.links.get(device).copied();
@@ -80,6 +81,7 @@ impl Found {
             }
         }
         for (range, way) in &plan.routes {
+            // An unreachable route has no device, which is index 0.
             if let Some(index) = way.device().map_or(Some(0), index) {
                 self.routes
                     .insert(*range, (way.clone(), route(*range, way, index)));
@@ -193,7 +195,7 @@ impl Found {
             if self
                 .neighbours
                 .get(key)
-                .is_some_and(|(known, _)| known == mac)
+                .is_some_and(|(installed_mac, _)| installed_mac == mac)
             {
                 continue;
             }
@@ -222,7 +224,7 @@ impl Found {
             if self
                 .routes
                 .get(range)
-                .is_some_and(|(known, _)| known == way)
+                .is_some_and(|(installed_way, _)| installed_way == way)
             {
                 continue;
             }
@@ -233,7 +235,8 @@ impl Found {
         Ok(())
     }
 
-    /// Runs last, so that a replacement exists before the old entry goes.
+    /// Deletes the entries that the plan lacks. It runs last, so that a replacement exists before
+    /// the old entry goes.
     async fn remove(
         &self,
         plan: &Plan,
@@ -241,31 +244,31 @@ impl Found {
         count: &mut impl FnMut(&'static str),
     ) -> io::Result<()> {
         let handle = links.handle();
-        let gone = |result: Result<(), rtnetlink::Error>| match result.map_err(fault) {
+        let unless_absent = |result: Result<(), rtnetlink::Error>| match result.map_err(fault) {
             Err(error) if is_absent(&error) => Ok(()),
             other => other,
         };
         for (range, (_, message)) in &self.routes {
             if !plan.routes.contains_key(range) {
-                gone(handle.route().del(message.clone()).execute().await)?;
+                unless_absent(handle.route().del(message.clone()).execute().await)?;
                 count("route");
             }
         }
         for (key, (_, message)) in &self.neighbours {
             if !plan.neighbours.contains_key(key) {
-                gone(handle.neighbours().del(message.clone()).execute().await)?;
+                unless_absent(handle.neighbours().del(message.clone()).execute().await)?;
                 count("neighbour");
             }
         }
         for (key, message) in &self.forwards {
             if !plan.forwards.contains(key) {
-                gone(handle.neighbours().del(message.clone()).execute().await)?;
+                unless_absent(handle.neighbours().del(message.clone()).execute().await)?;
                 count("forward");
             }
         }
         for (key, message) in &self.addresses {
             if !plan.addresses.contains(key) {
-                gone(handle.address().del(message.clone()).execute().await)?;
+                unless_absent(handle.address().del(message.clone()).execute().await)?;
                 count("address");
             }
         }
@@ -273,6 +276,7 @@ impl Found {
     }
 }
 
+/// Returns the request for an FDB entry that sends a MAC's frames to an overlay host.
 fn forward(links: &Links, index: u32, (mac, host): ([u8; 6], Ipv4Addr)) -> NeighbourAddRequest {
     let add = links.handle().neighbours().add_bridge(index, &mac);
     add.destination(IpAddr::V4(host)).flags(NeighbourFlags::Own)
@@ -285,7 +289,8 @@ fn is_absent(error: &io::Error) -> bool {
         .is_some_and(|code| absent.contains(&code))
 }
 
-/// Skips loopback addresses and the uplink, which the plan does not manage.
+/// Returns the device, address and prefix length in a message. Skips loopback addresses and the
+/// uplink, which the plan does not manage.
 fn address_of(
     message: &AddressMessage,
     names: &BTreeMap<u32, String>,
@@ -304,10 +309,11 @@ fn address_of(
             _ => None,
         })
     })?;
-    let other = address.is_loopback() || device == UPLINK;
-    (!other).then(|| (device.clone(), address, message.header.prefix_len))
+    let is_unmanaged = address.is_loopback() || device == UPLINK;
+    (!is_unmanaged).then(|| (device.clone(), address, message.header.prefix_len))
 }
 
+/// Parses a static route of the main table. The plan manages no others.
 fn route_of(message: &RouteMessage, names: &BTreeMap<u32, String>) -> Option<((IpAddr, u8), Way)> {
     let header = &message.header;
     if header.table != RouteHeader::RT_TABLE_MAIN || header.protocol != RouteProtocol::Static {
@@ -363,6 +369,7 @@ fn route((to, length): (IpAddr, u8), way: &Way, index: u32) -> RouteMessage {
     }
 }
 
+/// Parses a permanent neighbour entry into its device, address and MAC.
 fn neighbour_of(
     message: &NeighbourMessage,
     names: &BTreeMap<u32, String>,
@@ -388,6 +395,7 @@ fn neighbour_of(
     Some(((device, address?), mac?))
 }
 
+/// Parses an FDB entry into its MAC and the overlay host that it leads to.
 fn forward_of(message: &NeighbourMessage) -> Option<([u8; 6], Ipv4Addr)> {
     let mut host = None;
     let mut mac = None;

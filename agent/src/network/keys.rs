@@ -24,7 +24,7 @@ pub struct OwnKeys {
     path: PathBuf,
     kept: Stored,
     /// The leader's list showed the next key at the previous check.
-    told: bool,
+    is_listed: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,8 +45,12 @@ impl OwnKeys {
             Err(error) => return Err(error),
         };
         if let Some(kept) = kept {
-            let told = false;
-            return Ok(Self { path, kept, told });
+            let is_listed = false;
+            return Ok(Self {
+                path,
+                kept,
+                is_listed,
+            });
         }
         // First start, or a damaged file. Other hosts get the new key through the handshake.
         let first = Stored {
@@ -57,7 +61,7 @@ impl OwnKeys {
         let mut keys = Self {
             path,
             kept: first.clone(),
-            told: false,
+            is_listed: false,
         };
         keys.keep(first)?;
         Ok(keys)
@@ -78,18 +82,18 @@ impl OwnKeys {
     /// in the leader's latest list. The next key is used once two consecutive calls have seen it
     /// there, by which time the other hosts have it too.
     pub fn renew(&mut self, now_s: u64, shown: Option<&PublicKeys>) -> io::Result<bool> {
-        let told = shown == Some(&self.public());
-        let told_before = std::mem::replace(&mut self.told, told);
+        let is_listed = shown == Some(&self.public());
+        let was_listed = std::mem::replace(&mut self.is_listed, is_listed);
         let mut kept = self.kept.clone();
         match kept.next.take() {
             // Also rotates after a clock jump; too early does no harm.
             None if now_s.abs_diff(kept.since_s) < LIFE_S => return Ok(false),
             None => kept.next = Some(PrivateKey::draw()?),
-            Some(_) if !(told && told_before) => return Ok(false),
+            Some(_) if !(is_listed && was_listed) => return Ok(false),
             Some(next) => (kept.current, kept.since_s) = (next, now_s),
         }
         self.keep(kept)?;
-        self.told = false;
+        self.is_listed = false;
         Ok(true)
     }
 

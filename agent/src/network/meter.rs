@@ -68,12 +68,14 @@ impl Book {
             entry.read_in = 0;
         }
         // A counter that decreased was reset.
-        let grown = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
-        let out = grown(counts.0, entry.read_out);
-        entry.bytes_out = entry.bytes_out.saturating_add(out);
-        let into = grown(counts.1, entry.read_in);
-        entry.bytes_in = entry.bytes_in.saturating_add(into);
-        (entry.read_out, entry.read_in) = counts;
+        let growth = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now);
+        let (counted_out, counted_in) = counts;
+        let added_out = growth(counted_out, entry.read_out);
+        entry.bytes_out = entry.bytes_out.saturating_add(added_out);
+        let added_in = growth(counted_in, entry.read_in);
+        entry.bytes_in = entry.bytes_in.saturating_add(added_in);
+        entry.read_out = counted_out;
+        entry.read_in = counted_in;
         entry.left = None;
     }
 
@@ -94,16 +96,20 @@ impl Book {
             read_in: 0,
             left: None,
         };
-        for before in self.entries.iter_mut().filter(|e| e.instance == instance) {
-            if before.left.is_none() {
-                before.left = Some(REPORTS_AFTER_LEAVING);
-                before.life.clone_into(&mut entry.life);
-                entry.read_out = before.read_out;
-                entry.read_in = before.read_in;
+        for earlier in self
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.instance == instance)
+        {
+            if earlier.left.is_none() {
+                earlier.left = Some(REPORTS_AFTER_LEAVING);
+                earlier.life.clone_into(&mut entry.life);
+                entry.read_out = earlier.read_out;
+                entry.read_in = earlier.read_in;
             }
         }
         if self.entries.len() >= ENTRIES_MAX
-            && let Some(oldest) = self.entries.iter().position(|e| e.left.is_some())
+            && let Some(oldest) = self.entries.iter().position(|entry| entry.left.is_some())
         {
             self.entries.remove(oldest);
         }
@@ -113,14 +119,23 @@ impl Book {
 
     /// Notes that the guest's counters were deleted and will restart at zero.
     fn reset(&mut self, instance: InstanceId) {
-        for entry in self.entries.iter_mut().filter(|e| e.instance == instance) {
+        for entry in self
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.instance == instance)
+        {
             entry.read_out = 0;
             entry.read_in = 0;
         }
     }
 
+    /// Marks the instance as departed, so that only a few more reports include it.
     fn leave(&mut self, instance: InstanceId) {
-        for entry in self.entries.iter_mut().filter(|e| e.instance == instance) {
+        for entry in self
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.instance == instance)
+        {
             entry.left.get_or_insert(REPORTS_AFTER_LEAVING);
         }
     }
@@ -228,7 +243,8 @@ impl Meter {
                 return Ok(());
             }
         }
-        let asked = wanted.clone();
+        // Read the counters first, because removing a guest from the table deletes its counts.
+        let members = wanted.clone();
         let reading = namespace
             .run(move || {
                 let reading = reading()?;
@@ -238,7 +254,7 @@ impl Meter {
                 if !reading.is_extended {
                     nft::apply(&rules::extension(reading.bytes.keys()))?;
                 }
-                if let Some(change) = rules::members(&reading, &asked) {
+                if let Some(change) = rules::members(&reading, &members) {
                     nft::apply(&change)?;
                 }
                 Ok(reading)
@@ -248,9 +264,14 @@ impl Meter {
         inner.counted.insert(number, wanted);
         inner.enter(number, &reading);
         let counted = reading.bytes.into_keys();
-        let gone: Vec<_> = counted.filter(|a| !owners.contains_key(a)).collect();
-        let before = inner.owners.insert(number, owners).unwrap_or_default();
-        for (instance, _) in gone.iter().filter_map(|address| before.get(address)) {
+        let gone: Vec<_> = counted
+            .filter(|address| !owners.contains_key(address))
+            .collect();
+        let previous_owners = inner.owners.insert(number, owners).unwrap_or_default();
+        for (instance, _) in gone
+            .iter()
+            .filter_map(|address| previous_owners.get(address))
+        {
             inner.book.reset(*instance);
         }
         Ok(())
@@ -321,11 +342,12 @@ impl Meter {
     }
 }
 
+/// Reads the counters of the current namespace. The reading is empty if there is no table.
 fn reading() -> io::Result<Reading> {
     if !Standing::read()?.has("inet", rules::TABLE) {
         return Ok(Reading::default());
     }
-    Ok(rules::read(&nft::query(&rules::question())?))
+    Ok(rules::read(&nft::query(&rules::list_query())?))
 }
 
 #[cfg(test)]

@@ -15,13 +15,15 @@ use prost::Message;
 pub struct Mirror<V>(BTreeMap<u64, BTreeMap<u64, V>>);
 
 impl<V> Mirror<V> {
-    /// Returns what the changes have replaced or removed.
+    /// Applies the changes, and returns what they have replaced or removed. `keep` gives the value
+    /// to store for a record.
     pub fn apply(
         &mut self,
         changes: &NetworkChanges,
         mut keep: impl FnMut(&NetworkRecord) -> V,
     ) -> Vec<V> {
         let mut dropped = Vec::new();
+        // Changes since revision 0 are a snapshot, which replaces everything.
         if changes.since == 0 {
             let networks = std::mem::take(&mut self.0).into_values();
             dropped.extend(networks.flat_map(BTreeMap::into_values));
@@ -32,6 +34,7 @@ impl<V> Mirror<V> {
                 dropped.extend(std::mem::take(records).into_values());
             }
             for record in &change.records {
+                // An empty record is a deletion.
                 dropped.extend(match record.part.is_empty() {
                     true => records.remove(&record.id),
                     false => records.insert(record.id, keep(record)),

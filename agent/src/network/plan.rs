@@ -92,7 +92,7 @@ pub fn local(
         return plan;
     };
     for subnet in &spec.subnets {
-        plan.own(subnet.gateway.into(), 32);
+        plan.add_local(subnet.gateway.into(), 32);
         let range = (subnet.range.address().into(), subnet.range.length());
         // Guests of other projects have addresses in a LAN's range too.
         if spec.outside.ways.lan.is_none() {
@@ -105,17 +105,17 @@ pub fn local(
     // Local so that ARP is answered. Packets to it are translated or rejected before local
     // delivery.
     for balancer in spec.load_balancers.values() {
-        plan.own(balancer.address.into(), 32);
+        plan.add_local(balancer.address.into(), 32);
     }
-    let own_range = (network_prefix_v6(spec.id).into(), NETWORK_V6_LENGTH);
-    plan.routes.insert(own_range, Way::Unreachable);
+    let network_v6 = (network_prefix_v6(spec.id).into(), NETWORK_V6_LENGTH);
+    plan.routes.insert(network_v6, Way::Unreachable);
     if spec.internet_gateway {
         let default_route = (Ipv4Addr::UNSPECIFIED.into(), 0);
         plan.routes
             .insert(default_route, Way::Via(uplink.into(), UPLINK.to_owned()));
     }
     if let Some(overlay) = overlay {
-        plan.own(transit_address(overlay).into(), 32);
+        plan.add_local(transit_address(overlay).into(), 32);
         let link_local = (OVERLAY.to_owned(), transit_v6(overlay).into(), 64);
         plan.addresses.insert(link_local);
     }
@@ -123,19 +123,20 @@ pub fn local(
 }
 
 impl Plan {
-    fn own(&mut self, address: IpAddr, length: u8) {
+    /// Makes an address local to the namespace.
+    fn add_local(&mut self, address: IpAddr, length: u8) {
         self.addresses.insert(("lo".to_owned(), address, length));
     }
 
     fn services(&mut self) {
-        self.own(METADATA.into(), 32);
-        self.own(RESOLVER.into(), 32);
-        self.own(METADATA_V6.into(), 128);
+        self.add_local(METADATA.into(), 32);
+        self.add_local(RESOLVER.into(), 32);
+        self.add_local(METADATA_V6.into(), 128);
     }
 
     fn guest(&mut self, instance: InstanceId, port: &PortSpec) {
         let tap = tap_name(instance);
-        self.own(port.gateway.into(), 32);
+        self.add_local(port.gateway.into(), 32);
         self.addresses.insert((tap.clone(), GATEWAY_V6.into(), 64));
         let v4 = (IpAddr::from(port.address), 32);
         let v6 = port.address_v6.map(|address| (IpAddr::from(address), 128));

@@ -104,17 +104,17 @@ impl Networks {
 
     /// The ranges that guests may not reach, as the host's addresses are now.
     pub async fn closed(&self, except: BTreeSet<Ipv4Addr>) -> io::Result<Closed> {
-        let mut own = self.host.run_async(own_addresses).await?;
-        let ranges = own
+        let mut addresses = self.host.run_async(own_addresses).await?;
+        let ranges = addresses
             .iter()
             .map(|(address, length)| IpPrefix::around(*address, *length))
             .collect();
-        let machine = Namespace::outer();
-        if machine != Namespace::named_or_own(None) {
+        let outer = Namespace::outer();
+        if outer != Namespace::named_or_own(None) {
             // This host is emulated, so close the outer host's addresses too.
-            own.extend(machine.run_async(own_addresses).await?);
+            addresses.extend(outer.run_async(own_addresses).await?);
         }
-        let always = own
+        let always = addresses
             .iter()
             .map(|(address, _)| (*address).into())
             .chain(self.closed.clone())
@@ -276,7 +276,8 @@ impl Networks {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
             opened => return opened,
         }
-        // Whether a tap can have several queues is fixed when it is made.
+        // Whether a tap can have several queues is fixed when it is made. This one does not fit, so
+        // it is replaced.
         let _turn = self.turn().await;
         let port = port.clone();
         let replace = move || async move {
@@ -314,9 +315,8 @@ impl Networks {
                 continue;
             }
             let namespace = Namespace::named(name.clone());
-            if namespace == *self.wireguard.namespace()
-                || namespace.exists() && namespace.run(is_held).await?
-            {
+            let is_wireguard = namespace == *self.wireguard.namespace();
+            if is_wireguard || (namespace.exists() && namespace.run(is_held).await?) {
                 continue;
             }
             let taps_left = namespace.exists()

@@ -78,6 +78,7 @@ impl HostPlan {
             .filter(|(_, edge)| own.is_some() && **edge == own);
         self.ipv6
             .extend(routed.map(|(prefix, _)| (prefix.network(number), number)));
+        // A local guest's own addresses are announced if they are in a LAN or an on-link prefix.
         for port in guests
             .filter_map(|id| spec.ports.get(id))
             .filter(|port| port.local)
@@ -163,6 +164,7 @@ impl HostPlan {
         if !self.ipv6.is_empty() {
             forward_ipv6(devices)?;
         }
+        // Route each public IPv6 address or prefix into its network.
         for (to, number) in &self.ipv6 {
             let Some(uplink) = devices.get(&uplink_name(*number)) else {
                 continue;
@@ -185,25 +187,30 @@ impl HostPlan {
                 ..Route::default_via(MAIN, INNER_V6, uplink.index)
             });
         }
+        // Each LAN has a routing table, numbered by the first address of its guests' range.
         for (range, lan) in &self.lans {
             let Some(device) = devices.get(&lan.interface).filter(|device| device.is_up) else {
                 continue;
             };
-            let out = Route::default_via(range.address().to_bits(), lan.router, device.index);
+            let default_route =
+                Route::default_via(range.address().to_bits(), lan.router, device.index);
             routing.routes.extend([
-                out,
+                default_route,
                 Route {
                     to: lan.whole.into(),
                     via: None,
-                    ..out
+                    ..default_route
                 },
             ]);
-            routing.rules.extend([MAIN, out.table].map(|table| Rule {
-                from: (*range).into(),
-                mark: None,
-                table,
-            }));
+            routing
+                .rules
+                .extend([MAIN, default_route.table].map(|table| Rule {
+                    from: (*range).into(),
+                    mark: None,
+                    table,
+                }));
         }
+        // The routing daemon reads only the destinations from its table.
         if self.export_table != 0 {
             let v4 = self.open().into_iter().chain(self.pooled.keys().copied());
             let exported = v4
@@ -266,13 +273,13 @@ impl Networks {
 
     /// Updates the host's rules and routes, then announces its addresses.
     pub async fn announce(&self, host: &HostPlan) -> io::Result<Changes> {
-        let mut turn = self.turn().await;
+        let mut installed_policy = self.turn().await;
         let host = host.clone();
         let devices = self.devices().await?;
         let (announced, policy) = host.for_devices(&devices);
         let mut changes = counted("rules", self.host_rules(Some(policy.clone())).await?);
         let ports = policy.ports.clone();
-        let before = turn.replace(policy);
+        let before = installed_policy.replace(policy);
         if before.is_none()
             && let Err(error) = self.host().run(conntrack_table::grow).await
         {
@@ -282,6 +289,7 @@ impl Networks {
         if before.is_none_or(|before| before.ports != ports) && has_udp {
             // A UDP flow has no end, so it would keep its old translation.
             let is_stale = move |flow: &Flow| {
+                // `original[1]` is the flow's destination before any translation.
                 let (conntrack::UDP, (IpAddr::V4(address), port)) =
                     (flow.protocol, flow.original[1])
                 else {

@@ -144,9 +144,9 @@ impl Services {
             .get(&number)
             .map(|services| Arc::clone(&services.current.borrow()));
         let current = Current::new(site, before.as_deref());
-        if let Some(found) = running.get(&number) {
-            if found.current.borrow().site.namespace == current.site.namespace {
-                found.current.send_replace(current);
+        if let Some(existing) = running.get(&number) {
+            if existing.current.borrow().site.namespace == current.site.namespace {
+                existing.current.send_replace(current);
                 return;
             }
             // Another node's namespace of this number: only tests do that.

@@ -310,9 +310,9 @@ fn groups(wire: &DesiredNetwork) -> Result<BTreeMap<SecurityGroupId, Vec<RuleSpe
     }
     let group_ids: BTreeSet<_> = groups.keys().copied().collect();
     for rules in groups.values() {
-        let strange =
+        let names_unknown_group =
             |rule: &&RuleSpec| matches!(rule.peer, Peer::Group(g) if !group_ids.contains(&g));
-        if let Some(rule) = rules.iter().find(strange) {
+        if let Some(rule) = rules.iter().find(names_unknown_group) {
             return Err(format!("rule {}: names a group that is not here", rule.id));
         }
     }
@@ -355,6 +355,7 @@ fn protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
+/// Parses a protocol number, `icmp/TYPE` or `icmp/TYPE/CODE`.
 fn numbered(text: &str) -> Option<Protocol> {
     let Some(kind) = text.strip_prefix("icmp/") else {
         return text.parse().ok().map(Protocol::Number);

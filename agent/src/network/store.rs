@@ -16,6 +16,8 @@ use super::mirror;
 
 /// Changes that may follow even the smallest snapshot.
 const ROOM_BYTES_MIN: usize = 64 << 10;
+/// The length of a SHA-256 digest.
+const DIGEST_BYTES: usize = 32;
 
 /// The directory `data_dir/networks`, for this user only.
 #[derive(Debug, Clone)]
@@ -43,18 +45,19 @@ impl Store {
         })
     }
 
-    /// Returns `found` and stores it, or else the last stored address. Controller names may not
-    /// resolve while all controllers are down, and traffic between hosts must continue.
-    pub fn overlay(&self, found: Option<Ipv4Addr>) -> io::Result<Option<Ipv4Addr>> {
-        let kept = match std::fs::read_to_string(&self.overlay) {
+    /// Returns the `detected` overlay address and stores it, or else the last stored one.
+    /// Controller names may not resolve while all controllers are down, and traffic between hosts
+    /// must continue.
+    pub fn overlay(&self, detected: Option<Ipv4Addr>) -> io::Result<Option<Ipv4Addr>> {
+        let stored = match std::fs::read_to_string(&self.overlay) {
             Ok(text) => text.trim().parse().ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        if let Some(found) = found.filter(|found| Some(*found) != kept) {
-            durable::replace(&self.overlay, found.to_string().as_bytes(), 0o600)?;
+        if let Some(address) = detected.filter(|address| Some(*address) != stored) {
+            durable::replace(&self.overlay, address.to_string().as_bytes(), 0o600)?;
         }
-        Ok(found.or(kept))
+        Ok(detected.or(stored))
     }
 
     /// The snapshot and its changes, up to the first damaged one. A file without an intact snapshot
@@ -86,16 +89,18 @@ impl Store {
         Ok(loaded)
     }
 
-    /// `snapshot` gives the result of the changes.
+    /// Appends the changes durably. If one of them is a snapshot, or they do not fit the room, the
+    /// file is rewritten from `snapshot`, which returns the result of the changes.
     pub fn keep(
         &mut self,
         changes: &[NetworkChanges],
         snapshot: impl FnOnce() -> NetworkChanges,
     ) -> io::Result<()> {
+        // The room stays 0 after a failed write, so that the next call rewrites the file.
         let room = std::mem::take(&mut self.room);
         if changes.iter().all(|change| change.since > 0) {
-            let filled = changes.iter().filter(|change| !change.networks.is_empty());
-            let bytes: Vec<u8> = filled.flat_map(sealed).collect();
+            let non_empty = changes.iter().filter(|change| !change.networks.is_empty());
+            let bytes: Vec<u8> = non_empty.flat_map(sealed).collect();
             if bytes.len() < room {
                 if !bytes.is_empty() {
                     let mut file = OpenOptions::new().append(true).open(&self.path)?;
@@ -127,10 +132,11 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// The length of the rest, the digest of the message, and the message.
 fn sealed(changes: &NetworkChanges) -> Vec<u8> {
     let body = changes.encode_to_vec();
-    let length = (32 + body.len() as u64).to_be_bytes();
+    let length = ((DIGEST_BYTES + body.len()) as u64).to_be_bytes();
     [&length[..], &digest(&body), &body].concat()
 }
 
+/// Takes the first entry off the bytes. Returns `None` if it is truncated or damaged.
 fn entry(bytes: &mut &[u8]) -> Option<NetworkChanges> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (entry, rest) = rest.split_at_checked(u64::from_be_bytes(*length).try_into().ok()?)?;
@@ -138,13 +144,14 @@ fn entry(bytes: &mut &[u8]) -> Option<NetworkChanges> {
     NetworkChanges::decode(unsealed(entry)?).ok()
 }
 
-fn digest(body: &[u8]) -> [u8; 32] {
+fn digest(body: &[u8]) -> [u8; DIGEST_BYTES] {
     use sha2::Digest;
     sha2::Sha256::digest(body).into()
 }
 
+/// Returns the message after a digest, if the digest matches.
 fn unsealed(bytes: &[u8]) -> Option<&[u8]> {
-    let (sum, body) = bytes.split_first_chunk::<32>()?;
+    let (sum, body) = bytes.split_first_chunk::<DIGEST_BYTES>()?;
     (*sum == digest(body)).then_some(body)
 }
 

@@ -20,6 +20,11 @@ use crate::host::neighbours::{checksum, receive};
 const PING_MIN: u32 = 68;
 const PING_WAIT: Duration = Duration::from_millis(500);
 const IP_HEADER_BYTES: usize = 20;
+/// The ICMP types of a ping and of its reply.
+const ECHO_REQUEST: u8 = 8;
+const ECHO_REPLY: u8 = 0;
+/// Where a reply has its identifier and sequence number, which together hold a ping's random tag.
+const TAG_AT: usize = IP_HEADER_BYTES + 4;
 /// The state of a listening TCP socket, as `/proc` prints it.
 const TCP_LISTEN: &str = "0A";
 /// The state of a UDP socket that is not connected, as `/proc` prints it.
@@ -46,6 +51,7 @@ async fn report(request: LinksTarget) -> io::Result<LinkReport> {
                 .map(|(address, mac)| (address, mac_text(mac)))
                 .collect();
         }
+        // The default route has the destination 0.0.0.0.
         let router = routes.iter().find_map(|row| match &row[..] {
             [name, to, via, ..] if *name == device.name && to == "00000000" => parse_address(via),
             _ => None,
@@ -140,9 +146,11 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
     }
     let ping = |size: u32, wait| {
         let tag: [u8; 4] = rand::random();
-        let mut echo = [&[8, 0][..], &checksum(&[&[8, 0][..], &tag].concat()), &tag].concat();
+        let type_and_code = [ECHO_REQUEST, 0];
+        let sum = checksum(&[&type_and_code[..], &tag].concat());
+        let mut echo = [&type_and_code[..], &sum, &tag].concat();
         echo.resize(size as usize - IP_HEADER_BYTES, 0);
-        let lost = [
+        let not_delivered = [
             libc::EMSGSIZE,
             libc::ENOBUFS,
             libc::ENETUNREACH,
@@ -150,11 +158,11 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
             libc::EPERM,
         ];
         match socket.send_to(&echo, &SocketAddrV4::new(peer, 0).into()) {
-            Err(error) if lost.map(Some).contains(&error.raw_os_error()) => Ok(false),
+            Err(error) if not_delivered.map(Some).contains(&error.raw_os_error()) => Ok(false),
             Err(error) => Err(error),
             Ok(_) => receive(&socket, wait, |reply| {
-                // An echo reply has type 0, and its tag follows the checksum.
-                reply.get(IP_HEADER_BYTES) == Some(&0) && reply.get(24..28) == Some(&tag)
+                reply.get(IP_HEADER_BYTES) == Some(&ECHO_REPLY)
+                    && reply.get(TAG_AT..TAG_AT + tag.len()) == Some(&tag)
             }),
         }
     };
@@ -162,14 +170,16 @@ fn path_mtu(peer: Ipv4Addr) -> io::Result<u32> {
     if !ping(PING_MIN, PING_WAIT)? && !ping(PING_MIN, PING_WAIT)? {
         return Ok(0);
     }
+    // Wait a little over two round trips for each ping.
     let wait = (begun.elapsed() * 2 + PING_WAIT / 5).min(PING_WAIT);
-    let mut passes = PING_MIN;
-    let mut fails = LINK_MTU_MAX + 1;
-    while passes + 1 < fails {
-        match passes.midpoint(fails) {
-            size if ping(size, wait)? || ping(size, wait)? => passes = size,
-            size => fails = size,
+    // Search by bisection. A size fails only if two pings are lost.
+    let mut largest_passing = PING_MIN;
+    let mut smallest_failing = LINK_MTU_MAX + 1;
+    while largest_passing + 1 < smallest_failing {
+        match largest_passing.midpoint(smallest_failing) {
+            size if ping(size, wait)? || ping(size, wait)? => largest_passing = size,
+            size => smallest_failing = size,
         }
     }
-    Ok(passes)
+    Ok(largest_passing)
 }

@@ -95,7 +95,7 @@ impl Task {
     /// Starts from the list stored on disk.
     pub fn new(parts: Parts) -> Self {
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
-        let kept = parts.store.load().unwrap_or_else(|error| {
+        let stored = parts.store.load().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read the networks that were kept");
             Vec::new()
         });
@@ -111,7 +111,7 @@ impl Task {
             answers,
             changed: Changes::new(),
         };
-        task.learn(&kept);
+        task.learn(&stored);
         task
     }
 
@@ -120,7 +120,7 @@ impl Task {
         let mut meter = every(METER);
         let mut traffic = every(self.parts.traffic_report);
         let mut health = every(HEALTH);
-        let counted = self.parts.networks.meter().clone();
+        let traffic_meter = self.parts.networks.meter().clone();
         let mut changes = host::changes::Changes::watch(self.parts.networks.host()).await;
         let mut is_complete = self.settle().await;
         let mut rested = Instant::now();
@@ -157,7 +157,7 @@ impl Task {
                     self.read_meters().await;
                     self.report_traffic();
                 }
-                () = counted.left() => self.report_traffic(),
+                () = traffic_meter.left() => self.report_traffic(),
                 Some(answer) = self.answers.recv() => if self.health.take(answer) {
                     self.report_health();
                 },
@@ -245,8 +245,8 @@ impl Task {
         let mut is_complete = !self.informed || self.hold_edges(&mut by_number).await;
         self.configured
             .retain(|number, _| by_number.contains_key(number));
-        let here = |number: &u32| by_number.contains_key(number);
-        let abandoned: Vec<u32> = self.served.iter().copied().filter(|n| !here(n)).collect();
+        let is_gone = |number: &u32| !by_number.contains_key(number);
+        let abandoned: Vec<u32> = self.served.iter().copied().filter(is_gone).collect();
         for number in abandoned {
             self.parts.services.remove(number).await;
             self.served.remove(&number);
@@ -374,6 +374,7 @@ impl Task {
         Ok(changes)
     }
 
+    /// Updates one network's devices, rules, meter and services. Returns whether that succeeded.
     async fn settle_network(&mut self, number: u32, guests: &Present, closed: &Closed) -> bool {
         let spec = self.desired.specs().get(&number);
         let is_same = |current: &Configured| {
@@ -393,7 +394,7 @@ impl Task {
         };
         let mut before = self.configured.remove(&number);
         let applied = self.install(number, before.as_mut(), &mut configured).await;
-        let counted = before.as_ref().map(|before| self::owners(&before.guests));
+        let previous_owners = before.as_ref().map(|before| self::owners(&before.guests));
         // The network stays listed, so that its traffic is read even while it cannot be changed.
         if let Some(before) = before {
             let incomplete = Configured {
@@ -412,7 +413,7 @@ impl Task {
             return true;
         }
         let owners = owners(guests);
-        if counted.as_ref() != Some(&owners)
+        if previous_owners.as_ref() != Some(&owners)
             && let Err(error) = networks.meter().ensure(&namespace, number, owners).await
         {
             tracing::warn!(number, %error, "cannot count a network's traffic");

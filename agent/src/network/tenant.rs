@@ -19,7 +19,9 @@ use crate::network::rules::{self, OVERLAY, UPLINK as UPLINK_INSIDE};
 
 /// The same on every host, so that a guest's ARP cache stays valid when it moves.
 pub const GATEWAY_MAC: [u8; 6] = [0xfe, 0, 0, 0, 0, 1];
-/// Links between host and networks: each takes four addresses.
+/// A link between the host and a network has four addresses. The host's is the second, and the
+/// network's the third.
+const UPLINK_LENGTH: u8 = 30;
 const UPLINKS_MAX: u32 = 1 << (32 - 2 - UPLINK_PREFIX.length());
 
 /// Name of the namespace of a network on a node. Several agents may share
@@ -91,7 +93,7 @@ pub async fn ensure_host(number: u32, inside: OwnedFd) -> io::Result<Ipv4Addr> {
     let addresses = links.addresses().await?;
     let name = uplink_name(number);
     if let Some(index) = links.index(&name).await?
-        && let Some((_, address, _)) = addresses.iter().find(|(of, _, _)| *of == index)
+        && let Some((_, address, _)) = addresses.iter().find(|(device, _, _)| *device == index)
         && peer_is_inside(&inside).await?
     {
         return Ok(*address);
@@ -101,7 +103,7 @@ pub async fn ensure_host(number: u32, inside: OwnedFd) -> io::Result<Ipv4Addr> {
     links.add_veth(&name, UPLINK_INSIDE, inside.as_fd()).await?;
     let index = links.require(&name).await?;
     let address = free_uplink(number, &addresses)?;
-    links.address(index, address, 30).await?;
+    links.address(index, address, UPLINK_LENGTH).await?;
     links.up(index).await?;
     Ok(address)
 }
@@ -113,10 +115,11 @@ pub async fn uplink_address(number: u32) -> io::Result<Option<Ipv4Addr>> {
         return Ok(None);
     };
     let addresses = links.addresses().await?;
-    let own = addresses.iter().find(|(of, _, _)| *of == index);
-    Ok(own.map(|(_, address, _)| *address))
+    let assigned = addresses.iter().find(|(device, _, _)| *device == index);
+    Ok(assigned.map(|(_, address, _)| *address))
 }
 
+/// Whether the network's namespace has its end of the uplink.
 async fn peer_is_inside(inside: &OwnedFd) -> io::Result<bool> {
     let inside = inside.try_clone()?;
     namespace::run_in(Some(inside), || {
@@ -169,7 +172,7 @@ pub async fn ensure_inside(gateway: Option<Ipv4Addr>, host_end: Ipv4Addr) -> io:
     links.address_v6(lo, METADATA_V6, 128).await?;
     let own_end = Ipv4Addr::from_bits(host_end.to_bits() + 1);
     let up = links.require(UPLINK_INSIDE).await?;
-    links.address(up, own_end, 30).await?;
+    links.address(up, own_end, UPLINK_LENGTH).await?;
     links.up(up).await
 }
 
@@ -215,6 +218,7 @@ pub async fn ensure_ports(ports: Vec<(InstanceId, PortSpec)>) -> io::Result<()> 
     Ok(())
 }
 
+/// Removes a tap and its rules. Returns whether the namespace has other taps.
 pub async fn remove_tap(tap: String) -> io::Result<bool> {
     let links = Links::open()?;
     unplug(&links, &tap).await?;
@@ -227,8 +231,8 @@ pub async fn unplug(links: &Links, tap: &str) -> io::Result<()> {
     frames::forget(spoof::TABLE, tap, &Standing::read()?)
 }
 
-/// The kernel would delete the VXLAN device with the namespace, but asynchronously, and its VNI
-/// stays taken until then.
+/// Deletes the VXLAN device. The kernel would delete it with the namespace, but asynchronously, and
+/// its VNI stays taken until then.
 pub async fn remove_overlay() -> io::Result<()> {
     Links::open()?.delete(OVERLAY).await
 }

@@ -83,20 +83,22 @@ impl Installed {
         self.sources.as_ref().map(|(own, _)| *own)
     }
 
+    /// Whether the kernel still has the tables that were installed.
     fn is_in(&self, standing: &Standing) -> bool {
         self.rules.is_in(standing) && self.sources.iter().all(|(_, table)| table.is_in(standing))
     }
 
+    /// Updates the number of ports on each other host, and returns the hosts that came or went.
     fn count_hosts(&mut self, ports: &[PortChange<'_>]) -> HostChanges {
         let own = self.own();
         let host = |port: Option<&NetworkPortSpec>| port?.remote_host(own?);
         let mut differences = BTreeMap::<Ipv4Addr, i32>::new();
         for (_, old, new) in ports {
-            for (host, step) in [host(*old).zip(Some(-1)), host(*new).zip(Some(1))]
-                .into_iter()
-                .flatten()
-            {
-                *differences.entry(host).or_default() += step;
+            if let Some(old_host) = host(*old) {
+                *differences.entry(old_host).or_default() -= 1;
+            }
+            if let Some(new_host) = host(*new) {
+                *differences.entry(new_host).or_default() += 1;
             }
         }
         let mut gone = Vec::new();
@@ -222,6 +224,7 @@ impl Networks {
                 .run(move || nft::replace(&standing, &[table]))
                 .await?;
         }
+        // Update the rules and their sets in one transaction.
         let ports: Vec<_> = spec::changed_ports(&before.spec.ports, &after.spec.ports).collect();
         let hosts = installed.count_hosts(&ports);
         let Some((commands, replaces_rules)) =
@@ -242,6 +245,7 @@ impl Networks {
                 translations.forget_stale_flows(&namespace).await?;
             }
         }
+        // Update the routes and neighbours of the changed instances and hosts.
         let mut ids = restarted;
         ids.extend(ports.iter().map(|(id, _, _)| *id));
         let _turn = self.turn().await;

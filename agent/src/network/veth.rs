@@ -54,8 +54,10 @@ impl Networks {
         });
         let policy = self.turn().await;
         let number = port.network_number;
-        let of_network = |request: &mut Unplugged| request.port.network_number == number;
-        let requests: Vec<_> = lock(&self.unplugged).extract_if(.., of_network).collect();
+        let is_same_network = |request: &mut Unplugged| request.port.network_number == number;
+        let requests: Vec<_> = lock(&self.unplugged)
+            .extract_if(.., is_same_network)
+            .collect();
         // Skip starts that were cancelled.
         let requests: Vec<_> = requests
             .into_iter()
@@ -67,9 +69,9 @@ impl Networks {
                 .for_each(|request| drop(request.answer.send(Ok(()))));
         } else {
             // Retry one by one, so that one failure does not fail the others.
-            for one in requests {
-                let result = self.plug_all(std::slice::from_ref(&one), &policy).await;
-                drop(one.answer.send(result));
+            for request in requests {
+                let result = self.plug_all(std::slice::from_ref(&request), &policy).await;
+                drop(request.answer.send(result));
             }
         }
         drop(policy);

@@ -26,7 +26,7 @@ use nube_types::net::Ipv4Prefix;
 use rtnetlink::LinkWireguard;
 
 use self::key::{PrivateKey, PublicKeys};
-use self::peers::Found;
+use self::peers::DeviceState;
 use super::firewall;
 use super::tenant::{namespace_prefix, short};
 use crate::host::clock::unix_now_s;
@@ -123,6 +123,7 @@ impl Wireguard {
             .await
     }
 
+    /// Creates and starts the device unless a complete one exists. Returns whether it did.
     async fn ensure_device(&self, own: Ipv4Addr) -> io::Result<bool> {
         let device = self.device.clone();
         let look = move || async move { is_complete(&device, own).await };
@@ -145,8 +146,8 @@ impl Wireguard {
     }
 }
 
-/// In the inner namespace. Deletes an incomplete device: it was left by an agent that died, or has
-/// an address that this host no longer uses.
+/// Whether the device exists with the address `own`. Runs in the inner namespace. Deletes an
+/// incomplete device: it was left by an agent that died, or has an address that is no longer used.
 async fn is_complete(device: &str, own: Ipv4Addr) -> io::Result<bool> {
     let links = Links::open()?;
     let Some(index) = links.index(device).await? else {
@@ -177,8 +178,9 @@ async fn make(device: &str, inside: BorrowedFd<'_>) -> io::Result<()> {
         .map_err(fault)
     {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-        made => return made,
+        result => return result,
     }
+    // The kernel has no WireGuard module, so `wireguard-go` provides the device.
     // It daemonizes once the device exists.
     tool::run(WIREGUARD_GO, &[device], "")?;
     // A reply shows that it has finished setting up in this namespace.
@@ -196,24 +198,25 @@ async fn switch_on(device: &str, own: Ipv4Addr) -> io::Result<()> {
     links.address(index, own, 32).await
 }
 
-/// Runs in the inner namespace.
+/// Sets the device's key, port and peers where they differ, and returns the number of changes. Runs
+/// in the inner namespace.
 fn configure(
     device: &str,
     key: &PrivateKey,
     hosts: &BTreeMap<Ipv4Addr, PublicKeys>,
 ) -> io::Result<u64> {
-    let installed = Found::parse(&tool::run(WG, &["show", device, "dump"], "")?)?;
-    let set = |words: &[String], input: &str| {
-        let begin = ["set", device].map(str::to_owned);
-        tool::run(WG, &[&begin[..], words].concat(), input)
+    let installed = DeviceState::parse(&tool::run(WG, &["show", device, "dump"], "")?)?;
+    let set = |arguments: &[String], input: &str| {
+        let command = ["set", device].map(str::to_owned);
+        tool::run(WG, &[&command[..], arguments].concat(), input)
     };
-    let own = installed.own(key);
-    if !own.is_empty() {
-        set(&own, &key.text())?;
+    let device_arguments = installed.own(key);
+    if !device_arguments.is_empty() {
+        set(&device_arguments, &key.text())?;
     }
-    let others = installed.others(hosts, unix_now_s());
-    for some in others.chunks(PEERS_AT_ONCE) {
-        set(&some.concat(), "")?;
+    let peer_changes = installed.others(hosts, unix_now_s());
+    for batch in peer_changes.chunks(PEERS_AT_ONCE) {
+        set(&batch.concat(), "")?;
     }
-    Ok(u64::from(!own.is_empty()) + others.len() as u64)
+    Ok(u64::from(!device_arguments.is_empty()) + peer_changes.len() as u64)
 }

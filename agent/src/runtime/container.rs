@@ -79,11 +79,12 @@ const STATE: &str = "/tmp/state";
 /// The container's name in crun. Each shim has only one.
 const GUEST: &str = "guest";
 
-const KERNEL_SECTOR_BYTES: u64 = 512;
-/// The unit of a block device's `stat` file and of a file's `st_blocks`, on any disk.
-const SECTORS_WRITTEN_FIELD: usize = 6;
-const SECTORS_READ_FIELD: usize = 2;
 /// Positions in a block device's `stat` file of the sectors read and the sectors written.
+const SECTORS_READ_FIELD: usize = 2;
+const SECTORS_WRITTEN_FIELD: usize = 6;
+/// The unit of a block device's `stat` file and of a file's `st_blocks`, on any disk.
+const KERNEL_SECTOR_BYTES: u64 = 512;
+
 /// Whether this host can run containers.
 pub fn is_possible() -> bool {
     let namespaces = ["/proc/self/ns/user", "/proc/self/ns/time"];
@@ -259,8 +260,8 @@ impl Runtime for Containers {
         for disk in disks {
             let to = self.host.volumes.scratch().map_err(fault("copy disk"))?;
             // Only data volumes have a slot. `copy_still` takes `None` for the root disk.
-            copies.push((data_volume, to));
             let data_volume = disk.as_ref().filter(|disk| disk.user.slot.is_some());
+            copies.push((data_volume, to));
         }
         self.copy_still(record, relock, copies).await
     }

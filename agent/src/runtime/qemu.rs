@@ -81,6 +81,7 @@ impl Qemu {
         }
     }
 
+    /// Registers the guest agent of a new run, and starts the task that sets the guest's clock.
     fn attach_guest_agent(&self, instance: InstanceId, live: &Live) -> Arc<GuestAgent> {
         let directory = self.host.directory(instance);
         let agent = Arc::new(GuestAgent::in_directory(directory.path().to_owned()));
@@ -115,16 +116,17 @@ impl Qemu {
         locked: Locked,
         volume: VolumeId,
     ) -> Result<Option<String>, DriverError> {
-        let asking = async {
+        let lookup = async {
             let agent = self.guest_agent(instance, locked, Duration::ZERO).await?;
             guest_agent::mounts::mount_point_of_disk(&agent, &volume.to_string()).await
         };
-        asking
+        lookup
             .await
             .map_err(|error| DriverError::host("list mounts", error))
     }
 
-    /// Waits for a guest that is still booting.
+    /// Returns the VM's guest agent, and releases the instance's lock. Waits up to `wait` for the
+    /// agent of a guest that is still booting.
     async fn guest_agent(
         &self,
         instance: InstanceId,
@@ -132,29 +134,32 @@ impl Qemu {
         wait: Duration,
     ) -> Result<Arc<GuestAgent>, guest_agent::Error> {
         let live = live.ok_or(guest_agent::Error::Absent)?;
-        // Under the lock: after a restart, this would take the next run's only control socket.
+        // This needs the lock. Without it the VM could restart, and this call would take the only
+        // control socket of the next run.
         let control = live.control().await?;
         let agent = lock(&self.guest_agents)
             .get(&instance)
             .and_then(Weak::upgrade);
         drop(held);
-        guest_agent::is_there(&control, wait).await?;
+        guest_agent::await_presence(&control, wait).await?;
         agent.ok_or(guest_agent::Error::Absent)
     }
 }
 
-/// Runs a command that opens a file. Each gets a new set, because a paused QEMU keeps removed ones.
+/// Passes a file to QEMU in a descriptor set, runs a command that opens it, and removes the set.
+/// Each call uses a new set, because a paused QEMU keeps removed ones.
 async fn with_fd_set(
     control: &Qmp,
     file: BorrowedFd<'_>,
     command: &str,
     arguments: impl FnOnce(u32) -> serde_json::Value,
 ) -> Result<(), qmp::Error> {
+    // The range is above all fixed set numbers, and fits a signed 32-bit integer.
     let number = rand::random_range(1 << 16..1 << 31);
     let set = serde_json::json!({ "fdset-id": number });
     control.execute("add-fd", set.clone(), Some(file)).await?;
-    let done = control.execute(command, arguments(number), None).await;
-    done.and(volume::remove(control, "remove-fd", set).await)
+    let result = control.execute(command, arguments(number), None).await;
+    result.and(volume::remove(control, "remove-fd", set).await)
 }
 
 #[tonic::async_trait]
@@ -169,6 +174,7 @@ impl Runtime for Qemu {
             Accelerator::Tcg => command_line::translation_mib(spec.memory_mib),
         };
         let mut memory_mib = spec.memory_mib + spec.memory_mib / 8 + translation_mib + OVERHEAD_MIB;
+        // Reading the memory of a boot snapshot may charge the cgroup for all of it a second time.
         if self.read_mark(spec).exists() {
             memory_mib += spec.memory_mib;
         }
@@ -268,7 +274,7 @@ impl Runtime for Qemu {
         let live = process.adopt(context, connection);
         // The earlier agent may have died while the guest's file systems were frozen.
         let agent = self.attach_guest_agent(instance, &live);
-        tokio::spawn(guest_agent::freeze::let_write(agent, mark));
+        tokio::spawn(guest_agent::freeze::thaw_if_marked(agent, mark));
         Ok(Some(live))
     }
 

@@ -16,6 +16,7 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
     rules.base_chain(chain, "filter", "forward", -5, "accept");
     // The ACL does not apply within a subnet.
     for range in spec.subnets.iter().map(|subnet| subnet.range) {
+        // A guest's IPv6 address ends in the 32 bits of its IPv4 address.
         let mut v6 = vec![IpPrefix::around(
             address_v6(spec.id, range.address()),
             96 + range.length(),
@@ -49,7 +50,7 @@ pub fn chain(rules: &mut Rules, policy: &Policy<'_>) {
         let family = if is_ipv6 { "ipv6" } else { "ipv4" };
         let family = || matches(meta("nfproto"), json!(family));
         rules.rule(chain, vec![guest, family(), drop()]);
-        let target = if is_egress { inward() } else { outward() };
-        rules.rule(chain, vec![target, translated(), family(), drop()]);
+        let via_overlay = if is_egress { inward() } else { outward() };
+        rules.rule(chain, vec![via_overlay, translated(), family(), drop()]);
     }
 }

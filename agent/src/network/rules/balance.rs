@@ -25,8 +25,11 @@ pub(super) fn all<'a>(
 ) -> impl Iterator<Item = (Vec<Ipv4Addr>, &'a LoadBalancerSpec)> {
     let spec = policy.spec;
     spec.load_balancers.iter().map(move |(id, balancer)| {
-        let leads = |target| target == ElasticTarget::LoadBalancer(*id);
-        let public = spec.elastic.iter().filter(|(_, to)| leads(to.target));
+        let is_this_balancer = |target| target == ElasticTarget::LoadBalancer(*id);
+        let public = spec
+            .elastic
+            .iter()
+            .filter(|(_, to)| is_this_balancer(to.target));
         let public = public.filter(|_| spec.internet_gateway);
         let mut addresses = vec![balancer.address];
         addresses.extend(
@@ -39,7 +42,7 @@ pub(super) fn all<'a>(
 }
 
 /// The protocol's name in nftables.
-pub(super) fn word(listener: &ListenerSpec) -> &'static str {
+pub(super) fn protocol_name(listener: &ListenerSpec) -> &'static str {
     match listener.protocol {
         Protocol::Udp => "udp",
         _ => "tcp",
@@ -52,22 +55,22 @@ pub(super) fn sets(rules: &mut Rules, policy: &Policy<'_>) {
     let mut flows = Vec::new();
     let mut ports = Vec::new();
     let mut addresses = Vec::new();
-    for (leading, balancer) in all(policy) {
-        addresses.extend(leading.iter().map(text));
+    for (frontend_addresses, balancer) in all(policy) {
+        addresses.extend(frontend_addresses.iter().map(text));
         for target in balancer.targets.keys().filter_map(|id| spec.ports.get(id)) {
             for listener in &balancer.listeners {
-                let word = word(listener);
+                let protocol_name = protocol_name(listener);
                 let port = concat(vec![
-                    json!(word),
+                    json!(protocol_name),
                     text(target.address),
                     json!(listener.target_port),
                 ]);
                 if !ports.contains(&port) {
                     ports.push(port);
                 }
-                for address in &leading {
+                for address in &frontend_addresses {
                     let flow = vec![
-                        json!(word),
+                        json!(protocol_name),
                         text(address),
                         text(target.address),
                         json!(listener.target_port),
@@ -85,27 +88,30 @@ pub(super) fn sets(rules: &mut Rules, policy: &Policy<'_>) {
     rules.set("balancers", &["ipv4_addr"], addresses);
 }
 
+/// Adds the chain that accepts the original direction of balanced flows.
 pub(super) fn first(rules: &mut Rules, mark: &Value) {
     let chain = "balanced_first";
     rules.chain(chain);
     let flow = flow("daddr", "dport");
     rules.rule(chain, vec![differs(flow, json!("@balanced")), back()]);
     // The client's egress rules still apply.
-    let asks = json!({ "vmap": { "key": meta("iifname"), "data": "@leaving" } });
-    rules.rule(chain, vec![from_link(TAP_PATTERN), asks]);
+    let egress_rules = json!({ "vmap": { "key": meta("iifname"), "data": "@leaving" } });
+    rules.rule(chain, vec![from_link(TAP_PATTERN), egress_rules]);
     rules.rule(chain, vec![mark.clone(), accept()]);
 }
 
+/// Adds the chain that accepts the replies of balanced flows.
 pub(super) fn answer(rules: &mut Rules, mark: &Value) {
     let chain = "balanced_answer";
     rules.chain(chain);
     let flow = flow("saddr", "sport");
     rules.rule(chain, vec![differs(flow, json!("@balanced")), back()]);
-    let lookup_tap = json!({ "vmap": { "key": meta("oifname"), "data": "@left" } });
-    rules.rule(chain, vec![to_link(TAP_PATTERN), lookup_tap]);
+    let egress_rules = json!({ "vmap": { "key": meta("oifname"), "data": "@left" } });
+    rules.rule(chain, vec![to_link(TAP_PATTERN), egress_rules]);
     rules.rule(chain, vec![mark.clone(), accept()]);
 }
 
+/// Returns the key of the set `balanced`. The arguments name the target's address and port fields.
 fn flow(target: &str, port: &str) -> Value {
     concat(vec![
         meta("l4proto"),
@@ -119,30 +125,30 @@ fn flow(target: &str, port: &str) -> Value {
 pub(super) fn refuse(rules: &mut Rules) {
     let chain = "no_target";
     rules.base_chain(chain, "filter", "prerouting", -90, "accept");
-    let theirs = || matches(payload("ip", "daddr"), json!("@balancers"));
+    let to_balancer = || matches(payload("ip", "daddr"), json!("@balancers"));
     let reset = json!({ "reject": { "type": "tcp reset" } });
     rules.rule(
         chain,
-        vec![theirs(), matches(meta("l4proto"), json!("tcp")), reset],
+        vec![to_balancer(), matches(meta("l4proto"), json!("tcp")), reset],
     );
     let unreachable = json!({ "reject": { "type": "icmp", "expr": "port-unreachable" } });
     rules.rule(
         chain,
         vec![
-            theirs(),
+            to_balancer(),
             matches(meta("l4proto"), json!("udp")),
             unreachable,
         ],
     );
-    rules.rule(chain, vec![theirs(), drop()]);
+    rules.rule(chain, vec![to_balancer(), drop()]);
 }
 
 /// A random target that is not draining, if there is one.
 pub(super) fn pick(policy: &Policy<'_>, balancer: &LoadBalancerSpec) -> Option<Value> {
-    let taking = balancer.targets.iter().filter(|(_, takes_new)| **takes_new);
-    let taking = taking.filter_map(|(id, _)| policy.spec.ports.get(id));
+    let active = balancer.targets.iter().filter(|(_, takes_new)| **takes_new);
+    let active = active.filter_map(|(id, _)| policy.spec.ports.get(id));
     let targets = Vec::from_iter(
-        taking
+        active
             .enumerate()
             .map(|(number, port)| json!([number, port.address])),
     );
@@ -150,6 +156,7 @@ pub(super) fn pick(policy: &Policy<'_>, balancer: &LoadBalancerSpec) -> Option<V
     (!targets.is_empty()).then(|| lookup(random, targets))
 }
 
+/// Adds a DNAT rule for each listener and address of each balancer that has a target.
 pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     for (addresses, balancer) in all(policy) {
         let Some(target) = pick(policy, balancer) else {
@@ -163,7 +170,10 @@ pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
                     vec![
                         differs(meta("iifname"), json!(super::OVERLAY)),
                         matches(payload("ip", "daddr"), text(address)),
-                        matches(payload(word(listener), "dport"), json!(listener.port)),
+                        matches(
+                            payload(protocol_name(listener), "dport"),
+                            json!(listener.port),
+                        ),
                         json!({ "dnat": { "family": "ip", "addr": target, "port": port } }),
                     ],
                 );
@@ -173,20 +183,27 @@ pub(super) fn translate(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
 }
 
 /// SNATs balanced flows, so that replies return through this host's conntrack entry.
-pub(super) fn hide_asker(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
+pub(super) fn hide_client(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let gateway = policy.spec.subnets.first().map(|subnet| subnet.gateway);
-    if let Some(own) = policy.transit().or(gateway) {
-        let theirs = matches(first_destination(), json!("@balancers"));
-        rules.rule(chain, vec![translated(), theirs, goto(HIDE)]);
+    if let Some(host_address) = policy.transit().or(gateway) {
+        let to_balancer = matches(first_destination(), json!("@balancers"));
+        rules.rule(chain, vec![translated(), to_balancer, goto(HIDE)]);
         rules.chain(HIDE);
-        let snat = |(first, last)| json!({ "snat": { "family": "ip", "addr": own, "port": between(first, last) } });
-        for word in ["tcp", "udp"] {
-            let is = || matches(meta("l4proto"), json!(word));
+        let snat = |(first, last)| json!({ "snat": { "family": "ip", "addr": host_address, "port": between(first, last) } });
+        for protocol_name in ["tcp", "udp"] {
+            let is_protocol = || matches(meta("l4proto"), json!(protocol_name));
             rules.rule(
                 HIDE,
-                vec![is(), from_link(super::UPLINK), snat(INTERNET_PORTS)],
+                vec![
+                    is_protocol(),
+                    from_link(super::UPLINK),
+                    snat(INTERNET_PORTS),
+                ],
             );
-            rules.rule(HIDE, vec![is(), snat((INTERNET_PORTS.1 + 1, u16::MAX))]);
+            rules.rule(
+                HIDE,
+                vec![is_protocol(), snat((INTERNET_PORTS.1 + 1, u16::MAX))],
+            );
         }
     }
 }

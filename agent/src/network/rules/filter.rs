@@ -68,7 +68,7 @@ pub fn input(rules: &mut Rules) {
     guests(vec![to("ip", RESOLVER.into()), port("tcp", 53)]);
 }
 
-/// The service's sockets send with a hop limit of 1.
+/// Raises the hop limit of metadata replies, which is 1, for the ports that ask for more.
 pub fn metadata_hops(rules: &mut Rules, policy: &Policy<'_>) {
     let mut local = policy.local();
     let chain = "metadata_hops";
@@ -149,20 +149,20 @@ pub fn forward(rules: &mut Rules, policy: &Policy<'_>, generation: u32) {
     let chain = "to_forward";
     rules.base_chain(chain, "filter", "forward", 0, "drop");
     // This rule comes first, because every packet of a flow but the first matches here.
-    let same = matches(marked(), json!(generation));
-    rules.rule(chain, vec![same, established(), accept()]);
+    let is_current = matches(marked(), json!(generation));
+    rules.rule(chain, vec![is_current, established(), accept()]);
     for link in ["iifname", "oifname"] {
         let unknown = differs(meta(link), json!("@known"));
         rules.rule(chain, vec![unknown, count("unknown_port"), drop()]);
     }
     private_subnets(rules, chain, policy);
     // Never forward to the metadata or uplink addresses.
-    let elsewhere = [
+    let link_local = [
         ("ip", prefix(LINK_LOCAL.address(), LINK_LOCAL.length())),
         ("ip6", prefix("fe80::", 10)),
         ("ip6", prefix("fd00:ec2::", 32)),
     ];
-    for (family, range) in elsewhere {
+    for (family, range) in link_local {
         let to = matches(payload(family, "daddr"), range);
         rules.rule(chain, vec![to, count("link_local"), drop()]);
     }
@@ -196,7 +196,7 @@ fn entries(rules: &mut Rules, policy: &Policy<'_>, way: &str, mark: &Value) {
     }
 }
 
-/// All guests of the host share one conntrack table.
+/// Limits new flows per guest and NAT gateway, because the host has one conntrack table for all.
 fn limit_flows(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     for tap in policy.local().keys() {
         let over = json!({ "ct count": { "val": FLOWS_PER_GUEST_MAX, "inv": true } });
@@ -224,9 +224,9 @@ fn first_packets(rules: &mut Rules, mark: &Value, policy: &Policy<'_>) {
     limit_flows(rules, chain, policy);
     entries(rules, policy, chain, mark);
     // From the internet, accept otherwise only traffic to elastic addresses.
-    let there = concat(vec![first_destination(), payload("ip", "daddr")]);
-    let there = differs(there, json!("@elastic_pairs"));
-    rules.rule(chain, vec![from_link(UPLINK), there, drop()]);
+    let translation = concat(vec![first_destination(), payload("ip", "daddr")]);
+    let not_elastic = differs(translation, json!("@elastic_pairs"));
+    rules.rule(chain, vec![from_link(UPLINK), not_elastic, drop()]);
     rules.rule(
         chain,
         vec![
@@ -284,9 +284,9 @@ fn answers(rules: &mut Rules, mark: &Value, policy: &Policy<'_>) {
     let chain = "answer";
     rules.chain(chain);
     entries(rules, policy, chain, mark);
-    let there = concat(vec![first_destination(), payload("ip", "saddr")]);
-    let there = differs(there, json!("@elastic_pairs"));
-    rules.rule(chain, vec![to_link(UPLINK), there, drop()]);
+    let translation = concat(vec![first_destination(), payload("ip", "saddr")]);
+    let not_elastic = differs(translation, json!("@elastic_pairs"));
+    rules.rule(chain, vec![to_link(UPLINK), not_elastic, drop()]);
     let to_host = matches(
         payload("ip", "daddr"),
         prefix(TRANSIT.address(), TRANSIT.length()),
@@ -396,21 +396,24 @@ fn group_chains(rules: &mut Rules, policy: &Policy<'_>) -> Vec<(&'static str, Ve
         for (groups, number) in &numbers {
             let chain = format!("{}_{number}", way.chain);
             rules.chain(&chain);
-            let all = groups
+            let group_rules = groups
                 .iter()
                 .filter_map(|group| policy.spec.groups.get(group));
-            for rule in all.flatten().filter(|rule| rule.ingress == way.ingress) {
+            for rule in group_rules
+                .flatten()
+                .filter(|rule| rule.ingress == way.ingress)
+            {
                 for statements in statements(rule, way.mirrored) {
                     rules.rule(&chain, statements);
                 }
             }
             rules.rule(&chain, vec![count(way.counter), drop()]);
         }
-        let of_tap = |(tap, port): (&String, &&NetworkPortSpec)| {
+        let tap_verdict = |(tap, port): (&String, &&NetworkPortSpec)| {
             let number = numbers[port.groups.as_slice()];
             json!([tap, jump(&format!("{}_{number}", way.chain))])
         };
-        verdicts.push((way.map, local.iter().map(of_tap).collect()));
+        verdicts.push((way.map, local.iter().map(tap_verdict).collect()));
     }
     verdicts
 }
@@ -438,7 +441,7 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
             })
             .collect(),
     };
-    let of_peer = |(family, peer): (u8, Value)| {
+    let with_protocol = |(family, peer): (u8, Value)| {
         let mut statements = vec![peer];
         let protocol = match (rule.protocol, family) {
             (Protocol::Any | Protocol::Number(_), _) => None,
@@ -456,28 +459,30 @@ fn statements(rule: &RuleSpec, mirrored: bool) -> Vec<Vec<Value>> {
         statements.push(back());
         statements
     };
-    peers.into_iter().map(of_peer).collect()
+    peers.into_iter().map(with_protocol).collect()
 }
 
 /// Matches a protocol number, or an ICMP type and code.
 fn numbers(protocol: Protocol, family: u8, mirrored: bool) -> Vec<Value> {
-    let (header, echo) = if family == 4 {
-        ("icmp", (8, 0))
-    } else {
-        ("icmpv6", (128, 129))
+    let (header, echo_request, echo_reply) = match family {
+        4 => ("icmp", 8, 0),
+        _ => ("icmpv6", 128, 129),
     };
-    let is = |field, value: u8| matches(payload(header, field), json!(value));
+    let has = |field, value: u8| matches(payload(header, field), json!(value));
     match protocol {
         Protocol::Number(number) => vec![matches(meta("l4proto"), json!(number))],
         // A reply has a type of its own: echo reply, or the next one for the other queries.
-        Protocol::IcmpType(kind, _) if mirrored && kind == echo.0 => vec![is("type", echo.1)],
-        Protocol::IcmpType(kind, _) if mirrored => vec![is("type", kind.wrapping_add(1))],
-        Protocol::IcmpType(kind, None) => vec![is("type", kind)],
-        Protocol::IcmpType(kind, Some(code)) => vec![is("type", kind), is("code", code)],
+        Protocol::IcmpType(kind, _) if mirrored && kind == echo_request => {
+            vec![has("type", echo_reply)]
+        }
+        Protocol::IcmpType(kind, _) if mirrored => vec![has("type", kind.wrapping_add(1))],
+        Protocol::IcmpType(kind, None) => vec![has("type", kind)],
+        Protocol::IcmpType(kind, Some(code)) => vec![has("type", kind), has("code", code)],
         _ => Vec::new(),
     }
 }
 
+/// Returns a range's IP version, and the match for it in this address field.
 fn range_of(address: IpAddr, length: u8, field: &str) -> (u8, Value) {
     let (number, family, word) = match address {
         IpAddr::V4(_) => (4, "ip", "ipv4"),

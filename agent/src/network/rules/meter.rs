@@ -58,24 +58,36 @@ pub fn extension<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
         (to_link(UPLINK), "saddr", "daddr", "dport"),
         (from_link(UPLINK), "daddr", "saddr", "sport"),
     ];
-    for (way, (uplink, own, other, port)) in ways.into_iter().enumerate() {
-        rules.counting_set(SETS_V6[way], "ipv6_addr");
-        let v4 = || matches(payload("ip", own), json!(format!("@{}", SETS[way])));
-        let v6 = || {
+    for (direction, (uplink, guest_field, peer_field, peer_port)) in ways.into_iter().enumerate() {
+        rules.counting_set(SETS_V6[direction], "ipv6_addr");
+        let v4 = || {
             matches(
-                json!({ "&": [payload("ip6", own), "::ffff:ffff"] }),
-                json!(format!("@{}", SETS_V6[way])),
+                payload("ip", guest_field),
+                json!(format!("@{}", SETS[direction])),
             )
         };
-        let [overlay, mark] = &outside::relayed()[way];
+        let v6 = || {
+            matches(
+                json!({ "&": [payload("ip6", guest_field), "::ffff:ffff"] }),
+                json!(format!("@{}", SETS_V6[direction])),
+            )
+        };
+        let [overlay, mark] = &outside::relayed()[direction];
         let (first, last) = balance::INTERNET_PORTS;
-        let is_client = matches(payload("th", port), between(first, last));
+        let is_client = matches(payload("th", peer_port), between(first, last));
+        // Count IPv6 on the uplink, traffic through an edge, and internet clients of remote
+        // balancers.
         rules.rule("to_forward", vec![uplink, v6()]);
         rules.rule("to_forward", vec![overlay.clone(), mark.clone(), v4()]);
         rules.rule("to_forward", vec![overlay.clone(), mark.clone(), v6()]);
         rules.rule(
             "to_forward",
-            vec![overlay.clone(), within(other, TRANSIT), is_client, v4()],
+            vec![
+                overlay.clone(),
+                within(peer_field, TRANSIT),
+                is_client,
+                v4(),
+            ],
         );
     }
     let mut batch = rules.commands();
@@ -86,7 +98,7 @@ pub fn extension<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
 }
 
 /// The query whose result [`read`] parses.
-pub fn question() -> Value {
+pub fn list_query() -> Value {
     json!({ "nftables": [{ "list": { "table": { "family": "inet", "name": TABLE } } }] })
 }
 
@@ -101,7 +113,7 @@ pub fn read(answer: &[Value]) -> Reading {
         }
         let set = &entry["set"];
         let name = set["name"].as_str().unwrap_or_default();
-        let out = name.starts_with(SETS[0]);
+        let is_outbound = name.starts_with(SETS[0]);
         reading.is_extended |= SETS_V6.contains(&name);
         for element in set["elem"].as_array().into_iter().flatten() {
             let element = &element["elem"];
@@ -110,10 +122,11 @@ pub fn read(answer: &[Value]) -> Reading {
             if let (Some(address), Some(bytes)) = (address, bytes) {
                 let address = match address {
                     IpAddr::V4(address) => address,
+                    // The low 32 bits are the guest's IPv4 address.
                     IpAddr::V6(address) => Ipv4Addr::from_bits(address.to_bits() as u32),
                 };
                 let (sent, received) = reading.bytes.entry(address).or_default();
-                *(if out { sent } else { received }) += bytes;
+                *(if is_outbound { sent } else { received }) += bytes;
             }
         }
     }
@@ -126,6 +139,7 @@ pub fn addition<'a>(guests: impl Iterator<Item = &'a Ipv4Addr>) -> Value {
     json!({ "nftables": commands })
 }
 
+/// Returns the commands that add a guest to all four sets, or delete it from them.
 fn change(verb: &str, address: &Ipv4Addr) -> impl Iterator<Item = Value> {
     let v6 = SETS_V6.map(|set| (set, IpAddr::V6(address.to_ipv6_compatible())));
     SETS.map(|set| (set, IpAddr::V4(*address)))
@@ -141,8 +155,13 @@ fn change(verb: &str, address: &Ipv4Addr) -> impl Iterator<Item = Value> {
 
 /// Commands that make the table count exactly these guests; `None` if it already does.
 pub fn members(counted: &Reading, wanted: &BTreeSet<Ipv4Addr>) -> Option<Value> {
-    let gone = counted.bytes.keys().filter(|a| !wanted.contains(a));
-    let new = wanted.iter().filter(|a| !counted.bytes.contains_key(a));
+    let gone = counted
+        .bytes
+        .keys()
+        .filter(|address| !wanted.contains(address));
+    let new = wanted
+        .iter()
+        .filter(|address| !counted.bytes.contains_key(address));
     let gone = gone.flat_map(|guest| change("delete", guest));
     let new = new.flat_map(|guest| change("add", guest));
     let commands: Vec<Value> = gone.chain(new).collect();

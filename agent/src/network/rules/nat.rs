@@ -8,6 +8,7 @@ use crate::host::nft::word::{
     any_of, concat, differs, masquerade, matches, meta, payload, text, to_link, within,
 };
 
+/// Adds the chains for DNAT before routing and for SNAT after it.
 pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
     let chain = "to_prerouting";
     rules.base_chain(chain, "nat", "prerouting", -100, "accept");
@@ -24,18 +25,20 @@ pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
 
     let chain = "to_postrouting";
     rules.base_chain(chain, "nat", "postrouting", 100, "accept");
-    balance::hide_asker(rules, chain, policy);
-    // A guest drops a packet that comes from its own address.
-    let own = |(_, private, _)| concat(vec![text(private), text(private)]);
+    balance::hide_client(rules, chain, policy);
+    // A guest drops a packet that comes from its own address, so a flow to its own elastic address
+    // gets that address as its source.
+    let self_pair = |(_, private, _)| concat(vec![text(private), text(private)]);
     let outward = policy
         .elastic()
         .map(|(public, private, _)| (private, public));
     if let Some(snat) = translation("snat", "saddr", outward) {
         let ends = concat(vec![payload("ip", "saddr"), payload("ip", "daddr")]);
-        let to_itself = matches(ends, any_of(policy.elastic().map(own).collect()));
+        let to_itself = matches(ends, any_of(policy.elastic().map(self_pair).collect()));
         rules.rule(chain, vec![to_itself, snat]);
     }
     if policy.spec.internet_gateway && policy.spec.outside.ways.lan.is_none() {
+        // The first match decides: a NAT gateway, then an elastic address, then masquerading.
         for nat in policy.nats() {
             let snat = json!({ "snat": { "family": "ip", "addr": text(nat.address) } });
             rules.rule(
@@ -59,6 +62,7 @@ pub fn chains(rules: &mut Rules, policy: &Policy<'_>) {
     }
 }
 
+/// Returns a `dnat` or `snat` statement that maps an address field, or `None` without any pairs.
 fn translation(
     verb: &str,
     field: &str,

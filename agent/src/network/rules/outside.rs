@@ -42,7 +42,7 @@ fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalanc
         .find(|balancer| balancer.address == *port.target.ip())?;
     let mut listeners = balancer.listeners.iter();
     let listener = listeners.find(|listener| {
-        (balance::word(listener), listener.port) == (port.protocol, port.target.port())
+        (balance::protocol_name(listener), listener.port) == (port.protocol, port.target.port())
     })?;
     Some((balancer, listener.target_port))
 }
@@ -50,7 +50,7 @@ fn balancer<'a>(policy: &Policy<'a>, port: &Forwarded) -> Option<(&'a LoadBalanc
 /// Matches a port's flows at its edge, in both directions.
 fn flows(port: &Forwarded, then: impl IntoIterator<Item = Value>) -> Vec<Value> {
     let first_port = json!({ "ct": { "key": "proto-dst", "dir": "original" } });
-    let own = [
+    let port_matches = [
         matches(
             first_destination(),
             prefix(UPLINK_PREFIX.address(), UPLINK_PREFIX.length()),
@@ -58,7 +58,7 @@ fn flows(port: &Forwarded, then: impl IntoIterator<Item = Value>) -> Vec<Value> 
         matches(meta("l4proto"), json!(port.protocol)),
         matches(first_port, json!(port.public.port())),
     ];
-    own.into_iter().chain(then).collect()
+    port_matches.into_iter().chain(then).collect()
 }
 
 /// Adds to the NAT chains.
@@ -94,12 +94,14 @@ fn crosses(policy: &Policy<'_>, edge: Option<Ipv4Addr>, enters: bool) -> Value {
     }
 }
 
+/// Admits the flows of exposed ports. `way` is `first` for the original direction, and `answer` for
+/// replies. A flow to a guest still has to pass its security groups.
 fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Value) {
     let spec = policy.spec;
     let chain = &format!("outside_{way}");
-    let is_first = way == "first";
+    let is_original = way == "first";
     let groups = || goto(&format!("groups_{way}"));
-    let (address, number) = if is_first {
+    let (address_field, port_field) = if is_original {
         ("daddr", "dport")
     } else {
         ("saddr", "sport")
@@ -107,9 +109,9 @@ fn admit_ports(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember: &Val
     for port in &spec.outside.ports {
         let to = |targets, target_port: u16| {
             vec![
-                crosses(policy, Some(port.edge), is_first),
-                matches(payload("ip", address), targets),
-                matches(payload(port.protocol, number), json!(target_port)),
+                crosses(policy, Some(port.edge), is_original),
+                matches(payload("ip", address_field), targets),
+                matches(payload(port.protocol, port_field), json!(target_port)),
             ]
         };
         let direct = || {
@@ -156,7 +158,8 @@ pub(super) fn admit(rules: &mut Rules, policy: &Policy<'_>, way: &str, remember:
     let chain = &format!("outside_{way}");
     let groups = || goto(&format!("groups_{way}"));
     rules.chain(chain);
-    // With a guest's address, a client would count as a member of its groups.
+    // Drop packets from outside whose source is not routed there. With a guest's address, a client
+    // would count as a member of its groups.
     let way_back = json!({ "fib": { "result": "oif", "flags": ["saddr", "iif"] } });
     rules.rule(
         chain,
@@ -260,6 +263,8 @@ pub(super) fn steer(rules: &mut Rules, policy: &Policy<'_>) {
     mark_outbound(rules, chain, policy);
 }
 
+/// Marks packets with the address of the remote edge that they must leave through: those of NAT
+/// gateways, those of public prefixes, and the replies of exposed ports.
 fn mark_outbound(rules: &mut Rules, chain: &str, policy: &Policy<'_>) {
     let spec = policy.spec;
     let ways = &spec.outside.ways;

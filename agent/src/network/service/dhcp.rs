@@ -20,6 +20,9 @@ const CLIENT: u16 = 68;
 const LEASE_SECONDS: u32 = 86_400;
 /// An Ethernet frame of a guest.
 const DATAGRAM_BYTES_MAX: usize = 1_500;
+/// The offset of `hlen` in a message, and its value for Ethernet.
+const HARDWARE_LENGTH_AT: usize = 2;
+const MAC_BYTES: u8 = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
@@ -31,15 +34,15 @@ pub struct Reply {
 /// The reply to one datagram from `guest`; `None` to ignore it.
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Reply> {
     // Check the hardware address length first, because `chaddr()` trusts it.
-    if datagram.get(2) != Some(&6) {
+    if datagram.get(HARDWARE_LENGTH_AT) != Some(&MAC_BYTES) {
         return None;
     }
     let request = Message::decode(&mut Decoder::new(datagram)).ok()?;
     let port = &guest.port;
-    let ethernet = request.htype() == HType::Eth;
-    let own = ethernet && request.chaddr() == port.mac.as_slice();
-    let direct = request.giaddr().is_unspecified();
-    if request.opcode() != Opcode::BootRequest || !own || !direct {
+    let is_ethernet = request.htype() == HType::Eth;
+    let is_from_port = is_ethernet && request.chaddr() == port.mac.as_slice();
+    let is_unrelayed = request.giaddr().is_unspecified();
+    if request.opcode() != Opcode::BootRequest || !is_from_port || !is_unrelayed {
         return None;
     }
     let kind = request.opts().msg_type()?;
@@ -49,24 +52,25 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<R
     if server.is_some_and(|server| server != port.gateway) {
         return None;
     }
-    let given = request.ciaddr();
+    let client_address = request.ciaddr();
     match kind {
         MessageType::Discover => Some(respond(&request, MessageType::Offer, guest, network_name)),
         MessageType::Request => {
             let wanted = option(&request, OptionCode::RequestedIpAddress)
-                .or((!given.is_unspecified()).then_some(given))?;
+                .or((!client_address.is_unspecified()).then_some(client_address))?;
             if wanted != port.address {
                 return Some(refused(&request, port));
             }
             Some(respond(&request, MessageType::Ack, guest, network_name))
         }
-        MessageType::Inform if given == port.address => {
+        MessageType::Inform if client_address == port.address => {
             Some(respond(&request, MessageType::Ack, guest, network_name))
         }
         _ => None,
     }
 }
 
+/// Returns the address in a server identifier or a requested address option.
 fn option(request: &Message, code: OptionCode) -> Option<Ipv4Addr> {
     match request.opts().get(code)? {
         DhcpOption::ServerIdentifier(address) | DhcpOption::RequestedIpAddress(address) => {
@@ -76,6 +80,7 @@ fn option(request: &Message, code: OptionCode) -> Option<Ipv4Addr> {
     }
 }
 
+/// Returns a reply of this kind with only the fields that all replies have.
 fn answer_to(request: &Message, kind: MessageType, port: &PortSpec) -> Message {
     let none = Ipv4Addr::UNSPECIFIED;
     let mut answer = Message::new_with_id(request.xid(), none, none, none, none, request.chaddr());
@@ -87,12 +92,13 @@ fn answer_to(request: &Message, kind: MessageType, port: &PortSpec) -> Message {
     answer
 }
 
+/// Returns an offer or acknowledgement with the port's configuration. An inform gets no lease.
 fn respond(request: &Message, kind: MessageType, guest: &GuestSpec, network_name: &str) -> Reply {
     let port = &guest.port;
-    let informs = request.opts().msg_type() == Some(MessageType::Inform);
+    let is_inform = request.opts().msg_type() == Some(MessageType::Inform);
     let mut answer = answer_to(request, kind, port);
     answer.set_ciaddr(request.ciaddr());
-    if !informs {
+    if !is_inform {
         answer.set_yiaddr(port.address);
         let lease = DhcpOption::AddressLeaseTime(LEASE_SECONDS);
         answer.opts_mut().insert(lease);
@@ -114,7 +120,7 @@ fn respond(request: &Message, kind: MessageType, guest: &GuestSpec, network_name
         (everywhere, port.gateway),
     ]));
     let to = match request.ciaddr() {
-        given if given == port.address => given,
+        client_address if client_address == port.address => client_address,
         _ => Ipv4Addr::BROADCAST,
     };
     encoded(&answer, to)
@@ -144,23 +150,23 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     };
     let device = tap.name.clone();
     // Replies and renewals use the gateway's address. Guests without an address broadcast.
-    let (all, own) = context
+    let (wildcard, unicast) = context
         .make(move || {
             let wildcard = SocketAddr::new(IpAddr::V4(socket::ANY_V4), SERVER);
-            let own = SocketAddr::new(gateway.into(), SERVER);
-            let own = socket::udp_on(&device, own)?;
-            socket::omit_checksums(&own)?;
-            Ok((socket::udp_on(&device, wildcard)?, own))
+            let gateway_address = SocketAddr::new(gateway.into(), SERVER);
+            let unicast = socket::udp_on(&device, gateway_address)?;
+            socket::omit_checksums(&unicast)?;
+            Ok((socket::udp_on(&device, wildcard)?, unicast))
         })
         .await?;
-    let wildcard = UdpSocket::from_std(all)?;
-    let own = UdpSocket::from_std(own)?;
+    let wildcard = UdpSocket::from_std(wildcard)?;
+    let unicast = UdpSocket::from_std(unicast)?;
     let mut first = [0; DATAGRAM_BYTES_MAX];
     let mut second = [0; DATAGRAM_BYTES_MAX];
     loop {
         let datagram = tokio::select! {
             read = wildcard.recv(&mut first) => &first[..read?],
-            read = own.recv(&mut second) => &second[..read?],
+            read = unicast.recv(&mut second) => &second[..read?],
         };
         let current = context.now();
         let Some(local) = current.site.ports.get(&tap.instance) else {
@@ -174,7 +180,7 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
         if let Some(reply) = reply(datagram, &local.guest, name) {
             Asked::note(&local.asked.dhcp_ms);
             let to = SocketAddr::new(reply.to.into(), CLIENT);
-            if let Err(error) = own.send_to(&reply.bytes, to).await {
+            if let Err(error) = unicast.send_to(&reply.bytes, to).await {
                 tracing::debug!(instance = %tap.instance, %error, "dhcp answer");
             }
         }

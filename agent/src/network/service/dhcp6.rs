@@ -24,6 +24,7 @@ const IDENTIFIER_BYTES_MAX: usize = 130;
 
 /// This server's identifier: the gateway's MAC, equal on all hosts.
 fn identifier() -> Vec<u8> {
+    // The type is 3 (DUID-LL), and the hardware type is 1 (Ethernet).
     let mut bytes = vec![0, 3, 0, 1];
     bytes.extend(GATEWAY_MAC);
     bytes
@@ -33,8 +34,8 @@ fn identifier() -> Vec<u8> {
 pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<Vec<u8>> {
     use MessageType as Kind;
     let address = guest.port.address_v6?;
-    let known = known_parts(datagram)?;
-    let request = Message::decode(&mut Decoder::new(&known)).ok()?;
+    let sanitized = sanitize(datagram)?;
+    let request = Message::decode(&mut Decoder::new(&sanitized)).ok()?;
     let client = match request.opts().get(OptionCode::ClientId) {
         Some(DhcpOption::ClientId(client)) if client.len() <= IDENTIFIER_BYTES_MAX => {
             Some(client.clone())
@@ -42,27 +43,30 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<V
         Some(_) => return None,
         None => None,
     };
-    let server = match request.opts().get(OptionCode::ServerId) {
+    let has_server_id = match request.opts().get(OptionCode::ServerId) {
         Some(DhcpOption::ServerId(server)) if *server != identifier() => return None,
-        found => found.is_some(),
+        server_id => server_id.is_some(),
     };
     let kind = request.msg_type();
     // Which messages must or must not carry a server id (RFC 8415, 16).
-    let named_rightly = match kind {
-        Kind::Solicit | Kind::Confirm | Kind::Rebind => !server && client.is_some(),
-        Kind::Request | Kind::Renew | Kind::Release | Kind::Decline => server && client.is_some(),
+    let has_valid_ids = match kind {
+        Kind::Solicit | Kind::Confirm | Kind::Rebind => !has_server_id && client.is_some(),
+        Kind::Request | Kind::Renew | Kind::Release | Kind::Decline => {
+            has_server_id && client.is_some()
+        }
         Kind::InformationRequest => true,
         _ => false,
     };
-    if !named_rightly {
+    if !has_valid_ids {
         return None;
     }
-    let rapid = kind == Kind::Solicit && request.opts().get(OptionCode::RapidCommit).is_some();
-    let answered = match kind {
-        Kind::Solicit if !rapid => Kind::Advertise,
+    let is_rapid_commit =
+        kind == Kind::Solicit && request.opts().get(OptionCode::RapidCommit).is_some();
+    let reply_kind = match kind {
+        Kind::Solicit if !is_rapid_commit => Kind::Advertise,
         _ => Kind::Reply,
     };
-    let mut answer = Message::new_with_id(answered, request.xid());
+    let mut answer = Message::new_with_id(reply_kind, request.xid());
     let options = answer.opts_mut();
     options.insert(DhcpOption::ServerId(identifier()));
     if let Some(client) = client {
@@ -70,7 +74,7 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<V
     }
     match kind {
         Kind::Solicit | Kind::Request | Kind::Renew | Kind::Rebind => {
-            if rapid {
+            if is_rapid_commit {
                 options.insert(DhcpOption::RapidCommit);
             }
             associate(&request, address, options);
@@ -90,19 +94,21 @@ pub fn reply(datagram: &[u8], guest: &GuestSpec, network_name: &str) -> Option<V
 
 /// Keeps only the options that are used here, with checked lengths. The decoder of other options
 /// subtracts from untrusted lengths.
-fn known_parts(datagram: &[u8]) -> Option<Vec<u8>> {
+fn sanitize(datagram: &[u8]) -> Option<Vec<u8>> {
+    /// The message type and the transaction ID.
+    const HEAD_BYTES: usize = 4;
     const ASSOCIATION_BYTES: usize = 12;
     const ADDRESS_BYTES: usize = 24;
-    let (head, options) = datagram.split_at_checked(4)?;
-    let mut known = head.to_vec();
-    for (code, value) in parted(options)? {
+    let (head, options) = datagram.split_at_checked(HEAD_BYTES)?;
+    let mut sanitized = head.to_vec();
+    for (code, value) in split_options(options)? {
         let value = match OptionCode::from(code) {
             OptionCode::ClientId | OptionCode::ServerId => value.to_vec(),
             OptionCode::RapidCommit => Vec::new(),
             OptionCode::IANA => {
                 let (fixed, inner) = value.split_at_checked(ASSOCIATION_BYTES)?;
                 let mut association = fixed.to_vec();
-                for (code, value) in parted(inner)? {
+                for (code, value) in split_options(inner)? {
                     if OptionCode::from(code) == OptionCode::IAAddr {
                         push(&mut association, code, value.get(..ADDRESS_BYTES)?);
                     }
@@ -111,11 +117,12 @@ fn known_parts(datagram: &[u8]) -> Option<Vec<u8>> {
             }
             _ => continue,
         };
-        push(&mut known, code, &value);
+        push(&mut sanitized, code, &value);
     }
-    Some(known)
+    Some(sanitized)
 }
 
+/// Appends an option: its code, its length and its value.
 fn push(bytes: &mut Vec<u8>, code: u16, value: &[u8]) {
     // Never longer than what was read.
     let length = u16::try_from(value.len()).unwrap_or(u16::MAX);
@@ -124,14 +131,14 @@ fn push(bytes: &mut Vec<u8>, code: u16, value: &[u8]) {
     bytes.extend(value);
 }
 
-/// Codes and values; `None` if a length leads past the end.
-fn parted(mut bytes: &[u8]) -> Option<Vec<(u16, &[u8])>> {
+/// Splits bytes into options, as codes and values. `None` if a length leads past the end.
+fn split_options(mut bytes: &[u8]) -> Option<Vec<(u16, &[u8])>> {
     let mut options = Vec::new();
     while !bytes.is_empty() {
-        let (&[a, b, c, d], rest) = bytes.split_first_chunk()?;
-        let length = usize::from(u16::from_be_bytes([c, d]));
+        let (&[code_high, code_low, length_high, length_low], rest) = bytes.split_first_chunk()?;
+        let length = usize::from(u16::from_be_bytes([length_high, length_low]));
         let (value, rest) = rest.split_at_checked(length)?;
-        options.push((u16::from_be_bytes([a, b]), value));
+        options.push((u16::from_be_bytes([code_high, code_low]), value));
         bytes = rest;
     }
     Some(options)
@@ -177,7 +184,8 @@ fn associate(request: &Message, address: Ipv6Addr, options: &mut DhcpOptions) {
     }
 }
 
-/// `None`: it names no address, and is not to be answered.
+/// Whether all addresses in a confirm message are the port's. `None` if it names no address, and
+/// must not be answered.
 fn confirmed(request: &Message, address: Ipv6Addr) -> Option<bool> {
     let mut named = associations(request).flat_map(addresses).peekable();
     named.peek()?;
@@ -207,12 +215,14 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
         let (count, from) = socket.recv_from(&mut buffer).await?;
-        let SocketAddr::V6(of) = from else { continue };
+        let SocketAddr::V6(source) = from else {
+            continue;
+        };
         let current = context.now();
         let Some(local) = current.site.ports.get(&tap.instance) else {
             continue;
         };
-        if !of.ip().is_unicast_link_local() {
+        if !source.ip().is_unicast_link_local() {
             continue;
         }
         let name = current.site.spec.name.as_str();

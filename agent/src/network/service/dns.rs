@@ -35,6 +35,7 @@ fn address() -> SocketAddr {
     SocketAddr::new(RESOLVER.into(), 53)
 }
 
+/// Answers a query from the zone, and refuses to forward one for a guest that may not.
 fn decide(query: &[u8], current: &Current, instance: InstanceId) -> Verdict {
     match answer(query, &current.names) {
         Verdict::Forward(question) if !restriction::may_forward(&current.site.spec, instance) => {
@@ -48,7 +49,7 @@ fn decide(query: &[u8], current: &Current, instance: InstanceId) -> Verdict {
 pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
     let socket = context.make(|| socket::udp(address())).await?;
     let socket = Arc::new(UdpSocket::from_std(socket)?);
-    let places = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let mut buffer = [0; QUESTION_BYTES_MAX];
     loop {
         let (count, peer) = socket.recv_from(&mut buffer).await?;
@@ -64,7 +65,7 @@ pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
             Verdict::Silent => continue,
             Verdict::Forward(question) => question,
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             send(&socket, &question.failed(), peer).await;
             continue;
         };
@@ -72,7 +73,7 @@ pub(crate) async fn serve_udp(context: Context) -> io::Result<()> {
         let task_context = context.clone();
         let socket = Arc::clone(&socket);
         context.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             let bytes = task_context
                 .shared
                 .upstream
@@ -94,7 +95,7 @@ async fn send(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
 pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
     let listener = context.make(|| socket::tcp(address())).await?;
     let listener = TcpListener::from_std(listener)?;
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let (stream, peer) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -111,20 +112,24 @@ pub(crate) async fn serve_tcp(context: Context) -> io::Result<()> {
         else {
             continue;
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             continue;
         };
         let task_context = context.clone();
         context.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             // Only the guest causes these errors, by closing its connection or leaving it idle.
-            let _ =
-                tokio::time::timeout(CONNECTION, converse(&task_context, stream, instance)).await;
+            let _ = tokio::time::timeout(
+                CONNECTION,
+                serve_connection(&task_context, stream, instance),
+            )
+            .await;
         });
     }
 }
 
-async fn converse(
+/// Answers the length-prefixed queries of one TCP connection.
+async fn serve_connection(
     context: &Context,
     mut stream: TcpStream,
     instance: InstanceId,

@@ -25,6 +25,8 @@ const LIFETIME_SECONDS: u16 = 9_000;
 const EVERY: Duration = Duration::from_secs(600);
 /// Delay before a solicited advertisement, which also limits their rate.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The shortest solicitation, which has no options.
+const SOLICITATION_BYTES_MIN: usize = 8;
 
 /// Body of the message; the kernel fills in the checksum.
 pub fn advertisement(mtu: u16) -> Vec<u8> {
@@ -32,8 +34,10 @@ pub fn advertisement(mtu: u16) -> Vec<u8> {
     bytes.extend(LIFETIME_SECONDS.to_be_bytes());
     // Reachable time and retransmission timer: unspecified.
     bytes.extend([0; 8]);
+    // The option "source link-layer address" has type 1, and a length of one unit of 8 bytes.
     bytes.extend([1, 1]);
     bytes.extend(GATEWAY_MAC);
+    // The option "MTU" has type 5, the same length, and two reserved bytes.
     bytes.extend([5, 1, 0, 0]);
     bytes.extend(u32::from(mtu).to_be_bytes());
     bytes
@@ -41,32 +45,32 @@ pub fn advertisement(mtu: u16) -> Vec<u8> {
 
 /// Whether the message asks for a router.
 pub fn is_solicitation(message: &[u8], from: Ipv6Addr) -> bool {
-    let of_link = from.is_unspecified() || from.is_unicast_link_local();
-    message.len() >= 8 && message[..2] == [SOLICITATION, 0] && of_link
+    let is_on_link = from.is_unspecified() || from.is_unicast_link_local();
+    message.len() >= SOLICITATION_BYTES_MIN && message[..2] == [SOLICITATION, 0] && is_on_link
 }
 
 /// Serves one tap until a socket fails.
 pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
     let device = tap.name.clone();
     let index = tap.index;
-    let (heard, spoken) = context
+    let (listener, sender) = context
         .make(move || {
-            let heard = socket::icmp6_on(&device, index, ALL_ROUTERS)?;
-            Ok((heard, socket::icmp6_from(&device, index, GATEWAY_V6)?))
+            let listener = socket::icmp6_on(&device, index, ALL_ROUTERS)?;
+            Ok((listener, socket::icmp6_from(&device, index, GATEWAY_V6)?))
         })
         .await?;
-    let heard = UdpSocket::from_std(heard)?;
-    let spoken = UdpSocket::from_std(spoken)?;
+    let listener = UdpSocket::from_std(listener)?;
+    let sender = UdpSocket::from_std(sender)?;
     let everybody = socket::on_link(ALL_NODES, 0, index);
     let mut buffer = [0; 1_500];
-    let mut unasked = tokio::time::interval(EVERY);
+    let mut unsolicited = tokio::time::interval(EVERY);
     loop {
         tokio::select! {
-            _ = unasked.tick() => {}
-            read = heard.recv_from(&mut buffer) => {
+            _ = unsolicited.tick() => {}
+            read = listener.recv_from(&mut buffer) => {
                 let (count, from) = read?;
-                let IpAddr::V6(of) = SocketAddr::ip(&from) else { continue };
-                if !is_solicitation(&buffer[..count], of) {
+                let IpAddr::V6(source) = SocketAddr::ip(&from) else { continue };
+                if !is_solicitation(&buffer[..count], source) {
                     continue;
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -80,7 +84,7 @@ pub(crate) async fn serve(context: Context, tap: Tap) -> io::Result<()> {
             continue;
         }
         // A tap carries nothing while its guest is off.
-        if let Err(error) = spoken
+        if let Err(error) = sender
             .send_to(&advertisement(local.guest.port.mtu), everybody)
             .await
         {

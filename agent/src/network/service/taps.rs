@@ -27,9 +27,9 @@ pub(crate) async fn supervise(context: Context) -> io::Result<()> {
     let mut changes = context.current.clone();
     loop {
         changes.borrow_and_update();
-        let there = devices(&context).await?;
-        served.retain(|instance, (tap, _)| there.get(instance) == Some(tap));
-        for (instance, tap) in there {
+        let present = devices(&context).await?;
+        served.retain(|instance, (tap, _)| present.get(instance) == Some(tap));
+        for (instance, tap) in present {
             served
                 .entry(instance)
                 .or_insert_with(|| (tap.clone(), begin(&context, &tap)));
@@ -39,6 +39,7 @@ pub(crate) async fn supervise(context: Context) -> io::Result<()> {
     }
 }
 
+/// Starts a tap's three services. They stop when the guard is dropped.
 fn begin(context: &Context, tap: &Tap) -> DropGuard {
     let child = context.child();
     let stop: CancellationToken = child.stop.clone();
@@ -66,7 +67,7 @@ async fn devices(context: &Context) -> io::Result<BTreeMap<InstanceId, Tap>> {
         .iter()
         .map(|(instance, local)| (local.tap.clone(), *instance))
         .collect();
-    let look = move || async move {
+    let list_taps = move || async move {
         let mut taps = BTreeMap::new();
         for (index, name) in Links::open()?.names().await? {
             if let Some(instance) = wanted.get(&name).copied() {
@@ -80,5 +81,5 @@ async fn devices(context: &Context) -> io::Result<BTreeMap<InstanceId, Tap>> {
         }
         Ok(taps)
     };
-    current.site.namespace.run_async(look).await
+    current.site.namespace.run_async(list_taps).await
 }

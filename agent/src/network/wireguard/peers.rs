@@ -18,7 +18,7 @@ const KEEPALIVE_S: &str = "25";
 
 /// A device's current configuration.
 #[derive(Default)]
-pub struct Found {
+pub struct DeviceState {
     private_key: String,
     port: String,
     peers: BTreeMap<String, Peer>,
@@ -34,41 +34,42 @@ struct Peer {
 }
 
 impl Peer {
-    /// WireGuard endpoints roam. An on-path attacker can relay a genuine packet from its own
-    /// address and redirect both hosts there, which cuts them off once it is gone.
+    /// Whether the peer has roamed to another endpoint and gone silent there. An on-path attacker
+    /// can relay a genuine packet from its own address and redirect both hosts there, which cuts
+    /// them off once it is gone.
     fn is_astray(&self, endpoint: &str, now_s: u64) -> bool {
         self.endpoint != endpoint && now_s.abs_diff(self.proved_at_s) > SILENT_S
     }
 }
 
-impl Found {
+impl DeviceState {
     /// Parses a dump: one tab-separated line for the device, then one for each peer.
     pub fn parse(dump: &str) -> io::Result<Self> {
-        let strange = || io::Error::other("`wg show` prints something else than a device");
+        let malformed = || io::Error::other("`wg show` prints something else than a device");
         let mut lines = dump
             .lines()
             .map(|line| line.split('\t').collect::<Vec<_>>());
-        let device = lines.next().ok_or_else(strange)?;
+        let device = lines.next().ok_or_else(malformed)?;
         let [private_key, _public, port, ..] = device[..] else {
-            return Err(strange());
+            return Err(malformed());
         };
-        let mut found = Self {
+        let mut configuration = Self {
             private_key: private_key.to_owned(),
             port: port.to_owned(),
             peers: BTreeMap::new(),
         };
         for line in lines {
             let [key, _preshared, endpoint, range, proved_at_s, ..] = line[..] else {
-                return Err(strange());
+                return Err(malformed());
             };
             let peer = Peer {
                 endpoint: endpoint.to_owned(),
                 range: range.replace("(none)", ""),
-                proved_at_s: proved_at_s.parse().map_err(|_| strange())?,
+                proved_at_s: proved_at_s.parse().map_err(|_| malformed())?,
             };
-            found.peers.insert(key.to_owned(), peer);
+            configuration.peers.insert(key.to_owned(), peer);
         }
-        Ok(found)
+        Ok(configuration)
     }
 
     /// Arguments that give the device its own key and port. The key itself is read from
@@ -91,9 +92,10 @@ impl Found {
     pub fn others(&self, hosts: &BTreeMap<Ipv4Addr, PublicKeys>, now_s: u64) -> Vec<Vec<String>> {
         let mut wanted = BTreeMap::new();
         for (address, keys) in hosts {
-            let used = self.used(keys);
+            let active_key = self.used(keys);
+            // Both keys are peers, but only the one in use may send from the host's address.
             for key in [Some(keys.current), keys.next].into_iter().flatten() {
-                let range = match key == used {
+                let range = match key == active_key {
                     true => format!("{address}/32"),
                     false => String::new(),
                 };
@@ -107,10 +109,16 @@ impl Found {
             let endpoint = format!("{address}:{PORT}");
             let is_right = |peer: &Peer| peer.range == range && !peer.is_astray(&endpoint, now_s);
             if !self.peers.get(&key).is_some_and(is_right) {
-                let alive = if range.is_empty() { "0" } else { KEEPALIVE_S };
-                let place = ["peer", &key, "endpoint", &endpoint];
-                let words = ["persistent-keepalive", alive, "allowed-ips", &range];
-                changes.push(place.into_iter().chain(words).map(str::to_owned).collect());
+                let keepalive_s = if range.is_empty() { "0" } else { KEEPALIVE_S };
+                let identity = ["peer", &key, "endpoint", &endpoint];
+                let settings = ["persistent-keepalive", keepalive_s, "allowed-ips", &range];
+                changes.push(
+                    identity
+                        .into_iter()
+                        .chain(settings)
+                        .map(str::to_owned)
+                        .collect(),
+                );
             }
         }
         changes
@@ -142,7 +150,7 @@ mod test {
     const NOW_S: u64 = 1_000;
 
     /// A device with these peers: key, range, latest handshake. Key 1 belongs to the first host.
-    fn device(own: &str, peers: &[(u8, &str, u64)]) -> Found {
+    fn device(own: &str, peers: &[(u8, &str, u64)]) -> DeviceState {
         let mut dump = format!("{own}\tpublic\t{PORT}\toff\n");
         for (key, range, proved) in peers {
             let key = key::text(&[*key; 32]);
@@ -150,7 +158,7 @@ mod test {
             let host = if key == key::text(&[1; 32]) { ONE } else { TWO };
             dump += &format!("{key}\t(none)\t{host}:{PORT}\t{range}\t{proved}\t1\t2\toff\n");
         }
-        Found::parse(&dump).expect("a dump")
+        DeviceState::parse(&dump).expect("a dump")
     }
 
     /// Key by its byte, and what becomes of it.
@@ -168,7 +176,7 @@ mod test {
         let hosts = BTreeMap::from([(ONE, keys(1, None)), (TWO, keys(2, Some(3)))]);
         let one = "192.0.2.1/32".to_owned();
         let two = "192.0.2.2/32".to_owned();
-        let changes = Found::default().others(&hosts, NOW_S);
+        let changes = DeviceState::default().others(&hosts, NOW_S);
         let none = String::new();
         let all = [(1, one), (2, two.clone()), (3, none)];
         assert_eq!(summarize(&changes), all);
@@ -216,7 +224,7 @@ mod test {
         let arguments = device("(none)", &[]).own(&key);
         assert_eq!(arguments, ["private-key", "/dev/stdin"]);
         assert!(device(&key.text(), &[]).own(&key).is_empty());
-        assert_eq!(Found::default().own(&key).len(), 4, "and the port");
+        assert_eq!(DeviceState::default().own(&key).len(), 4, "and the port");
     }
 
     #[test]
@@ -227,7 +235,7 @@ mod test {
             "a\tb\tc\td\nkey\t(none)",
             "a\tb\tc\nk\t\t\t\tnever",
         ] {
-            assert!(Found::parse(bad).is_err(), "{bad}");
+            assert!(DeviceState::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -17,11 +17,11 @@ use crate::runtime::exec::merged;
 
 /// No more of a file is read, so that a hostile image cannot fill the memory.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
-const PRIMARY_GROUP_FIELD: usize = 3;
-const ID_FIELD: usize = 2;
-const NAME_FIELD: usize = 0;
-/// the ID in the same positions.
 /// Positions of the fields in a line of `/etc/passwd`. A line of `/etc/group` has the name and
+/// the ID in the same positions.
+const NAME_FIELD: usize = 0;
+const ID_FIELD: usize = 2;
+const PRIMARY_GROUP_FIELD: usize = 3;
 
 /// The owner's settings for an application, passed as user-data at the launch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

@@ -37,8 +37,8 @@ const TABLES_BYTES: u64 = 64 << 20;
 const MOUNT_POINT: &str = "/tmp";
 /// The init of a system image. An application image has a configuration file instead.
 const INIT: &str = "sbin/init";
-const ERROR_CHARS_MAX: usize = 300;
 /// How much of a helper process's standard error goes into an error message.
+const ERROR_CHARS_MAX: usize = 300;
 
 /// Images wait here to be unpacked: one at a time, and each only once.
 struct Queue {

@@ -146,8 +146,8 @@ pub fn format(file: &File, more: &[&str]) -> io::Result<()> {
 ///
 /// The caller must open the file again for each call. A device that was given this same descriptor
 /// is not detected, and the disk would be mounted twice.
-/// A writable file first waits until no other device has it.
 ///
+/// A writable file first waits until no other device has it.
 pub fn attach(file: BorrowedFd<'_>, is_read_only: bool) -> io::Result<(File, String)> {
     // A device keeps its file open, so a file that is open only once needs no scan of the devices.
     let is_unused = settled::is_open_once(file).unwrap_or(false);

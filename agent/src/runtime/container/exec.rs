@@ -82,8 +82,8 @@ pub async fn run(
     helper.map_err(fault(STEP))?.await_start().await
 }
 
-/// streams become those of the command.
 /// Starts the helper process. It inherits the descriptors that its `Order` names, and its standard
+/// streams become those of the command.
 fn spawn_helper(host: &Host, record: &Record, shim: Shim, process: &Value) -> io::Result<Helper> {
     let (socket_to_helper, helper_end) = Line::pair()?;
     socket_to_helper.set_nonblocking(true)?;

@@ -77,8 +77,8 @@ pub fn run(order: RawFd) -> ExitCode {
     }
 }
 
-/// Kills the command if the agent's socket closes first.
 /// Starts the command through crun, reports the start to the agent, and returns the exit code.
+/// Kills the command if the agent's socket closes first.
 fn supervise(order: RawFd) -> io::Result<u8> {
     // SAFETY: the agent gave this number for the order, and it is used nowhere else.
     let mut file = unsafe { File::from_raw_fd(order) };

@@ -39,7 +39,8 @@ pub fn start(socket: &str, procs: Option<RawFd>) -> io::Result<Pid> {
     }
 }
 
-/// Runs in the forked process. With a cgroup for systemd it becomes crun, and returns only an error.
+/// Runs in the forked process. With a cgroup for systemd it becomes crun, and returns only an
+/// error.
 fn run_runtime(socket: &str, procs: Option<RawFd>) -> io::Result<i32> {
     // Dies with the shim.
     // SAFETY: a plain system call.

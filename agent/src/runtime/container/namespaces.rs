@@ -48,7 +48,8 @@ impl Spaces {
     /// `map` is the text of `uid_map` and `gid_map`.
     pub fn with_map(map: &str) -> io::Result<Self> {
         let mut opened: Option<rustix::io::Result<Self>> = None;
-        // Elements of `u128` give the stack the 16-byte alignment that it needs. It grows downwards.
+        // Elements of `u128` give the stack the 16-byte alignment that it needs. It grows
+        // downwards.
         let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
         let shared = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
         let flags = shared | libc::CLONE_NEWUSER | libc::CLONE_NEWNET | libc::SIGCHLD;

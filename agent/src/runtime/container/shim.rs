@@ -310,7 +310,8 @@ impl Container {
         }
     }
 
-    /// Serves the console and the agent's commands until the container exits, and classifies the exit.
+    /// Serves the console and the agent's commands until the container exits, and classifies the
+    /// exit.
     fn serve(&mut self, console: &mut Console, view: &mut View) -> io::Result<End> {
         let mut is_killed = false;
         loop {

@@ -11,8 +11,8 @@ use nube_types::limits::{CONTAINER_DISK_BYTES_PER_S, CONTAINER_DISK_OPERATIONS_P
 const VERSION_1: &str = "/sys/fs/cgroup/blkio";
 const WRITE_LIMITS: &str = "blkio.throttle.write_bps_device";
 const DEVICES: &str = "/sys/dev/block";
-const LOOP_MAJOR_PREFIX: &str = "7:";
 /// The start of a loop device's `MAJOR:MINOR`.
+const LOOP_MAJOR_PREFIX: &str = "7:";
 
 /// Limits the device of a container's disk. `cgroup` is the container's version 2 cgroup, and the
 /// limit is removed with it.

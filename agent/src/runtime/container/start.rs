@@ -38,8 +38,8 @@ impl Unconnected {
     }
 }
 
-/// connected.
 /// Returns how to launch the shim, the buffer for its output, and the network that is still to be
+/// connected.
 pub async fn assemble(
     host: &Host,
     record: &Record,

@@ -31,9 +31,9 @@ const TOP: &str = "/tmp/volumes";
 const IN_ROOT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_MAGICLINKS)
     .union(ResolveFlags::NO_XDEV);
-const MOUNT_POINT_FIELD: usize = 4;
-const DEVICE_FIELD: usize = 2;
 /// Positions of the fields in a line of `mountinfo`.
+const DEVICE_FIELD: usize = 2;
+const MOUNT_POINT_FIELD: usize = 4;
 
 pub fn mount_point(id: VolumeId) -> String {
     format!("{TOP}/{}", id.hex())
@@ -269,8 +269,8 @@ impl Shim {
         Ok(())
     }
 
-    /// step that is already done. Returns the mount in the shim's namespace.
     /// Mounts a data volume in the shim's namespace, and then in the running container. Skips each
+    /// step that is already done. Returns the mount in the shim's namespace.
     fn mount(&self, disk: &Disk, first_uid: u32) -> io::Result<File> {
         let id = disk.spec.id;
         let path = disk.user.path.as_str();

@@ -5,10 +5,13 @@ use serde_json::json;
 
 use crate::sandbox::qmp::{self, Qmp};
 
+/// The physical address and the size of the VGA text screen.
 const SCREEN_AT: u32 = 0xb8000;
 const COLUMNS: usize = 80;
 const ROWS: usize = 25;
+/// The bit of `CR0` that enables paging.
 const PAGING: u64 = 1 << 31;
+/// The bit of `EFER` that is set in 64-bit mode.
 const LONG_MODE: u64 = 1 << 10;
 
 async fn monitor(control: &Qmp, command: &str) -> Result<String, qmp::Error> {
@@ -28,8 +31,9 @@ pub async fn screen(control: &Qmp) -> Result<Option<String>, qmp::Error> {
     Ok(Some(last_line(&monitor(control, &dump).await?)))
 }
 
-/// A BIOS and its boot loaders run without paging. UEFI runs privileged and below 4 GiB, where a
-/// 64-bit system has only its programs.
+/// Whether the output of `info registers` shows a running kernel. A BIOS and its boot loaders run
+/// without paging. UEFI runs privileged and below 4 GiB, where a 64-bit system has only its
+/// programs.
 fn has_kernel(registers: &str) -> bool {
     let value = |name: &str| {
         let mut words = registers.split_whitespace();
@@ -38,11 +42,15 @@ fn has_kernel(registers: &str) -> bool {
             .and_then(|digits| u64::from_str_radix(digits, 16).ok())
             .unwrap_or(0)
     };
-    let is_uefi = value("EFER") & LONG_MODE != 0 && value("CPL") == 0 && value("RIP") >> 32 == 0;
+    let is_64bit = value("EFER") & LONG_MODE != 0;
+    let is_privileged = value("CPL") == 0;
+    let is_below_4_gib = value("RIP") >> 32 == 0;
+    let is_uefi = is_64bit && is_privileged && is_below_4_gib;
     value("CR0") & PAGING != 0 && !is_uefi
 }
 
-/// Each 16-bit word has a character in the low byte.
+/// Returns the last line with text in a dump of the screen. Each 16-bit word of the dump has a
+/// character in its low byte.
 fn last_line(dump: &str) -> String {
     let words = dump
         .split_whitespace()

@@ -123,7 +123,8 @@ impl<'a> StartMode<'a> {
         }
     }
 
-    /// This holds also after a move, because the guest keeps the devices that it has seen.
+    /// Whether the VM's memory is, or once was, that of a boot snapshot. This holds also after a
+    /// move, because the guest keeps the devices that it has seen.
     pub fn has_snapshot_memory(self) -> bool {
         !matches!(
             self,
@@ -147,15 +148,17 @@ impl<'a> StartMode<'a> {
         }
     }
 
+    /// Adds the [`SEED`] file to the seed of a VM with snapshot memory. A capture also pads the
+    /// other files, except for the entropy.
     pub fn seed(self, mut files: SeedFiles) -> SeedFiles {
-        let told = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
+        let identity_files = files.iter_mut().filter(|(name, _)| *name != ENTROPY);
         let mut text = match self {
             Self::Boot
             | Self::Incoming {
                 was_resumed: false, ..
             } => return files,
             Self::Capture(_) => {
-                told.for_each(|(_, bytes)| bytes.resize(WAITING_BYTES, 0));
+                identity_files.for_each(|(_, bytes)| bytes.resize(WAITING_BYTES, 0));
                 "wait".to_owned()
             }
             Self::Resume(_)
@@ -165,7 +168,7 @@ impl<'a> StartMode<'a> {
                 let now = SystemTime::now().duration_since(UNIX_EPOCH);
                 let now = now.unwrap_or_default();
                 let now = format!("{}.{:09}", now.as_secs(), now.subsec_nanos());
-                told.fold(now, |text, (_, bytes)| format!("{text} {}", bytes.len()))
+                identity_files.fold(now, |text, (_, bytes)| format!("{text} {}", bytes.len()))
             }
         }
         .into_bytes();
@@ -267,7 +270,8 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         return None;
     }
     let accelerator = config.accelerator();
-    let numbers = Descriptors {
+    // Descriptor numbers differ between runs and must not affect the key, so all of them are 0.
+    let placeholders = Descriptors {
         tap: vec![0],
         vhost: vec![0; super::start::vhost(spec, accelerator).len()],
         own_disk: Some(Chain {
@@ -299,7 +303,7 @@ fn key(config: &Settings, spec: &GuestSpec) -> Option<Key> {
         has_snapshot_memory: true,
     };
     let spec = anonymous(spec, InstanceId(0));
-    let arguments = command_line::arguments(&spec, accelerator, &numbers).ok()?;
+    let arguments = command_line::arguments(&spec, accelerator, &placeholders).ok()?;
     // A package upgrade changes the file's inode, size or time.
     let qemu = std::fs::metadata(&config.qemu).ok()?;
     let program = (qemu.ino(), qemu.len(), qemu.mtime(), qemu.mtime_nsec());
@@ -446,6 +450,7 @@ impl BootSnapshots {
             && shared.under_way.insert(key.clone())
     }
 
+    /// Releases the claim of `begin`, and wakes the guests that wait for the build.
     fn end(&self, key: &Key) {
         let mut shared = lock(&self.shared);
         shared.under_way.remove(key);

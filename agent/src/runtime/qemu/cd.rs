@@ -11,7 +11,11 @@ use super::volume::{block_of, remove};
 use crate::guest::ImageSpec;
 use crate::sandbox::qmp::{Error, Qmp};
 
-/// `cd0` is the drive of a VM whose own image is a disc.
+/// The descriptor set of the first drive. The next drives have the following ones.
+const FD_SET_FIRST: u32 = 8;
+
+/// Returns the device ID of a CD drive. `cd0` is taken by the drive of a VM whose own image is a
+/// disc.
 pub fn device(drive: usize) -> String {
     format!("cdrom{drive}")
 }
@@ -23,7 +27,7 @@ pub fn node_name(drive: usize, disc: &ImageSpec) -> String {
 
 /// Returns the descriptor set of the disc that a VM starts with.
 pub fn fd_set(drive: usize) -> u32 {
-    8 + drive as u32
+    FD_SET_FIRST + drive as u32
 }
 
 pub fn node(drive: usize, disc: &ImageSpec, fd_set: u32) -> Value {
@@ -33,6 +37,7 @@ pub fn node(drive: usize, disc: &ImageSpec, fd_set: u32) -> Value {
     })
 }
 
+/// Returns the node name of the disc in a drive, or `None` if the drive is empty.
 async fn inserted(control: &Qmp, drive: usize) -> Result<Option<String>, Error> {
     let block = block_of(control, &device(drive)).await?.unwrap_or_default();
     Ok(block["inserted"]["node-name"].as_str().map(str::to_owned))

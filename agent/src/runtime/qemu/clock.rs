@@ -16,7 +16,8 @@ const GUEST_AGENT_WAIT: Duration = Duration::from_secs(600);
 const ERROR_MAX: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 10;
 
-/// Best effort: an image need not have a guest agent.
+/// Sets the guest's clock each time the VM resumes. This is best effort, because an image need not
+/// have a guest agent.
 pub async fn keep(channel: Arc<Channel>, agent: Arc<GuestAgent>, resumed: Arc<Notify>) {
     loop {
         resumed.notified().await;
@@ -27,7 +28,7 @@ pub async fn keep(channel: Arc<Channel>, agent: Arc<GuestAgent>, resumed: Arc<No
 }
 
 pub async fn try_set(channel: &Channel, agent: &GuestAgent) -> anyhow::Result<()> {
-    guest_agent::is_there(&*channel.open().await?, GUEST_AGENT_WAIT).await?;
+    guest_agent::await_presence(&*channel.open().await?, GUEST_AGENT_WAIT).await?;
     for _ in 0..ATTEMPTS {
         let begun = Instant::now();
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;

@@ -8,6 +8,7 @@
 //! image sets and which is a single argument.
 
 mod devices;
+mod line;
 mod peripherals;
 
 use std::ffi::OsString;
@@ -22,6 +23,7 @@ use nube_types::net::METADATA;
 use serde_json::{Value, json};
 
 pub(super) use self::devices::{is_seed_writable, network_queues, volume as volume_device};
+use self::line::Line;
 use super::volume;
 use crate::guest::{DiskFormat, GuestSpec};
 use crate::host::accelerator::Accelerator;
@@ -45,6 +47,16 @@ const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resour
 const TRANSLATION_MIB_MIN: u64 = 32;
 /// A larger buffer does not make a guest faster.
 const TRANSLATION_MIB_MAX: u64 = 256;
+/// The descriptor sets of the files that are passed with `-add-fd`. Sets 8 and 9 are the CDs'.
+const BASE_SET: u32 = 1;
+const OVERLAY_SET: u32 = 2;
+const SEED_SET: u32 = 3;
+const SERIAL_LOG_SET: u32 = 4;
+const UEFI_PROGRAM_SET: u32 = 5;
+const UEFI_VARIABLES_SET: u32 = 6;
+const LAYER_SET: u32 = 7;
+const RESCUE_BASE_SET: u32 = 10;
+const RESCUE_OVERLAY_SET: u32 = 11;
 
 /// What QEMU calls the connection to the guest agent.
 pub const GUEST_AGENT: &str = "guest-agent";
@@ -281,9 +293,12 @@ fn firmware(line: &mut Line, uefi: Option<(RawFd, RawFd)>) {
     let Some((program, variables)) = uefi else {
         return;
     };
-    line.fdset(5, program);
-    line.fdset(6, variables);
-    for (set, name, read_only) in [(5, "uefi-program", true), (6, "uefi-variables", false)] {
+    line.fdset(UEFI_PROGRAM_SET, program);
+    line.fdset(UEFI_VARIABLES_SET, variables);
+    for (set, name, read_only) in [
+        (UEFI_PROGRAM_SET, "uefi-program", true),
+        (UEFI_VARIABLES_SET, "uefi-variables", false),
+    ] {
         let file = format!("{name}-file");
         line.blockdev(&json!({
             "driver": "file", "node-name": file, "filename": format!("/dev/fdset/{set}"),
@@ -335,10 +350,11 @@ fn root_disk(line: &mut Line, chain: Chain) {
         DiskFormat::Qcow2 => "qcow2",
     };
     // QEMU finds a set member by access mode: the base is only ever readable.
-    line.fdset(1, chain.base);
-    line.fdset(2, chain.overlay.number);
+    line.fdset(BASE_SET, chain.base);
+    line.fdset(OVERLAY_SET, chain.overlay.number);
     line.blockdev(&json!({
-        "driver": "file", "node-name": "base-file", "filename": "/dev/fdset/1", "read-only": true,
+        "driver": "file", "node-name": "base-file", "filename": set_path(BASE_SET),
+        "read-only": true,
     }));
     // `backing: null`: whatever the image's header claims, nothing else opens.
     let mut node = json!({
@@ -348,14 +364,14 @@ fn root_disk(line: &mut Line, chain: Chain) {
         node["backing"] = Value::Null;
     }
     line.blockdev(&node);
-    let mut file = volume::file_node(2, chain.overlay.is_direct);
+    let mut file = volume::file_node(OVERLAY_SET, chain.overlay.is_direct);
     file["node-name"] = json!("root-file");
     line.blockdev(&file);
     if let Some(number) = chain.layer {
-        line.fdset(7, number);
+        line.fdset(LAYER_SET, number);
         line.blockdev(&json!({
             "driver": "qcow2", "node-name": "layer", "read-only": true, "backing": "base",
-            "file": { "driver": "file", "filename": "/dev/fdset/7", "read-only": true },
+            "file": { "driver": "file", "filename": set_path(LAYER_SET), "read-only": true },
         }));
     }
     let below = match chain.base_format {
@@ -370,15 +386,16 @@ fn root_disk(line: &mut Line, chain: Chain) {
 }
 
 fn rescue_disk(line: &mut Line, chain: Chain) {
-    line.fdset(10, chain.base);
-    line.fdset(11, chain.overlay.number);
-    let file = json!({ "driver": "file", "filename": "/dev/fdset/10", "read-only": true });
+    line.fdset(RESCUE_BASE_SET, chain.base);
+    line.fdset(RESCUE_OVERLAY_SET, chain.overlay.number);
+    let file =
+        json!({ "driver": "file", "filename": set_path(RESCUE_BASE_SET), "read-only": true });
     let mut base = json!({ "driver": "raw", "file": file, "read-only": true });
     if chain.base_format == DiskFormat::Qcow2 {
         base["driver"] = json!("qcow2");
         base["backing"] = Value::Null;
     }
-    let file = volume::file_node(11, chain.overlay.is_direct);
+    let file = volume::file_node(RESCUE_OVERLAY_SET, chain.overlay.is_direct);
     line.blockdev(
         &json!({ "driver": "qcow2", "node-name": "rescue", "file": file, "backing": base }),
     );
@@ -389,9 +406,9 @@ fn seed_node(line: &mut Line, spec: &GuestSpec, file: Option<RawFd>) {
         return;
     };
     let read_only = !is_seed_writable(spec);
-    line.fdset(3, number);
+    line.fdset(SEED_SET, number);
     line.blockdev(&json!({
-        "driver": "file", "node-name": "seed-file", "filename": "/dev/fdset/3",
+        "driver": "file", "node-name": "seed-file", "filename": set_path(SEED_SET),
         "read-only": read_only,
     }));
     line.blockdev(&json!({
@@ -416,9 +433,9 @@ fn tap(line: &mut Line, descriptors: &Descriptors) {
 /// sockets when a connection ends, so the next agent can connect again.
 fn control(line: &mut Line, descriptors: &Descriptors) {
     let socket = |id, number| format!("socket,id={id},fd={number},server=on,wait=off");
-    line.fdset(4, descriptors.serial_log);
+    line.fdset(SERIAL_LOG_SET, descriptors.serial_log);
     let serial = socket("serial", descriptors.serial);
-    let log = "logfile=/dev/fdset/4,logappend=off";
+    let log = format!("logfile={},logappend=off", set_path(SERIAL_LOG_SET));
     line.pair("-chardev", format!("{serial},{log}"));
     line.pair("-chardev", socket("qmp", descriptors.qmp));
     line.pair("-chardev", socket(GUEST_AGENT, descriptors.guest_agent));
@@ -434,7 +451,7 @@ fn boot(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) -> Result<
     let (Some(boot), Some((kernel, initrd))) = (&spec.image.boot, descriptors.boot) else {
         return Ok(());
     };
-    let printable = |byte: u8| (0x20..0x7f).contains(&byte);
+    let printable = |byte: u8| (b' '..=b'~').contains(&byte);
     if boot.cmdline.len() > CMDLINE_BYTES_MAX || !boot.cmdline.bytes().all(printable) {
         return Err(Error::CmdlineNotPrintable);
     }
@@ -453,29 +470,9 @@ fn inherited(number: RawFd) -> String {
     format!("/proc/self/fd/{number}")
 }
 
-#[derive(Default)]
-struct Line(Vec<OsString>);
-
-impl Line {
-    fn one(&mut self, option: &str) {
-        self.0.push(option.into());
-    }
-
-    fn pair(&mut self, option: &str, value: impl Into<OsString>) {
-        self.0.extend([option.into(), value.into()]);
-    }
-
-    fn fdset(&mut self, set: u32, number: RawFd) {
-        self.pair("-add-fd", format!("set={set},fd={number}"));
-    }
-
-    fn device(&mut self, device: &Value) {
-        self.pair("-device", device.to_string());
-    }
-
-    fn blockdev(&mut self, node: &Value) {
-        self.pair("-blockdev", node.to_string());
-    }
+/// The path by which QEMU opens the file in a descriptor set.
+fn set_path(set: u32) -> String {
+    format!("/dev/fdset/{set}")
 }
 
 #[cfg(test)]

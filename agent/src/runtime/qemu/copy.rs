@@ -48,6 +48,8 @@ const COMPRESSION: u64 = 4;
 /// copy waits for it: without it, freshly written files are missing.
 const AGENT_START_MAX: Duration = Duration::from_secs(180);
 const AGENT_WAIT_MAX: Duration = Duration::from_secs(20);
+/// The unit of a file's `st_blocks`.
+pub(super) const STAT_BLOCK_BYTES: u64 = 512;
 
 fn fault(error: impl std::fmt::Display) -> DriverError {
     DriverError::host("copy disk", error)
@@ -61,7 +63,7 @@ fn name(number: usize) -> String {
     }
 }
 
-/// The sets that a job's new file and its raw data file are passed in.
+/// Returns the two descriptor sets of a job: for its new file, and for its raw data file.
 fn fd_sets(number: usize) -> [usize; 2] {
     [0, 1].map(|offset| FD_SET_FIRST + 2 * number + offset)
 }
@@ -79,6 +81,8 @@ struct Job<'a> {
 }
 
 impl Qemu {
+    /// Copies the VM's own disk into a new qcow2 file: all of it, or with `as_layer` only its
+    /// changes.
     pub(super) async fn back_up(
         &self,
         record: &Record,
@@ -118,6 +122,8 @@ impl Qemu {
         })
     }
 
+    /// Copies these disks into raw files, all at one instant if the VM runs. `None` is its own
+    /// disk.
     pub(super) async fn back_up_raw(
         &self,
         record: &Record,
@@ -132,7 +138,7 @@ impl Qemu {
             None => expected_bytes(record, &overlay, false),
             // How much of a Ceph image is used is not known.
             Some(disk) if disk.spec.is_ceph => Ok(0),
-            Some(disk) => Ok(disk.file.metadata()?.blocks() * 512),
+            Some(disk) => Ok(disk.file.metadata()?.blocks() * STAT_BLOCK_BYTES),
         });
         let volumes = &self.host.volumes;
         let bytes = bytes.sum::<io::Result<u64>>();
@@ -186,6 +192,7 @@ impl Qemu {
         copy(&copier.control, &[job], None).await.map(drop)
     }
 
+    /// Creates the qcow2 file that holds only the tables for a raw target.
     fn tables_for(&self, mib: u64) -> Result<File, DriverError> {
         let mut tables = self.host.volumes.scratch().map_err(fault)?;
         overlay::write_for_raw(&mut tables, mib).map_err(fault)?;
@@ -229,7 +236,7 @@ impl Qemu {
 /// The largest size that the copy can have. Without that much space the copy is refused, rather
 /// than failing midway.
 fn expected_bytes(record: &Record, overlay: &std::path::Path, as_layer: bool) -> io::Result<u64> {
-    let mut bytes = overlay.metadata()?.blocks() * 512;
+    let mut bytes = overlay.metadata()?.blocks() * STAT_BLOCK_BYTES;
     if let Some(layer) = &record.layer {
         bytes += layer.metadata()?.len();
     }
@@ -253,19 +260,21 @@ impl Drop for JobGuard {
 /// The guest agent that can freeze the file systems, and the path of the marker file.
 type Guest = (Arc<GuestAgent>, PathBuf);
 
+/// Runs the jobs, and clears QEMU of copies before and afterwards.
 async fn copy(
     control: &Arc<Qmp>,
     jobs: &[Job<'_>],
     guest: Option<Guest>,
 ) -> Result<DiskUse, DriverError> {
     clear(control).await;
-    let mut begun = JobGuard(Some(Arc::clone(control)));
-    let done = run_jobs(control, jobs, guest).await;
+    let mut guard = JobGuard(Some(Arc::clone(control)));
+    let result = run_jobs(control, jobs, guest).await;
     clear(control).await;
-    begun.0.take();
-    done
+    guard.0.take();
+    result
 }
 
+/// Passes a job's files to QEMU, and adds the block node that the job writes to.
 async fn add_target(control: &Qmp, number: usize, job: &Job<'_>) -> Result<(), qmp::Error> {
     let mut node = json!({ "driver": "qcow2", "node-name": name(number), "backing": null });
     for ((key, file), set) in [("file", Some(job.target)), ("data-file", job.raw)]
@@ -299,6 +308,7 @@ async fn add_target(control: &Qmp, number: usize, job: &Job<'_>) -> Result<(), q
     Ok(())
 }
 
+/// Starts all jobs while the guest is frozen, and waits until they have ended.
 async fn run_jobs(
     control: &Qmp,
     jobs: &[Job<'_>],
@@ -317,12 +327,12 @@ async fn run_jobs(
         });
         actions.push(json!({ "type": "blockdev-backup", "data": data }));
     }
-    let still = freeze_guest(guest).await;
+    let frozen = freeze_guest(guest).await;
     // All jobs start at one instant. After it, each block is copied before the guest overwrites it.
     let actions = json!({ "actions": actions });
-    let begun = control.execute("transaction", actions, None).await;
-    let disk_use = let_go(still).await;
-    begun.map_err(fault)?;
+    let started = control.execute("transaction", actions, None).await;
+    let disk_use = thaw_guest(frozen).await;
+    started.map_err(fault)?;
     nube_failpoint::reach("disk-copying");
     loop {
         tokio::time::sleep(POLL).await;
@@ -342,17 +352,18 @@ async fn run_jobs(
 /// If the guest cannot freeze, its disk is copied anyway.
 async fn freeze_guest(guest: Option<Guest>) -> Option<Frozen> {
     let (agent, mark) = guest?;
-    let still = Frozen::begin(agent, mark).await;
-    still
+    let frozen = Frozen::begin(agent, mark).await;
+    frozen
         .inspect_err(|error| tracing::info!(%error, "a disk is copied while it is written to"))
         .ok()
 }
 
-async fn let_go(still: Option<Frozen>) -> DiskUse {
-    let Some(still) = still else {
+/// Thaws the guest, and returns whether its disk was at rest when the copy started.
+async fn thaw_guest(frozen: Option<Frozen>) -> DiskUse {
+    let Some(frozen) = frozen else {
         return DiskUse::WrittenTo;
     };
-    match still.end().await {
+    match frozen.end().await {
         Ok(time) => {
             tracing::info!(?time, "a disk was frozen while its copy started");
             DiskUse::AtRest

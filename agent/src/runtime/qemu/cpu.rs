@@ -71,11 +71,11 @@ impl Cpu {
         }
         let mut unknown = guest.features();
         unknown.retain(|feature| !self.properties.contains_key(*feature));
-        check_lacks(unknown)?;
+        check_none_missing(unknown)?;
         let mut option = self.model.clone();
-        for (name, own) in &self.properties {
-            let value = match (own, guest.properties.get(name)) {
-                (own, Some(wanted)) if own == wanted => continue,
+        for (name, local_value) in &self.properties {
+            let value = match (local_value, guest.properties.get(name)) {
+                (local_value, Some(wanted)) if local_value == wanted => continue,
                 (Value::Bool(false), Some(Value::Bool(true))) => "on".to_owned(),
                 // This also turns off a feature that the source's QEMU does not know.
                 (Value::Bool(true), _) => "off".to_owned(),
@@ -93,8 +93,9 @@ impl Cpu {
     }
 }
 
-fn check_lacks<'a>(lacks: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
-    match Vec::from_iter(lacks).join(", ") {
+/// Fails with the names of the missing features, if there are any.
+fn check_none_missing<'a>(missing: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+    match Vec::from_iter(missing).join(", ") {
         names if names.is_empty() => Ok(()),
         names => Err(format!("the target's processor lacks {names}")),
     }
@@ -110,28 +111,28 @@ pub struct Prober<'a> {
 impl Prober<'_> {
     /// Returns the CPU that a `-cpu` option gives, and those of its features that this host lacks.
     pub async fn probe(self, option: &str) -> Result<(Cpu, Vec<String>), String> {
-        let text = |error: io::Error| format!("QEMU does not start: {error}");
-        let (ours, theirs) = UnixStream::pair().map_err(text)?;
+        let start_error = |error: io::Error| format!("QEMU does not start: {error}");
+        let (ours, theirs) = UnixStream::pair().map_err(start_error)?;
         let mut child = tokio::process::Command::new(self.qemu)
             .args(["-accel", self.accelerator.name(), "-machine", MACHINE_TYPE])
             .args(["-cpu", option, "-m", "16", "-S"])
             .args(["-nodefaults", "-no-user-config", "-display", "none"])
             .args(["-chardev", "socket,id=qmp,fd=0"])
             .args(["-mon", "chardev=qmp,mode=control"])
-            .stdin(OwnedFd::from(theirs.into_std().map_err(text)?))
+            .stdin(OwnedFd::from(theirs.into_std().map_err(start_error)?))
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(text)?;
-        let asking = async {
+            .map_err(start_error)?;
+        let query = async {
             let (control, _events) = Qmp::handshake(ours).await?;
-            let lacks = property(&control, "unavailable-features").await?;
-            let lacks = serde_json::from_value(lacks).map_err(io::Error::other)?;
-            Ok::<_, qmp::Error>((Cpu::query(&control).await?, lacks))
+            let missing = property(&control, "unavailable-features").await?;
+            let missing = serde_json::from_value(missing).map_err(io::Error::other)?;
+            Ok::<_, qmp::Error>((Cpu::query(&control).await?, missing))
         };
-        match asking.await {
-            Ok(probed) => child.kill().await.map(|()| probed).map_err(text),
+        match query.await {
+            Ok(probed) => child.kill().await.map(|()| probed).map_err(start_error),
             Err(error) => match tokio::time::timeout(EXIT_MAX, child.wait_with_output()).await {
                 Ok(Ok(output)) => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
                 _ => Err(error.to_string()),
@@ -150,11 +151,13 @@ impl Prober<'_> {
         if !guest.model.chars().all(is_plain) {
             return Err("its CPU model has an invalid name".to_owned());
         }
+        // Start from this host's form of the guest's model, add the differences, and check the
+        // result.
         let (same_model, _) = self.probe(&guest.model).await?;
         let option = same_model.option_for(guest)?;
-        let (given, lacks) = self.probe(&option).await?;
-        check_lacks(lacks.iter().map(String::as_str))?;
-        match given.address_bits < guest.address_bits {
+        let (resulting_cpu, missing) = self.probe(&option).await?;
+        check_none_missing(missing.iter().map(String::as_str))?;
+        match resulting_cpu.address_bits < guest.address_bits {
             true => Err("the target's processor has fewer address bits".to_owned()),
             false => Ok(Some(option)),
         }

@@ -20,7 +20,8 @@ use crate::sandbox::record::Record;
 use crate::volume::Disk;
 
 impl Inherited {
-    /// `image` is the image's disk, its format and its layer.
+    /// Opens an image's disk and its layer, and adds them with the overlay. The overlay's flag says
+    /// whether it is open with `O_DIRECT`.
     pub(super) fn chain(
         &mut self,
         (disk, base_format, layer): (&Path, DiskFormat, Option<&Path>),
@@ -50,7 +51,7 @@ impl Inherited {
         }
     }
 
-    /// `guest` is `None` for a QEMU that only copies.
+    /// Opens the instance's own disk with its image. `guest` is `None` for a QEMU that only copies.
     pub(super) fn own_disk(
         &mut self,
         record: &Record,
@@ -109,6 +110,7 @@ impl Inherited {
         self.chain((&base, format, None), overlay).map(Some)
     }
 
+    /// Opens the kernel and the initial RAM disk, if the VM boots them directly.
     pub(super) fn boot(&mut self, record: &Record) -> Result<Option<(RawFd, RawFd)>, DriverError> {
         let Some((kernel, initrd)) = &record.boot else {
             return Ok(None);
@@ -121,6 +123,7 @@ impl Inherited {
         Ok(Some((self.add(kernel), self.add(initrd))))
     }
 
+    /// Creates the seed volume in memory.
     pub(super) fn volume(&mut self, spec: &GuestSpec) -> io::Result<RawFd> {
         let bytes = seed::volume(spec)?;
         Ok(match command_line::is_seed_writable(spec) {

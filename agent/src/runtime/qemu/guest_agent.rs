@@ -81,7 +81,7 @@ fn advice(cause: &str) -> &'static str {
 
 /// Returns when a program in the guest has opened the port, as the agent does when it
 /// starts.
-pub async fn is_there(control: &Qmp, within: Duration) -> Result<(), Error> {
+pub async fn await_presence(control: &Qmp, within: Duration) -> Result<(), Error> {
     let deadline = Instant::now() + within;
     loop {
         let ports = control.ask("query-chardev").await?;
@@ -154,23 +154,24 @@ impl GuestAgent {
     /// Sends a request and waits for its reply.
     pub async fn ask(&self, command: &'static str, arguments: Value) -> Result<Value, Error> {
         let mut slot = self.line.lock().await;
-        let asking = async {
+        let exchange = async {
             // Taken out while in use, because a cancelled request leaves an unread reply.
             let mut line = match slot.take() {
                 Some(line) => line,
                 None => self.open().await?,
             };
-            let question = json!({ "execute": command, "arguments": arguments });
-            line.send(&question).await?;
+            let request = json!({ "execute": command, "arguments": arguments });
+            line.send(&request).await?;
             let reply = line.next().await?.ok_or(Error::TooLong(command))?;
             *slot = Some(line);
             answer(command, &reply)
         };
-        let answered = timeout(ANSWER_DEADLINE, asking).await;
+        let answered = timeout(ANSWER_DEADLINE, exchange).await;
         answered.unwrap_or(Err(Error::Deadline(command)))
     }
 }
 
+/// Returns the value of a reply, or the error that it reports.
 fn answer(command: &'static str, reply: &[u8]) -> Result<Value, Error> {
     let mut reply: Value = serde_json::from_slice(reply).map_err(io::Error::from)?;
     if let Some(value) = reply.get_mut("return") {
@@ -187,15 +188,15 @@ fn answer(command: &'static str, reply: &[u8]) -> Result<Value, Error> {
 struct Line(BufReader<UnixStream>);
 
 impl Line {
-    /// Skips replies to earlier connections.
+    /// Sends a random number, and skips the replies to earlier connections until it comes back.
     async fn synchronise(stream: UnixStream) -> io::Result<Self> {
         let mut line = Self(BufReader::new(stream));
         let number: u32 = rand::random();
         // The delimiter also discards a partial request from an earlier connection.
         line.0.write_all(&[MARK]).await?;
         let arguments = json!({ "id": number });
-        let question = json!({ "execute": "guest-sync-delimited", "arguments": arguments });
-        line.send(&question).await?;
+        let request = json!({ "execute": "guest-sync-delimited", "arguments": arguments });
+        line.send(&request).await?;
         loop {
             line.skip_mark().await?;
             let reply = line.next().await?.unwrap_or_default();
@@ -211,10 +212,11 @@ impl Line {
         }
     }
 
-    async fn send(&mut self, question: &Value) -> io::Result<()> {
-        self.0.write_all(format!("{question}\n").as_bytes()).await
+    async fn send(&mut self, request: &Value) -> io::Result<()> {
+        self.0.write_all(format!("{request}\n").as_bytes()).await
     }
 
+    /// Discards input up to and including the next [`MARK`].
     async fn skip_mark(&mut self) -> io::Result<()> {
         loop {
             let bytes = self.0.fill_buf().await?;

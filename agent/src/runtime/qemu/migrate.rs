@@ -140,9 +140,10 @@ fn failed(text: impl Into<String>) -> qmp::Error {
     io::Error::other(text.into()).into()
 }
 
-/// The nodes that are copied, in the order of their connections, and how.
+/// Returns the nodes that are copied, in the order of their connections. Each has its sync mode:
+/// `top` copies only an overlay, and `full` the whole disk.
 fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
-    let own = record
+    let root_disk = record
         .spec
         .root_volume
         .is_none()
@@ -150,7 +151,7 @@ fn mirrored(record: &Record, disks: &[Disk]) -> Vec<(String, &'static str)> {
     let local = disks.iter().filter(|disk| !disk.spec.is_ceph);
     let local = local.map(|disk| (volume::node_name(disk.spec.id, &disk.user), "full"));
     let rescue = record.spec.rescue().map(|_| ("rescue".to_owned(), "top"));
-    own.into_iter().chain(local).chain(rescue).collect()
+    root_disk.into_iter().chain(local).chain(rescue).collect()
 }
 
 /// Gives QEMU one end of a socket pair under this name, and returns the other.
@@ -187,6 +188,7 @@ impl Qemu {
         directory.path().join("snapshot-read")
     }
 
+    /// Raises the memory limit of a VM from a boot snapshot, so that all of its memory can be read.
     fn allow_reading(&self, spec: &GuestSpec, live: &Live) -> io::Result<()> {
         if !live.run.resumed {
             return Ok(());
@@ -279,6 +281,7 @@ impl Qemu {
         let memory = listen(&control, &directory, &nodes).await.map_err(fault)?;
         nube_failpoint::reach("move-listening");
         transfer::send(&mut link, &()).await.map_err(fault)?;
+        // The source opens one connection for each disk, and then one for the memory.
         let mut relays = Vec::new();
         for _ in &nodes {
             let stream = source.take().await.map_err(fault)?;
@@ -305,10 +308,11 @@ impl Qemu {
         Ok(())
     }
 
-    /// A failure costs some connections, which is better than a failed move.
+    /// Restores the VM's conntrack entries. A failure costs some connections, which is better than
+    /// a failed move.
     async fn restore_flows(&self, port: &PortSpec, mut flows: Vec<Flow>) {
-        let own = addresses(port);
-        flows.retain(|flow| flow.follows(&own));
+        let guest_addresses = addresses(port);
+        flows.retain(|flow| flow.follows(&guest_addresses));
         let flows = Vec::from_iter(flows.into_iter().map(Flow::past_its_edge));
         let namespace = self.host.networks.namespace(port.network_number);
         match namespace.run(move || conntrack::restore(&flows)).await {
@@ -363,7 +367,7 @@ async fn listen(
     Ok(memory)
 }
 
-/// QEMU exits if it cannot load the VM.
+/// Waits until QEMU has loaded the VM. If it cannot, it exits, and the query fails.
 async fn await_loaded(control: &Qmp) -> Result<(), qmp::Error> {
     while control.ask("query-migrate").await?["status"] != "completed" {
         control.await_event(POLL).await;
@@ -371,6 +375,7 @@ async fn await_loaded(control: &Qmp) -> Result<(), qmp::Error> {
     Ok(())
 }
 
+/// Waits until the VM is loaded, checks that it is paused, and stops exporting its disks.
 async fn load(control: &Qmp) -> Result<(), qmp::Error> {
     await_loaded(control).await?;
     // The run state migrates too, and an agent resumes a VM in `io-error` without a decision.

@@ -23,6 +23,14 @@ const BACKING_FORMAT: u32 = 0xe279_2aca;
 pub const DISK_MIB_MAX: u64 = 64 << 20;
 /// The only accepted bit of `incompatible_features`.
 const COMPRESSION_TYPE: u64 = 1 << 3;
+/// The offsets of fields in a qcow2 header.
+const VERSION_AT: usize = 4;
+const BACKING_FILE_OFFSET_AT: usize = 8;
+const SIZE_AT: usize = 24;
+const CRYPT_METHOD_AT: usize = 32;
+const INCOMPATIBLE_FEATURES_AT: usize = 72;
+/// The header, the refcount table and the refcounts take one cluster each, before the L1 table.
+const L1_TABLE_CLUSTER: u64 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -45,20 +53,24 @@ pub fn base_bytes(base: &mut File, format: DiskFormat) -> Result<u64, Error> {
     if format != DiskFormat::Qcow2 {
         return Ok(base.metadata()?.len());
     }
-    let mut header = [0; 80];
+    let mut header = [0; INCOMPATIBLE_FEATURES_AT + size_of::<u64>()];
     base.seek(SeekFrom::Start(0))?;
     base.read_exact(&mut header).map_err(|_| Error::BadBase)?;
-    let word = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| header[at + i]));
-    let long = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| header[at + i]));
-    let version = word(4);
-    let incompatible = if version == 3 { long(72) } else { 0 };
-    let self_contained = header[..4] == MAGIC
-        && matches!(version, 2 | 3)
-        && long(8) == 0
-        && word(32) == 0
-        && incompatible & !COMPRESSION_TYPE == 0;
-    if self_contained {
-        Ok(long(24))
+    let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| header[at + i]));
+    let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| header[at + i]));
+    let version = u32_at(VERSION_AT);
+    // Version 2 has no feature bits.
+    let incompatible = if version == 3 {
+        u64_at(INCOMPATIBLE_FEATURES_AT)
+    } else {
+        0
+    };
+    let is_qcow2 = header[..MAGIC.len()] == MAGIC && matches!(version, 2 | 3);
+    let has_backing_file = u64_at(BACKING_FILE_OFFSET_AT) != 0;
+    let is_encrypted = u32_at(CRYPT_METHOD_AT) != 0;
+    let has_refused_features = incompatible & !COMPRESSION_TYPE != 0;
+    if is_qcow2 && !has_backing_file && !is_encrypted && !has_refused_features {
+        Ok(u64_at(SIZE_AT))
     } else {
         Err(Error::BadBase)
     }
@@ -66,9 +78,11 @@ pub fn base_bytes(base: &mut File, format: DiskFormat) -> Result<u64, Error> {
 
 /// Size of a guest's own disk as the guest sees it.
 pub fn size_bytes(overlay: &Path) -> io::Result<u64> {
-    let mut header = [0; 32];
+    let mut header = [0; SIZE_AT + size_of::<u64>()];
     File::open(overlay)?.read_exact(&mut header)?;
-    Ok(u64::from_be_bytes(std::array::from_fn(|i| header[24 + i])))
+    Ok(u64::from_be_bytes(std::array::from_fn(|i| {
+        header[SIZE_AT + i]
+    })))
 }
 
 /// Creates the disk unless it exists. A crash leaves a complete disk or none.
@@ -105,7 +119,7 @@ pub fn write_empty(file: &mut File, disk_mib: u64) -> Result<(), Error> {
 pub fn write_for_raw(file: &mut File, disk_mib: u64) -> Result<(), Error> {
     const EXTERNAL_DATA_FILE: u64 = 1 << 2;
     write_empty(file, disk_mib)?;
-    file.seek(SeekFrom::Start(72))?;
+    file.seek(SeekFrom::Start(INCOMPATIBLE_FEATURES_AT as u64))?;
     Ok(file.write_all(&EXTERNAL_DATA_FILE.to_be_bytes())?)
 }
 
@@ -118,11 +132,12 @@ pub fn is_untouched(overlay: &Path, disk_mib: u64) -> io::Result<bool> {
 /// The number of L1 entries, and of clusters in an empty disk's file.
 fn clusters(bytes: u64) -> (u64, u64) {
     let entries = bytes.div_ceil(COVERED_PER_ENTRY);
-    (entries, 3 + (entries * 8).div_ceil(CLUSTER).max(1))
+    let l1_table_clusters = (entries * 8).div_ceil(CLUSTER).max(1);
+    (entries, L1_TABLE_CLUSTER + l1_table_clusters)
 }
 
-/// The backing file's path is only for inspection with `qemu-img`. QEMU always gets the base as a
-/// descriptor.
+/// Writes an empty qcow2 disk of this size. The backing file's path is only for inspection with
+/// `qemu-img`. QEMU always gets the base as a descriptor.
 fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::Result<()> {
     use std::os::unix::ffi::OsStrExt;
     let (base, format): (&[u8], &[u8]) = match base {
@@ -131,6 +146,7 @@ fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::
         Some((base, _)) => (base.as_os_str().as_bytes(), b"raw"),
     };
     let (entries, used_clusters) = clusters(bytes);
+    // An extension has an 8-byte head and data padded to 8 bytes. An empty head ends the list.
     let extension_bytes = match base {
         [] => 8,
         _ => 8 + format.len().next_multiple_of(8) + 8,
@@ -143,18 +159,18 @@ fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::
 
     let mut header = Vec::with_capacity(512);
     header.extend(MAGIC);
-    header.extend(3_u32.to_be_bytes());
+    header.extend(3_u32.to_be_bytes()); // version
     header.extend(if base.is_empty() { 0 } else { name_at }.to_be_bytes());
     header.extend(name_bytes.to_be_bytes());
     header.extend(CLUSTER_BITS.to_be_bytes());
     header.extend(bytes.to_be_bytes());
     header.extend(0_u32.to_be_bytes()); // not encrypted
     header.extend((entries as u32).to_be_bytes());
-    header.extend((3 * CLUSTER).to_be_bytes()); // L1 table
+    header.extend((L1_TABLE_CLUSTER * CLUSTER).to_be_bytes());
     header.extend(CLUSTER.to_be_bytes()); // refcount table
     header.extend(1_u32.to_be_bytes()); // of one cluster
     header.extend(0_u32.to_be_bytes()); // no snapshots
-    header.extend([0; 8]);
+    header.extend([0; 8]); // the offset of the snapshots
     header.extend([0; 24]); // no features
     header.extend(4_u32.to_be_bytes()); // refcounts of 16 bits
     header.extend(HEADER_BYTES.to_be_bytes());
@@ -167,8 +183,10 @@ fn write(file: &mut File, bytes: u64, base: Option<(&Path, DiskFormat)>) -> io::
     header.extend(base);
 
     file.write_all(&header)?;
+    // The refcount table has one entry, which points to the refcounts in the next cluster.
     file.seek(SeekFrom::Start(CLUSTER))?;
     file.write_all(&(2 * CLUSTER).to_be_bytes())?;
+    // Each cluster of the file is used once.
     file.seek(SeekFrom::Start(2 * CLUSTER))?;
     for _ in 0..used_clusters {
         file.write_all(&1_u16.to_be_bytes())?;

@@ -19,6 +19,8 @@ const DUMP_BYTES_MAX: u64 = 49 << 20;
 /// A screenshot is one message of the API.
 const FILE_BYTES_MAX: usize = 3 << 20;
 const JPEG_QUALITY: u8 = 85;
+/// A pixel has one byte each for red, green and blue.
+const CHANNELS: usize = 3;
 
 pub async fn connect(control: &Qmp) -> Result<UnixStream, Error> {
     let name = format!("viewer-{}", rand::random::<u64>());
@@ -52,6 +54,7 @@ pub async fn capture(control: &Qmp, request: ScreenshotTarget) -> Result<Screens
     Ok(encoding.await?)
 }
 
+/// Encodes the dump at the requested width, and halves the width until the file is small enough.
 fn encode(dump: &[u8], request: ScreenshotTarget) -> io::Result<Screenshot> {
     let mut picture =
         Picture::parse(dump).ok_or_else(|| io::Error::other("QEMU wrote no picture"))?;
@@ -84,8 +87,10 @@ struct Picture {
 }
 
 impl Picture {
-    /// Parses a PPM file as QEMU writes it.
+    /// Parses a PPM file as QEMU writes it: `P6`, width, height, largest value, and then the
+    /// pixels.
     fn parse(dump: &[u8]) -> Option<Self> {
+        // The fourth part is the pixels, whose bytes may look like whitespace.
         let mut parts = dump
             .strip_prefix(b"P6\n")?
             .splitn(4, u8::is_ascii_whitespace);
@@ -101,7 +106,7 @@ impl Picture {
         let _depth = number()?;
         let rgb = parts
             .next()
-            .filter(|pixels| !pixels.is_empty() && pixels.len() == 3 * width * height)?;
+            .filter(|pixels| !pixels.is_empty() && pixels.len() == CHANNELS * width * height)?;
         Some(Self {
             width,
             height,
@@ -114,12 +119,14 @@ impl Picture {
         let width = self.width.div_ceil(side);
         let height = self.height.div_ceil(side);
         let mut rgb = Vec::new();
-        for rows in self.rgb.chunks(3 * self.width * side) {
-            let mut sums = vec![(0, 0); 3 * width];
-            for (at, value) in rows.iter().enumerate() {
-                let column = at / 3 % self.width / side;
-                let channel = at % 3;
-                let (sum, count) = &mut sums[column * 3 + channel];
+        // Each band of `side` rows becomes one row.
+        for band in self.rgb.chunks(CHANNELS * self.width * side) {
+            let mut sums = vec![(0, 0); CHANNELS * width];
+            for (at, value) in band.iter().enumerate() {
+                let source_column = at / CHANNELS % self.width;
+                let column = source_column / side;
+                let channel = at % CHANNELS;
+                let (sum, count) = &mut sums[column * CHANNELS + channel];
                 *sum += usize::from(*value);
                 *count += 1;
             }

@@ -31,7 +31,7 @@ use crate::volume::Disk;
 
 /// A resume normally ends within this time. A slower one is reported, so that it is billed.
 const RESUME_QUIET: Duration = Duration::from_secs(2);
-/// Then it loses its boost, because the guest may never finish.
+/// After this much more time a resume loses its boost, because the guest may never finish.
 const RESUME_BOOSTED: Duration = Duration::from_secs(13);
 
 /// Undoes what a resume has set, also if it is cancelled. After a crash, the next agent does.
@@ -45,7 +45,8 @@ impl Resuming<'_> {
         }
     }
 
-    async fn linger(&self) -> std::convert::Infallible {
+    /// Reports a resume that takes long, and later ends its boost. Never returns.
+    async fn watch_duration(&self) -> std::convert::Infallible {
         tokio::time::sleep(RESUME_QUIET).await;
         self.0
             .resuming
@@ -106,6 +107,7 @@ impl Qemu {
             let need = self
                 .builder
                 .order(&self.snapshots, record, self.limits(&record.spec), true);
+            // The build continues for as long as this run does.
             live.spawn(async move {
                 let _need = need;
                 std::future::pending().await
@@ -139,7 +141,7 @@ impl Qemu {
         let pid = spawned.process.run.pid;
         let entered = tokio::select! {
             entered = snapshot.enter(control, &spawned.buffer, pid, spec) => entered,
-            never = resuming.linger() => match never {},
+            never = resuming.watch_duration() => match never {},
         };
         if let Err(error) = entered {
             spawned.process.kill().await?;
@@ -195,9 +197,16 @@ impl Qemu {
             mode,
         )?;
         launch.0.sockets = self.sockets(spec.instance)?;
-        let nothing = async { Ok(()) };
-        let spawned =
-            Spawned::start(launch, spawn::exec, context, &host.boot_id, lock, nothing).await?;
+        let no_port_to_connect = async { Ok(()) };
+        let spawned = Spawned::start(
+            launch,
+            spawn::exec,
+            context,
+            &host.boot_id,
+            lock,
+            no_port_to_connect,
+        )
+        .await?;
         if let Err(error) = super::volume::limit_own_disk(spec, &spawned.connection.0).await {
             spawned.process.kill().await?;
             return Err(DriverError::host(
@@ -237,7 +246,8 @@ impl Qemu {
     }
 }
 
-/// Opens everything that QEMU inherits. `place` is its directory and the name of its cgroup.
+/// Opens everything that QEMU inherits, and builds its command line. Also returns the buffer for
+/// the guest's console output.
 pub(super) fn machine(
     config: &Settings,
     cgroups: &Cgroups,
@@ -333,18 +343,22 @@ fn descriptors(
     })
 }
 
-/// Each vCPU has a descriptor, and on each virtio disk a queue with two more. A network queue has
-/// its tap, vhost, and four events in each direction.
+/// Returns how many more files QEMU may open for this guest. Each vCPU has a descriptor, and on
+/// each virtio disk a queue with two more. A network queue has its tap, vhost, and four events in
+/// each direction.
 fn open_files(spec: &GuestSpec) -> u64 {
     let disks = 3 + u64::from(nube_types::limits::VOLUMES_PER_INSTANCE_MAX);
-    u64::from(spec.vcpus) * (1 + 2 * disks) + 10 * u64::from(command_line::network_queues(spec))
+    let per_vcpu = 1 + 2 * disks;
+    let per_network_queue = 10;
+    u64::from(spec.vcpus) * per_vcpu
+        + per_network_queue * u64::from(command_line::network_queues(spec))
 }
 
 fn local_time(spec: &GuestSpec) -> Option<jiff::civil::DateTime> {
     (spec.hardware.devices.clock == Clock::Local).then(|| jiff::Zoned::now().datetime())
 }
 
-/// The host may have changed since the VM was placed.
+/// Checks that this host may run the VM. The host may have changed since the VM was placed.
 fn check_host(
     spec: &GuestSpec,
     config: &Settings,

@@ -44,8 +44,8 @@ pub fn variables(
 ) -> Result<File, DriverError> {
     let fault = |error: io::Error| DriverError::host("make UEFI variables", error);
     if !path.exists() {
-        let fresh = std::fs::read(VARIABLES).map_err(|_| absent())?;
-        durable::replace(path, &unpack(fresh, packed).map_err(fault)?, 0o600).map_err(fault)?;
+        let template = std::fs::read(VARIABLES).map_err(|_| absent())?;
+        durable::replace(path, &unpack(template, packed).map_err(fault)?, 0o600).map_err(fault)?;
     }
     if let Some(is_on) = secure_boot {
         set_secure_boot(path, is_on).map_err(fault)?;
@@ -54,7 +54,8 @@ pub fn variables(
     options.read(true).write(true).open(path).map_err(fault)
 }
 
-fn enrolled(own: &[u8]) -> io::Result<Vec<u8>> {
+/// Returns the guest's variables with the firmware's Secure Boot keys and the newer certificates.
+fn enrolled(variables: &[u8]) -> io::Result<Vec<u8>> {
     let keys = nube_disk::uefi::read(&std::fs::read(SECURE_VARIABLES)?, usize::MAX)
         .ok_or_else(|| io::Error::other("the firmware has no Secure Boot keys"))?;
     let mut certificates = Vec::new();
@@ -62,14 +63,18 @@ fn enrolled(own: &[u8]) -> io::Result<Vec<u8>> {
         let der = CertificateDer::from_pem_slice(pem).map_err(io::Error::other)?;
         certificates.push((name, der.to_vec()));
     }
-    Ok(nube_disk::uefi::enroll(own, &keys, &certificates))
+    Ok(nube_disk::uefi::enroll(variables, &keys, &certificates))
 }
 
 fn set_secure_boot(path: &Path, is_on: bool) -> io::Result<()> {
-    let own = nube_disk::uefi::read(&std::fs::read(path)?, usize::MAX).unwrap_or_default();
-    let wanted = if is_on { enrolled(&own)? } else { own.clone() };
+    let current = nube_disk::uefi::read(&std::fs::read(path)?, usize::MAX).unwrap_or_default();
+    let wanted = if is_on {
+        enrolled(&current)?
+    } else {
+        current.clone()
+    };
     let wanted = nube_disk::uefi::switch(&wanted, is_on);
-    if wanted == own {
+    if wanted == current {
         return Ok(());
     }
     let flash = nube_disk::uefi::write(std::fs::read(VARIABLES)?, &wanted);
@@ -78,12 +83,13 @@ fn set_secure_boot(path: &Path, is_on: bool) -> io::Result<()> {
     durable::replace(path, &flash, 0o600)
 }
 
-fn unpack(fresh: Vec<u8>, packed: &[u8]) -> io::Result<Vec<u8>> {
+/// Returns a flash image with the packed variables, or the template if there are none.
+fn unpack(template: Vec<u8>, packed: &[u8]) -> io::Result<Vec<u8>> {
     if packed.is_empty() {
-        return Ok(fresh);
+        return Ok(template);
     }
-    let records = zstd::bulk::decompress(packed, fresh.len())?;
-    let flash = nube_disk::uefi::write(fresh, &records);
+    let records = zstd::bulk::decompress(packed, template.len())?;
+    let flash = nube_disk::uefi::write(template, &records);
     flash.ok_or_else(|| io::Error::other("those of the image do not fit the firmware's flash"))
 }
 

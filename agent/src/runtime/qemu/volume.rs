@@ -26,13 +26,18 @@ use crate::volume::{Disk, User, ceph};
 
 /// While a Ceph volume's daemon is away, the guest's requests wait for this long before they fail.
 const RECONNECT_S: u32 = 24 * 3600;
-/// Then the guest is asked again. QEMU refuses an earlier second request.
+/// How long to wait for a guest to release a device before it is asked again. QEMU refuses an
+/// earlier second request.
 const RELEASE_MAX: Duration = Duration::from_secs(10);
 const ROOT_DEVICE: &str = "disk0";
+/// The descriptor set of a root volume. Data volumes have the following ones, by their slot. The
+/// command line uses lower numbers.
+const ROOT_FD_SET: u32 = 15;
 
-/// The command line uses lower numbers.
+/// Returns the descriptor set in which QEMU gets a volume's file.
 pub fn fd_set(user: &User) -> u32 {
-    user.slot.map_or(15, |slot| 16 + u32::from(slot))
+    user.slot
+        .map_or(ROOT_FD_SET, |slot| ROOT_FD_SET + 1 + u32::from(slot))
 }
 
 pub fn node_name(id: VolumeId, user: &User) -> String {
@@ -99,8 +104,9 @@ async fn plugged(control: &Qmp, id: VolumeId, user: &User) -> Result<Option<Valu
     block_of(control, &device).await
 }
 
+/// Returns the entry of `query-block` for the device with this ID.
 pub async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp::Error> {
-    let is_meant = |block: &&Value| {
+    let is_device = |block: &&Value| {
         block["qdev"]
             .as_str()
             .is_some_and(|path| path.contains(device))
@@ -110,7 +116,7 @@ pub async fn block_of(control: &Qmp, device: &str) -> Result<Option<Value>, qmp:
         .as_array()
         .into_iter()
         .flatten()
-        .find(is_meant)
+        .find(is_device)
         .cloned())
 }
 
@@ -129,24 +135,30 @@ async fn remove_node(control: &Qmp, id: VolumeId, user: &User) -> Result<(), qmp
 
 /// Of these volumes, those that have no device.
 pub async fn unplugged(control: &Qmp, disks: &[Disk]) -> Result<Vec<VolumeId>, qmp::Error> {
-    let mut found = Vec::new();
+    let mut unplugged = Vec::new();
     for disk in disks {
         if plugged(control, disk.spec.id, &disk.user).await?.is_none() {
-            found.push(disk.spec.id);
+            unplugged.push(disk.spec.id);
         }
     }
-    Ok(found)
+    Ok(unplugged)
 }
 
 /// False if the guest gets the volume only at its next start.
 pub async fn attach(guest: &GuestSpec, live: &Live, disk: &Disk) -> Result<bool, DriverError> {
-    let attached = async { adjust(guest, &*live.control().await?, disk).await };
+    let attached = async { plug_and_resize(guest, &*live.control().await?, disk).await };
     attached
         .await
         .map_err(|error| DriverError::host("attach volume", error))
 }
 
-async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, qmp::Error> {
+/// Plugs the volume in unless it is, and applies its size and limits. Returns false if the bus has
+/// no hot plug, so that the volume gets only its node.
+async fn plug_and_resize(
+    guest: &GuestSpec,
+    control: &Qmp,
+    disk: &Disk,
+) -> Result<bool, qmp::Error> {
     let spec = &disk.spec;
     let user = &disk.user;
     let block = match plugged(control, spec.id, user).await? {
@@ -154,7 +166,7 @@ async fn adjust(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<bool, q
         None if guest.hardware.devices.disk_bus.can_hot_plug() => {
             plug(guest, control, disk).await?
         }
-        None => return hold(guest, control, disk).await.map(|()| false),
+        None => return ensure_node(guest, control, disk).await.map(|()| false),
     };
     let name = node_name(spec.id, user);
     let size = spec.size_mib << 20;
@@ -203,7 +215,7 @@ pub async fn limit_own_disk(guest: &GuestSpec, control: &Qmp) -> Result<(), qmp:
 
 /// Gives QEMU the node alone. One of the right size stays, because a copy or a move may be using
 /// it.
-async fn hold(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
+async fn ensure_node(guest: &GuestSpec, control: &Qmp, disk: &Disk) -> Result<(), qmp::Error> {
     let nodes = control.execute("query-named-block-nodes", json!({ "flat": true }), None);
     let nodes = nodes.await?;
     let name = node_name(disk.spec.id, &disk.user);
@@ -249,7 +261,7 @@ pub async fn detach(live: &Live, id: VolumeId, user: &User) -> Result<(), Driver
     let control = live.control().await.map_err(fault)?;
     match remove(&control, "device_del", json!({ "id": id })).await {
         Err(qmp::Error::Refused { cause, .. }) if cause.contains("in the process of unplug") => {}
-        asked => asked.map_err(fault)?,
+        result => result.map_err(fault)?,
     }
     let deadline = Instant::now() + RELEASE_MAX;
     loop {

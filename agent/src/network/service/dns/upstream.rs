@@ -16,7 +16,7 @@ use super::zone::Question;
 use crate::host::namespace::Namespace;
 
 /// Timeout per resolver. Guests retry after five seconds.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const RESOLVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The C library takes no more resolvers than this either.
 const RESOLVERS_MAX: usize = 3;
 /// For all networks of the host together, with a limit per network.
@@ -72,17 +72,18 @@ impl Upstream {
     }
 
     /// Forwards a query over UDP. Returns the response, or SERVFAIL.
-    pub async fn ask_udp(&self, of: NetworkId, question: &Question) -> Vec<u8> {
-        self.ask(of, question, false).await
+    pub async fn ask_udp(&self, network: NetworkId, question: &Question) -> Vec<u8> {
+        self.ask(network, question, false).await
     }
 
     /// The same over TCP.
-    pub async fn ask_tcp(&self, of: NetworkId, question: &Question) -> Vec<u8> {
-        self.ask(of, question, true).await
+    pub async fn ask_tcp(&self, network: NetworkId, question: &Question) -> Vec<u8> {
+        self.ask(network, question, true).await
     }
 
-    async fn ask(&self, of: NetworkId, question: &Question, tcp: bool) -> Vec<u8> {
-        let Some(_place) = self.places.take(of) else {
+    /// Tries the resolvers in order, and returns the first response, or SERVFAIL.
+    async fn ask(&self, network: NetworkId, question: &Question, tcp: bool) -> Vec<u8> {
+        let Some(_permit) = self.places.take(network) else {
             return question.failed();
         };
         for resolver in &self.resolvers().await {
@@ -92,7 +93,7 @@ impl Upstream {
                     false => self.over_udp(*resolver, question).await,
                 }
             };
-            match tokio::time::timeout(PATIENCE, asking).await {
+            match tokio::time::timeout(RESOLVER_TIMEOUT, asking).await {
                 Ok(Ok(answer)) => return answer,
                 Ok(Err(error)) => tracing::debug!(%resolver, %error, "resolver"),
                 Err(_) => tracing::debug!(%resolver, "resolver is silent"),
@@ -115,11 +116,11 @@ impl Upstream {
         // On a connected socket, the kernel drops datagrams from other sources.
         socket.connect(resolver).await?;
         let id = rand::random();
-        socket.send(&asked(question, id)?).await?;
+        socket.send(&encode_query(question, id)?).await?;
         let mut buffer = [0; 4_096];
         loop {
             let count = socket.recv(&mut buffer).await?;
-            if let Some(answer) = returned(&buffer[..count], question, id) {
+            if let Some(answer) = match_response(&buffer[..count], question, id) {
                 return Ok(answer);
             }
         }
@@ -135,16 +136,18 @@ impl Upstream {
             .connect(resolver)
             .await?;
         let id = rand::random();
-        stream.write_all(&framed(&asked(question, id)?)).await?;
+        stream
+            .write_all(&framed(&encode_query(question, id)?))
+            .await?;
         let mut bytes = vec![0; usize::from(stream.read_u16().await?)];
         stream.read_exact(&mut bytes).await?;
-        let other = || io::Error::other("the answer is to another question");
-        returned(&bytes, question, id).ok_or_else(other)
+        let mismatch = || io::Error::other("the answer is to another question");
+        match_response(&bytes, question, id).ok_or_else(mismatch)
     }
 }
 
 /// Encodes the upstream query.
-fn asked(question: &Question, id: u16) -> io::Result<Vec<u8>> {
+fn encode_query(question: &Question, id: u16) -> io::Result<Vec<u8>> {
     let mut message = Message::new(id, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = question.metadata.recursion_desired;
     message.metadata.checking_disabled = question.metadata.checking_disabled;
@@ -158,12 +161,12 @@ fn asked(question: &Question, id: u16) -> io::Result<Vec<u8>> {
 }
 
 /// Restores the guest's id in a response. `None` if it does not match the query.
-fn returned(bytes: &[u8], question: &Question, id: u16) -> Option<Vec<u8>> {
+fn match_response(bytes: &[u8], question: &Question, id: u16) -> Option<Vec<u8>> {
     let message = Message::from_vec(bytes).ok()?;
-    let fits = message.metadata.id == id
+    let is_matching = message.metadata.id == id
         && message.metadata.message_type == MessageType::Response
         && message.queries.as_slice() == std::slice::from_ref(&question.query);
-    if !fits {
+    if !is_matching {
         return None;
     }
     let mut bytes = bytes.to_vec();

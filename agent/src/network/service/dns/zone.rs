@@ -18,6 +18,11 @@ const ABSENT_SECONDS: u32 = 5;
 /// What passes any path unfragmented.
 pub const PAYLOAD_BYTES: u16 = 1_232;
 const HEADER_BYTES: usize = 12;
+/// The offset of the first byte of flags in a header, and its bit that marks a response.
+const FLAGS_AT: usize = 2;
+const RESPONSE_FLAG: u8 = 0x80;
+/// The payload that every DNS client accepts.
+const PAYLOAD_BYTES_MIN: u16 = 512;
 
 #[derive(Debug, Clone)]
 pub struct Zone {
@@ -118,16 +123,17 @@ impl Zone {
         zone
     }
 
+    /// Returns the addresses of a host's name. Of two instances with one name, the higher ID wins.
     fn addresses(&self, name: &Name) -> Option<&(Ipv4Addr, Option<Ipv6Addr>)> {
         let label = name
             .iter()
             .next()
             .filter(|_| name.base_name() == self.domain)?;
         let label = str::from_utf8(label).ok()?.to_ascii_lowercase();
-        let ((found, _), addresses) = self
+        let ((nearest_label, _), addresses) = self
             .hosts
             .get_prev(&(label.clone(), InstanceId(u64::MAX)))?;
-        (*found == label).then_some(addresses)
+        (*nearest_label == label).then_some(addresses)
     }
 
     fn soa(&self) -> Record {
@@ -178,7 +184,9 @@ impl Zone {
 /// Decides how to handle one message from a guest.
 pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
     // Replying to a response could cause a loop.
-    let is_answer = bytes.get(2).is_none_or(|flags| flags & 0x80 != 0);
+    let is_answer = bytes
+        .get(FLAGS_AT)
+        .is_none_or(|flags| flags & RESPONSE_FLAG != 0);
     if bytes.len() < HEADER_BYTES || is_answer {
         return Verdict::Silent;
     }
@@ -197,7 +205,7 @@ pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
         return refuse(ResponseCode::FormErr);
     };
     let edns = message.edns.as_ref().map(|edns| {
-        let payload = edns.max_payload().clamp(512, PAYLOAD_BYTES);
+        let payload = edns.max_payload().clamp(PAYLOAD_BYTES_MIN, PAYLOAD_BYTES);
         (payload, edns.flags().dnssec_ok)
     });
     let finish = |message: Message| Verdict::Answer(encode(message, edns.is_some()));
@@ -211,7 +219,7 @@ pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
         response.metadata.response_code = ResponseCode::Refused;
         return finish(response);
     }
-    let Some(records) = own(query, zone) else {
+    let Some(records) = local_records(query, zone) else {
         if !zone.forwards {
             response.metadata.response_code = ResponseCode::Refused;
             return finish(response);
@@ -233,8 +241,9 @@ pub fn answer(bytes: &[u8], zone: &Zone) -> Verdict {
     finish(response)
 }
 
-/// `None`: not ours. Otherwise the records of the name, if there is such a name.
-fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
+/// Looks a query up in the zone. Returns `None` if the name is outside of the zone, `Some(None)` if
+/// it is inside but does not exist, and otherwise its records, of which there may be none.
+fn local_records(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
     if zone.internal.zone_of(query.name()) {
         return Some(zone.forward_records(query));
     }
@@ -245,8 +254,8 @@ fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
     // A partial reverse name exists only if a guest's address lies below it.
     if range.prefix_len() < range.max_prefix_len() {
         let first = zone.pointers.get_next(&range.network());
-        let below = first.is_some_and(|(address, _)| range.contains(address));
-        return Some(below.then(Vec::new));
+        let has_guest_below = first.is_some_and(|(address, _)| range.contains(address));
+        return Some(has_guest_below.then(Vec::new));
     }
     Some(zone.pointer_records(query, range.addr()))
 }
@@ -255,6 +264,7 @@ fn own(query: &Query, zone: &Zone) -> Option<Option<Vec<Record>>> {
 fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
+            // The shared address space of carrier-grade NAT is 100.64.0.0/10.
             let shared = address.octets()[0] == 100 && address.octets()[1] & 0xc0 == 64;
             address.is_private() || address.is_link_local() || shared
         }
@@ -272,9 +282,9 @@ fn response(metadata: &Metadata, query: &Query, recursive: bool) -> Message {
 
 fn encode(mut message: Message, edns: bool) -> Vec<u8> {
     if edns {
-        let mut own = Edns::new();
-        own.set_max_payload(PAYLOAD_BYTES);
-        message.set_edns(own);
+        let mut options = Edns::new();
+        options.set_max_payload(PAYLOAD_BYTES);
+        message.set_edns(options);
     }
     // Two addresses at most: far below any limit.
     message.to_vec().unwrap_or_default()

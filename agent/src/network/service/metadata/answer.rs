@@ -29,16 +29,16 @@ const PROXIED: [&str; 5] = [
 const VERSIONS: [&str; 4] = ["2009-04-04", "2018-09-24", "2021-03-23", "latest"];
 const PATH_BYTES_MAX: usize = 512;
 
-type Answer = Result<Found, StatusCode>;
+type Answer = Result<Content, StatusCode>;
 
-struct Found {
+struct Content {
     kind: &'static str,
     body: Vec<u8>,
     ttl_seconds: Option<u32>,
 }
 
-fn text(body: impl Into<String>) -> Found {
-    Found {
+fn text(body: impl Into<String>) -> Content {
+    Content {
         kind: "text/plain; charset=utf-8",
         body: body.into().into_bytes(),
         ttl_seconds: None,
@@ -68,8 +68,10 @@ pub fn answer(
             response
         }
     };
-    let never = header::HeaderValue::from_static("no-store");
-    response.headers_mut().insert(header::CACHE_CONTROL, never);
+    let no_store = header::HeaderValue::from_static("no-store");
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, no_store);
     response
 }
 
@@ -130,8 +132,8 @@ fn check_host(request: &Request<()>) -> Result<(), StatusCode> {
     }
     let Some(host) = single(request.headers(), header::HOST.as_str())? else {
         // HTTP/1.0 does not require the header.
-        let old = matches!(request.version(), Version::HTTP_10 | Version::HTTP_09);
-        return if old {
+        let is_old_version = matches!(request.version(), Version::HTTP_10 | Version::HTTP_09);
+        return if is_old_version {
             Ok(())
         } else {
             Err(StatusCode::BAD_REQUEST)
@@ -144,13 +146,14 @@ fn check_host(request: &Request<()>) -> Result<(), StatusCode> {
         Some(inner) => inner.parse().ok().map(IpAddr::V6),
         None => bare.parse().ok().map(IpAddr::V4),
     };
-    let own = [IpAddr::V4(METADATA), IpAddr::V6(METADATA_V6)];
-    if address.is_some_and(|address| own.contains(&address)) {
+    let service_addresses = [IpAddr::V4(METADATA), IpAddr::V6(METADATA_V6)];
+    if address.is_some_and(|address| service_addresses.contains(&address)) {
         return Ok(());
     }
     Err(StatusCode::FORBIDDEN)
 }
 
+/// Returns a header's value, and refuses a request that repeats the header.
 fn single<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a [u8]>, StatusCode> {
     let mut values = headers.get_all(name).iter();
     let first = values.next();
@@ -183,6 +186,7 @@ fn is_version(text: &str) -> bool {
     is_date || ["1.0", "latest"].contains(&text)
 }
 
+/// Returns the content at a path of EC2's tree, which begins with a version.
 fn read(about: &About<'_>, path: &str) -> Answer {
     if path.is_empty() {
         return Ok(text(VERSIONS.join("\n")));
@@ -205,7 +209,7 @@ fn read(about: &About<'_>, path: &str) -> Answer {
     match rest {
         "" if user_data.is_empty() => Ok(text("dynamic\nmeta-data")),
         "" => Ok(text("dynamic\nmeta-data\nuser-data")),
-        "user-data" if !user_data.is_empty() => Ok(Found {
+        "user-data" if !user_data.is_empty() => Ok(Content {
             kind: "application/octet-stream",
             body: user_data.clone(),
             ttl_seconds: None,
@@ -218,7 +222,7 @@ fn read(about: &About<'_>, path: &str) -> Answer {
 }
 
 /// A subset of EC2's instance identity document, unsigned.
-fn identity(about: &About<'_>) -> Found {
+fn identity(about: &About<'_>) -> Content {
     let guest = about.guest;
     let mut document = serde_json::json!({
         "version": "2017-09-30",
@@ -235,7 +239,7 @@ fn identity(about: &About<'_>) -> Found {
     if let Some(zone) = about.zone {
         document["availabilityZone"] = zone.into();
     }
-    Found {
+    Content {
         kind: "application/json",
         ..text(format!("{document:#}\n"))
     }
@@ -252,7 +256,7 @@ fn nocloud(about: &About<'_>, name: &str) -> Answer {
             let key = tree::host_key(about);
             Ok(text(seed::cloud_vendor_data(guest, key.as_deref())))
         }
-        "user-data" => Ok(Found {
+        "user-data" => Ok(Content {
             kind: "application/octet-stream",
             body: guest.user_data.clone(),
             ttl_seconds: None,

@@ -79,8 +79,8 @@ impl SnapshotBuilder {
     }
 
     /// Starts building this guest's snapshot in the background, unless that is in progress or
-    /// impossible. `is_ahead` if no guest needs it yet, so that it starts with idle CPU time. The
-    /// build goes on while any caller keeps the result.
+    /// impossible. `is_ahead` means that no guest needs it yet, so the build starts with idle CPU
+    /// time. The build goes on while any caller keeps the result.
     pub fn order(
         &self,
         snapshots: &Arc<BootSnapshots>,
@@ -89,11 +89,13 @@ impl SnapshotBuilder {
         is_ahead: bool,
     ) -> Option<Need> {
         if !is_ahead && self.is_ahead.swap(false, Ordering::Relaxed) {
-            // A launch may be waiting for that build, or behind it. It may have ended meanwhile.
+            // A launch now waits for the current build or behind it, so that build gets a normal
+            // share of the CPU. The call fails harmlessly if the build has ended.
             drop(self.cgroups.boost(CGROUP, false));
         }
         let key = key(&self.config, &record.spec)?;
         let (need, unneeded) = self.turns.need(&key);
+        // Without a token, an earlier caller has already ordered this build.
         let Some(unneeded) = unneeded else {
             return Some(need);
         };
@@ -110,7 +112,7 @@ impl SnapshotBuilder {
                 tokio::select! {
                     () = builder.stop.cancelled() => {}
                     () = unneeded.cancelled() => tracing::info!("no guest needs a boot snapshot any more"),
-                    () = builder.work(&snapshots, &key, &record, limits) => {}
+                    () = builder.build_if_missing(&snapshots, &key, &record, limits) => {}
                 }
                 if let Err(error) = builder.remove_cgroup().await {
                     tracing::warn!(%error, "cannot remove the snapshot builder's cgroup");
@@ -122,7 +124,8 @@ impl SnapshotBuilder {
         Some(need)
     }
 
-    /// Waits for the VM to exit, which takes CPU time that an idle cgroup may not get.
+    /// Removes the cgroup once the VM has exited. Exiting takes CPU time that an idle cgroup may
+    /// not get, so the cgroup first gets its normal weight back.
     async fn remove_cgroup(&self) -> io::Result<()> {
         match self.cgroups.boost(CGROUP, false) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -135,7 +138,8 @@ impl SnapshotBuilder {
         self.cgroups.remove(CGROUP).await
     }
 
-    async fn work(
+    /// Builds the snapshot unless it exists. After a failure, guests with this key boot.
+    async fn build_if_missing(
         &self,
         snapshots: &Arc<BootSnapshots>,
         key: &Key,
@@ -144,14 +148,14 @@ impl SnapshotBuilder {
     ) {
         // An earlier agent may have made it.
         let wanted_key = key.clone();
-        let there = Arc::clone(snapshots);
-        let snapshot = tokio::task::spawn_blocking(move || there.find(&wanted_key)).await;
+        let store = Arc::clone(snapshots);
+        let snapshot = tokio::task::spawn_blocking(move || store.find(&wanted_key)).await;
         if matches!(snapshot, Ok(Some(_))) {
             return;
         }
         let begun = Instant::now();
         let image = &record.spec.image.disk_sha256;
-        match self.make(snapshots, key, record, limits).await {
+        match self.build(snapshots, key, record, limits).await {
             Ok(()) => {
                 let seconds = begun.elapsed().as_secs_f32();
                 tracing::info!(%image, seconds, "boot snapshot built");
@@ -163,7 +167,8 @@ impl SnapshotBuilder {
         }
     }
 
-    async fn make(
+    /// Boots a VM without a tenant, and publishes its memory, devices and disk as the snapshot.
+    async fn build(
         &self,
         snapshots: &BootSnapshots,
         key: &Key,
@@ -207,8 +212,8 @@ impl SnapshotBuilder {
         let disk = match super::is_disk_untouched(&record, &disk) {
             true => None,
             false => {
-                let buffer = file::keep_disk(&snapshots.directory, key, &disk);
-                Some(buffer.map_err(fault)?)
+                let kept_disk = file::keep_disk(&snapshots.directory, key, &disk);
+                Some(kept_disk.map_err(fault)?)
             }
         };
         let snapshots_directory = snapshots.directory.clone();
@@ -253,23 +258,25 @@ impl SnapshotBuilder {
             (tap, None),
             mode,
         )?;
-        // The wait for its `exec` is long at the lowest priority.
+        // Starting blocks until the child's `exec`, which takes long at the lowest priority.
         let child = tokio::task::spawn_blocking(|| Child::start(launch, NICE, "snapshot-build"));
         let child = child.await.map_err(fault)?.map_err(fault)?;
         let (control, mut events) = watch::handshake(directory.path()).await.map_err(fault)?;
+        // Events are discarded, because a full queue would block the replies.
         tokio::spawn(async move { while events.recv().await.is_some() {} });
         buffer.seal().map_err(fault)?;
         // Only the boot may be starved: the steps before and after it have short deadlines.
         if self.is_ahead.load(Ordering::Relaxed) {
             self.cgroups.idle(CGROUP).map_err(fault)?;
-            waits_within(IDLE_MAX, &buffer, &control).await?;
+            await_snapshot_point(IDLE_MAX, &buffer, &control).await?;
             self.cgroups.boost(CGROUP, false).map_err(fault)?;
         }
-        if !waits_within(BOOT_DEADLINE, &buffer, &control).await? {
+        if !await_snapshot_point(BOOT_DEADLINE, &buffer, &control).await? {
             return Err(fault("the guest did not reach the snapshot point in time"));
         }
         let devices = save_devices(&control).await?;
         drop((control, child));
+        // Sealing fails until the exiting QEMU has unmapped the memory.
         let deadline = Instant::now() + END_DEADLINE;
         while let Err(error) = seal(memory) {
             if Instant::now() > deadline {
@@ -283,7 +290,7 @@ impl SnapshotBuilder {
 }
 
 /// Whether the guest reaches the snapshot point in this time.
-async fn waits_within(
+async fn await_snapshot_point(
     limit: Duration,
     buffer: &Buffer,
     control: &Qmp,
@@ -309,7 +316,7 @@ async fn waits_within(
 
 /// Stops the VM by migrating out everything but its memory, which stays in the memfd.
 async fn save_devices(control: &Qmp) -> Result<OwnedFd, DriverError> {
-    leave_memory(control).await.map_err(fault)?;
+    exclude_memory(control).await.map_err(fault)?;
     let mut channel = device_channel(control).await.map_err(fault)?;
     let target = json!({ "uri": DEVICE_URI });
     control
@@ -351,7 +358,7 @@ pub(super) async fn device_channel(control: &Qmp) -> Result<UnixStream, qmp::Err
 }
 
 /// Excludes file-backed memory from the migration stream.
-pub(super) async fn leave_memory(control: &Qmp) -> Result<(), qmp::Error> {
+pub(super) async fn exclude_memory(control: &Qmp) -> Result<(), qmp::Error> {
     let capability = json!({ "capability": "x-ignore-shared", "state": true });
     let set = json!({ "capabilities": [capability] });
     let result = control.execute("migrate-set-capabilities", set, None).await;

@@ -50,6 +50,7 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
+/// Loads and verifies a stored snapshot. Returns `None` if there is no file for the key.
 pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
     let file = match File::open(path(directory, key)) {
         Ok(file) => file,
@@ -85,6 +86,7 @@ pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
         }
         memory.write_all_at(&page, number * PAGE as u64)?;
     }
+    // The checksum at the end covers everything before it, so it is read past the hasher.
     let computed = reader.digest.finish();
     let mut stored = [0; digest::SHA256_OUTPUT_LEN];
     reader.inner.read_exact(&mut stored)?;
@@ -95,9 +97,9 @@ pub fn read(directory: &Path, key: &str) -> io::Result<Option<BootSnapshot>> {
     seal(&memory)?;
     let disk = match &header.disk_sha256 {
         None => None,
-        Some(told) => {
+        Some(expected) => {
             let disk = File::open(disk_path(directory, key))?;
-            if &digest_of(&disk)? != told {
+            if &digest_of(&disk)? != expected {
                 return Err(invalid("the checksum of its disk does not match"));
             }
             Some(disk)
@@ -155,7 +157,7 @@ pub fn write(directory: &Path, key: &str, snapshot: &BootSnapshot) -> io::Result
     let mut devices = Vec::new();
     File::from(reopen(&snapshot.devices)?).read_to_end(&mut devices)?;
     let pages = used_pages(&memory)?;
-    allocate(directory, (pages.len() * PAGE) as u64)?;
+    make_room(directory, (pages.len() * PAGE) as u64)?;
     let header = serde_json::to_vec(&Header {
         memory_mib: snapshot.memory_mib,
         devices_bytes: devices.len() as u64,
@@ -204,7 +206,7 @@ fn used_pages(memory: &File) -> io::Result<Vec<u64>> {
 }
 
 /// Evicts the least recently used snapshots until this many more bytes fit.
-fn allocate(directory: &Path, bytes: u64) -> io::Result<()> {
+fn make_room(directory: &Path, bytes: u64) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -212,19 +214,19 @@ fn allocate(directory: &Path, bytes: u64) -> io::Result<()> {
         if path.extension().is_some_and(|ending| ending == ENDING) {
             let size = |path: &Path| fs::metadata(path).map_or(0, |metadata| metadata.len());
             let disk = path.with_extension(DISK_ENDING);
-            let used = fs::metadata(&path)?.modified()?;
-            files.push((used, size(&path) + size(&disk), path));
+            let last_used = fs::metadata(&path)?.modified()?;
+            files.push((last_used, size(&path) + size(&disk), path));
         }
     }
     files.sort();
-    let mut used: u64 = files.iter().map(|(_, size, _)| size).sum();
+    let mut total_bytes: u64 = files.iter().map(|(_, size, _)| size).sum();
     for (_, size, path) in files {
-        if used.saturating_add(bytes) <= BYTES_MAX {
+        if total_bytes.saturating_add(bytes) <= BYTES_MAX {
             break;
         }
         fs::remove_file(&path)?;
         let _ = fs::remove_file(path.with_extension(DISK_ENDING));
-        used -= size;
+        total_bytes -= size;
     }
     Ok(())
 }

@@ -128,6 +128,7 @@ pub fn replace(pid: u32, marks: &[Mark], uuid: Uuid) -> io::Result<()> {
 /// The address at which the process has mapped the first byte of the memory file.
 fn memory_begin(map: &str) -> Option<u64> {
     let name = format!("/memfd:{MEMORY_NAME} ");
+    // A line begins with `START-END PERMISSIONS OFFSET`.
     let line = map.lines().find(|line| {
         let offset = line.split(' ').nth(2);
         line.contains(&name) && offset == Some("00000000")

@@ -46,12 +46,9 @@ impl Qemu {
         let record = Record::new(self.host.config.uid_base, spec, files);
         let disk = self.host.directory(spec.instance).overlay(spec.epoch);
         let has_booted = disk.exists() && !is_disk_untouched(&record, &disk);
-        let has_volumes = !self
-            .host
-            .volumes
-            .disks_of(spec.instance)
-            .is_ok_and(|disks| disks.is_empty());
-        if has_booted || has_volumes || !self.snapshots.has_space_for(spec) {
+        let disks = self.host.volumes.disks_of(spec.instance);
+        let may_have_volumes = !disks.is_ok_and(|disks| disks.is_empty());
+        if has_booted || may_have_volumes || !self.snapshots.has_space_for(spec) {
             return;
         }
         let snapshots = Arc::clone(&self.snapshots);

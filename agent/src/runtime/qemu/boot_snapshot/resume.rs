@@ -18,7 +18,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use super::builder::{DEVICE_URI, device_channel, leave_memory};
+use super::builder::{DEVICE_URI, device_channel, exclude_memory};
 use super::{BootSnapshot, BootSnapshots, Key, ids, is_disk_untouched, key, reopen};
 use crate::error::DriverError;
 use crate::guest::GuestSpec;
@@ -28,7 +28,7 @@ use crate::sandbox::console::buffer::Buffer;
 use crate::sandbox::qmp::Qmp;
 use crate::sandbox::record::{Directory, Record};
 
-/// Reading half a megabyte, on a busy host.
+/// The time for QEMU to load the device state, about half a megabyte, on a busy host.
 const DEVICES_DEADLINE: Duration = Duration::from_secs(20);
 /// Twenty emulated guests that resume at once on two CPUs take ten seconds. The host may be busier
 /// than that, and falling back to a boot would add more load.
@@ -116,18 +116,20 @@ impl BootSnapshot {
         ids::replace(pid, &self.marks, uuid).map_err(fault)?;
         nube_failpoint::reach("moment-entering");
 
-        leave_memory(control).await.map_err(fault)?;
+        // Load the device state, and wait until the VM runs.
+        exclude_memory(control).await.map_err(fault)?;
         let mut state = Vec::new();
         let mut devices = File::from(reopen(&self.devices).map_err(fault)?);
         devices.read_to_end(&mut state).map_err(fault)?;
         let mut channel = device_channel(control).await.map_err(fault)?;
         let source = json!({ "uri": DEVICE_URI });
-        // At the same time: QEMU may read before it answers.
-        let (told, sent) = tokio::join!(
+        // The command and the data go out at the same time, because QEMU may read before it
+        // answers.
+        let (started, sent) = tokio::join!(
             control.execute("migrate-incoming", source, None),
             timeout(DEVICES_DEADLINE, channel.write_all(&state)),
         );
-        told.map_err(fault)?;
+        started.map_err(fault)?;
         match sent.map_err(fault)? {
             // The stream ends with a description that QEMU need not read.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
@@ -146,11 +148,12 @@ impl BootSnapshot {
         }
 
         nube_failpoint::reach("moment-entered");
-        let says = format!("instance {}", spec.instance);
+        // Wait for the guest to print its instance id on the console.
+        let confirmation = format!("instance {}", spec.instance);
         let deadline = Instant::now() + IDENTITY_DEADLINE;
         while Instant::now() < deadline && !buffer.holds(GIVES_UP).map_err(fault)? {
             for _ in 0..POLLS_PER_QUERY {
-                if buffer.holds(&says).map_err(fault)? {
+                if buffer.holds(&confirmation).map_err(fault)? {
                     self.has_served.store(true, Ordering::Relaxed);
                     return Ok(());
                 }
@@ -160,9 +163,9 @@ impl BootSnapshot {
             control.ask("query-status").await.map_err(fault)?;
         }
         // This run's console is in no log, because the guest boots next.
-        let words = buffer.last_words().map_err(fault)?;
+        let console_tail = buffer.last_words().map_err(fault)?;
         Err(fault(format!(
-            "the guest did not take its identity; its console ends with {words:?}"
+            "the guest did not take its identity; its console ends with {console_tail:?}"
         )))
     }
 }

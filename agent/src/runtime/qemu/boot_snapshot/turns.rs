@@ -80,10 +80,10 @@ impl Turns {
         let turn = self.queue.take(owner).await;
         let mut recent_builds = lock(&self.recent_builds);
         recent_builds.retain(|build| build.ended.elapsed() < PERIOD);
-        let own = recent_builds
+        let owners_builds = recent_builds
             .iter()
             .filter(|build| owner.is_some() && build.owner == owner);
-        if own.map(|build| build.duration).sum::<Duration>() >= TIME_MAX {
+        if owners_builds.map(|build| build.duration).sum::<Duration>() >= TIME_MAX {
             return None;
         }
         self.current.send_replace(Some((owner, key.clone())));

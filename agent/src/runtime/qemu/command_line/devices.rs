@@ -98,6 +98,7 @@ pub fn is_seed_writable(spec: &GuestSpec) -> bool {
     !seed::is_cd(spec) && (spec.config_drive || matches!(bus, DiskBus::Sata | DiskBus::Ide))
 }
 
+/// Returns a disk's device at its place on the VM's disk bus, with the properties in `more`.
 fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
     let devices = spec.hardware.devices;
     let number = match port {
@@ -121,6 +122,7 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
         }
         (DiskBus::Sata, _) => json!({ "driver": "ide-hd", "bus": format!("disks.{number}") }),
         (DiskBus::Ide, _) => {
+            // IDE has two channels with two units each, so 3 is the last place.
             let number = number.min(3);
             json!({ "driver": "ide-hd", "bus": format!("ide.{}", number / 2), "unit": number % 2 })
         }
@@ -137,7 +139,8 @@ fn disk(spec: &GuestSpec, port: Port, more: Value) -> Value {
     with(device, more)
 }
 
-/// The serial number has exactly the 20 bytes that virtio and ATA allow.
+/// Returns a volume's device. Its ID is the serial number, and has exactly the 20 bytes that virtio
+/// and ATA allow.
 pub fn volume(spec: &GuestSpec, volume: &Disk) -> Value {
     let id = volume.spec.id;
     let number = volume.user.slot.unwrap_or_default();
@@ -145,6 +148,7 @@ pub fn volume(spec: &GuestSpec, volume: &Disk) -> Value {
     disk(spec, Port::Volume(number), names)
 }
 
+/// Returns the devices of the disk controller and of all disks but the data volumes.
 fn disks(spec: &GuestSpec, descriptors: &Descriptors) -> Vec<Value> {
     let devices = spec.hardware.devices;
     let controller = match devices.disk_bus {
@@ -190,7 +194,8 @@ fn network_card(spec: &GuestSpec) -> Value {
         NetworkCard::Virtio => {
             let mut card = virtio(spec, pci("virtio-net-pci", slot));
             if let queues @ 2.. = network_queues(spec) {
-                // The control queue and changes of the configuration need two more vectors.
+                // Each queue has a vector per direction. The control queue and changes of the
+                // configuration need two more.
                 card = with(card, json!({ "mq": true, "vectors": 2 * queues + 2 }));
             }
             with(card, json!({ "host_mtu": spec.port.mtu }))
@@ -212,6 +217,7 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
     }
     let mut entries = disks(spec, descriptors);
     entries.push(network_card(spec));
+    // On q35, a volume can be hot-plugged only behind a root port.
     if spec.hardware.devices.machine == MachineType::Q35 {
         entries.extend((0..VOLUMES_PER_INSTANCE_MAX).map(|number| {
             let names =
@@ -223,17 +229,17 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
         |disk: &&Disk| disk.user.slot.is_some() && !descriptors.unplugged.contains(&disk.spec.id);
     let volumes = descriptors.volumes.iter().map(|(disk, _)| disk);
     entries.extend(volumes.filter(is_plugged).map(|disk| volume(spec, disk)));
-    let next = volume_slot(spec, VOLUMES_PER_INSTANCE_MAX);
+    let rng_slot = volume_slot(spec, VOLUMES_PER_INSTANCE_MAX);
     line.pair("-object", "rng-builtin,id=rng");
     entries.push(virtio(
         spec,
-        with(pci("virtio-rng-pci", next), json!({ "rng": "rng" })),
+        with(pci("virtio-rng-pci", rng_slot), json!({ "rng": "rng" })),
     ));
     // Every port costs the guest memory, so there is only the one that the guest agent looks for.
     let ports = json!({ "id": "ports", "max_ports": 2 });
     entries.push(virtio(
         spec,
-        with(pci("virtio-serial-pci", next + 1), ports),
+        with(pci("virtio-serial-pci", rng_slot + 1), ports),
     ));
     entries.push(json!({
         "driver": "virtserialport", "chardev": GUEST_AGENT, "bus": "ports.0", "nr": 1,

@@ -36,6 +36,7 @@ pub(super) fn add(line: &mut Line, spec: &GuestSpec, descriptors: &Descriptors) 
         line.device(&json!({ "driver": "tpm-crb", "tpmdev": "tpm" }));
     }
     if let Some(windows) = &spec.windows {
+        // Windows sees a new generation ID whenever the disk's generation changes.
         let id = uuid::Uuid::from_u64_pair(
             spec.instance.0,
             spec.instance.0 ^ u64::from(windows.disk_generation),

@@ -58,19 +58,21 @@ pub fn run(agent: Arc<GuestAgent>, request: &ExecCommand) -> Result<Running, Fai
     }
     let env = ENVIRONMENT.into_iter();
     let env = merged(env.chain(request.env.iter().map(String::as_str)));
-    let mut words = request.arguments.clone();
+    let mut arguments = request.arguments.clone();
     if !request.working_dir.is_empty() {
         let shell = ["sh", "-c", IN_DIRECTORY, &request.working_dir].map(str::to_owned);
-        words.splice(0..0, shell);
+        arguments.splice(0..0, shell);
     }
     let pipe = || pipe::pipe().map_err(fault(STEP));
-    let ((input, typed), (mut says, output), (mut complains, errors)) = (pipe()?, pipe()?, pipe()?);
+    let (input, input_reader) = pipe()?;
+    let (mut output_writer, output) = pipe()?;
+    let (mut error_writer, errors) = pipe()?;
     let ended = async move {
-        let input = read_all(typed).await.map_err(fault(STEP))?;
-        let ended = agent.run(&words, &env, &input).await.map_err(explain)?;
+        let input = read_all(input_reader).await.map_err(fault(STEP))?;
+        let ended = agent.run(&arguments, &env, &input).await.map_err(explain)?;
         // A write error means that the client no longer reads the output.
-        let _ = says.write_all(&ended.output).await;
-        let _ = complains.write_all(&ended.errors).await;
+        let _ = output_writer.write_all(&ended.output).await;
+        let _ = error_writer.write_all(&ended.errors).await;
         Ok(ended.code)
     };
     Ok(Running {
@@ -95,8 +97,9 @@ fn explain(error: Error) -> Failed {
 
 async fn read_all(from: pipe::Receiver) -> io::Result<Vec<u8>> {
     let mut input = Vec::new();
-    let most = INPUT_BYTES_MAX as u64 + 1;
-    from.take(most).read_to_end(&mut input).await?;
+    // One more byte than the maximum shows that the input is too long.
+    let limit = INPUT_BYTES_MAX as u64 + 1;
+    from.take(limit).read_to_end(&mut input).await?;
     match input.len() > INPUT_BYTES_MAX {
         true => Err(io::Error::other(
             "its input is longer than 1 MiB: copy a file into the VM, and read that",
@@ -109,18 +112,18 @@ impl GuestAgent {
     /// Runs a program until it exits. It is killed if the caller is cancelled.
     pub async fn run(
         self: &Arc<Self>,
-        words: &[String],
+        command: &[String],
         env: &[String],
         input: &[u8],
     ) -> Result<Ended, Error> {
         let arguments = json!({
-            "path": SESSION, "arg": words, "env": env, "capture-output": true,
+            "path": SESSION, "arg": command, "env": env, "capture-output": true,
             "input-data": BASE64.encode(input),
         });
-        let begun = self.ask("guest-exec", arguments).await?;
+        let started = self.ask("guest-exec", arguments).await?;
         let mut running = Session {
             agent: Arc::clone(self),
-            pid: Some(begun["pid"].clone()),
+            pid: Some(started["pid"].clone()),
         };
         let mut pause = POLL_MIN;
         loop {
@@ -166,8 +169,8 @@ impl Drop for Session {
         };
         let agent = Arc::clone(&self.agent);
         tokio::spawn(async move {
-            let words = ["-c", END, &pid.to_string()];
-            let end = json!({ "path": "sh", "arg": words });
+            let arguments = ["-c", END, &pid.to_string()];
+            let end = json!({ "path": "sh", "arg": arguments });
             // If the guest does not respond, the command ends at the latest with the VM.
             let _ = agent.ask("guest-exec", end).await;
         });

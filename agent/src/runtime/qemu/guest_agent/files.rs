@@ -20,7 +20,7 @@ use crate::runtime::exec::{Failed, Running};
 const PIECE_BYTES: u64 = 512 << 10;
 /// Prints the file type of `$0`, and creates a directory for the archive. Unless `$0` is a
 /// directory, `$1` must be one.
-const POLL: &str = "if [ -d \"$0\" ]; then echo d; \
+const PREPARE: &str = "if [ -d \"$0\" ]; then echo d; \
     elif ! [ -d \"$1\" ]; then echo \"there is no directory $1\" >&2; exit 1; \
     elif [ -e \"$0\" ]; then echo f; else echo -; fi; \
     exec mktemp -d /var/tmp/nube-XXXXXXXX";
@@ -38,14 +38,14 @@ type Result<T> = std::result::Result<T, io::Error>;
 /// Copies through the pipes of what this returns.
 pub fn copy(agent: Arc<GuestAgent>, request: &CopyFiles) -> Result<Running> {
     let (input, archive) = pipe::pipe()?;
-    let (mut says, output) = pipe::pipe()?;
+    let (mut output_writer, output) = pipe::pipe()?;
     let (_, errors) = pipe::pipe()?;
     let path = request.path.clone();
     let into = request.into;
     let ended = async move {
         let copied = match into {
-            true => take(agent, &path, archive, &mut says).await,
-            false => give(agent, &path, &mut says).await,
+            true => upload(agent, &path, archive, &mut output_writer).await,
+            false => download(agent, &path, &mut output_writer).await,
         };
         let reason = |error: io::Error| Failed {
             code: 1,
@@ -62,18 +62,20 @@ pub fn copy(agent: Arc<GuestAgent>, request: &CopyFiles) -> Result<Running> {
     })
 }
 
-async fn take(
+/// Reports the file type of `path` on `output`, then uploads the archive and unpacks it: into
+/// `path` if that is a directory, or else into its parent.
+async fn upload(
     agent: Arc<GuestAgent>,
     path: &str,
     archive: pipe::Receiver,
-    says: &mut pipe::Sender,
+    output: &mut pipe::Sender,
 ) -> Result<()> {
     let parent = split(path).0;
-    let output = script(&agent, POLL, [path, parent]).await?;
-    let (word, place) = output.split_once('\n').unwrap_or_default();
-    let mut scratch = Scratch::from_output(agent, place)?;
-    let to = if word == "d" { path } else { parent };
-    says.write_all(&word.as_bytes()[..1]).await?;
+    let printed = script(&agent, PREPARE, [path, parent]).await?;
+    let (file_type, directory) = printed.split_once('\n').unwrap_or_default();
+    let mut scratch = Scratch::from_output(agent, directory)?;
+    let to = if file_type == "d" { path } else { parent };
+    output.write_all(&file_type.as_bytes()[..1]).await?;
     scratch.open("w").await?;
     let mut archive = archive.take(PIECE_BYTES);
     loop {
@@ -90,26 +92,27 @@ async fn take(
     Ok(())
 }
 
-async fn give(agent: Arc<GuestAgent>, path: &str, says: &mut pipe::Sender) -> Result<()> {
+/// Packs `path` in the guest, and streams the archive to `output`.
+async fn download(agent: Arc<GuestAgent>, path: &str, output: &mut pipe::Sender) -> Result<()> {
     let (directory, name) = split(path);
-    let place = script(&agent, PACK, [directory, name]).await?;
-    let mut scratch = Scratch::from_output(agent, &place)?;
+    let scratch_path = script(&agent, PACK, [directory, name]).await?;
+    let mut scratch = Scratch::from_output(agent, &scratch_path)?;
     scratch.open("r").await?;
     loop {
         let piece = scratch.read().await?;
         if piece.is_empty() {
             return Ok(());
         }
-        says.write_all(&piece).await?;
+        output.write_all(&piece).await?;
     }
 }
 
 /// Runs a shell script in the guest and returns its output. An error has the last line of stderr.
 async fn script(agent: &Arc<GuestAgent>, text: &str, arguments: [&str; 2]) -> Result<String> {
     let [first, second] = arguments;
-    let words = ["sh", "-c", text, first, second].map(str::to_owned);
+    let command = ["sh", "-c", text, first, second].map(str::to_owned);
     let env = ENVIRONMENT.map(str::to_owned);
-    let ended = agent.run(&words, &env, b"").await;
+    let ended = agent.run(&command, &env, b"").await;
     let Ended {
         code,
         output,
@@ -118,11 +121,11 @@ async fn script(agent: &Arc<GuestAgent>, text: &str, arguments: [&str; 2]) -> Re
     if code == 0 {
         return Ok(String::from_utf8_lossy(&output).into_owned());
     }
-    let complaint = String::from_utf8_lossy(&errors);
-    let complaint = complaint.trim().lines().next_back().unwrap_or_default();
-    Err(io::Error::other(match complaint {
+    let stderr = String::from_utf8_lossy(&errors);
+    let last_line = stderr.trim().lines().next_back().unwrap_or_default();
+    Err(io::Error::other(match last_line {
         "" => format!("the guest's shell ended with {code}"),
-        complaint => complaint.to_owned(),
+        message => message.to_owned(),
     }))
 }
 

@@ -30,9 +30,9 @@ pub const SUBCOMMAND: &str = "thaw-machine";
 const SYNC_DEADLINE: Duration = Duration::from_secs(30);
 /// For the freeze, and again for the thaw.
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
-/// Longer than both steps.
+/// How long the helper waits for the agent before it thaws. It is longer than both steps.
 const HELPER_S: i64 = 15;
-/// By then QEMU has read the helper's request.
+/// The helper exits once the port has been silent for this long. By then QEMU has read its request.
 const SILENCE_S: i64 = 2;
 const PAUSE: Duration = Duration::from_secs(1);
 const THAW: &str = "guest-fsfreeze-thaw";
@@ -51,8 +51,8 @@ impl Frozen {
     pub async fn begin(agent: Arc<GuestAgent>, mark: PathBuf) -> Result<Self, Error> {
         // Syncing first shortens the freeze. The guest may have disabled commands.
         let env = ENVIRONMENT.map(str::to_owned);
-        let words = ["sync".to_owned()];
-        let _ = timeout(SYNC_DEADLINE, agent.run(&words, &env, b"")).await;
+        let command = ["sync".to_owned()];
+        let _ = timeout(SYNC_DEADLINE, agent.run(&command, &env, b"")).await;
         let helper = Command::new("/proc/self/exe")
             .arg(SUBCOMMAND)
             .env_clear()
@@ -63,7 +63,7 @@ impl Frozen {
             .process_group(0)
             .spawn()?;
         File::create(&mark)?;
-        let still = Self {
+        let frozen = Self {
             agent,
             mark,
             helper,
@@ -71,10 +71,11 @@ impl Frozen {
             is_over: false,
         };
         // From here on, any failure thaws.
-        match still.ask("guest-fsfreeze-freeze").await?.as_u64() {
+        // The reply is the number of file systems that were frozen.
+        match frozen.ask("guest-fsfreeze-freeze").await?.as_u64() {
             Some(1..) => {
                 nube_failpoint::reach("machine-still");
-                Ok(still)
+                Ok(frozen)
             }
             _ => Err(io::Error::other("the guest has no file system that can be frozen").into()),
         }
@@ -87,8 +88,9 @@ impl Frozen {
             return Err(io::Error::other("the guest was thawed too early").into());
         };
         self.is_over = true;
-        if let Some(mut line) = self.helper.stdin.take() {
-            let _ = line.write_all(&[1]).await;
+        // A byte tells the helper to exit without thawing.
+        if let Some(mut helper_input) = self.helper.stdin.take() {
+            let _ = helper_input.write_all(&[1]).await;
         }
         std::fs::remove_file(&self.mark)?;
         Ok(self.since.elapsed())
@@ -105,13 +107,13 @@ impl Drop for Frozen {
         if !self.is_over {
             // EOF makes the helper thaw too.
             drop(self.helper.stdin.take());
-            tokio::spawn(let_write(Arc::clone(&self.agent), self.mark.clone()));
+            tokio::spawn(thaw_if_marked(Arc::clone(&self.agent), self.mark.clone()));
         }
     }
 }
 
 /// Thaws the guest if the marker file exists, and retries until the guest responds.
-pub async fn let_write(agent: Arc<GuestAgent>, mark: PathBuf) {
+pub async fn thaw_if_marked(agent: Arc<GuestAgent>, mark: PathBuf) {
     while mark.exists() {
         match agent.ask(THAW, json!({})).await {
             Ok(_) | Err(Error::Refused { .. }) => {
@@ -129,24 +131,28 @@ pub fn mark_of(directory: &Path) -> PathBuf {
 
 /// Runs the hidden subcommand.
 pub fn run() -> ExitCode {
-    let line = io::stdin();
+    let agent_pipe = io::stdin();
     let port = io::stdout();
-    let is_done = comes(&line, HELPER_S) && matches!(rustix::io::read(&line, &mut [0]), Ok(1));
+    let is_done = is_readable_within(&agent_pipe, HELPER_S)
+        && matches!(rustix::io::read(&agent_pipe, &mut [0]), Ok(1));
     if is_done {
         return ExitCode::SUCCESS;
     }
     // The first byte discards a partial request that the agent may have left.
     let thaw = format!("{{\"execute\": \"{THAW}\"}}\n");
     let _ = rustix::io::write(&port, &[&[super::MARK], thaw.as_bytes()].concat());
-    while comes(&port, SILENCE_S) && matches!(rustix::io::read(&port, &mut [0; 4096]), Ok(1..)) {}
+    // Discard replies until the port is silent.
+    while is_readable_within(&port, SILENCE_S)
+        && matches!(rustix::io::read(&port, &mut [0; 4096]), Ok(1..))
+    {}
     ExitCode::SUCCESS
 }
 
-fn comes(file: &impl AsFd, within_s: i64) -> bool {
-    let time = Timespec {
+fn is_readable_within(file: &impl AsFd, within_s: i64) -> bool {
+    let timeout = Timespec {
         tv_sec: within_s,
         tv_nsec: 0,
     };
-    let count = poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&time));
+    let count = poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&timeout));
     count.is_ok_and(|count| count > 0)
 }

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::{Error, GuestAgent};
 use crate::guest::{GuestSpec, seed};
 
+/// Removes the keys that were removed or revoked and are not current, then adds the current ones.
 pub async fn update(agent: &GuestAgent, spec: &GuestSpec) -> Result<(), Error> {
     let login = &spec.login;
     let current = seed::key_lines(spec);
@@ -25,7 +26,8 @@ pub async fn update(agent: &GuestAgent, spec: &GuestSpec) -> Result<(), Error> {
     Ok(())
 }
 
-/// The command removes only whole lines, and a line may have options or another comment.
+/// Removes each of a user's keys whose line contains a marker. The lines are listed first, because
+/// the command removes only whole lines, and a line may have options or another comment.
 async fn remove(agent: &GuestAgent, user: &str, markers: &[&String]) -> Result<(), Error> {
     let listing = agent.ask("guest-ssh-get-authorized-keys", json!({ "username": user }));
     let listed = match listing.await {

@@ -34,6 +34,8 @@ use crate::volume::{Disk, User, VolumeSpec, read_json};
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// How far decryption may run ahead of QEMU, so that neither waits for each chunk.
 const AHEAD_BYTES: usize = 2 << 20;
+/// The pause that QEMU aims for, which is its default. The VM is already paused when it is saved.
+const DOWNTIME_MS: u64 = 300;
 
 /// A volume as the VM had it. A wake needs no controller, and no later change may apply before it.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -190,6 +192,7 @@ impl Qemu {
             "it is paused"
         );
         let disks = host.volumes.disks_of(id)?;
+        // Each volume that the VM holds must be among the disks that are saved with it.
         for volume in host.volumes.with_extension("user")? {
             let is_held = host
                 .volumes
@@ -207,7 +210,7 @@ impl Qemu {
             boot_id: host.boot_id.clone(),
             volumes: disks.iter().map(|disk| Volume::from(&*disk.spec)).collect(),
             unplugged: volume::unplugged(&control, &disks).await?,
-            has_guest_agent: guest_agent::is_there(&control, Duration::ZERO)
+            has_guest_agent: guest_agent::await_presence(&control, Duration::ZERO)
                 .await
                 .is_ok(),
             bytes: 0,
@@ -247,7 +250,7 @@ impl Qemu {
         control
             .execute(
                 "migrate-set-parameters",
-                json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": 300 }),
+                json!({ "max-bandwidth": BYTES_PER_S_MAX, "downtime-limit": DOWNTIME_MS }),
                 None,
             )
             .await?;
@@ -256,8 +259,10 @@ impl Qemu {
         nube_failpoint::reach("sleep-paused");
         let socket = channel(&control).await?;
         let host = Arc::clone(&self.host);
-        // The process is not trusted to end the stream.
-        let socket = io::Read::take(socket, (2 * record.spec.memory_mib + 256) << 20);
+        // The process is not trusted to end the stream, so it is cut off well above the memory's
+        // size.
+        let stream_mib_max = 2 * record.spec.memory_mib + 256;
+        let socket = io::Read::take(socket, stream_mib_max << 20);
         control
             .execute("migrate", json!({ "uri": format!("fd:{MEMORY}") }), None)
             .await?;
@@ -279,9 +284,10 @@ impl Qemu {
     /// Reads the description, and refuses memory that this host can no longer run.
     pub(crate) fn saved(&self, id: InstanceId) -> Result<Saved> {
         let saved = Saved::read(&self.host.directory(id))?;
-        // That file need not survive a crash of the host.
+        // `machine.json` describes the last run. It need not survive a crash of the host.
         let last = read_json::<Machine>(&self.host.directory(id).path().join("machine.json"))
             .unwrap_or_default();
+        // An agent from before sleep existed would boot the VM and leave the saved memory behind.
         let is_current = |last: Machine| last.knows_sleep || last.run_id == saved.machine.run_id;
         ensure!(
             last.is_none_or(is_current),
@@ -292,6 +298,7 @@ impl Qemu {
             saved.machine.has_kvm == has_kvm,
             "its host has changed between KVM and emulation"
         );
+        // The processor matters only with KVM, and cannot change without a reboot of the host.
         ensure!(
             !has_kvm
                 || saved.boot_id == self.host.boot_id
@@ -357,7 +364,7 @@ impl Qemu {
             Ok(frozen) => _ = frozen.end().await?,
             Err(error) => {
                 tracing::debug!(instance = %id, %error, "it sleeps with its caches");
-                timeout(STALL_MAX, freeze::let_write(self.agent_of(id)?, mark))
+                timeout(STALL_MAX, freeze::thaw_if_marked(self.agent_of(id)?, mark))
                     .await
                     .context("its guest agent does not answer")?;
             }

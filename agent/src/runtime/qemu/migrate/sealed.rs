@@ -21,6 +21,7 @@ fn cipher(key: &[u8; 32], salt: &[u8; 32]) -> io::Result<LessSafeKey> {
     ))
 }
 
+/// Returns the nonce of each chunk: four zero bytes, and then the chunk's number.
 fn nonces() -> impl Iterator<Item = Nonce> {
     (0..u64::MAX).map(|number| {
         let mut bytes = [0; 12];

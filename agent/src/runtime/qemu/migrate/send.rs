@@ -16,6 +16,7 @@ use super::{
 };
 use crate::error::DriverError;
 use crate::host::{conntrack, fingerprint};
+use crate::runtime::qemu::copy::STAT_BLOCK_BYTES;
 use crate::runtime::qemu::cpu::Cpu;
 use crate::runtime::qemu::{Qemu, volume};
 use crate::runtime::qemu::{tpm, uefi};
@@ -45,8 +46,8 @@ fn downtime_ms(offer: &Offer) -> u64 {
     }
 }
 
-/// Goes by what remains after each pass. Their number says nothing: a newer QEMU also counts one
-/// every five seconds.
+/// Detects a migration that does not converge. It goes by what remains after each pass. The number
+/// of passes alone says nothing: a newer QEMU also counts one every five seconds.
 #[derive(Default)]
 struct Convergence {
     pass: u64,
@@ -55,13 +56,15 @@ struct Convergence {
 }
 
 impl Convergence {
+    /// Records a sample, and returns whether too many passes have gone by without a new best.
     fn is_hopeless(&mut self, pass: u64, remaining_bytes: u64) -> bool {
-        let is_new = std::mem::replace(&mut self.pass, pass) != pass;
-        if is_new && self.best.is_none_or(|(least, _)| remaining_bytes < least) {
+        // Only the first sample of a pass counts, because the remainder shrinks during each.
+        let is_new_pass = std::mem::replace(&mut self.pass, pass) != pass;
+        if is_new_pass && self.best.is_none_or(|(least, _)| remaining_bytes < least) {
             self.best = Some((remaining_bytes, pass));
         }
         self.best
-            .is_some_and(|(_, at)| pass.saturating_sub(at) > FUTILE_PASSES_MAX)
+            .is_some_and(|(_, best_pass)| pass.saturating_sub(best_pass) > FUTILE_PASSES_MAX)
     }
 }
 
@@ -120,7 +123,7 @@ impl Qemu {
         }
         nube_failpoint::reach("move-sent");
         let port = &record.spec.port;
-        let own = addresses(&record.spec.port);
+        let guest_addresses = addresses(&record.spec.port);
         let flows = self
             .host
             .networks
@@ -131,7 +134,7 @@ impl Qemu {
             |error| tracing::warn!(%error, "a VM moves without its conntrack entries"),
         );
         let mut flows = flows.unwrap_or_default();
-        flows.retain(|flow| flow.follows(&own));
+        flows.retain(|flow| flow.follows(&guest_addresses));
         transfer::send(&mut link, &flows).await.map_err(fault)?;
         transfer::receive(&mut link).await.map_err(fault)
     }
@@ -157,11 +160,12 @@ impl Qemu {
                 "it has booted from a CD; reboot it first, or move it with --cold",
             ));
         }
+        // If this move is already noted, an earlier agent has begun it.
         if machine.moving.replace(id) == Some(id) {
             return Err(fault("the old host's agent was restarted"));
         }
         machine.write(&directory).map_err(fault)?;
-        let own = record
+        let root_disk = record
             .spec
             .root_volume
             .is_none()
@@ -170,10 +174,10 @@ impl Qemu {
             .iter()
             .filter(|disk| !disk.spec.is_ceph)
             .map(|disk| disk.file.clone());
-        let sizes = own
+        let sizes = root_disk
             .into_iter()
             .chain(local)
-            .map(|path| Ok(path.metadata()?.blocks() * 512));
+            .map(|path| Ok(path.metadata()?.blocks() * STAT_BLOCK_BYTES));
         let control = live.control().await.map_err(fault)?;
         let unplugged = volume::unplugged(&control, disks).await.map_err(fault)?;
         Ok(Offer {
@@ -217,6 +221,7 @@ impl Qemu {
     }
 }
 
+/// Cancels the migration and its mirrors, removes what they have added, and resumes the VM.
 pub(super) async fn undo(control: &Qmp) -> Result<(), qmp::Error> {
     control.ask("migrate_cancel").await?;
     loop {
@@ -250,6 +255,7 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
+    /// Copies the disks and then the memory. The mirrors end while QEMU pauses for the switchover.
     async fn run(&mut self, target: &Target, nodes: Vec<(String, &str)>) -> Result<(), qmp::Error> {
         let control = self.control;
         for (number, (node, _)) in nodes.iter().enumerate() {
@@ -296,6 +302,7 @@ impl Sender<'_> {
         self.await_migration("completed").await
     }
 
+    /// Opens a connection to the target, and gives QEMU a socket with this name that leads to it.
     async fn connect(&mut self, target: &Target, name: &str) -> Result<(), qmp::Error> {
         let stream = target.connect().await.map_err(transfer::broken)?;
         self.relays.push(transfer::relay(
@@ -314,6 +321,7 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Waits until the migration has the `wanted` status, and reports its progress meanwhile.
     async fn await_migration(&mut self, wanted: &str) -> Result<(), qmp::Error> {
         let mut convergence = Convergence::default();
         loop {
