@@ -52,7 +52,7 @@ pub fn thing(line: &BillLine) -> String {
     format!("{}/{}", line.resource_id, line.resource)
 }
 
-/// Only traffic has a price per GiB, and nothing but traffic has none per hour.
+/// Returns whether the line is for traffic, which alone has a price per GiB or outgoing bytes.
 pub fn is_traffic(line: &BillLine) -> bool {
     line.price_nanos_per_gib != 0 || line.bytes_out != 0
 }
@@ -89,40 +89,40 @@ pub fn parse_month(text: &str) -> Result<jiff::civil::Date, String> {
 }
 
 /// What a verification compared, as names and values.
-pub fn compared(v: &BillVerification) -> Vec<(&'static str, String)> {
+pub fn compared(verification: &BillVerification) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
     let mut add = |name, value: String| fields.push((name, value));
-    add("compared at", format!("log index {}", v.index));
+    add("compared at", format!("log index {}", verification.index));
     let replayed = format!(
         "{} entries from snapshot {}",
-        v.entries_replayed, v.snapshot_index
+        verification.entries_replayed, verification.snapshot_index
     );
     add("replayed", replayed);
-    add("intervals", v.intervals.to_string());
-    add("transitions", v.transitions.to_string());
-    if v.invoices > 0 {
-        add("invoices", v.invoices.to_string());
+    add("intervals", verification.intervals.to_string());
+    add("transitions", verification.transitions.to_string());
+    if verification.invoices > 0 {
+        add("invoices", verification.invoices.to_string());
     }
-    let ledger = v.seconds_ledger;
-    let again = v.seconds_recomputed;
+    let ledger = verification.seconds_ledger;
+    let recomputed = verification.seconds_recomputed;
     add(
         "seconds",
-        format!("{ledger} in the ledger, {again} recomputed"),
+        format!("{ledger} in the ledger, {recomputed} recomputed"),
     );
-    let ledger = v.bytes_ledger;
-    let again = v.bytes_recomputed;
+    let ledger = verification.bytes_ledger;
+    let recomputed = verification.bytes_recomputed;
     add(
         "bytes out",
-        format!("{ledger} in the ledger, {again} as hosts counted"),
+        format!("{ledger} in the ledger, {recomputed} as hosts counted"),
     );
-    add("live state", v.state_hash.clone());
-    add("rebuilt", v.replayed_state_hash.clone());
+    add("live state", verification.state_hash.clone());
+    add("rebuilt", verification.replayed_state_hash.clone());
     fields
 }
 
 /// The line that is explained, as names and values.
 pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static str, String); 5] {
-    let of = match (line.resource.as_str(), line.kind()) {
+    let kind = match (line.resource.as_str(), line.kind()) {
         ("address", _) => "address",
         ("exposed-port", _) => "port",
         ("image", _) => "image",
@@ -136,7 +136,10 @@ pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static st
     let price = format!("{}, version {version} in effect since {since}", price(line));
     [
         ("line", line.id.clone()),
-        (of, format!("{} ({})", line.resource_name, line.resource_id)),
+        (
+            kind,
+            format!("{} ({})", line.resource_name, line.resource_id),
+        ),
         ("resource", line.resource.clone()),
         ("price", price),
         ("amount", money(line.amount_nanos, 9)),
@@ -145,7 +148,7 @@ pub fn explained(line: &BillLine, price_effective_from_ms: u64) -> [(&'static st
 
 /// The last step of an explanation. The result is escaped.
 pub fn formula(explanation: &BillLineExplanation) -> String {
-    let top = escape(&explanation.numerator);
-    let bottom = escape(&explanation.denominator);
-    format!("amount = round_half_even({top} / {bottom}) nano-units")
+    let numerator = escape(&explanation.numerator);
+    let denominator = escape(&explanation.denominator);
+    format!("amount = round_half_even({numerator} / {denominator}) nano-units")
 }

@@ -5,7 +5,7 @@ use nube_types::Nanos;
 
 use crate::text::{amount, enum_word, escape, plural};
 
-/// One sentence, without a full stop.
+/// Describes how long the money lasts, in one sentence without a full stop.
 pub fn runway(runway: &Runway) -> String {
     let left = amount(runway.left_nanos);
     let currency = escape(&runway.currency);
@@ -26,6 +26,7 @@ pub fn runway(runway: &Runway) -> String {
     }
 }
 
+/// Prints a duration in the largest unit of which it has at least two, rounded down.
 pub fn roughly(seconds: u64) -> String {
     let (unit, name) = match seconds {
         0..120 => (1, "second"),
@@ -72,7 +73,7 @@ pub fn parse_positive_amount(text: &str) -> Result<i64, String> {
     }
 }
 
-/// How an amount was read, if its point could be meant to separate thousands.
+/// Returns a warning if the point in an amount such as `1.000` may be meant to separate thousands.
 pub fn doubt_about_amount(text: &str) -> Option<String> {
     let (whole, rest) = text.trim().split_once('.')?;
     let is_grouped = matches!(whole.parse(), Ok(1..=999_u32)) && rest.len() == 3;
@@ -82,10 +83,11 @@ pub fn doubt_about_amount(text: &str) -> Option<String> {
     ))
 }
 
-/// How a VAT rate was read, if it could be meant as a fraction.
+/// Returns a warning if a VAT rate such as `0.19` may be meant as a fraction, not a percentage.
 pub fn doubt_about_rate(text: &str) -> Option<String> {
     let points = nube_types::amount::parse_basis_points(text).ok()?;
-    let (text, read) = (text.trim(), crate::text::percent(points));
+    let text = text.trim();
+    let read = crate::text::percent(points);
     ((1..100).contains(&points) && !text.ends_with('%'))
         .then(|| format!("`{text}` was read as {read}; for {points}%, write {points}"))
 }

@@ -101,6 +101,7 @@ fn block(column: &Column, max: i64, row: usize) -> char {
     let fill = |value: i64| eighths(value, max, ROWS).saturating_sub(row * 8).min(8);
     let actual = fill(column.actual);
     let total = fill(column.total());
+    // Both are eighths of this row. A partial block is drawn only for the actual cost.
     match (actual, total) {
         (4.., 8) => '█',
         (0..4, 4..) if column.forecast > 0 => '░',
@@ -120,6 +121,7 @@ pub fn terminal(report: &Report, width: usize) -> String {
     }
     let labels = |max: i64| [max, max / 2, 0].map(amount);
     let widest = |labels: &[String]| labels.iter().map(String::len).max().unwrap_or(0);
+    // Two characters lie between the labels and the columns: a space and the axis.
     // The labels and the merged columns depend on each other's width.
     let mut margin = 0;
     let (period, columns, axis) = loop {
@@ -132,6 +134,7 @@ pub fn terminal(report: &Report, width: usize) -> String {
     };
     let [top, middle, zero] = axis;
     let max = highest(&columns);
+    // A column takes one to three characters, and ends with a space if it has more than one.
     let pitch = (width.saturating_sub(margin + 2) / columns.len().max(1)).clamp(1, 3);
     let mut lines = vec![format!("{} per {period}", escape(&report.currency))];
     for row in (0..ROWS).rev() {
@@ -152,6 +155,7 @@ pub fn terminal(report: &Report, width: usize) -> String {
     }
     let plot = pitch * columns.len();
     lines.push(format!("{zero:>margin$} └{}", "─".repeat(plot)));
+    // A date has ten characters. If the plot is wide enough, one stands at each end.
     let mut notes = vec![match (days.len(), plot) {
         (1, _) => first.day.to_string(),
         (_, 0..24) => format!("{} to {}", first.day, last.day),

@@ -53,6 +53,13 @@ const ROUNDING: &str = "Allowances, tiers and rounding";
 
 type Row = BTreeMap<&'static str, String>;
 
+/// One project's share of the month.
+#[derive(Default)]
+struct Project<'a> {
+    lines: Vec<&'a BillLine>,
+    documents: Vec<&'a Invoice>,
+}
+
 /// Returns the header and the rows; an empty string is null. For each `InvoiceId`, the sum of
 /// `BilledCost` is the document's gross total, negated for a credit note.
 pub fn rows(
@@ -61,13 +68,14 @@ pub fn rows(
     currency: &str,
     provider: &str,
 ) -> Vec<Vec<String>> {
-    let mut projects: BTreeMap<&str, (Vec<&BillLine>, Vec<&Invoice>)> = BTreeMap::new();
+    let mut projects: BTreeMap<&str, Project<'_>> = BTreeMap::new();
     for line in lines {
-        projects.entry(&line.project_id).or_default().0.push(line);
+        let project = projects.entry(&line.project_id).or_default();
+        project.lines.push(line);
     }
     for invoice in invoices {
         let project = projects.entry(&invoice.project_id).or_default();
-        project.1.push(invoice);
+        project.documents.push(invoice);
     }
     let common = Row::from([
         ("BillingCurrency", currency.to_owned()),
@@ -79,8 +87,8 @@ pub fn rows(
         ("ServiceName", "Billing".to_owned()),
     ]);
     let mut table: Vec<Vec<String>> = vec![columns().map(|(_, name)| name.to_owned()).collect()];
-    for (lines, documents) in projects.values() {
-        table.extend(project(lines, documents).iter().map(|row| {
+    for Project { lines, documents } in projects.values() {
+        table.extend(project_rows(lines, documents).iter().map(|row| {
             let value = |key: &str| row.get(key).or(common.get(key)).cloned();
             columns()
                 .map(|(key, _)| value(key).unwrap_or_default())
@@ -98,22 +106,26 @@ fn columns() -> impl Iterator<Item = (&'static str, &'static str)> {
     })
 }
 
-/// The usage belongs to the first invoice. Later documents are listed with their own amounts.
-fn project(lines: &[&BillLine], documents: &[&Invoice]) -> Vec<Row> {
-    let first = documents
+/// Returns the rows of one project. Its usage belongs to the first invoice, and later documents are
+/// listed with their own amounts.
+fn project_rows(lines: &[&BillLine], documents: &[&Invoice]) -> Vec<Row> {
+    let first_invoice = documents
         .iter()
         .position(|document| document.kind() != InvoiceKind::CreditNote);
-    let number = first.map_or("", |at| documents[at].number.as_str());
+    let number = first_invoice.map_or("", |at| documents[at].number.as_str());
     let listed = sum(lines.iter().map(|line| line.amount_nanos));
     let mut rows: Vec<Row> = lines.iter().map(|line| usage(line, number)).collect();
     // Usage that rounds to zero gets no invoice, so nothing is billed for it.
-    if let (None, Some(line)) = (first, lines.first()) {
+    if let (None, Some(line)) = (first_invoice, lines.first()) {
         let base = account(&line.project_id, &line.project_name, &line.day, "");
         let nanos = listed.saturating_neg();
         rows.extend(charge(&base, "Adjustment", ROUNDING, nanos));
     }
     for (at, document) in documents.iter().enumerate() {
-        rows.extend(adjustments(document, (first == Some(at)).then_some(listed)));
+        rows.extend(adjustments(
+            document,
+            (first_invoice == Some(at)).then_some(listed),
+        ));
     }
     rows
 }
@@ -127,7 +139,7 @@ fn midnight(day: Option<Date>) -> String {
         .unwrap_or_default()
 }
 
-/// A charge for the whole month of `day`.
+/// Returns the columns that all charges of a project share, for the whole month of `day`.
 fn account(id: &str, name: &str, day: &str, number: &str) -> Row {
     let day = day.parse::<Date>().ok();
     let start = midnight(day.map(Date::first_of_month));
@@ -144,6 +156,7 @@ fn account(id: &str, name: &str, day: &str, number: &str) -> Row {
     ])
 }
 
+/// Returns `base` with a charge added, or `None` if the amount is zero.
 fn charge(base: &Row, category: &str, description: &str, nanos: i64) -> Option<Row> {
     let mut row = base.clone();
     row.extend([
@@ -154,28 +167,29 @@ fn charge(base: &Row, category: &str, description: &str, nanos: i64) -> Option<R
     (nanos != 0).then_some(row)
 }
 
-/// `listed` is the sum of the usage rows, if they belong to this document.
+/// Returns the rows that bring the usage rows to the document's gross total. `listed` is the sum of
+/// the usage rows, if they belong to this document.
 fn adjustments(document: &Invoice, listed: Option<i64>) -> Vec<Row> {
     let id = &document.project_id;
     let name = &document.project_name;
     let mut base = account(id, name, &document.first_day, &document.number);
-    let credit = document.kind() == InvoiceKind::CreditNote;
-    if credit || !document.corrects.is_empty() {
+    let is_credit_note = document.kind() == InvoiceKind::CreditNote;
+    if is_credit_note || !document.corrects.is_empty() {
         base.insert("ChargeClass", "Correction".to_owned());
     }
     let row = |category: &str, description: &str, nanos: i64| {
-        let nanos = nanos.saturating_mul(if credit { -1 } else { 1 });
+        let nanos = nanos.saturating_mul(if is_credit_note { -1 } else { 1 });
         charge(&base, category, description, nanos)
     };
-    let (used, others): (Vec<_>, Vec<_>) = document
+    let (usage_lines, others): (Vec<_>, Vec<_>) = document
         .lines
         .iter()
         .partition(|line| line.kind() == InvoiceLineKind::Usage);
-    let used = sum(used.iter().map(|line| line.amount_nanos));
+    let usage_nanos = sum(usage_lines.iter().map(|line| line.amount_nanos));
     let mut rows = vec![match listed {
-        Some(listed) => row("Adjustment", ROUNDING, used.saturating_sub(listed)),
-        None if credit => row("Adjustment", "Credited usage", used),
-        None => row("Adjustment", "Reissued usage", used),
+        Some(listed) => row("Adjustment", ROUNDING, usage_nanos.saturating_sub(listed)),
+        None if is_credit_note => row("Adjustment", "Credited usage", usage_nanos),
+        None => row("Adjustment", "Reissued usage", usage_nanos),
     }];
     for line in others {
         let (category, description) = match line.kind() {
@@ -223,7 +237,8 @@ fn service(line: &BillLine) -> [&'static str; 4] {
     }
 }
 
-/// Fifteen decimals keep quantity × price within a nano-unit of the cost.
+/// Prints `amount / per_unit`. Fifteen decimals keep quantity × price within a nano-unit of the
+/// cost.
 fn quantity(amount: u64, per_unit: u128) -> String {
     const SCALE: u128 = 10_u128.pow(15);
     let scaled = (u128::from(amount) * SCALE + per_unit / 2) / per_unit;
@@ -231,6 +246,7 @@ fn quantity(amount: u64, per_unit: u128) -> String {
     format!("{}.{:0<2}", scaled / SCALE, decimals.trim_end_matches('0'))
 }
 
+/// Returns the row of a bill line. `number` is that of its invoice, and empty if there is none.
 fn usage(line: &BillLine, number: &str) -> Row {
     let [category, subcategory, name, resource_type] = service(line);
     let hourly = line.price_nanos_per_hour;

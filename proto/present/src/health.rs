@@ -105,6 +105,7 @@ impl Check {
     }
 }
 
+/// Converts the hosts' report on their links, and adds the path MTU unless it has a problem.
 pub fn links(report: &nube_proto::v1::UplinkCheck) -> Vec<Check> {
     let mut checks = Vec::from_iter(
         report
@@ -128,7 +129,7 @@ pub fn worst(checks: &[Check]) -> Verdict {
 }
 
 pub fn json(checks: &[Check]) -> Json {
-    let one = |check: &Check| {
+    let check_json = |check: &Check| {
         json!({
             "area": check.area,
             "check": check.name,
@@ -140,6 +141,6 @@ pub fn json(checks: &[Check]) -> Json {
     };
     json!({
         "verdict": worst(checks).word(),
-        "checks": checks.iter().map(one).collect::<Vec<_>>(),
+        "checks": checks.iter().map(check_json).collect::<Vec<_>>(),
     })
 }

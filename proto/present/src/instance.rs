@@ -13,52 +13,59 @@ pub fn is_paused(instance: &Instance) -> bool {
     instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Paused
 }
 
-pub fn state_line(i: &Instance) -> String {
-    if is_paused(i) {
+/// Describes the state in one line, with the stage and the desired state where they add something.
+pub fn state_line(instance: &Instance) -> String {
+    if is_paused(instance) {
         return "paused".to_owned();
     }
-    if i.is_asleep() && i.node_reachable {
+    if instance.is_asleep() && instance.node_reachable {
         return "asleep".to_owned();
     }
-    let mut line = enum_word(i.state().as_str_name(), "INSTANCE_STATE");
-    let moving = matches!(i.state(), InstanceState::Pending | InstanceState::Starting);
-    if moving && i.stage() != InstanceStage::Unspecified {
-        let stage = enum_word(i.stage().as_str_name(), "INSTANCE_STAGE");
+    let mut line = enum_word(instance.state().as_str_name(), "INSTANCE_STATE");
+    let is_starting = matches!(
+        instance.state(),
+        InstanceState::Pending | InstanceState::Starting
+    );
+    if is_starting && instance.stage() != InstanceStage::Unspecified {
+        let stage = enum_word(instance.stage().as_str_name(), "INSTANCE_STAGE");
         line.push_str(&format!(" (stage {stage})"));
     }
-    let desired = enum_word(i.desired_state().as_str_name(), "DESIRED_STATE");
-    if i.desired_state() != DesiredState::Unspecified && desired != line {
+    let desired = enum_word(instance.desired_state().as_str_name(), "DESIRED_STATE");
+    if instance.desired_state() != DesiredState::Unspecified && desired != line {
         line.push_str(&format!(", desired {desired}"));
     }
-    if i.state() == InstanceState::Running && i.stage() == InstanceStage::Continued {
+    if instance.state() == InstanceState::Running && instance.stage() == InstanceStage::Continued {
         line.push_str(", instant start");
     }
-    if !i.node_reachable && i.state() == InstanceState::Running {
+    if !instance.node_reachable && instance.state() == InstanceState::Running {
         line.push_str("; unconfirmed, its host is unreachable");
     }
     line
 }
 
-pub fn size_line(i: &Instance) -> String {
-    let next = match i.next_instance_type.as_str() {
+pub fn size_line(instance: &Instance) -> String {
+    let next = match instance.next_instance_type.as_str() {
         "" => String::new(),
         next => format!("; {next} from its next start on"),
     };
     format!(
         "{}: {} vCPU, {} memory, {} disk{next}",
-        i.instance_type,
-        i.vcpus,
-        mib(i.memory_mib),
-        mib(i.disk_mib)
+        instance.instance_type,
+        instance.vcpus,
+        mib(instance.memory_mib),
+        mib(instance.disk_mib)
     )
 }
 
-pub fn user_data_line(i: &Instance) -> String {
+pub fn user_data_line(instance: &Instance) -> String {
     use nube_proto::v1::UserDataState::{Failed, Unspecified};
-    let word = enum_word(i.user_data_state().as_str_name(), "USER_DATA_STATE");
-    match (i.user_data_state(), i.user_data_detail.as_str()) {
+    let word = enum_word(instance.user_data_state().as_str_name(), "USER_DATA_STATE");
+    match (
+        instance.user_data_state(),
+        instance.user_data_detail.as_str(),
+    ) {
         (Unspecified, _) => String::new(),
-        (Failed, detail) => format!("{word}: {detail}; see `cloudctl logs {}`", i.name),
+        (Failed, detail) => format!("{word}: {detail}; see `cloudctl logs {}`", instance.name),
         (_, "") => word,
         (_, detail) => format!("{word}: {detail}"),
     }
@@ -97,13 +104,14 @@ pub struct Timeline {
     pub oldest_revision: u64,
 }
 
+/// Renders the heading, and below it the events with the time of each log entry.
 pub fn render(timeline: &Timeline) -> String {
     let mut text: String = heading(timeline)
         .iter()
         .map(|line| escape(line) + "\n")
         .collect();
-    let whole = timeline.events.first().is_some_and(is_creation);
-    if timeline.oldest_revision > 0 && !whole {
+    let is_complete = timeline.events.first().is_some_and(is_creation);
+    if timeline.oldest_revision > 0 && !is_complete {
         let oldest = timeline.oldest_revision;
         text.push_str(&format!(
             "\n(events before revision {oldest} are no longer retained)\n"
@@ -114,10 +122,10 @@ pub fn render(timeline: &Timeline) -> String {
     }
     // Events of one log entry share a timestamp: a request and its immediate effects. The stored
     // explanation belongs to the most recent placement.
-    let newest = timeline.events.iter().rfind(|event| is_replacement(event));
+    let last_replacement = timeline.events.iter().rfind(|event| is_replacement(event));
     for entry in timeline.events.chunk_by(|a, b| a.revision == b.revision) {
         let mut margin = format!("{}  ", time(entry[0].time_ms));
-        let explained = newest.is_none_or(|newest| newest.revision == entry[0].revision);
+        let explained = last_replacement.is_none_or(|newest| newest.revision == entry[0].revision);
         let placement = timeline.placement.as_ref().filter(|_| explained);
         for line in lines(entry, placement) {
             text.push_str(&format!("{margin}{}\n", escape(&line)));
@@ -127,6 +135,7 @@ pub fn render(timeline: &Timeline) -> String {
     text
 }
 
+/// Returns the lines about the instance's current state and what keeps it from working.
 fn heading(timeline: &Timeline) -> Vec<String> {
     let name = &timeline.name;
     let id = &timeline.id;
@@ -135,7 +144,7 @@ fn heading(timeline: &Timeline) -> Vec<String> {
     };
     let state = instance.state();
     let word = enum_word(state.as_str_name(), "INSTANCE_STATE");
-    let is = match state {
+    let predicate = match state {
         InstanceState::Failed => word,
         _ => format!("is {word}"),
     };
@@ -144,7 +153,7 @@ fn heading(timeline: &Timeline) -> Vec<String> {
         (InstanceState::Failed, ms) => format!(" at {}", time(ms)),
         (_, ms) => format!(" since {}", time(ms)),
     };
-    let mut lines = vec![format!("{name} ({id}) {is}{since}")];
+    let mut lines = vec![format!("{name} ({id}) {predicate}{since}")];
     if state == InstanceState::Running && !instance.node_reachable {
         lines.push("unconfirmed: its host is unreachable".to_owned());
     }
@@ -161,8 +170,8 @@ fn heading(timeline: &Timeline) -> Vec<String> {
         lines.extend((!sleep.problem.is_empty()).then(|| sleep.problem.clone()));
     }
     lines.extend(crate::hardware::notes(instance));
-    if let Some((known, next)) = crate::hardware::obstacle(instance) {
-        lines.extend(known);
+    if let Some((facts, next)) = crate::hardware::obstacle(instance) {
+        lines.extend(facts);
         lines.push(format!("next: {next}"));
     }
     if !instance.reason.is_empty() {
@@ -189,12 +198,12 @@ fn is_replacement(event: &Event) -> bool {
 /// Describes the events of one log entry.
 fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<String> {
     let mut lines = Vec::new();
-    let mut actor = None;
+    let mut previous_actor = None;
     let mut created = false;
     for event in entry {
         if is_creation(event) && !created {
             created = true;
-            actor = Some(&event.actor);
+            previous_actor = Some(&event.actor);
             lines.push(match event.action.as_str() {
                 "instance.launch" => sentence(event),
                 _ => launched(event, ""),
@@ -209,10 +218,13 @@ fn lines(entry: &[Event], placement: Option<&PlacementExplanation>) -> Vec<Strin
             }
             // The placement explanation already covers this.
             _ if is_placement(event) && placement.is_some() => {}
-            "instance.state" if actor == Some(&event.actor) => lines.push(event.detail.clone()),
+            // A state change by the previous event's actor does not name that actor again.
+            "instance.state" if previous_actor == Some(&event.actor) => {
+                lines.push(event.detail.clone())
+            }
             _ => lines.push(sentence(event)),
         }
-        actor = Some(&event.actor);
+        previous_actor = Some(&event.actor);
     }
     lines
 }
@@ -235,7 +247,7 @@ fn sentence(event: &Event) -> String {
         "" => "the control plane",
         actor => actor,
     };
-    let what = match event.action.as_str() {
+    let action_text = match event.action.as_str() {
         "instance.launch" => return launched(event, &event.detail),
         "instance.start" => format!("{actor} asked to start it"),
         "instance.stop" => format!("{actor} asked to stop it"),
@@ -256,8 +268,8 @@ fn sentence(event: &Event) -> String {
         source => format!(" from {source}"),
     };
     match event.detail.as_str() {
-        "" => what + &from,
-        detail => format!("{what}{from}: {detail}"),
+        "" => action_text + &from,
+        detail => format!("{action_text}{from}: {detail}"),
     }
 }
 

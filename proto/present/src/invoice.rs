@@ -54,11 +54,16 @@ pub fn status(invoice: &Invoice) -> (String, Option<bool>) {
         _ if invoice.open_nanos == Some(0) => ("paid".into(), Some(true)),
         _ => {
             let word = if invoice.overdue { "overdue" } else { "due" };
-            let part = invoice
+            let partly_open = invoice
                 .open_nanos
                 .filter(|open_nanos| *open_nanos != invoice.gross_nanos);
-            let part = part.map(|open_nanos| format!(", {} open", rounded(invoice, open_nanos)));
-            let text = format!("{word} {}{}", invoice.due_day, part.unwrap_or_default());
+            let open_note =
+                partly_open.map(|open_nanos| format!(", {} open", rounded(invoice, open_nanos)));
+            let text = format!(
+                "{word} {}{}",
+                invoice.due_day,
+                open_note.unwrap_or_default()
+            );
             (text, Some(false))
         }
     }
@@ -114,6 +119,7 @@ fn quantity(line: &InvoiceLine) -> (String, &'static str) {
     quantity_with(line, 3)
 }
 
+/// Does the same as [`quantity`], with `decimals_min` decimals for a price below one unit.
 fn quantity_with(line: &InvoiceLine, decimals_min: u32) -> (String, &'static str) {
     let (per_unit, symbol) = match line.unit() {
         PriceUnit::Hour => (3600, "h"),

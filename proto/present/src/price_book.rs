@@ -23,6 +23,8 @@ const RESOURCES: &[&str] = &[
     "exposed-port",
 ];
 const YEAR_1971_MS: u64 = 365 * 86_400_000;
+/// An error repeats this many characters of a line or a value.
+const ECHOED_CHARS_MAX: usize = 100;
 
 const PRICES_HELP: &str = r#"
 # Instance types and address: per hour. disk, image and snapshot: per GiB and hour.
@@ -87,6 +89,7 @@ fn quoted(text: &str) -> String {
     serde_json::Value::from(escape(text)).to_string()
 }
 
+/// Returns a name as a TOML key, which is quoted only if necessary.
 fn key(name: &str) -> String {
     let bare = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     match !name.is_empty() && name.chars().all(bare) {
@@ -150,25 +153,26 @@ pub fn parse_effective(text: &str) -> Result<u64, String> {
     }
 }
 
+/// Describes a syntax error with its line, and recognizes typographic quotes and decimal commas.
 fn syntax(text: &str, error: &toml::de::Error) -> String {
     let at = error.span().map_or(0, |span| span.start);
-    let before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
-    let line = text.lines().nth(before).unwrap_or_default().trim();
+    let lines_before = text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+    let line = text.lines().nth(lines_before).unwrap_or_default().trim();
     let code = line.split('#').next().unwrap_or_default();
-    let comma = |three: &[u8]| matches!(three, [b'0'..=b'9', b',', b'0'..=b'9']);
+    let is_comma_in_number = |three: &[u8]| matches!(three, [b'0'..=b'9', b',', b'0'..=b'9']);
     let rule = if code.contains(['“', '”', '„', '‘', '’', '‚', '«', '»']) {
         "TOML has no typographic quotes; replace them with straight ones (\")".to_owned()
-    } else if code.as_bytes().windows(3).any(comma) {
+    } else if code.as_bytes().windows(3).any(is_comma_in_number) {
         "use a decimal point and no commas, as in 1250.50".to_owned()
     } else {
         let message = error.message();
         format!("{message}; write each key once, as in name = \"value\"")
     };
-    format!("line {}, `{}`: {rule}", before + 1, shorten(line))
+    format!("line {}, `{}`: {rule}", lines_before + 1, shorten(line))
 }
 
 fn shorten(text: &str) -> String {
-    match text.char_indices().nth(100) {
+    match text.char_indices().nth(ECHOED_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
@@ -323,21 +327,28 @@ fn section<'a>(book: &'a Table, title: &str) -> Result<Vec<(String, &'a Value)>,
 }
 
 /// Joins the parts of unquoted dotted names, which TOML reads as nested tables.
-fn flatten<'a>(prefix: &str, table: &'a Table, prices: bool, out: &mut Vec<(String, &'a Value)>) {
+fn flatten<'a>(
+    prefix: &str,
+    table: &'a Table,
+    is_prices: bool,
+    out: &mut Vec<(String, &'a Value)>,
+) {
     for (part, value) in table {
         let mut name = format!("{prefix}{part}");
-        if prices {
+        if is_prices {
             name.make_ascii_lowercase();
         }
         let is_price = |inner: &Table| {
             RESOURCES.contains(&name.as_str())
                 || PRICE_KEYS.iter().any(|key| inner.contains_key(*key))
         };
+        // A table is a value itself if it is empty, has a quoted dotted name, or is one price.
+        let is_value = |inner: &Table| {
+            inner.is_empty() || part.contains('.') || (is_prices && is_price(inner))
+        };
         match value {
-            Value::Table(inner)
-                if !(inner.is_empty() || part.contains('.') || (prices && is_price(inner))) =>
-            {
-                flatten(&format!("{name}."), inner, prices, out);
+            Value::Table(inner) if !is_value(inner) => {
+                flatten(&format!("{name}."), inner, is_prices, out);
             }
             _ => out.push((name, value)),
         }

@@ -60,7 +60,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The API takes 0 for the default.
+/// Parses a limit of addresses. Zero is refused, because the API takes it for the default.
 pub fn parse_addresses(text: &str) -> Result<u64, String> {
     let count = Some(parse_count(text)?).filter(|count| *count > 0);
     count.ok_or_else(|| "at least 1, or `unlimited`".to_owned())

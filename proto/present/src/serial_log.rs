@@ -10,18 +10,20 @@ pub struct Plain {
 }
 
 impl Plain {
+    /// Filters the next chunk. An incomplete character at its end is kept for the next call.
     pub fn feed(&mut self, bytes: &[u8]) -> String {
-        let mut all = std::mem::take(&mut self.part);
-        all.extend_from_slice(bytes);
-        let mut out = String::with_capacity(all.len());
-        let mut seen = 0;
-        for chunk in all.utf8_chunks() {
-            seen += chunk.valid().len() + chunk.invalid().len();
+        let mut input = std::mem::take(&mut self.part);
+        input.extend_from_slice(bytes);
+        let mut out = String::with_capacity(input.len());
+        let mut consumed = 0;
+        for chunk in input.utf8_chunks() {
+            consumed += chunk.valid().len() + chunk.invalid().len();
             for c in chunk.valid().chars() {
                 self.state = self.state.next(c, &mut out);
             }
-            let cut = |bytes| std::str::from_utf8(bytes).is_err_and(|e| e.error_len().is_none());
-            if seen == all.len() && cut(chunk.invalid()) {
+            let is_incomplete =
+                |bytes| std::str::from_utf8(bytes).is_err_and(|e| e.error_len().is_none());
+            if consumed == input.len() && is_incomplete(chunk.invalid()) {
                 self.part = chunk.invalid().to_vec();
             } else if !chunk.invalid().is_empty() {
                 self.state = self.state.next(char::REPLACEMENT_CHARACTER, &mut out);
@@ -59,6 +61,7 @@ enum Escape {
 }
 
 impl Escape {
+    /// Returns the state after one character, and appends the character if it is plain text.
     fn next(self, c: char, out: &mut String) -> Self {
         // A newline ends any sequence, so that a truncated one cannot hide the rest of the log.
         if c == '\n' {

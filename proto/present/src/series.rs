@@ -30,7 +30,8 @@ struct Scale {
 }
 
 impl Scale {
-    fn of(series: &[Series], top_min: u64) -> Self {
+    /// Returns a scale that covers all points, with the newest one at the right edge.
+    fn fitting(series: &[Series], top_min: u64) -> Self {
         let points = || series.iter().flat_map(|line| &line.points);
         let first_ms = points().map(|&(time_ms, _)| time_ms).min().unwrap_or(0);
         let last_ms = points().map(|&(time_ms, _)| time_ms).max().unwrap_or(0);
@@ -60,7 +61,7 @@ impl Scale {
 /// Draws one or two series. The value axis ends at `top_min`, doubled until every value fits, and
 /// `format` labels it.
 pub fn svg(series: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> String {
-    let scale = Scale::of(series, top_min);
+    let scale = Scale::fitting(series, top_min);
     let mut picture = Document::new()
         .set("viewBox", (0, 0, WIDTH, HEIGHT))
         .set("font-family", "sans-serif")
@@ -68,7 +69,7 @@ pub fn svg(series: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> S
         .add(area((0.0, 0.0, WIDTH, HEIGHT), "background", "#ffffff"))
         .add(axes(&scale, format));
     for ((number, series), color) in (0_u8..).zip(series).zip(COLORS) {
-        let x = LEFT + f64::from(number) * 96.0;
+        let legend_x = LEFT + f64::from(number) * 96.0;
         let line = Path::new()
             .set("d", outline(&scale, &series.points))
             .set("class", format!("line-{number}"))
@@ -77,11 +78,11 @@ pub fn svg(series: &[Series], top_min: u64, format: impl Fn(u64) -> String) -> S
             .set("stroke-width", 2)
             .set("stroke-linecap", "round")
             .set("stroke-linejoin", "round");
-        let name = label(x + 16.0, 17.0, "start", series.name);
+        let name = label(legend_x + 16.0, 17.0, "start", series.name);
         picture = picture
             .add(line)
             .add(area(
-                (x, 8.0, 10.0, 10.0),
+                (legend_x, 8.0, 10.0, 10.0),
                 &format!("series-{number}"),
                 color,
             ))
@@ -124,7 +125,7 @@ fn axes(scale: &Scale, format: impl Fn(u64) -> String) -> Group {
     })
 }
 
-/// `h0` makes a lone sample visible as a dot.
+/// Returns the SVG path through the points. `h0` makes a lone sample visible as a dot.
 fn outline(scale: &Scale, points: &[(u64, u64)]) -> String {
     let mut path = String::new();
     let mut previous_ms = None;

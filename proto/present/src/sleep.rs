@@ -15,9 +15,10 @@ pub fn parse_after(text: &str) -> Result<u32, &'static str> {
     if ["never", "off", "0"].contains(&text.as_str()) {
         return Ok(0);
     }
-    let spelled = || u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_secs()).ok();
+    let parse_long_form =
+        || u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_secs()).ok();
     let seconds = parse_span(&text)
-        .or_else(spelled)
+        .or_else(parse_long_form)
         .and_then(|seconds| seconds.try_into().ok());
     seconds
         .filter(|seconds| *seconds > 0)

@@ -12,16 +12,23 @@ pub fn money(nanos: i64, decimals_min: usize) -> String {
 
 /// Rounds money for reading: to two decimals, or to two significant digits if it is below 0.10.
 pub fn amount(nanos: i64) -> String {
-    let digits = nanos.unsigned_abs().checked_ilog10().unwrap_or(0);
-    let step = 10_i64.pow(digits.saturating_sub(1).min(7));
+    // The rounding step is the second significant digit, but at most 0.01, which is 10^7 nanos.
+    let magnitude = nanos.unsigned_abs().checked_ilog10().unwrap_or(0);
+    let step = 10_i64.pow(magnitude.saturating_sub(1).min(7));
     let half = step / 2 * nanos.signum();
     money(nanos.saturating_add(half) / step * step, 2)
 }
 
 /// Basis points as `19%` or `5.5%`.
 pub fn percent(basis_points: u32) -> String {
-    let number = money(i64::from(basis_points) * 10_000_000, 0);
+    // A basis point is 0.01 percent, so it is printed like 0.01 units of money.
+    let number = money(i64::from(basis_points) * (Nanos::PER_UNIT / 100), 0);
     format!("{}%", number.trim_end_matches('.'))
+}
+
+/// Converts MiB to tenths of a GiB, rounded to the nearest.
+fn gib_tenths(mib: u64) -> u128 {
+    (u128::from(mib) * 10 + 512) / 1024
 }
 
 /// Memory or disk, as `512 MiB` or `2 GiB`.
@@ -32,7 +39,7 @@ pub fn mib(amount: u64) -> String {
 /// Prints a computed amount, which may be uneven: in MiB, or in GiB with one decimal if
 /// needed, as `15.5 GiB`.
 pub fn amount_mib(amount: u64) -> String {
-    let tenths = (u128::from(amount) * 10 + 512) / 1024;
+    let tenths = gib_tenths(amount);
     match (amount, tenths % 10) {
         (0..1024, _) => mib(amount),
         (_, 0) => format!("{} GiB", tenths / 10),
@@ -43,7 +50,7 @@ pub fn amount_mib(amount: u64) -> String {
 /// Prints used and total GiB with one decimal, as `1.5/16.0`. The column's title has the unit.
 pub fn gib_of(used_mib: u64, total_mib: u64) -> String {
     let gib = |mib: u64| {
-        let tenths = (u128::from(mib) * 10 + 512) / 1024;
+        let tenths = gib_tenths(mib);
         format!("{}.{}", tenths / 10, tenths % 10)
     };
     format!("{}/{}", gib(used_mib), gib(total_mib))
@@ -185,7 +192,7 @@ pub fn countries() -> impl Iterator<Item = (&'static str, &'static str)> {
     isocountry::CountryCode::iter().map(|country| (country.alpha2(), country.name()))
 }
 
-/// The code itself if it has no name.
+/// Returns the English name of a country code, or the code itself if it has no name.
 pub fn country(code: &str) -> &str {
     isocountry::CountryCode::for_alpha2(code).map_or(code, |country| country.name())
 }

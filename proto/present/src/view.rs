@@ -160,6 +160,7 @@ pub struct Heading(pub &'static str);
 impl Heading {
     const MARKS: [char; 6] = ['>', '-', '+', '*', '/', '?'];
 
+    /// Returns the heading without its marks.
     fn words(self) -> &'static str {
         self.0.trim_start_matches(Self::MARKS)
     }
@@ -179,6 +180,7 @@ impl Heading {
     pub fn label(self) -> Option<String> {
         (!self.has("-+?")).then(|| match self.words().split_once('|') {
             Some((_, label)) => label.to_owned(),
+            // A column's name is all capitals. A detail's name keeps the capitals that it has.
             None if self.name().contains(char::is_lowercase) => capitalized(self.name()),
             None => capitalized(&self.name().to_lowercase()),
         })

@@ -20,6 +20,10 @@ const BARS_TOP: f64 = BOTTOM + 84.0;
 const BAR_PITCH: f64 = 26.0;
 /// A year of days.
 const COLUMNS_MAX: usize = 366;
+const BARS_MAX: usize = 10;
+/// Up to a quarter of a year, the days on the axis have no year.
+const DAYS_WITHOUT_YEAR_MAX: usize = 92;
+const AXIS_LABELS_MAX: usize = 8;
 const LABEL_CHARS_MAX: usize = 28;
 
 /// A page's style sheet may replace the color by its class.
@@ -53,11 +57,12 @@ pub fn svg_without_totals(report: &Report) -> String {
 fn document(report: &Report, has_totals: bool) -> Document {
     let (period, columns) = merge(&days(report), COLUMNS_MAX);
     let mut rows: Vec<&ReportRow> = report.rows.iter().collect();
+    // In a report by day, the bars would only repeat the columns.
     if rows.iter().all(|row| report.days.contains(row)) {
         rows.clear();
     }
     rows.sort_by_key(|row| Reverse(row.amount_nanos));
-    rows.truncate(10);
+    rows.truncate(BARS_MAX);
     let height = match rows.len() {
         0 => BOTTOM + 52.0,
         count => BARS_TOP + count as f64 * BAR_PITCH + 24.0,
@@ -75,6 +80,7 @@ fn document(report: &Report, has_totals: bool) -> Document {
         .add(bars(&rows, &report.currency))
 }
 
+/// Rounds a length to two decimals.
 fn pixels(length: f64) -> f64 {
     (length * 100.0).round() / 100.0
 }
@@ -110,6 +116,7 @@ fn heading(x: f64, y: f64, anchor: &str, text: &str, size: u32) -> Text {
         .set("font-weight", "bold")
 }
 
+/// Draws the title, the legend and, if `has_totals` is set, the totals.
 fn header(report: &Report, period: &str, has_totals: bool) -> Group {
     let currency = &report.currency;
     let from = &report.from_day;
@@ -162,6 +169,7 @@ fn grid_step(max: i64) -> i64 {
         .unwrap_or(max)
 }
 
+/// Draws the grid, and a column with a share for the actual cost and the forecast of each period.
 fn plot(columns: &[Column], period: &str) -> Group {
     let mut group = Group::new();
     let max = highest(columns);
@@ -184,14 +192,16 @@ fn plot(columns: &[Column], period: &str) -> Group {
     let pitch = (RIGHT - LEFT) / columns.len() as f64;
     let width = (pitch * 0.75).min(64.0);
     let format = match period {
-        "day" if columns.len() <= 92 => "%b %-d",
+        "day" if columns.len() <= DAYS_WITHOUT_YEAR_MAX => "%b %-d",
         "day" | "week" => "%Y-%m-%d",
         _ => "%b %Y",
     };
     for (at, column) in columns.iter().enumerate() {
         let middle = LEFT + (at as f64 + 0.5) * pitch;
+        // The total is drawn first, so that the actual cost covers its lower part.
         for (nanos, fill) in [(column.total(), FORECAST), (column.actual, ACTUAL)] {
-            if nanos > 0 && (fill == ACTUAL || column.forecast > 0) {
+            let is_shown = fill == ACTUAL || column.forecast > 0;
+            if nanos > 0 && is_shown {
                 let height = scale(nanos).max(1.0);
                 group = group.add(area(
                     middle - width / 2.0,
@@ -202,7 +212,7 @@ fn plot(columns: &[Column], period: &str) -> Group {
                 ));
             }
         }
-        if at.is_multiple_of(columns.len().div_ceil(8)) {
+        if at.is_multiple_of(columns.len().div_ceil(AXIS_LABELS_MAX)) {
             let day = column.day.strftime(format).to_string();
             group = group
                 .add(area(middle - 0.5, BOTTOM, 1.0, 5.0, MUTED))
@@ -212,7 +222,7 @@ fn plot(columns: &[Column], period: &str) -> Group {
     group.add(area(LEFT, BOTTOM, RIGHT - LEFT, 1.0, MUTED))
 }
 
-/// `rows` are in descending order.
+/// Draws a horizontal bar for each row. `rows` must be in descending order.
 fn bars(rows: &[&ReportRow], currency: &str) -> Group {
     const START: f64 = 260.0;
     let Some(largest) = rows.first() else {

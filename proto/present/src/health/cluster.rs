@@ -59,6 +59,7 @@ fn replies(answers: &[Answer]) -> impl Iterator<Item = &Reply> {
         .filter_map(|answer| answer.said.as_ref().ok())
 }
 
+/// Checks one controller's reachability, clock, version and latency, and reports the first problem.
 fn controller(answer: &Answer) -> Check {
     let reply = match &answer.said {
         Ok(reply) => reply,
@@ -70,7 +71,7 @@ fn controller(answer: &Answer) -> Check {
     };
     let cluster = &reply.cluster;
     let name = format!("controller {}", cluster.answered_by);
-    let own = env!("CARGO_PKG_VERSION");
+    let client_version = env!("CARGO_PKG_VERSION");
     let skew = reply.skew_ms.unwrap_or_default();
     let found = format!(
         "{} ms, version {}, term {}, entry {}, clock {:+.0} s",
@@ -88,8 +89,8 @@ fn controller(answer: &Answer) -> Check {
     if skew.abs() > SKEW_MS_MAX {
         return Check::warn(AREA, name, found, "synchronize the clocks with NTP");
     }
-    if nube_os::version::release(&cluster.version) != own {
-        let todo = format!("finish the upgrade: this cloudctl is {own}");
+    if nube_os::version::release(&cluster.version) != client_version {
+        let todo = format!("finish the upgrade: this cloudctl is {client_version}");
         return Check::warn(AREA, name, found, todo);
     }
     if reply.took_ms > ANSWER_MS_MAX {
@@ -98,18 +99,23 @@ fn controller(answer: &Answer) -> Check {
     Check::ok(AREA, name, found)
 }
 
+/// Checks that all controllers name the same leader in the same term. The ID 0 means no leader.
 fn leader(answers: &[Answer]) -> Check {
     let name = "leader";
-    let seen: BTreeSet<(u64, u64)> = replies(answers)
+    let leaders_and_terms: BTreeSet<(u64, u64)> = replies(answers)
         .map(|reply| (reply.cluster.leader_id, reply.cluster.term))
         .collect();
-    let text = seen.iter().map(|(leader, term)| match leader {
+    let text = leaders_and_terms.iter().map(|(leader, term)| match leader {
         0 => format!("none in term {term}"),
         leader => format!("{leader} in term {term}"),
     });
     let text = text.collect::<Vec<_>>().join(", ");
-    let ids: BTreeSet<u64> = seen.iter().map(|seen| seen.0).collect();
-    match (ids.contains(&0), ids.len(), seen.len()) {
+    let ids: BTreeSet<u64> = leaders_and_terms
+        .iter()
+        .map(|(leader, _)| *leader)
+        .collect();
+    let some_lack_a_leader = ids.contains(&0);
+    match (some_lack_a_leader, ids.len(), leaders_and_terms.len()) {
         (_, 0, _) => Check::fail(
             AREA,
             name,
@@ -132,15 +138,16 @@ fn leader(answers: &[Answer]) -> Check {
 /// Replicas at the same log index must have the same state hash.
 fn hashes(answers: &[Answer]) -> Check {
     let name = "state hash";
-    let mut at: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
+    // This maps a log index to the hashes seen there, and each hash to the members that have it.
+    let mut by_index: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
     for reply in replies(answers) {
         for (index, hash) in &reply.hashes {
-            let members = at.entry(*index).or_default();
+            let members = by_index.entry(*index).or_default();
             let members = members.entry(hash).or_default();
             members.push(reply.cluster.answered_by);
         }
     }
-    if let Some((index, split)) = at.iter().find(|(_, hashes)| hashes.len() > 1) {
+    if let Some((index, split)) = by_index.iter().find(|(_, hashes)| hashes.len() > 1) {
         let part = |(hash, members): (&&str, &Vec<u64>)| {
             format!("{} on {members:?}", hash.get(..8).unwrap_or(hash))
         };
@@ -150,11 +157,11 @@ fn hashes(answers: &[Answer]) -> Check {
         return Check::fail(AREA, name, format!("entry {index}: {parts}"), todo);
     }
     let reply_count = replies(answers).count();
-    let all = at.iter().rev().find(|(_, hashes)| {
+    let newest_common = by_index.iter().rev().find(|(_, hashes)| {
         let members: usize = hashes.values().map(Vec::len).sum();
         members == reply_count && reply_count > 0
     });
-    match all {
+    match newest_common {
         Some((index, _)) => {
             let controllers = plural(reply_count, "controller");
             Check::ok(
@@ -193,16 +200,17 @@ pub enum Standing {
     Unknown,
 }
 
+/// Returns a member's state from its own reply or, without one, from what `view` knows about it.
 pub fn standing(answers: &[Answer], view: &Cluster, member: &Member) -> Standing {
     let behind = |index| Standing::Up(Some(view.commit_index.saturating_sub(index)));
-    let is_leaders = view.answered_by == view.leader_id;
+    let is_leaders_view = view.answered_by == view.leader_id;
     let was_asked = answers
         .iter()
         .any(|answer| answer.address == member.address);
     match replies(answers).find(|reply| reply.cluster.answered_by == member.id) {
-        Some(own) => behind(own.cluster.applied_index),
-        None if is_leaders && member.reachable => behind(member.matched_index),
-        None if is_leaders || was_asked => Standing::Silent,
+        Some(reply) => behind(reply.cluster.applied_index),
+        None if is_leaders_view && member.reachable => behind(member.matched_index),
+        None if is_leaders_view || was_asked => Standing::Silent,
         None if member.reachable => Standing::Up(None),
         None => Standing::Unknown,
     }
@@ -235,7 +243,8 @@ pub fn check_inside(answers: &[Answer]) -> Vec<Check> {
     checks
 }
 
-/// `None` if cluster time is right. It stands still without a leader, and 0.2.0 sends no clock.
+/// Returns a check if cluster time is off or has skipped ahead. It stands still without a leader,
+/// and 0.2.0 sends no clock, so neither case counts as off.
 fn cluster_time(view: &Cluster) -> Option<Check> {
     const NAME: &str = "cluster time";
     let now = time(view.time_ms);
@@ -260,6 +269,7 @@ fn cluster_time(view: &Cluster) -> Option<Check> {
     })
 }
 
+/// Returns a check for each voter with a problem, and then the failure tolerance of the cluster.
 fn quorum(answers: &[Answer]) -> Vec<Check> {
     let Some(view) = best_view(answers) else {
         return Vec::new();
@@ -270,12 +280,12 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
         .max();
     let newest = newest.unwrap_or_default();
     let mut checks = Vec::new();
-    let mut good = 0_usize;
+    let mut healthy = 0_usize;
     for voter in &voters {
-        let own = replies(answers).find(|reply| reply.cluster.answered_by == voter.id);
-        let behind = own.map(|reply| newest.saturating_sub(reply.cluster.applied_index));
+        let voter_reply = replies(answers).find(|reply| reply.cluster.answered_by == voter.id);
+        let behind = voter_reply.map(|reply| newest.saturating_sub(reply.cluster.applied_index));
         match behind {
-            Some(behind) if behind <= LAG_MAX => good += 1,
+            Some(behind) if behind <= LAG_MAX => healthy += 1,
             Some(behind) => {
                 let found = format!("{behind} entries behind");
                 let todo = "let it catch up; when it does not, look at its disk and its log";
@@ -287,7 +297,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
                 ));
             }
             None if voter.reachable => {
-                good += 1;
+                healthy += 1;
                 let found = format!(
                     "{}: the leader reaches it, this client does not",
                     voter.address
@@ -314,7 +324,7 @@ fn quorum(answers: &[Answer]) -> Vec<Check> {
             }
         }
     }
-    checks.push(margin(voters.len(), good));
+    checks.push(margin(voters.len(), healthy));
     checks
 }
 

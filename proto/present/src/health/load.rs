@@ -12,6 +12,8 @@ use crate::text::{age, enum_word, plural};
 const AREA: &str = "load";
 /// Further names are only counted.
 const NAMED_MAX: usize = 5;
+/// Allocating more than this share of all memory gives a warning.
+const MEMORY_PERCENT_MAX: u64 = 90;
 
 #[derive(Debug, Clone, Default)]
 pub struct Load {
@@ -49,6 +51,7 @@ fn named<'a>(names: impl Iterator<Item = &'a str>) -> String {
     text.join(", ")
 }
 
+/// Checks that all nodes are ready, and names those that are not.
 fn reachable(load: &Load) -> Check {
     let name = "nodes";
     let ready = |node: &&Node| node.state() == NodeState::Ready;
@@ -89,13 +92,17 @@ fn problems(load: &Load) -> impl Iterator<Item = Check> {
     })
 }
 
-/// A failed instance is only a warning, since its image may be at fault. A paused one means that
-/// its host has a problem.
+/// Checks for failed and paused instances. A failed one is only a warning, since its image may be
+/// at fault. A paused one means that its host has a problem.
 fn failed(load: &Load) -> Vec<Check> {
-    let list = |is_meant: fn(&Instance) -> bool| {
-        let meant = load.instances.iter().filter(|instance| is_meant(instance));
-        let reason = meant.clone().next()?.reason.clone();
-        Some((named(meant.map(|instance| instance.name.as_str())), reason))
+    // Returns the names of the matching instances, and the first one's reason.
+    let list = |matches: fn(&Instance) -> bool| {
+        let matching = load.instances.iter().filter(|instance| matches(instance));
+        let reason = matching.clone().next()?.reason.clone();
+        Some((
+            named(matching.map(|instance| instance.name.as_str())),
+            reason,
+        ))
     };
     let failed =
         list(|instance| instance.state() == InstanceState::Failed).map(|(names, reason)| {
@@ -109,23 +116,22 @@ fn failed(load: &Load) -> Vec<Check> {
     failed.into_iter().chain(paused).collect()
 }
 
-/// The scheduler never oversubscribes a host, so this finds hosts whose capacity has shrunk.
+/// Checks that memory is left and that no host is oversubscribed. The scheduler never
+/// oversubscribes a host, so that only happens when its capacity shrinks.
 fn capacity(load: &Load) -> Option<Check> {
-    let over = |node: &&Node| {
-        let vcpus = u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent) / 100;
-        u64::from(node.vcpus_used) > vcpus
-            || node.memory_mib_used
-                > node
-                    .memory_mib_total
-                    .saturating_mul(node.sleeping_overcommit_percent.max(100).into())
-                    / 100
+    let is_oversold = |node: &&Node| {
+        let vcpus_max = u64::from(node.vcpus_total) * u64::from(node.vcpu_overcommit_percent) / 100;
+        let memory_percent = u64::from(node.sleeping_overcommit_percent.max(100));
+        let memory_mib_max = node.memory_mib_total.saturating_mul(memory_percent) / 100;
+        u64::from(node.vcpus_used) > vcpus_max
+            || node.memory_mib_used > memory_mib_max
             || node.disk_mib_used > node.disk_mib_total
     };
     let oversold: Vec<&str> = load
         .nodes
         .iter()
-        .filter(over)
-        .map(|n| n.name.as_str())
+        .filter(is_oversold)
+        .map(|node| node.name.as_str())
         .collect();
     let used: u64 = load.nodes.iter().map(|node| node.memory_mib_used).sum();
     let total: u64 = load.nodes.iter().map(|node| node.memory_mib_total).sum();
@@ -136,7 +142,7 @@ fn capacity(load: &Load) -> Option<Check> {
         return Some(Check::fail(AREA, "room", found, todo));
     }
     let found = format!("{percent} % of the memory is allocated");
-    Some(match percent > 90 {
+    Some(match percent > MEMORY_PERCENT_MAX {
         true => Check::warn(
             AREA,
             "room",
@@ -147,12 +153,13 @@ fn capacity(load: &Load) -> Option<Check> {
     })
 }
 
+/// Warns about resources on the hosts that their agents do not recognize.
 fn unknown(load: &Load) -> Option<Check> {
-    let with = load
+    let affected = load
         .nodes
         .iter()
         .filter(|node| !node.unknown_resources.is_empty());
-    let lines: Vec<String> = with
+    let lines: Vec<String> = affected
         .map(|node| format!("{}: {}", node.name, node.unknown_resources.join("; ")))
         .collect();
     let todo = "the agent leaves them alone: inspect the host and remove what is not needed";
@@ -162,12 +169,12 @@ fn unknown(load: &Load) -> Option<Check> {
 
 fn isolation(load: &Load) -> Check {
     let name = "isolation";
-    let open = |node: &&Node| node.isolation() == IsolationClassOffered::None;
-    let open: Vec<&Node> = load.nodes.iter().filter(open).collect();
-    let Some(first) = open.first() else {
+    let is_unisolated = |node: &&Node| node.isolation() == IsolationClassOffered::None;
+    let unisolated: Vec<&Node> = load.nodes.iter().filter(is_unisolated).collect();
+    let Some(first) = unisolated.first() else {
         return Check::ok(AREA, name, "guests are isolated by hardware");
     };
-    let names = named(open.iter().map(|node| node.name.as_str()));
+    let names = named(unisolated.iter().map(|node| node.name.as_str()));
     let found = format!("none on {names}: {}", first.accelerator_reason);
     Check::warn(AREA, name, found, "keep hostile tenants off these hosts")
 }
@@ -180,6 +187,7 @@ fn deadline_ms(instance: &Instance) -> Option<u64> {
     }
 }
 
+/// Warns about instances that have been starting or stopping for longer than their deadline.
 fn stuck(load: &Load) -> Check {
     let name = "instances";
     // Deadlines are enforced on ticks, so allow for a late one.

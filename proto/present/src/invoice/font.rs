@@ -46,8 +46,8 @@ pub(super) fn runs(fonts: &[Font<'_>], chosen: usize, text: &str) -> Vec<(usize,
             .into_iter()
             .find_map(|c| Some((font_of(c)?, c)));
         let (font, c) = drawn.unwrap_or((chosen, c));
-        match runs.last_mut().filter(|run| run.0 == font) {
-            Some(run) => run.1.push(c),
+        match runs.last_mut().filter(|(run_font, _)| *run_font == font) {
+            Some((_, run_text)) => run_text.push(c),
             None => runs.push((font, c.into())),
         }
     }
@@ -75,10 +75,11 @@ impl<'a> Font<'a> {
     }
 
     fn has(&self, c: char) -> bool {
+        // Glyph 0 is the placeholder for a missing character.
         matches!(self.face.glyph_index(c), Some(GlyphId(1..)))
     }
 
-    /// In the unit of `size`.
+    /// Returns the width of a text at this font size, in the unit of `size`.
     pub fn width(&self, text: &str, size: f32) -> f32 {
         let glyphs = text.chars().filter_map(|c| self.face.glyph_index(c));
         glyphs.map(|glyph| self.advance(glyph)).sum::<f32>() * size / 1000.0
@@ -118,6 +119,7 @@ impl<'a> Font<'a> {
             .descendant_font(cid_id)
             .to_unicode(cmap_id);
 
+        // The CID font has the glyphs' widths.
         let mut cid = pdf.cid_font(cid_id);
         cid.base_font(name)
             .system_info(IDENTITY)
@@ -133,6 +135,7 @@ impl<'a> Font<'a> {
         }
         cid.finish();
 
+        // The descriptor has the font's metrics, and refers to the file with the outlines.
         let bounds = self.face.global_bounding_box();
         let [left, bottom, right, top] =
             [bounds.x_min, bounds.y_min, bounds.x_max, bounds.y_max].map(|units| self.scale(units));
@@ -160,6 +163,7 @@ impl<'a> Font<'a> {
             pdf.stream(file_id, &subset).pair(Name(b"Length1"), length);
         }
 
+        // The map from codes to characters lets readers search and copy the text.
         let mut cmap = UnicodeCmap::<u16>::new(Name(b"Custom"), IDENTITY);
         for (code, c) in &self.characters {
             cmap.pair(*code, *c);
@@ -168,7 +172,7 @@ impl<'a> Font<'a> {
         Ok(())
     }
 
-    /// PDF requires a prefix of six capital letters that differs between subsets of a font.
+    /// Returns the font's name after six capital letters, which PDF requires to differ by subset.
     fn subset_name(&self, subset: &[u8]) -> String {
         let mix = |hash: u32, byte: &u8| hash.wrapping_mul(31).wrapping_add(u32::from(*byte));
         let hash = subset.iter().fold(0, mix);

@@ -25,9 +25,11 @@ pub fn pdf(
     fallbacks: &[Vec<u8>],
 ) -> Result<Vec<u8>, String> {
     let document = Document::new(invoice);
-    let own =
+    let regular_and_bold =
         [dejavu::sans::regular(), dejavu::sans::bold()].map(|built_in| font.unwrap_or(built_in));
-    let files = own.into_iter().chain(fallbacks.iter().map(Vec::as_slice));
+    let files = regular_and_bold
+        .into_iter()
+        .chain(fallbacks.iter().map(Vec::as_slice));
     let mut fonts = files.map(Font::new).collect::<Result<Vec<_>, _>>()?;
     let mut pdf = Pdf::new();
     let mut next = Ref::new(1);
@@ -63,6 +65,7 @@ pub fn pdf(
     Ok(pdf.finish())
 }
 
+/// Returns the content stream of a page, and adds the glyphs that it uses to the fonts' subsets.
 fn draw(marks: &[Mark], fonts: &mut [Font<'_>]) -> Result<Vec<u8>, String> {
     let mut content = Content::new();
     for mark in marks {

@@ -236,13 +236,17 @@ fn totals(invoice: &Invoice) -> String {
     )
 }
 
+/// Returns the element for a line that charges something. `id` is its number, from 1.
 fn item(invoice: &Invoice, id: usize, line: &InvoiceLine) -> String {
     let (name, quantity_name) = match invoice.kind() {
         InvoiceKind::CreditNote => ("CreditNoteLine", "CreditedQuantity"),
         _ => ("InvoiceLine", "InvoicedQuantity"),
     };
     let (count, price, exact) = match line.kind() {
-        InvoiceLineKind::Usage => (quantity(line).0, line.price_nanos, line.exact_nanos),
+        InvoiceLineKind::Usage => {
+            let (count, _) = quantity(line);
+            (count, line.price_nanos, line.exact_nanos)
+        }
         _ => ("1".to_owned(), line.amount_nanos, line.amount_nanos),
     };
     // UN/ECE Recommendation 20 has no code for GiB-hours; C62 is a plain count.
@@ -286,6 +290,7 @@ fn rounding(invoice: &Invoice, nanos: i64) -> String {
     group("AllowanceCharge", &parts)
 }
 
+/// Returns the VAT category's code: standard rate, reverse charge, or outside the scope of VAT.
 fn category_code(invoice: &Invoice) -> &'static str {
     match invoice.vat_category() {
         VatCategory::Standard => "S",
@@ -352,7 +357,7 @@ fn indent(elements: &[String]) -> String {
     lines.flat_map(|line| ["  ", line, "\n"]).collect()
 }
 
-/// XML cannot represent most control characters, nor U+FFFE and U+FFFF.
+/// Escapes text for XML, which cannot represent most control characters, nor U+FFFE and U+FFFF.
 fn xml_text(text: &str) -> String {
     let text = escape(text).replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}");
     quick_xml::escape::escape(text).into_owned()

@@ -13,6 +13,7 @@ const COLUMN: usize = 420;
 const MARGIN: usize = 20;
 const LINE: usize = 20;
 const TOP: usize = 110;
+const INTERNET_HEIGHT: usize = 36;
 
 /// Untrusted strings appear only in text nodes, which are escaped, and never in attributes.
 pub fn svg(map: &NetworkMap) -> String {
@@ -36,7 +37,13 @@ pub fn svg(map: &NetworkMap) -> String {
         .set("font-family", "sans-serif")
         .set("font-size", 13)
         .add(background)
-        .add(area(MARGIN, MARGIN, width - 2 * MARGIN, 36, "#dbeafe"))
+        .add(area(
+            MARGIN,
+            MARGIN,
+            width - 2 * MARGIN,
+            INTERNET_HEIGHT,
+            "#dbeafe",
+        ))
         .add(label(2 * MARGIN, MARGIN + 23, "internet"));
     for (at, network) in map.networks.iter().enumerate() {
         picture = draw(picture, network, MARGIN + at * (COLUMN + MARGIN));
@@ -97,21 +104,23 @@ fn lines(mapped: &MappedNetwork) -> Vec<(usize, String)> {
     lines
 }
 
+/// Adds one network's column at `x`, with a line to the internet if it has a gateway.
 fn draw(mut picture: Document, mapped: &MappedNetwork, x: usize) -> Document {
     let network = mapped.network.clone().unwrap_or_default();
     let lines = lines(mapped);
+    // The two extra lines are the title and the space at the bottom.
     let height = (lines.len() + 2) * LINE;
     if network.internet_gateway {
         let middle = x + COLUMN / 2;
-        let way = Line::new()
+        let gateway_line = Line::new()
             .set("class", "edge")
             .set("x1", middle)
             .set("x2", middle)
-            .set("y1", MARGIN + 36)
+            .set("y1", MARGIN + INTERNET_HEIGHT)
             .set("y2", TOP)
             .set("stroke", "#475569");
         picture = picture
-            .add(way)
+            .add(gateway_line)
             .add(label(middle + 6, TOP - 20, "internet gateway").set("class", "muted"));
     }
     picture = picture

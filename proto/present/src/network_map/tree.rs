@@ -11,12 +11,12 @@ use crate::text::escape;
 pub fn text(map: &NetworkMap) -> String {
     let mut out = String::from("internet\n");
     for network in &map.networks {
-        one(&mut out, network);
+        network_lines(&mut out, network);
     }
     out
 }
 
-fn one(out: &mut String, mapped: &MappedNetwork) {
+fn network_lines(out: &mut String, mapped: &MappedNetwork) {
     let network = mapped.network.clone().unwrap_or_default();
     let link = match network.internet_gateway {
         true => "├── gateway ── network",

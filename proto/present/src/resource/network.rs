@@ -21,6 +21,7 @@ pub fn ranges(network: &Network) -> Vec<String> {
 pub fn missing_acl(network: &Network) -> Vec<AclEntry> {
     const NUMBERS: std::ops::Range<u32> = 100..1_000;
     let mut entries = network.acl.clone();
+    // Each direction and address family needs an entry, which gets the lowest free number.
     for (egress, ipv6) in [(false, false), (false, true), (true, false), (true, true)] {
         let same_direction = || entries.iter().filter(|entry| entry.egress == egress);
         let is_missing = same_direction().all(|entry| entry.ipv6 != ipv6);
@@ -38,7 +39,7 @@ pub fn missing_acl(network: &Network) -> Vec<AclEntry> {
     entries.split_off(network.acl.len())
 }
 
-/// A first subnet is created and deleted with its network.
+/// Returns whether the network has a first subnet, which is created and deleted with it.
 pub fn has_first_subnet(network: &Network) -> bool {
     network.cidr.is_empty()
 }

@@ -7,8 +7,9 @@ use crate::text::{gib_of, time};
 use crate::view::{Fields, List, Tone, Value, View};
 
 /// Formats `used/limit`, highlighted at or above the limit.
-fn part(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
+fn usage_of_limit(used: u64, limit: u64, text: impl Fn(u64, u64) -> String) -> Value {
     match limit {
+        // Without a limit, only the part before the slash is shown.
         UNLIMITED => text(used, 0).split('/').next().unwrap_or("").into(),
         _ if used > limit => Value::new(text(used, limit), Tone::Bad),
         _ if used == limit => Value::new(text(used, limit), Tone::Warning),
@@ -23,10 +24,10 @@ pub fn isolation(project: &Project) -> String {
         IsolationClass::SharedKernel => Some((1, "shared-kernel")),
         IsolationClass::None | IsolationClass::Unspecified => None,
     };
-    let own = strictness_and_word(project.isolation_min());
-    match strictness_and_word(project.isolation_min_binding()).max(own) {
+    let of_project = strictness_and_word(project.isolation_min());
+    match strictness_and_word(project.isolation_min_binding()).max(of_project) {
         None => "any".to_owned(),
-        Some(strictest @ (_, word)) if Some(strictest) == own => format!("{word} at least"),
+        Some(strictest @ (_, word)) if Some(strictest) == of_project => format!("{word} at least"),
         Some((_, word)) => format!("{word} at least, required by the cluster"),
     }
 }
@@ -37,9 +38,10 @@ impl View for Project {
     fn columns(&self, _: u64) -> Fields {
         let used = self.used.unwrap_or_default();
         let limit = self.quota.unwrap_or_default();
-        let count = |used, limit| part(used, limit, |used, limit| format!("{used}/{limit}"));
-        let memory = part(used.memory_mib, limit.memory_mib, gib_of);
-        let disk = part(used.disk_mib, limit.disk_mib, gib_of);
+        let count =
+            |used, limit| usage_of_limit(used, limit, |used, limit| format!("{used}/{limit}"));
+        let memory = usage_of_limit(used.memory_mib, limit.memory_mib, gib_of);
+        let disk = usage_of_limit(used.disk_mib, limit.disk_mib, gib_of);
         let name = Value::link(&self.name, "project", &self.name).detail(&self.id);
         Fields::new("NAME", name)
             .with(">INSTANCES", count(used.instances, limit.instances))

@@ -23,6 +23,7 @@ impl View for Gateway {
     }
 }
 
+/// Returns the target of the default route, with a note if it does not reach the internet.
 fn default_route(table: &RouteTable) -> String {
     match table.gateway_id.as_str() {
         _ if table.has_nat => table.nat_gateway_id.clone(),

@@ -9,6 +9,7 @@ use crate::view::{Fields, List, Value, View};
 
 /// Whether instances get this group when they have no other, in the project or in one network.
 pub fn is_default(group: &SecurityGroup) -> bool {
+    // A network's default group has the same digits in its id as the network.
     group.is_default
         || group
             .network_id
@@ -24,9 +25,10 @@ pub fn default_name(network: &Network) -> String {
     }
 }
 
-/// A name or a number. A rule with an ICMP type applies to one address family.
+/// Returns the protocol's name or number. An ICMP type is shown with its address family.
 pub fn protocol(rule: &SecurityRule) -> String {
-    let family = if rule.protocol == "icmp" && (rule.prefix_list_ipv6 || rule.cidr.contains(':')) {
+    let has_ipv6_peer = rule.prefix_list_ipv6 || rule.cidr.contains(':');
+    let family = if rule.protocol == "icmp" && has_ipv6_peer {
         6
     } else {
         4
@@ -53,6 +55,7 @@ pub fn rules(
     ports: Option<Vec<RangeInclusive<u16>>>,
     peer: &str,
 ) -> Vec<SecurityRule> {
+    // The peer is one of three things: an address range, a group, or a prefix list.
     let (cidr, group, list) = match peer.strip_prefix("list:") {
         Some(list) => ("", "", list),
         None if peer.parse::<nube_types::PrefixListId>().is_ok() => ("", "", peer),
@@ -72,8 +75,8 @@ pub fn rules(
     ports.unwrap_or(vec![0..=0]).into_iter().map(rule).collect()
 }
 
-/// Treats anything that looks like an address as one, so that a typo gives an address error. A
-/// group with such a name must be given by id.
+/// Returns whether the peer looks like an address, so that a typo gives an address error. A group
+/// with such a name must be given by id.
 fn is_range(peer: &str) -> bool {
     let is_dotted = peer.contains('.') || peer.bytes().all(|byte| byte.is_ascii_digit());
     peer.contains(['/', ':']) || (is_dotted && peer.starts_with(|c: char| c.is_ascii_digit()))
