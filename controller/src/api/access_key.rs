@@ -64,8 +64,9 @@ fn authorize_creation(
     };
     let permit = KeyPermissions::new(caller).makes(principal, project, role)?;
     let calling_key = caller.access_key.and_then(|id| state.access_keys.get(&id));
-    let end = calling_key.and_then(|key| key.expires_at);
-    if let (Some(end), Some(ttl_ms)) = (end, ttl_ms)
+    // A new key with a lifetime must not outlast the key that creates it.
+    let calling_key_expiry = calling_key.and_then(|key| key.expires_at);
+    if let (Some(end), Some(ttl_ms)) = (calling_key_expiry, ttl_ms)
         && state.time.0.saturating_add(ttl_ms) > end.0
     {
         let seconds_left = end.0.saturating_sub(state.time.0) / 1000;
@@ -92,8 +93,8 @@ fn require<'a>(state: &'a State, caller: &Caller, id: &str) -> Result<&'a Access
     find(state, caller, id).ok_or_else(|| status::not_found(Kind::AccessKey, id))
 }
 
-/// Names the keys that end with this one, so that no service loses its key unannounced.
-fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
+/// Returns a warning for each other key that ends with this one, so none is lost unannounced.
+fn dependent_key_warnings(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
     let Some(ending) = find(state, caller, reference) else {
         return Vec::new();
     };
@@ -116,7 +117,7 @@ fn dependents(state: &State, caller: &Caller, reference: &str) -> Vec<String> {
 }
 
 /// Returns a warning if the key ends with another principal's key, which created it.
-fn dependence(state: &State, key: &AccessKey) -> Option<String> {
+fn dependence_warning(state: &State, key: &AccessKey) -> Option<String> {
     let maker = state.access_keys.get(&key.made_with?)?;
     (maker.principal != key.principal).then(|| {
         format!(
@@ -169,7 +170,7 @@ impl AccessKeyService for Service {
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
             token: format!("{TOKEN_PREFIX}{}.{}", key.id, secret(key.id)),
-            warnings: dependence(&done.state, key).into_iter().collect(),
+            warnings: dependence_warning(&done.state, key).into_iter().collect(),
         }))
     }
 
@@ -203,7 +204,7 @@ impl AccessKeyService for Service {
             let key = require(state, &caller, reference)?;
             Ok(Command::DeleteAccessKey(key.id))
         };
-        let warnings = dependents(&*self.context.read().await?, &caller, reference);
+        let warnings = dependent_key_warnings(&*self.context.read().await?, &caller, reference);
         mutate(&self.context, &change, &permit, delete).await?;
         Ok(Response::new(v1::DeleteAccessKeyResponse { warnings }))
     }
@@ -238,7 +239,8 @@ impl AccessKeyService for Service {
                     "a cluster admin has to confirm this key first".to_owned(),
                 ));
             }
-            // Another key that rotates it must not gain access that outlasts its own.
+            // The new key ends with the calling key, so that the caller gains no access that
+            // outlasts its own. A key that rotates itself keeps its earlier dependence.
             let made_with = caller
                 .access_key
                 .filter(|id| *id != old.id)
@@ -257,13 +259,14 @@ impl AccessKeyService for Service {
             });
             Ok(Command::RotateAccessKey(old.id, new, rotated_by))
         };
-        let mut warnings = dependents(&*self.context.read().await?, &caller, &change.access_key);
+        let mut warnings =
+            dependent_key_warnings(&*self.context.read().await?, &caller, &change.access_key);
         let done = mutate(&self.context, &change, &permit, rotate).await?;
         let Outcome::AccessKey(id) = done.outcome else {
             return Err(absent());
         };
         let key = done.state.access_keys.get(&id).ok_or_else(absent)?;
-        warnings.extend(dependence(&done.state, key));
+        warnings.extend(dependence_warning(&done.state, key));
         Ok(Response::new(v1::CreateAccessKeyResponse {
             access_key: Some(convert::access_key(&done.state, key)),
             token: format!("{TOKEN_PREFIX}{id}.{}", secret(id)),
@@ -381,13 +384,14 @@ impl AccessKeyService for Service {
             .and(caller.principal)
             .and_then(|id| state.principals.get(&id));
         let project = state.projects.get(&caller.project);
-        let number = |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());
+        let role_number =
+            |role: Option<AccessRole>| role.map_or(0, |role| convert::role(role).into());
         Ok(Response::new(v1::WhoAmIResponse {
             cluster_version_max: nube_state::version::MAX,
             person: person.map(|person| convert::principal(&state, person, None)),
             site: Some(convert::site::profile(&state, false)),
-            project_role: number(caller.project_role),
-            cell_role: number(caller.cell_role),
+            project_role: role_number(caller.project_role),
+            cell_role: role_number(caller.cell_role),
             actor: caller.actor,
             access_key_id: convert::id_or_empty(caller.access_key),
             project_id: caller.project.to_string(),

@@ -52,7 +52,7 @@ pub async fn differences(context: &Context) -> Result<v1::ListDifferencesRespons
     };
     let asking = futures::stream::iter(hosts).map(ask);
     let inventories: compare::Inventories = asking.buffer_unordered(HOSTS_AT_ONCE).collect().await;
-    // Whatever changed while the hosts were asked differs from only one of the two states.
+    // List only differences from both states. Any other is a change made while hosts were asked.
     let earlier = compare::differences(&before, &inventories);
     let after = context.read().await?;
     let lasting = &compare::differences(&after, &inventories) & &earlier;
@@ -65,7 +65,7 @@ pub async fn differences(context: &Context) -> Result<v1::ListDifferencesRespons
     })
 }
 
-fn disk(text: &str) -> Result<Origin, Status> {
+fn parse_disk(text: &str) -> Result<Origin, Status> {
     let text = text.trim();
     let parsed = text.parse().map(Origin::Instance);
     parsed
@@ -110,7 +110,7 @@ pub async fn adopt(
     request: Request<v1::AdoptDiskRequest>,
 ) -> Result<(), Status> {
     let (permit, change) = mutate::take(request)?;
-    let disk = disk(&change.disk)?;
+    let disk = parse_disk(&change.disk)?;
     if mutate::remembered(context, &change, &permit)
         .await?
         .is_some()
@@ -121,10 +121,12 @@ pub async fn adopt(
         .facts
         .id;
     let inventory = fetch_inventory(context, node, disk.to_string()).await?;
-    // Adopting an instance also adopts the volumes that moved with it.
+    // Adopting an instance also adopts the volumes that moved with it, so a volume may already be
+    // recorded on this host. Nothing is left to do then.
     if let Origin::Volume(id) = disk
         && let Some(volume) = context.read().await?.volumes.get(&id)
-        && (volume.node, volume.is_filled) == (Some(node), true)
+        && volume.node == Some(node)
+        && volume.is_filled
     {
         return change.end_dry_run();
     }
@@ -171,7 +173,7 @@ pub async fn discard(
     request: Request<v1::DiscardDiskRequest>,
 ) -> Result<(), Status> {
     let (permit, change) = mutate::take(request)?;
-    let disk = disk(&change.disk)?;
+    let disk = parse_disk(&change.disk)?;
     if mutate::remembered(context, &change, &permit)
         .await?
         .is_some()
@@ -182,6 +184,7 @@ pub async fn discard(
         .facts
         .id;
     let inventory = fetch_inventory(context, node, String::new()).await?;
+    // Only instances have a placement epoch. For a volume, the lookup only checks that it exists.
     let epoch = PlacementEpoch(match disk {
         Origin::Instance(_) => held_instance(&inventory, disk)?.placement_epoch,
         Origin::Volume(_) => held_volume(&inventory, disk).map(|_| 0)?,

@@ -88,6 +88,7 @@ fn image_target(state: &State, project: ProjectId, reference: &str) -> Result<St
     })
 }
 
+/// Validates the requested aliases and domain, and builds the command that stores them.
 fn command(
     state: &State,
     project: ProjectId,
@@ -131,14 +132,15 @@ fn command(
     for label in domain_text.split_terminator('.') {
         field::host_name("public_domain", label)?;
     }
-    let is_first = !zones.is_empty() && aws::current(state).lists_zone_aliases.is_none();
+    // The first zone aliases are listed by default, unless tools may rely on the real zone names.
+    let sets_first_aliases = !zones.is_empty() && aws::current(state).lists_zone_aliases.is_none();
     Ok(Command::UpdateAwsSettings(AwsSettings {
         zones,
         owners,
         images,
         lists_zone_aliases: requested
             .lists_zone_aliases
-            .or_else(|| is_first.then(|| !zones_are_in_use(state))),
+            .or_else(|| sets_first_aliases.then(|| !zones_are_in_use(state))),
         public_default_subnets: requested.public_default_subnets,
         public_domain: domain,
     }))

@@ -46,7 +46,8 @@ pub async fn stream(context: &SharedContext) -> Result<Chunks, Status> {
     Ok(futures::stream::once(backup_chunks).flatten().boxed())
 }
 
-/// Reads the files twice instead of keeping them, because the header comes first and covers them.
+/// Adds the archive files to the header's size and digest, and returns a stream of their contents.
+/// The header is sent first, so each file is read twice instead of being kept in memory.
 async fn add_archive(
     context: SharedContext,
     header: &mut BackupHeader,

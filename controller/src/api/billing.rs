@@ -27,8 +27,8 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-/// The requested range of days. The default is the month to date.
-fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Status> {
+/// Parses the first and last day of a request into a time range. The default is the month to date.
+fn parse_range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Status> {
     let first =
         field::day("from_day", from)?.unwrap_or(UtcMonth::containing(state.time).first_day());
     let last = field::day("to_day", to)?.unwrap_or(UtcDay::from(state.time));
@@ -38,26 +38,40 @@ fn range(state: &State, from: &str, to: &str) -> Result<Range<TimestampMs>, Stat
     Ok(first.start()..last.end())
 }
 
-/// What the monthly rules add to all of a project's lines in `range`, if that covers whole months.
-fn adjustment(ledger: Ledger<'_>, range: &Range<TimestampMs>, lines: &[RatedLine]) -> Nanos {
-    let is_boundary = |time| UtcMonth::containing(time).start() == time;
-    if !is_boundary(range.start) || !is_boundary(range.end) && range.end <= ledger.state.time {
+/// Returns the difference between what a project owes for `range` and the sum of its `lines`.
+///
+/// Allowances, tiers, caps, discounts and spending limits cause that difference. They apply per
+/// month, so the result is 0 unless `range` covers whole months, or ends with the month to date.
+fn monthly_adjustment(
+    ledger: Ledger<'_>,
+    range: &Range<TimestampMs>,
+    lines: &[RatedLine],
+) -> Nanos {
+    let is_month_start = |time| UtcMonth::containing(time).start() == time;
+    let ends_in_future = range.end > ledger.state.time;
+    let covers_whole_months =
+        is_month_start(range.start) && (is_month_start(range.end) || ends_in_future);
+    if !covers_whole_months {
         return Nanos(0);
     }
+
     let months = lines
         .iter()
         .map(|line| UtcMonth::containing(line.day.start()));
     let months: std::collections::BTreeSet<_> = months.collect();
-    let net = |month| statement::net(&ledger.items(month));
-    let net: Nanos = months.into_iter().map(net).sum();
-    let difference = net.saturating_sub(nube_billing::total(lines));
-    // Each line is rounded to a nano-unit.
-    match difference.0.unsigned_abs() > lines.len() as u64 {
+    let owed_for_month = |month| statement::net(&ledger.items(month));
+    let owed: Nanos = months.into_iter().map(owed_for_month).sum();
+    let difference = owed.saturating_sub(nube_billing::total(lines));
+
+    // Rounding can shift each line by one nano-unit. A difference that small is no adjustment.
+    let rounding_error_max = lines.len() as u64;
+    match difference.0.unsigned_abs() > rounding_error_max {
         true => difference,
         false => Nanos(0),
     }
 }
 
+/// Builds a project's bill for `range`. With `only`, it has the lines of that instance alone.
 fn bill(ledger: Ledger<'_>, range: Range<TimestampMs>, only: Option<InstanceId>) -> v1::Bill {
     let is_wanted = |subject: Subject| only.is_none() || only == subject.instance();
     let rated = ledger.lines(is_wanted, range.clone());
@@ -73,7 +87,10 @@ fn bill(ledger: Ledger<'_>, range: Range<TimestampMs>, only: Option<InstanceId>)
         total_nanos: nube_billing::total(&rated).0,
         saved_by_sleep_nanos: nube_billing::rate::saved_by_sleep(&rated, &ledger.state.prices).0,
         revision: ledger.state.index,
-        adjustment_nanos: only.map_or_else(|| adjustment(ledger, &range, &rated).0, |_| 0),
+        adjustment_nanos: match only {
+            None => monthly_adjustment(ledger, &range, &rated).0,
+            Some(_) => 0,
+        },
     }
 }
 
@@ -99,7 +116,7 @@ impl BillingService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
         let project = caller.project;
-        let range = range(&state, &message.from_day, &message.to_day)?;
+        let range = parse_range(&state, &message.from_day, &message.to_day)?;
         let only = wanted_instance(&state, project, &message.instance)?;
         let work = move |reader: &mut Reader<'_>| {
             reader.ledger(project, range.start, |ledger| bill(ledger, range, only))
@@ -128,20 +145,23 @@ impl BillingService for Service {
         with_reader(&self.context, &caller, state, work).await
     }
 
+    /// Rebuilds the state from this controller's Raft log, and checks the ledger against it.
     async fn verify_bill(
         &self,
         request: Request<v1::VerifyBillRequest>,
     ) -> Reply<v1::BillVerification> {
         let caller = auth::caller(&request)?;
         // The replay covers the whole ledger, but a tenant sees only its own numbers.
-        let only = (!caller.sees_all_projects()).then_some(caller.project);
+        let only_project = (!caller.sees_all_projects()).then_some(caller.project);
+
+        let log_dir = self.context.raft.dir();
+        let read_newest = || self.context.read();
         let proof =
-            crate::replica::replay::prove(&self.context.proofs, self.context.raft.dir(), || {
-                self.context.read()
-            })
-            .await?;
+            crate::replica::replay::prove(&self.context.proofs, log_dir, read_newest).await?;
+
+        // The checks must read the same view that the replay was compared with.
         let state = proof.state.clone();
-        let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only);
+        let work = move |reader: &mut Reader<'_>| verify::verify(reader, &proof, only_project);
         with_reader(&self.context, &caller, state, work).await
     }
 
@@ -178,7 +198,10 @@ impl BillingService for Service {
     }
 }
 
-/// Deleted instances are still billed, so an id is accepted even if it is unknown.
+/// Resolves the instance that a bill is limited to, or `None` for an empty reference.
+///
+/// Deleted instances are still billed, so an id is accepted even if it is unknown, and a name that
+/// no live instance has is looked up in the ledger.
 fn wanted_instance(
     state: &State,
     project: ProjectId,
@@ -205,6 +228,7 @@ fn deleted_instance(
     project: ProjectId,
     name: &str,
 ) -> Result<Option<InstanceId>, Status> {
+    const EXAMPLES_MAX: usize = 5;
     let rows = nube_state::ledger::Ledger::live(state, project);
     let is_named = |subject: &Subject| {
         rows.describe(*subject)
@@ -214,7 +238,11 @@ fn deleted_instance(
     let ids: std::collections::BTreeSet<_> =
         named.filter_map(|subject| subject.instance()).collect();
     if ids.len() > 1 {
-        let examples: Vec<String> = ids.iter().take(5).map(ToString::to_string).collect();
+        let examples: Vec<String> = ids
+            .iter()
+            .take(EXAMPLES_MAX)
+            .map(ToString::to_string)
+            .collect();
         let examples = examples.join(", ");
         let count = ids.len();
         let rule =

@@ -30,7 +30,8 @@ pub async fn fill(
     else {
         return;
     };
-    let is_inserted =
+    // A drive is ready if the host reports the wanted image in it, or no disc where none is wanted.
+    let is_ready =
         |(id, digest_prefix): (Option<_>, &String)| match id.and_then(|id| state.images.get(&id)) {
             Some(image) => {
                 !digest_prefix.is_empty()
@@ -44,7 +45,7 @@ pub async fn fill(
         .discs()
         .into_iter()
         .zip(&report.discs)
-        .all(is_inserted);
+        .all(is_ready);
     message.cd_problem = facts::cut(&report.cd_problem, REASON_BYTES_MAX);
     message.tpm_failed = report.tpm_failed;
 }

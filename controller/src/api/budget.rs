@@ -57,10 +57,8 @@ fn requested_budget(
         .accounts
         .get(&project)
         .and_then(|account| account.budget.as_ref());
-    if !matches!(
-        hex::decode(&request.if_etag).map(|bytes| bytes.len()),
-        Ok(0 | ETAG_BYTES)
-    ) {
+    let etag_bytes = hex::decode(&request.if_etag).map(|bytes| bytes.len());
+    if !matches!(etag_bytes, Ok(0 | ETAG_BYTES)) {
         return Err(status::invalid(
             "if_etag",
             "the `etag` of a budget, or empty",
@@ -72,7 +70,8 @@ fn requested_budget(
         ));
     }
     let mut thresholds = thresholds(&request.thresholds)?;
-    // Thresholds without an amount are a mistake, not a request to remove the budget.
+    // No amount and no thresholds remove the budget. An amount alone keeps the current thresholds,
+    // or gets the default warnings.
     if thresholds.is_empty() {
         if request.monthly_nanos == 0 {
             return Ok(None);
@@ -88,6 +87,7 @@ fn requested_budget(
     }))
 }
 
+/// Returns a short hash of the budget, with which a client detects a concurrent change.
 fn etag(budget: Option<&Budget>) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&budget.map_or(0, |budget| budget.monthly.0).to_be_bytes());
@@ -138,7 +138,8 @@ fn balance(state: &State, account: &Account) -> Nanos {
     account.credit.balance(account.vat(state), used)
 }
 
-fn listed(state: &State, account: &Account) -> v1::Account {
+/// Describes an account as a row of the list of accounts.
+fn account_row(state: &State, account: &Account) -> v1::Account {
     let project = account.project;
     let checked = account
         .buyer
@@ -178,6 +179,7 @@ fn listed(state: &State, account: &Account) -> v1::Account {
     }
 }
 
+/// Lists one page of the projects that have an account or, with `all_projects`, of all projects.
 fn accounts(
     state: &State,
     request: &v1::ListAccountsRequest,
@@ -207,7 +209,7 @@ fn accounts(
     Ok(v1::ListAccountsResponse {
         accounts: page
             .into_iter()
-            .map(|id| listed(state, &account::get_or_default(state, *id)))
+            .map(|id| account_row(state, &account::get_or_default(state, *id)))
             .collect(),
         next_page_token,
         revision: state.index,

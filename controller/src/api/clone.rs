@@ -27,6 +27,7 @@ pub async fn clone(
     if let Some(done) = mutate::remembered(context, change, permit).await? {
         return Ok(done);
     }
+    // Check the launch first, so that the disk is not copied for a launch that would be refused.
     let state = context.views.now();
     let project = permit.project;
     let source = stream::find(context, project, &change.instance).await?;
@@ -41,6 +42,7 @@ pub async fn clone(
             return Err(status::from_refusal(&Refusal::NameTaken { kind, name }));
         }
     }
+    // Copy the disk, and register the copy as an image.
     let name = format!("clone-{:016x}", rand::random::<u64>());
     let image = RegisterImage {
         name: field::host_name("name", &name)?,
@@ -60,6 +62,7 @@ pub async fn clone(
     let register = |_: &State| Ok(Command::RegisterImage(image.clone()));
     mutate(context, &change.aside(), permit, register).await?;
     nube_failpoint::reach("clone-image");
+    // Launch from that image, and delete the image if the launch fails.
     let request = v1::LaunchInstancesRequest {
         image: id.to_string(),
         ..request
@@ -100,7 +103,7 @@ fn request(
     let gives_addresses = subnets.iter().any(|subnet| subnet.public_addresses);
     let is_public = nube_state::address::of_instance(state, source.id).is_some();
     let unreadable = || status::fault("cloning", &"the application's settings cannot be decrypted");
-    let kept = kept(source);
+    let kept = inherited_settings(source);
     Ok(v1::LaunchInstancesRequest {
         name: message.name.clone(),
         count: message.count,
@@ -118,7 +121,7 @@ fn request(
 }
 
 /// What a clone takes over as it is. Each field is named, so that a new one needs a decision here.
-fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
+fn inherited_settings(source: &Instance) -> v1::LaunchInstancesRequest {
     let Instance {
         instance_type,
         network,
@@ -192,7 +195,7 @@ fn kept(source: &Instance) -> v1::LaunchInstancesRequest {
     }
 }
 
-/// Without these, the clone of a VM that requires KVM could be emulated.
+/// Returns a request with only the source's placement needs, so that a clone of a KVM VM gets KVM.
 fn constraints(needs: &HostNeeds) -> v1::LaunchInstancesRequest {
     v1::LaunchInstancesRequest {
         zone: needs.zone.clone().unwrap_or_default(),

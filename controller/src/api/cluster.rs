@@ -27,7 +27,7 @@ use crate::wire::convert::id_or_empty;
 use crate::wire::{Reply, field, status};
 
 /// How long a request waits for a removal or promotion to take effect.
-const CHANGE: Duration = Duration::from_secs(5);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Service {
     pub context: SharedContext,
@@ -38,7 +38,7 @@ pub struct Service {
 fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec<v1::Member> {
     let me = config.id;
     if state.members.is_empty() {
-        let first = |seed: &config::Member| Member {
+        let from_seed = |seed: &config::Member| Member {
             id: seed.id,
             address: seed.address.clone(),
             agent_address: seed.agent_address.clone(),
@@ -46,12 +46,12 @@ fn members(state: &State, raft: &nube_consensus::Status, config: &Config) -> Vec
             removed_at: None,
             revision: 0,
         };
-        let rows = config.members.iter().map(first);
+        let rows = config.members.iter().map(from_seed);
         return rows.map(|row| convert(&row, raft, me)).collect();
     }
     // Removed members are listed until they have left the Raft configuration.
-    let shown = |row: &&Member| row.removed_at.is_none() || raft.is_member(row.id);
-    let rows = state.members.iter().filter(shown);
+    let is_listed = |row: &&Member| row.removed_at.is_none() || raft.is_member(row.id);
+    let rows = state.members.iter().filter(is_listed);
     rows.map(|row| convert(row, raft, me)).collect()
 }
 
@@ -66,14 +66,14 @@ fn convert(row: &Member, raft: &nube_consensus::Status, me: u64) -> v1::Member {
     } else {
         v1::MemberRole::Follower
     };
-    let silent = member.and_then(|member| member.last_contact_ms);
+    let last_contact_ms = member.and_then(|member| member.last_contact_ms);
     v1::Member {
         id: row.id,
         address: row.address.clone(),
         role: role.into(),
         reachable: row.id == me
             || raft.leader == Some(row.id)
-            || silent.is_some_and(|ms| ms < MEMBER_SILENT_MS),
+            || last_contact_ms.is_some_and(|ms| ms < MEMBER_SILENT_MS),
         matched_index: member.and_then(|member| member.matched).unwrap_or_default(),
         name: id_or_empty(row.name.as_ref()),
         joining: row.removed_at.is_none() && member.is_none(),
@@ -94,27 +94,27 @@ fn not_leader(leader: Option<u64>) -> Status {
 }
 
 impl Service {
-    /// Waits up to `CHANGE` for this controller's Raft status to satisfy `done`.
-    async fn wait(&self, done: impl FnMut(&nube_consensus::Status) -> bool) -> bool {
+    /// Returns whether this controller's Raft status meets `condition` within the timeout.
+    async fn wait_for_raft(&self, condition: impl FnMut(&nube_consensus::Status) -> bool) -> bool {
         let mut raft = self.context.raft.watch_status();
-        let seen = tokio::time::timeout(CHANGE, raft.wait_for(done)).await;
-        matches!(seen, Ok(Ok(_)))
+        let waited = tokio::time::timeout(MEMBERSHIP_TIMEOUT, raft.wait_for(condition)).await;
+        matches!(waited, Ok(Ok(_)))
     }
 
     /// Explains why a learner cannot be promoted yet. Only the leader has this data.
-    fn lack(raft: &nube_consensus::Status, id: u64) -> String {
-        let silent = |m: &&nube_consensus::Member| {
+    fn why_not_promoted(raft: &nube_consensus::Status, id: u64) -> String {
+        let is_silent = |m: &&nube_consensus::Member| {
             m.voter && m.last_contact_ms.is_none_or(|ms| ms >= MEMBER_SILENT_MS)
         };
         let voters: Vec<_> = raft.members.iter().filter(|m| m.voter).collect();
-        let silent = voters.iter().copied().filter(silent).count();
+        let silent_voters = voters.iter().copied().filter(is_silent).count();
         let matched = raft.members.iter().find(|member| member.id == id);
         let matched = matched
             .and_then(|member| member.matched)
             .unwrap_or_default();
         format!(
-            "member {id} cannot vote yet: it holds the log up to {matched} of {}, and {silent} of \
-             {} voters do not answer",
+            "member {id} cannot vote yet: it holds the log up to {matched} of {}, and \
+             {silent_voters} of {} voters do not answer",
             raft.last_index,
             voters.len()
         )
@@ -271,10 +271,13 @@ impl ClusterService for Service {
             return Err(not_leader(raft.leader));
         }
         // The leader's reconciler promotes learners. This call only waits for it.
-        let done = self.wait(votes).await;
+        let is_promoted = self.wait_for_raft(votes).await;
         let raft = self.context.raft.status();
-        if !done {
-            return Err(status::precondition("NOT_CAUGHT_UP", Self::lack(&raft, id)));
+        if !is_promoted {
+            return Err(status::precondition(
+                "NOT_CAUGHT_UP",
+                Self::why_not_promoted(&raft, id),
+            ));
         }
         Ok(Response::new(convert(row, &raft, self.context.config.id)))
     }
@@ -297,7 +300,7 @@ impl ClusterService for Service {
         // The removal is committed, and the Raft configuration follows shortly. The removed member
         // does not observe that, because it is about to exit.
         if id != self.context.config.id {
-            self.wait(|raft| !raft.is_member(id)).await;
+            self.wait_for_raft(|raft| !raft.is_member(id)).await;
         }
         Ok(Response::new(v1::RemoveMemberResponse {}))
     }
@@ -361,17 +364,18 @@ impl ClusterService for Service {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Reply<v1::TransferLeadershipResponse> {
-        let dry_run = request.get_ref().dry_run_member_id;
-        let to = if dry_run == 0 {
+        // A dry run names its target in a field of its own, which is 0 in a real request.
+        let dry_run_target = request.get_ref().dry_run_member_id;
+        let to = if dry_run_target == 0 {
             request.get_ref().member_id
         } else {
-            dry_run
+            dry_run_target
         };
         let raft = self.context.raft.status();
         if !is_voter(&raft, to) {
             return Err(status::invalid("member_id", "a voter of this cluster"));
         }
-        if dry_run != 0 {
+        if dry_run_target != 0 {
             return Err(mutate::dry_run_passed());
         }
         if raft.leader == Some(to) {

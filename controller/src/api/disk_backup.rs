@@ -46,6 +46,7 @@ fn origin(
     }
 }
 
+/// Validates the `all_disks` flag, which is refused if the source is a volume.
 fn all_disks(is_requested: bool, source: Option<&v1::BackupSource>) -> Result<bool, Status> {
     match is_requested && source.is_some_and(|source| !source.volume.is_empty()) {
         true => Err(status::invalid(

@@ -28,14 +28,16 @@ fn wanted_id(state: &State, project: ProjectId, reference: &str) -> String {
 }
 
 fn matches(message: &v1::ListEventsRequest, id: &str, event: &Event) -> bool {
-    let about = message.resource.is_empty()
-        || event.id == id
-        || id == message.resource && event.name == message.resource;
-    about && (message.actor.is_empty() || event.actor == message.actor)
+    let matches_id = event.id == id;
+    // Names are compared only if the reference was not resolved to the id of a live instance.
+    let matches_name = id == message.resource && event.name == message.resource;
+    let matches_resource = message.resource.is_empty() || matches_id || matches_name;
+    let matches_actor = message.actor.is_empty() || event.actor == message.actor;
+    matches_resource && matches_actor
 }
 
-/// The actor names of cluster components identify hosts, so tenants see only the kind.
-fn shown(caller: &Caller, event: &Event) -> v1::Event {
+/// Converts an event. Tenants see only the kind of a cluster component, whose name reveals a host.
+fn convert_event(caller: &Caller, event: &Event) -> v1::Event {
     convert::event(event, caller.sees_hosts())
 }
 
@@ -75,22 +77,26 @@ fn page(
         .filter(|file| only_project.is_none_or(|project| file.has(project)))
         .take(FILES_PER_PAGE + 1)
         .collect();
-    let mut next = None;
+    let mut next_position = None;
     for file in files.iter().take(FILES_PER_PAGE) {
         if events.len() > size {
             break;
         }
         let archived = reader.contents(file)?.events;
         events.extend(archived.iter().rev().filter(is_wanted).cloned());
-        next = file.first_event.filter(|_| files.len() > FILES_PER_PAGE);
+        // If unsearched files remain, the next page starts before this file's first event.
+        next_position = file.first_event.filter(|_| files.len() > FILES_PER_PAGE);
     }
     if events.len() > size {
         events.truncate(size);
-        next = events.last().map(|event| (event.index, event.ordinal));
+        next_position = events.last().map(|event| (event.index, event.ordinal));
     }
-    let next_page_token = next.map(|(index, ordinal)| format!("{index}.{ordinal}"));
+    let next_page_token = next_position.map(|(index, ordinal)| format!("{index}.{ordinal}"));
     Ok(v1::ListEventsResponse {
-        events: events.iter().map(|event| shown(caller, event)).collect(),
+        events: events
+            .iter()
+            .map(|event| convert_event(caller, event))
+            .collect(),
         next_page_token: next_page_token.unwrap_or_default(),
         revision: state.index,
         oldest_revision: nube_state::event::oldest(state, only_project),
@@ -110,9 +116,15 @@ impl EventService for Service {
         field::printable("resource", &message.resource, ACTOR_BYTES_MAX)?;
         let only_project = caller.scope(message.all_projects)?;
         let state = self.context.read().await?;
-        let own = caller.clone();
+        let reading_caller = caller.clone();
         let work = move |reader: &mut Reader<'_>| {
-            page(reader, &own, only_project, &message, (size, before))
+            page(
+                reader,
+                &reading_caller,
+                only_project,
+                &message,
+                (size, before),
+            )
         };
         with_reader(&self.context, &caller, state, work).await
     }

@@ -58,7 +58,7 @@ pub async fn exec(
         return Err(status::invalid("open", "required in the first message"));
     };
     let instance = find(context, caller.project, &wanted.instance).await?;
-    must_run(&instance)?;
+    require_running(&instance)?;
     let kind = convert::kind(&context.views.now(), &instance);
     let opened = v1::ExecOpened {
         is_machine: kind == v1::InstanceKind::Machine,
@@ -78,8 +78,8 @@ pub async fn exec(
     Ok(Box::pin(ReceiverStream::new(answer)))
 }
 
-/// Fails early, without contacting the host.
-fn must_run(instance: &Instance) -> Result<(), Status> {
+/// Refuses an instance that does not run, without contacting its host.
+fn require_running(instance: &Instance) -> Result<(), Status> {
     if instance.state != InstanceState::Running {
         let name = &instance.name;
         let word = instance.state.word();
@@ -118,6 +118,7 @@ impl Session {
         }
     }
 
+    /// Waits for the client's command or copy, audits it, and relays both directions until it ends.
     async fn serve(
         &self,
         mut client: Streaming<v1::ExecRequest>,
@@ -132,28 +133,28 @@ impl Session {
             Some(ClientMessage::Command(requested)) => {
                 command::check(&requested)?;
                 let program = requested.arguments.first().map_or("", String::as_str);
-                self.note(program).await?;
+                self.audit(program).await?;
                 message.command = Some(requested);
             }
             Some(ClientMessage::Copy(copy)) => {
                 command::check_copy(&copy)?;
-                self.note(if copy.into { COPY_IN } else { COPY_OUT })
+                self.audit(if copy.into { COPY_IN } else { COPY_OUT })
                     .await?;
                 message.copy = Some(copy);
             }
             _ => return Err(status::invalid("command", "required in the second message")),
         }
         let Attached { up, down } = attached;
-        // If the host is gone, `relay` reports it.
+        // If the host is gone, `forward_output` reports it.
         down.send_message(message).await;
         tokio::select! {
-            broken = feed(client, down) => Err(broken),
-            ended = relay(up, answers) => ended,
+            broken = forward_input(client, down) => Err(broken),
+            ended = forward_output(up, answers) => ended,
         }
     }
 
     /// Commits the audit event. The command runs only after that.
-    async fn note(&self, program: &str) -> Result<(), Status> {
+    async fn audit(&self, program: &str) -> Result<(), Status> {
         let note = Command::NoteExec(NoteExec {
             project: self.caller.project,
             instance: self.instance,
@@ -171,7 +172,7 @@ async fn send_response(answers: &Answers, message: Answer) -> Result<(), Status>
 
 /// Forwards the client's input. A clean end of the stream closes only the command's input. Returns
 /// when the client's stream fails or has an invalid message.
-async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
+async fn forward_input(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
     loop {
         let message = match client.message().await {
             Ok(Some(request)) => request.message,
@@ -199,12 +200,13 @@ async fn feed(mut client: Streaming<v1::ExecRequest>, down: Down) -> Status {
             break;
         }
     }
+    // End the command's input, but never return: that would stop the relay of its output.
     drop(down);
     std::future::pending().await
 }
 
 /// Forwards the command's output until it exits.
-async fn relay(mut up: Up, answers: &Answers) -> Result<(), Status> {
+async fn forward_output(mut up: Up, answers: &Answers) -> Result<(), Status> {
     while let Some(Ok(message)) = up.next().await {
         let message = match message {
             FromGuest::Data(data) => Answer::Output(data),
@@ -230,7 +232,7 @@ mod test {
 
     async fn relayed(messages: Vec<Result<FromGuest, Status>>) -> (Vec<Answer>, Option<Code>) {
         let (answers, mut answer) = mpsc::channel(10);
-        let ended = relay(up(messages), &answers).await;
+        let ended = forward_output(up(messages), &answers).await;
         drop(answers);
         let mut received = Vec::new();
         while let Some(Ok(answer)) = answer.recv().await {

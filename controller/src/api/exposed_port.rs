@@ -21,7 +21,9 @@ pub struct Service {
 
 /// Parses a port with its protocol on either side, as Docker and `--listener` write it.
 fn service(field: &str, text: &str) -> Result<exposed_port::Service, Status> {
-    let text = field::printable(field, text.trim(), 20)?.to_lowercase();
+    /// The limit is generous: the longest usual form is `65535/udp`.
+    const TEXT_BYTES_MAX: usize = 20;
+    let text = field::printable(field, text.trim(), TEXT_BYTES_MAX)?.to_lowercase();
     let (port, is_udp) = match text.split_once(['/', ':']) {
         Some(("udp", port) | (port, "udp")) => (port, true),
         Some(("tcp", port) | (port, "tcp")) => (port, false),

@@ -26,6 +26,9 @@ use crate::replication;
 use crate::wire::status::blob_status;
 use crate::wire::{Reply, convert, field, page, status};
 
+/// An image's minimum memory and disk are capped at this size, which is 1 PiB.
+const MINIMUM_MIB_MAX: u64 = 1 << 30;
+
 pub struct Service {
     pub context: SharedContext,
 }
@@ -38,7 +41,12 @@ fn registered(done: &Done) -> Reply<v1::Image> {
 }
 
 /// Looks up a blob that this project has uploaded, and checks the stated size.
-fn stored(state: &State, project: ProjectId, field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
+fn uploaded_blob(
+    state: &State,
+    project: ProjectId,
+    field: &str,
+    blob: &v1::Blob,
+) -> Result<Blob, Status> {
     let sha256 = field::sha256(&format!("{field}.sha256"), &blob.sha256)?;
     let file = nube_state::upload::owned(state, project, &sha256);
     let file = file.ok_or_else(|| {
@@ -86,7 +94,8 @@ pub(super) fn announced(field: &str, blob: &v1::Blob) -> Result<Blob, Status> {
     })
 }
 
-/// Hints only improve defaults, so they are dropped if the cluster version cannot store them.
+/// Converts the image's hints. They only improve defaults, so they are dropped if the cluster
+/// version cannot store them.
 fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
     let hints = Hints {
         memory: Mib(image.default_memory_mib),
@@ -102,19 +111,22 @@ fn hints(state: &State, image: &v1::Image) -> Option<Hints> {
     (version::current(state) >= version::IMAGE_HINTS).then_some(hints)
 }
 
-/// A new cluster raises its version a second or two after it starts to serve, and an image
-/// registered before that would lack its hints for good. An upgrade may take days, so an older
-/// cluster does not wait.
+/// Waits until a new cluster has raised its version, which takes a second or two after its start.
+///
+/// An image registered before that would lack its hints for good. An upgrade may take days, so an
+/// older cluster does not wait.
 async fn wait_for_hints(context: &SharedContext) {
-    for _ in 0..50 {
+    const NEW_CLUSTER_AGE_MS: u64 = 5_000;
+    const POLL_EVERY_MS: u64 = 100;
+    for _ in 0..NEW_CLUSTER_AGE_MS / POLL_EVERY_MS {
         let state = context.views.now();
         let age_ms =
             |cluster: nube_state::Cluster| state.time.0.saturating_sub(cluster.created_at.0);
-        let is_new = state.cluster.map_or(0, age_ms) < 5_000;
+        let is_new = state.cluster.map_or(0, age_ms) < NEW_CLUSTER_AGE_MS;
         if !is_new || version::current(&state) >= version::MAX {
             return;
         }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::time::sleep(std::time::Duration::from_millis(POLL_EVERY_MS)).await;
     }
 }
 
@@ -151,8 +163,8 @@ fn validate_image(
         kernel: optional("image.kernel", &image.kernel).transpose()?,
         initrd: optional("image.initrd", &image.initrd).transpose()?,
         cmdline: image.cmdline.clone(),
-        memory_min: Mib(image.memory_mib_min.min(1 << 30)),
-        disk_min: Mib(image.disk_mib_min.min(1 << 30)),
+        memory_min: Mib(image.memory_mib_min.min(MINIMUM_MIB_MAX)),
+        disk_min: Mib(image.disk_mib_min.min(MINIMUM_MIB_MAX)),
         datasource: match image.datasource() {
             v1::Datasource::Unspecified | v1::Datasource::Seed => Datasource::Seed,
             v1::Datasource::Ec2 => Datasource::Ec2,
@@ -180,7 +192,7 @@ pub(super) fn registration(
     image: Option<&v1::Image>,
 ) -> Result<RegisterImage, Status> {
     validate_image(state, project, image, |field, blob| {
-        stored(state, project, field, blob)
+        uploaded_blob(state, project, field, blob)
     })
 }
 
@@ -298,6 +310,7 @@ impl ImageService for Service {
         let (caller, message) = auth::take(request)?;
         let state = self.context.read().await?;
         let image = resolve::own_image(&state, caller.project, &message.image)?;
+        // An image with a layer has two files, and the request must choose exactly one of them.
         let disk = match (&image.spec.layer, message.base, message.layer) {
             (None, _, false) | (Some(_), true, false) => &image.spec.disk,
             (Some(layer), false, true) => layer,

@@ -81,14 +81,14 @@ fn show(state: &State, id: InstanceId, sees_hosts: bool) -> Result<v1::Instance,
 fn follow(context: SharedContext, id: InstanceId, sees_hosts: bool) -> BoxStream<v1::Instance> {
     Box::pin(async_stream::try_stream! {
         let mut views = context.views.clone();
-        let mut seen = None;
+        let mut last_sent = None;
         loop {
             let state = views.take();
             let Some(instance) = state.instances.get(&id) else { break };
             let reachable = state.nodes.get(&instance.node).map(|node| node.reachable);
-            let now = Some((instance.revision, reachable));
-            if seen != now {
-                seen = now;
+            let current = Some((instance.revision, reachable));
+            if last_sent != current {
+                last_sent = current;
                 yield convert::instance(&state, instance, sees_hosts);
             }
             if instance.state == InstanceState::Deleted {
@@ -151,11 +151,11 @@ impl InstanceService for Service {
         launch::catch_up(&self.context, permit.project, &change).await?;
         super::uplink::probe_launch(&self.context, &permit, &change).await?;
         let launch = |state: &State| launch::command(&self.context, state, &permit, &change);
-        let turn = self
+        let admission = self
             .context
             .pace
             .admit(&self.context.views.now(), permit.project);
-        let turn = turn.await;
+        let turn = admission.await;
         let done = mutate(&self.context, &change, &permit, launch).await?;
         if let Outcome::Instances(ids) = &done.outcome {
             turn.launched(ids);

@@ -116,6 +116,7 @@ impl InstanceTypeService for Service {
             field::instance_type(&field::printable("alias", &change.alias, NAME_BYTES_MAX)?);
         let name = Some(name(&change.name)?).filter(|name| !name.is_empty());
         let set = |state: &State| {
+            // An empty name removes the alias. A text that resolves to itself is no alias.
             if name.is_none() && nube_state::instance_type::unalias(state, alias.clone()) == alias {
                 return Err(status::not_found("alias", &alias));
             }

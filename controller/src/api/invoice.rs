@@ -21,8 +21,8 @@ pub struct Service {
     pub context: SharedContext,
 }
 
-/// Accepts codes in any case, and with the spaces and dots that they are printed with.
-fn code(text: &str) -> String {
+/// Normalizes a country code, VAT ID or IBAN to upper case without spaces, dots or hyphens.
+fn normalize_code(text: &str) -> String {
     text.replace([' ', '\u{a0}', '.', '-'], "")
         .to_ascii_uppercase()
 }
@@ -34,8 +34,8 @@ fn party(given: Option<&v1::Party>) -> Party {
         street: given.street.trim().to_owned(),
         postal_code: given.postal_code.trim().to_owned(),
         city: given.city.trim().to_owned(),
-        country: code(&given.country),
-        vat_id: code(&given.vat_id),
+        country: normalize_code(&given.country),
+        vat_id: normalize_code(&given.vat_id),
         registration: given.registration.trim().to_owned(),
         email: given.email.trim().to_owned(),
         endpoint: given.endpoint.trim().to_owned(),
@@ -43,7 +43,7 @@ fn party(given: Option<&v1::Party>) -> Party {
     }
 }
 
-/// A stored VAT ID stays, so that other details can change without it.
+/// Validates a VAT ID unless it is unchanged, so that a stored one never blocks other changes.
 fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), Status> {
     let is_kept = old.is_some_and(|old| (&old.vat_id, &old.country) == (&new.vat_id, &new.country));
     match is_kept || version::current(state) < version::ACCOUNTING {
@@ -52,6 +52,7 @@ fn check_vat_id(state: &State, new: &Party, old: Option<&Party>) -> Result<(), S
     }
 }
 
+/// Builds the command for new buyer details. A cluster admin sets them, and others request them.
 fn set_buyer(
     state: &State,
     permit: &Permit,
@@ -153,13 +154,11 @@ impl InvoiceService for Service {
         let Outcome::Made(first) = done.outcome else {
             return Err(done.unexpected("crediting"));
         };
+        // The outcome is the first new number. A reissued invoice directly follows its credit note.
         let note = done.state.invoices.get(&first);
         let has_both = change.reissue && note.is_some_and(|note| note.document.is_credit_note());
-        let new = done
-            .state
-            .invoices
-            .range_from(first)
-            .take(1 + usize::from(has_both));
+        let count = if has_both { 2 } else { 1 };
+        let new = done.state.invoices.range_from(first).take(count);
         let invoices = new
             .map(|invoice| convert::issued(&done.state, invoice))
             .collect();
@@ -209,7 +208,7 @@ impl InvoiceService for Service {
             vat_basis_points: given.vat_basis_points,
             payment_days: given.payment_days,
             payment_terms: given.payment_terms.trim().to_owned(),
-            iban: code(&given.iban),
+            iban: normalize_code(&given.iban),
         };
         seller.check().map_err(broken)?;
         let set = |state: &State| {

@@ -58,10 +58,10 @@ impl JoinService for Service {
 pub fn issue(context: &Context, role: Role, name: &str, csr: &[u8]) -> Result<String, Status> {
     let cluster = &context.config.cluster_id;
     let issued = context.issuer.issue(cluster, role, name, csr);
-    issued.map_err(|error| unfit(&error))
+    issued.map_err(|error| invalid_csr(&error))
 }
 
-fn unfit(error: &CsrError) -> Status {
+fn invalid_csr(error: &CsrError) -> Status {
     status::invalid("certificate_signing_request", error.to_string())
 }
 
@@ -78,9 +78,10 @@ fn may_renew(state: &State, raft: &nube_consensus::Status, caller: &Identity) ->
                 .nodes
                 .get(&node)
                 .map_or(0, |node| node.last_seen.seconds());
+            let was_seen_after_expiry = seen_s > caller.expires_s.saturating_add(SLACK_S);
             // That comparison says nothing while cluster time is ahead of the clock.
-            let is_superseded = seen_s > caller.expires_s.saturating_add(SLACK_S)
-                && seen_s <= crate::time::wall().seconds() + SLACK_S;
+            let is_superseded =
+                was_seen_after_expiry && seen_s <= crate::time::wall().seconds() + SLACK_S;
             trust::is_current(state, node, caller.installation) && !is_superseded
         }
         Role::Controller => caller.name.parse().is_ok_and(|id| raft.is_member(id)),

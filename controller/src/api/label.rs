@@ -28,7 +28,7 @@ pub(super) fn kind(word: &str) -> Result<Kind, Status> {
     })
 }
 
-/// The digits of the resource's id.
+/// Resolves a reference to a resource of this kind, and returns its id as a plain number.
 fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u64, Status> {
     let project = caller.project;
     Ok(match kind {
@@ -68,7 +68,7 @@ fn find(state: &State, caller: &Caller, kind: Kind, reference: &str) -> Result<u
     })
 }
 
-/// Callers with a cluster role may name any project.
+/// Returns the project that owns a resource. A project owns itself, and need not be the caller's.
 fn owner(caller: &Caller, kind: Kind, id: u64) -> nube_types::ProjectId {
     match kind {
         Kind::Project => nube_types::ProjectId(id),

@@ -83,11 +83,10 @@ pub fn command(
     let mut validated = check(context, state, caller, request, image)?;
     check_early(state, &validated)?;
     let mut placed = place(context, state, &validated);
-    if request.one_zone
-        && request.count > 1
-        && placed.refusal.is_none()
-        && validated.placement.zone.is_none()
-    {
+    // With `one_zone`, try to fit all instances into one zone, starting with the best host's.
+    let needs_common_zone =
+        request.one_zone && request.count > 1 && validated.placement.zone.is_none();
+    if needs_common_zone && placed.refusal.is_none() {
         let best = placed
             .chosen
             .first()
@@ -379,38 +378,40 @@ pub fn place(context: &Context, state: &State, validated: &ValidatedLaunch) -> P
         .port
         .network
         .or(network::default_of(state, validated.project).map(|network| network.id));
-    let lacks = |node: &Node| {
+    let is_unsuitable = |node: &Node| {
         network.is_some_and(|id| {
             uplink::why_unsuitable(state, node, id, &validated.size.name).is_some()
         })
     };
-    // If no host fits, `apply` names the cause.
-    let skips_some = hosts.any_lacks(state, lacks) && !state.hosts().all(lacks);
+    // Skip hosts that do not suit the network. If none does, keep all, so `apply` names the cause.
+    let skips_unsuitable =
+        hosts.any_lacks(state, is_unsuitable) && !state.hosts().all(is_unsuitable);
     let is_allowed = |node: &Node| {
-        !(skips_some && lacks(node))
+        !(skips_unsuitable && is_unsuitable(node))
             && validated.node.is_none_or(|id| id == node.facts.id)
             && validated.volumes.allow(node)
     };
-    let is_limited = skips_some || validated.node.is_some() || !validated.volumes.is_empty();
+    let is_limited = skips_unsuitable || validated.node.is_some() || !validated.volumes.is_empty();
     let mut allowed_fleet = is_limited.then(|| placement::among(state, is_allowed));
     let fleet = allowed_fleet.as_mut().unwrap_or(&mut hosts.fleet);
     let request = &validated.placement;
 
-    let checked = fleet.hosts().len().saturating_mul(validated.names.len());
+    let host_checks = fleet.hosts().len().saturating_mul(validated.names.len());
     let mut refusal = None;
-    let on_lack = |fleet: &nube_scheduler::Fleet, placed| {
+    let on_no_capacity = |fleet: &nube_scheduler::Fleet, placed| {
         let decision = fleet.explain(request);
         let hosts = fleet.hosts().len();
-        let lack = devices::lack(fleet, request.driver);
-        refusal = lack.or_else(|| Some(refuse(&decision, hosts, validated, placed)));
+        let lack = devices::missing_devices_error(fleet, request.driver);
+        refusal = lack.or_else(|| Some(no_capacity_error(&decision, hosts, validated, placed)));
     };
     fleet.start_group();
     let wanted = (request, validated.names.len());
-    let in_full = checked <= CHECKED_MAX;
-    let chosen = placement::choose_many(state, fleet, wanted, &avoid, in_full, on_lack);
+    let explains_all = host_checks <= CHECKED_MAX;
+    let chosen = placement::choose_many(state, fleet, wanted, &avoid, explains_all, on_no_capacity);
     Placed { chosen, refusal }
 }
 
+/// Builds the launch command for the chosen hosts, with a new id for each instance.
 pub fn propose(
     context: &Context,
     validated: ValidatedLaunch,
@@ -454,7 +455,13 @@ pub fn propose(
     }
 }
 
-fn refuse(decision: &Decision, hosts: usize, validated: &ValidatedLaunch, placed: usize) -> Status {
+/// Builds the error for a lack of capacity, after `placed` instances have found a host.
+fn no_capacity_error(
+    decision: &Decision,
+    hosts: usize,
+    validated: &ValidatedLaunch,
+    placed: usize,
+) -> Status {
     let mut text = format!("no host can take a {}", validated.size.name);
     if placed > 0 {
         text = format!(

@@ -60,6 +60,7 @@ fn listeners(messages: &[v1::Listener]) -> Result<Vec<Listener>, Status> {
     Ok(listeners)
 }
 
+/// Validates a health check, and fills in defaults. The default port is the first target port.
 fn health_check(
     message: Option<&v1::HealthCheck>,
     listeners: &[Listener],

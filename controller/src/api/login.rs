@@ -196,6 +196,7 @@ impl LoginService for Service {
         let invalid = || status::from_refusal(&Refusal::LinkInvalid);
         // A reset must work while somebody guesses the old password.
         attempt.count((!link.reset).then_some(id))?;
+        // A reset ends here. Only an invitation continues below.
         let key = match token {
             Token::Reset { person: id, link } => {
                 let person = state.people.get(&id).ok_or_else(invalid)?;
@@ -212,6 +213,7 @@ impl LoginService for Service {
             Token::Invitation(key) => key,
             Token::Login { .. } => return Err(invalid()),
         };
+        // If the password opens an existing account, that account accepts the invitation.
         let people = accounts::with_email(&self.context.secret, &state, &email);
         if let Some(person) = attempt
             .check_password(people, &email, &message.password)
@@ -223,6 +225,7 @@ impl LoginService for Service {
                 .finish(person.id, Proof::Password { revision, code }, Some(key))
                 .await;
         }
+        // Otherwise the invitation creates an account with this password.
         let invite = &invitation::open(&state, key).ok_or_else(invalid)?.spec;
         let id = accounts::invited(&self.context.secret, &state, invite, &email);
         if state.people.get(&id).is_some() {
@@ -324,6 +327,7 @@ impl LoginService for Service {
         let digits = change.code.trim().replace(['-', ' '], "");
         let rule = "the 16 digits and letters that your terminal shows";
         hex::decode_to_slice(digits, &mut bytes).map_err(|_| status::invalid("code", rule))?;
+        // The code is the start of the hash of the terminal's secret; see `log_in_terminal`.
         let command = Command::ChangePerson(
             id,
             ChangePerson::ApproveTerminal {
@@ -341,6 +345,7 @@ impl LoginService for Service {
     ) -> Reply<v1::Login> {
         let (attempt, message) = Attempt::begin(&self.context, request);
         let hash = auth::hash(&message.secret);
+        // The code that the person approved is the first eight bytes of the secret's hash.
         let code = u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
         let person = self
             .context
@@ -403,6 +408,7 @@ impl LoginService for Service {
         mutate(&self.context, &change, &permit, |_| Ok(command.clone())).await?;
         let state = self.context.views.now();
         let mut settings = self.settings(&state, logged_in_person(&state, id)?, login);
+        // Recovery codes are shown only once, when one-time codes are turned on.
         if let (None, Some(seed)) = (person.totp, seed) {
             let generator = Generator::new(&self.context.secret, id, seed);
             settings.recovery_codes = (0..RECOVERY_CODES)

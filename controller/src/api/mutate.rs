@@ -186,6 +186,7 @@ pub fn ask<T: Mutation>(request: Request<T>) -> Result<(Caller, Change<T>), Stat
         id,
         parameters: fingerprint(&caller, method, &message),
     };
+    // The labels were taken out of the message, so the fingerprint does not cover them yet.
     if !options.labels.is_empty() {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&request.parameters);
@@ -320,6 +321,7 @@ enum Step {
 }
 
 impl Attempt<'_> {
+    /// Proposes the command until it is committed, refused for good, or out of attempts.
     async fn run(self) -> Result<Done, Status> {
         if self.options.dry_run {
             let state = self.context.read().await?;
@@ -404,6 +406,7 @@ impl Attempt<'_> {
         Ok(command)
     }
 
+    /// Wraps the command, so that the same log entry also sets the request's labels.
     fn labeled(&self, command: Command) -> Result<Command, Status> {
         if self.options.labels.is_empty() {
             return Ok(command);
@@ -418,6 +421,7 @@ impl Attempt<'_> {
         })))
     }
 
+    /// Decides on one view whether to replay a stored outcome, to propose, or to read a newer view.
     fn step(&self, state: &State, is_newest: bool) -> Result<Step, Status> {
         match recall(state, &self.request, self.permit) {
             Ok(None) => {}
@@ -436,7 +440,7 @@ impl Attempt<'_> {
     }
 }
 
-/// An invalid argument is invalid in every state.
+/// Returns whether a newer state could lift the refusal. An invalid argument is always invalid.
 fn rests_on_state(refused: &Status) -> bool {
     refused.code() != Code::InvalidArgument
 }
@@ -451,6 +455,7 @@ fn is_worth_repeating(refusal: &Refusal, was_newest: bool) -> bool {
     }
 }
 
+/// Turns a refusal into an error, and passes any other outcome on.
 fn accept(outcome: Outcome) -> Result<Outcome, Status> {
     match outcome {
         Outcome::Refused(refusal) => Err(status::from_refusal(&refusal)),

@@ -38,7 +38,7 @@ fn find<'a>(state: &'a State, caller: &Caller, reference: &str) -> Result<&'a Op
 }
 
 /// Builds the command for a move. A move that the leader would fail is refused at once.
-fn queue(
+fn move_command(
     context: &Context,
     state: &State,
     caller: &Caller,
@@ -79,7 +79,7 @@ impl OperationService for Service {
         request: Request<v1::MoveInstanceRequest>,
     ) -> Reply<v1::Operation> {
         let (permit, change) = mutate::take(request)?;
-        let command = |state: &State| queue(&self.context, state, &permit, &change);
+        let command = |state: &State| move_command(&self.context, state, &permit, &change);
         let done = mutate(&self.context, &change, &permit, command).await?;
         shown(&done, &permit)
     }

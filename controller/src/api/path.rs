@@ -49,7 +49,7 @@ impl Packet {
         Self { port, ..self }
     }
 
-    fn words(self) -> String {
+    fn describe(self) -> String {
         let word = convert::protocol_word(self.protocol);
         match self.port {
             0 => word.to_owned(),
@@ -66,12 +66,12 @@ pub fn explain(
     let packet = Packet::read(message)?;
     let from = From::read(state, project, &message.from)?;
     let to = To::read(state, project, from, &message.to)?;
-    let from_name = from.words();
-    let to_name = to.words();
+    let from_name = from.describe();
+    let to_name = to.describe();
     let mut walk = Walk::new(state, packet);
-    let passes = walk.go(from, to).is_ok();
+    let passes = walk.follow(from, to).is_ok();
     let (steps, advice) = walk.into_parts();
-    let traffic = packet.words();
+    let traffic = packet.describe();
     let summary = match advice {
         None => format!("{traffic} from {from_name} reaches {to_name}"),
         Some(advice) => format!("{traffic} from {from_name} does not reach {to_name}: {advice}"),

@@ -99,6 +99,7 @@ impl PrefixListService for Service {
         let (permit, change) = mutate::take(request)?;
         let new = Change::Update {
             add: entries("add", change.add.iter())?,
+            // A removed range has no description, so the range itself stands in for one.
             remove: entries("remove", change.remove.iter().map(|range| (range, range)))?
                 .into_keys()
                 .collect(),

@@ -38,20 +38,20 @@ pub async fn preview(
         .map(|refusal| status::from_refusal(&refusal))
         .or(placed.refusal);
     let unit_price = convert::price_of(&state, validated.project, &size.name, size.disk);
-    let of_all = |price: Nanos| {
+    let times_count = |price: Nanos| {
         price
             .0
             .saturating_mul(i64::try_from(count).unwrap_or(i64::MAX))
     };
     let named = validated.names.iter().zip(&placed.chosen);
     let placements = named.map(|(name, (_, explanation))| {
-        let whose = (String::new(), name.to_string());
-        placement::shown(&state, explanation, caller.sees_hosts(), whose)
+        let id_and_name = (String::new(), name.to_string());
+        placement::shown(&state, explanation, caller.sees_hosts(), id_and_name)
     });
     let mut preview = v1::LaunchPreview {
         revision: state.placement_revision,
-        price_nanos_per_hour: of_all(unit_price.running),
-        always_nanos_per_hour: of_all(unit_price.always),
+        price_nanos_per_hour: times_count(unit_price.running),
+        always_nanos_per_hour: times_count(unit_price.always),
         price_nanos_per_month: monthly(&state, validated.project, &size, count as u64).0,
         currency: state.prices.currency.clone(),
         quota: rows.iter().map(quota_left).collect(),
@@ -114,13 +114,14 @@ fn add_public(preview: &mut v1::LaunchPreview, state: &State, after: &State, id:
     );
 }
 
+/// Returns what `count` instances add to a month's bill, with any disk beyond their type's.
 fn monthly(state: &State, project: ProjectId, size: &InstanceType, count: u64) -> Nanos {
-    let Mib(beyond) = resize::disk_beyond(state, &size.name, size.disk);
+    let Mib(extra_disk_mib) = resize::disk_beyond(state, &size.name, size.disk);
     let disks = convert::added_monthly(
         state,
         project,
         nube_billing::DISK,
-        beyond.saturating_mul(count),
+        extra_disk_mib.saturating_mul(count),
     );
     convert::added_monthly(state, project, &size.name, count).saturating_add(disks)
 }
@@ -144,12 +145,12 @@ pub fn explain(
     let instance = resolve::instance(state, caller.project, reference)?;
     let placement = state.placements.get(&instance.id);
     let placement = placement.ok_or_else(|| status::not_found(Kind::Instance, reference))?;
-    let whose = (instance.id.to_string(), instance.name.to_string());
+    let id_and_name = (instance.id.to_string(), instance.name.to_string());
     Ok(placement::shown(
         state,
         &placement.explanation,
         caller.sees_hosts(),
-        whose,
+        id_and_name,
     ))
 }
 

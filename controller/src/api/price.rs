@@ -48,8 +48,9 @@ fn command(
 ) -> Result<ApplyPrices, Status> {
     let version = version.ok_or_else(|| status::invalid("version", "required"))?;
     field::at_most("prices", version.prices.len(), ENTRIES_MAX)?;
+    const QUOTED_CHARS_MAX: usize = 70;
     let twice = |field, name: &str| {
-        let name: String = name.chars().take(70).collect();
+        let name: String = name.chars().take(QUOTED_CHARS_MAX).collect();
         status::invalid(field, format!("`{}` is listed twice", name.escape_debug()))
     };
     let mut entries = std::collections::BTreeMap::new();
@@ -83,6 +84,7 @@ fn command(
     })
 }
 
+/// Compares each project's cost under the current and the new prices, largest change first.
 fn preview(state: &State, command: &ApplyPrices) -> Result<v1::PricePreview, Status> {
     let book = price::changed(state, command).map_err(|refusal| status::from_refusal(&refusal))?;
     let change = |project| {
@@ -147,7 +149,8 @@ impl PriceService for Service {
         let newest = done.state.prices.versions.last();
         let from = newest.map_or(done.state.time, |version| version.effective_from);
         let started = async { while views.take().time < from && views.changed().await {} };
-        if from.since_ms(done.state.time) <= 2 * TICK_MS {
+        let starts_at_once = from.since_ms(done.state.time) <= 2 * TICK_MS;
+        if starts_at_once {
             // If ticks are late, the response shows the version as scheduled.
             let _ = tokio::time::timeout(Duration::from_millis(3 * TICK_MS), started).await;
         }

@@ -34,14 +34,14 @@ pub fn role(field: &str, number: i32) -> Result<Option<AccessRole>, Status> {
 
 /// Callers see themselves, project admins their project's principals, and cluster roles all.
 fn visible(caller: &Caller, principal: &Principal) -> bool {
-    let admin = caller.project_role == Some(AccessRole::Admin);
+    let is_project_admin = caller.project_role == Some(AccessRole::Admin);
     caller.sees_all_projects()
         || caller.principal == Some(principal.id)
-        || admin && principal.role_at(Some(caller.project)).is_some()
+        || (is_project_admin && principal.role_at(Some(caller.project)).is_some())
 }
 
-/// A project admin has to invite a person. The name of a project's AWS principal would show that
-/// the project exists.
+/// Returns whether a project admin may grant a role to a principal that it cannot see. A person
+/// must be invited instead, and a project's AWS principal would reveal that its project exists.
 fn may_be_added_by_name(state: &State, principal: &Principal) -> bool {
     let is_for_aws =
         principal.kind == PrincipalKind::Service && principal.name.as_str().starts_with("aws-");

@@ -31,7 +31,7 @@ fn quota(quota: &v1::Quota) -> Quota {
         image_mib: (quota.image_mib != 0).then_some(quota.image_mib),
         exposed_ports: None,
     };
-    // The default needs no cluster version.
+    // The default is stored as `None`, so that it does not need a newer cluster version.
     stored.exposed_ports =
         Some(quota.exposed_ports).filter(|ports| ![0, stored.exposed_ports_max()].contains(ports));
     stored

@@ -63,9 +63,9 @@ pub fn preview(
     instance.take_next_type();
 
     let price = convert::price_of(state, project, &instance.instance_type, instance.disk);
-    let Mib(beyond) = disk_beyond(state, &instance.instance_type, instance.disk);
+    let Mib(extra_disk_mib) = disk_beyond(state, &instance.instance_type, instance.disk);
     let quote = convert::quote(state, project);
-    let disk_month = quote.monthly(nube_billing::DISK, beyond, None);
+    let disk_month = quote.monthly(nube_billing::DISK, extra_disk_mib, None);
     let type_month = quote.monthly(&instance.instance_type, 1, None);
     Ok(v1::ResizePreview {
         instance_type: instance.instance_type,
@@ -105,6 +105,7 @@ pub async fn resize(
     Ok((done, grown))
 }
 
+/// Asks the host to grow a running instance's disk. The error is the cause, for the log.
 async fn grow(context: &Context, instance: &Instance) -> Result<(), String> {
     let kind = open_stream::Kind::Grow(GrowTarget {
         placement_epoch: instance.epoch.0,

@@ -40,7 +40,7 @@ pub fn id<I: FromStr>(kind: Kind, reference: &str) -> Result<I, Status> {
     reference.parse().map_err(|_| not_found(kind, reference))
 }
 
-/// Does not check the owner, so the id must not come from a request.
+/// Looks up a record without checking its owner, so the id must not come from a request.
 pub fn by_id<N: Resource>(state: &State, id: N::Key) -> Result<&N, Status> {
     let record = N::table(state).get(&id);
     record.ok_or_else(|| not_found(N::KIND, &id.to_string()))
@@ -180,32 +180,33 @@ pub fn subnet(
 ) -> Result<(NetworkId, network::SubnetView), Status> {
     required("subnet", reference)?;
     let absent = || not_found(Kind::Subnet, reference);
-    let (place, id) = match reference.parse::<SubnetId>() {
+    let (network_id, id) = match reference.parse::<SubnetId>() {
         Ok(id) => {
-            let place = match state.subnets.get(&id) {
+            let network_id = match state.subnets.get(&id) {
                 Some(subnet) => subnet.network,
                 // A network's first subnet has no record of its own. Its id has the digits of
                 // the network's.
                 None => NetworkId(id.0),
             };
-            (place, Some(id))
+            (network_id, Some(id))
         }
         Err(_) => (network(state, project, within)?.id, None),
     };
-    let place = state
+    let owner = state
         .networks
-        .get(&place)
+        .get(&network_id)
         .filter(|network| network.project == project)
         .ok_or_else(absent)?;
-    if id.is_some() && !within.is_empty() && network(state, project, within)?.id != place.id {
+    // A subnet given by id must also be in the network that `within` names, if it names one.
+    if id.is_some() && !within.is_empty() && network(state, project, within)?.id != owner.id {
         return Err(absent());
     }
     let wanted = |subnet: &network::SubnetView| match id {
         Some(id) => subnet.id == id,
         None => subnet.name == reference,
     };
-    let subnet = network::subnets(state, place.id).into_iter().find(wanted);
-    Ok((place.id, subnet.ok_or_else(absent)?))
+    let subnet = network::subnets(state, owner.id).into_iter().find(wanted);
+    Ok((owner.id, subnet.ok_or_else(absent)?))
 }
 
 pub fn security_group(
@@ -232,13 +233,13 @@ pub fn address<'a>(
     reference: &str,
 ) -> Result<&'a Address, Status> {
     required(field, reference)?;
-    let mut own = address::of_project(state, project);
+    let mut addresses = address::of_project(state, project);
     let elastic = if let Ok(id) = reference.parse::<AddressId>() {
-        own.find(|held| held.id == id)
+        addresses.find(|held| held.id == id)
     } else if let Ok(address) = reference.parse::<Ipv4Addr>() {
-        own.find(|held| held.address == address.to_bits())
+        addresses.find(|held| held.address == address.to_bits())
     } else {
-        own.find(|held| held.name.as_str() == reference)
+        addresses.find(|held| held.name.as_str() == reference)
     };
     elastic.ok_or_else(|| not_found(Kind::Address, reference))
 }

@@ -134,6 +134,7 @@ impl RouteService for Service {
         let (permit, change) = mutate::take(request)?;
         let id = resolve::id(Kind::RouteTable, &change.route_table)?;
         let project = permit.project;
+        // The reference is an internet gateway's id, empty for no route, or else a NAT gateway.
         let set = |state: &State| match optional(Kind::Gateway, &change.gateway) {
             Ok(via) => Ok(Command::SetDefaultRoute(project, id, via)),
             Err(absent) if change.gateway.starts_with("igw-") => Err(absent),

@@ -79,7 +79,8 @@ fn places(
 ) -> Result<Vec<Place>, Status> {
     let max = nube_types::limits::SUBNETS_PER_NETWORK_MAX;
     let has_place = !request.subnet.is_empty() || !request.zone.is_empty();
-    if place_names.len() > max || !place_names.is_empty() && has_place {
+    let conflicts_with_template = !place_names.is_empty() && has_place;
+    if place_names.len() > max || conflicts_with_template {
         return Err(status::invalid(
             "places",
             format!("at most {max}, and no subnet or zone in the template"),
@@ -228,7 +229,7 @@ fn update(
         };
         launch::image(state, project, &wanted).map(|image| image.id)
     });
-    // Encryption is randomized, and the same text must not replace the members.
+    // Drop unchanged user-data. Sealed again, it would differ, and all members would be replaced.
     let sealed = &group.template.user_data_sealed;
     let is_new = |data: &&[u8]| context.secret.open(project, sealed).as_deref() != Some(*data);
     let user_data = request.user_data.as_deref().filter(is_new);

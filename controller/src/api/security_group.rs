@@ -48,6 +48,7 @@ pub fn groups(
     Ok(ids)
 }
 
+/// Validates a rule's port range. `(0, 0)` means all ports.
 fn ports(protocol: Protocol, min: u32, max: u32) -> Result<(u16, u16), Status> {
     const MAX: &str = "rule.port_max";
     if (min, max) == (0, 0) {
@@ -68,13 +69,14 @@ fn ports(protocol: Protocol, min: u32, max: u32) -> Result<(u16, u16), Status> {
 }
 
 /// Parses a rule's protocol, which may also be a number or have an ICMP type.
-fn narrowed(rule: &v1::SecurityRule) -> Result<(Protocol, Option<Only>), Status> {
+fn parse_protocol(rule: &v1::SecurityRule) -> Result<(Protocol, Option<Only>), Status> {
     let byte = |field, value: Option<u32>| {
         let wrong = |value| status::invalid(field, format!("{value} is not 0 to 255"));
         value
             .map(|number| u8::try_from(number).map_err(|_| wrong(number)))
             .transpose()
     };
+    // 1, 6 and 17 are the IP protocol numbers of ICMP, TCP and UDP.
     let (protocol, only) = match rule.protocol.parse::<u8>() {
         Ok(1) => (Protocol::Icmp, None),
         Ok(6) => (Protocol::Tcp, None),
@@ -152,10 +154,11 @@ fn rule(
             return Err(status::invalid("rule.direction", "ingress or egress"));
         }
     };
-    let (protocol, mut only) = narrowed(message)?;
+    let (protocol, mut only) = parse_protocol(message)?;
     let list = (!message.prefix_list.is_empty())
         .then(|| resolve::owned::<PrefixList>(state, project, &message.prefix_list))
         .transpose()?;
+    // With an IPv6 peer, `Protocol::Icmp` would mean ICMPv6, so `icmpv4` must be recorded as such.
     if message.protocol == "icmpv4" && list.map_or(message.cidr.contains(':'), |list| list.is_ipv6)
     {
         only = Some(match only {

@@ -45,7 +45,7 @@ pub async fn log(
     let attached = open(context, &instance, kind, 0).await?;
     let Attached { up, down } = attached;
     let bytes = match request.follow {
-        false => whole(up),
+        false => data_only(up),
         true => {
             let deleted = deleted(context.views.clone(), instance.id);
             until_end(StreamKind::Log, up, deleted, std::future::pending())
@@ -58,7 +58,8 @@ pub async fn log(
     })))
 }
 
-fn whole(up: Up) -> BoxStream<Bytes> {
+/// Streams the data of a log that is not followed, and ignores all other messages.
+fn data_only(up: Up) -> BoxStream<Bytes> {
     Box::pin(up.try_filter_map(|message| async {
         Ok(match message {
             FromGuest::Data(data) => Some(data),
@@ -72,14 +73,14 @@ pub async fn console(
     project: ProjectId,
     mut client: Streaming<v1::ConsoleRequest>,
 ) -> Result<BoxStream<v1::ConsoleResponse>, Status> {
-    let instance = wanted(context, project, &mut client).await?;
+    let instance = requested_instance(context, project, &mut client).await?;
     must_have_power(&instance, "console")?;
     let attached = open(context, &instance, Kind::Console(ConsoleTarget {}), 0).await?;
     Ok(relay(context, &instance, client, attached))
 }
 
 /// The instance that a client's first message names.
-pub(super) async fn wanted(
+pub(super) async fn requested_instance(
     context: &Context,
     project: ProjectId,
     client: &mut Streaming<v1::ConsoleRequest>,
@@ -92,6 +93,7 @@ pub(super) async fn wanted(
     }
 }
 
+/// Connects a client to a guest's console or screen, and returns the stream of responses.
 pub(super) fn relay(
     context: &Context,
     instance: &Instance,
@@ -121,7 +123,7 @@ pub(super) fn relay(
     }))
 }
 
-/// Checked here, because the host would only report a missing process.
+/// Refuses an instance that is powered off. Its host would only report a missing process.
 pub(super) fn must_have_power(instance: &Instance, device: &str) -> Result<(), Status> {
     match instance.state {
         InstanceState::Starting | InstanceState::Running | InstanceState::Stopping => Ok(()),
@@ -189,12 +191,12 @@ fn until_end(
             }
         };
         if kind == StreamKind::Console || cause != Cause::Removed {
-            Err(end(cause))?;
+            Err(closed_error(cause))?;
         }
     })
 }
 
-fn end(cause: Cause) -> Status {
+fn closed_error(cause: Cause) -> Status {
     match cause {
         Cause::TakenOver => status::taken_over("another client has the console now"),
         Cause::Stopped => {

@@ -165,6 +165,7 @@ impl SnapshotService for Service {
             let id = find(state, project, &change.snapshot)?.id;
             Ok(Command::RestoreSnapshot(project, id))
         };
+        // A dry run ends here, because `mutate` returns its result as an error.
         if change.is_dry_run() {
             mutate(&self.context, &change, &permit, restore).await?;
         }

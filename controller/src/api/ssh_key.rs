@@ -77,8 +77,8 @@ fn check_strength(key: &PublicKey) -> Result<(), Status> {
         | KeyData::SkEcdsaSha2NistP256(_) => Ok(()),
         KeyData::Rsa(rsa) => {
             let modulus = rsa.n.as_positive_bytes().unwrap_or_default();
-            let leading = modulus.first().map_or(0, |byte| byte.leading_zeros());
-            let bits = u32::try_from(modulus.len() * 8).unwrap_or(u32::MAX) - leading;
+            let leading_zero_bits = modulus.first().map_or(0, |byte| byte.leading_zeros());
+            let bits = u32::try_from(modulus.len() * 8).unwrap_or(u32::MAX) - leading_zero_bits;
             if bits < SSH_RSA_BITS_MIN {
                 let rule = format!("RSA keys of at least {SSH_RSA_BITS_MIN} bits; this has {bits}");
                 return Err(status::invalid(FIELD, rule));
@@ -136,11 +136,13 @@ pub fn of_instance<'a>(instance: &'a Instance, reference: &str) -> Option<(SshKe
     let keys = instance.ssh_keys.iter().zip(&instance.authorized_keys);
     let mut keys = keys.map(|(id, line)| (*id, line.as_str()));
     keys.find(|(id, line)| {
-        Some(*id) == wanted
-            || reference.starts_with("SHA256:") && convert::fingerprint(line) == reference
+        let matches_fingerprint =
+            || reference.starts_with("SHA256:") && convert::fingerprint(line) == reference;
+        Some(*id) == wanted || matches_fingerprint()
     })
 }
 
+/// Builds the revocation of a key that is registered, or that only an instance still has.
 fn revoke(state: &State, project: ProjectId, reference: &str) -> Result<Command, Status> {
     if reference.is_empty() {
         return Err(status::invalid(

@@ -24,6 +24,7 @@ use crate::wire::stream::BoxStream;
 const WAIT_MS_MAX: u32 = 10 * 60 * 1000;
 const SSH_PORT: u32 = 22;
 
+/// Finds an instance on a linearizable view. One that is being deleted counts as not found.
 pub(super) async fn find(
     context: &Context,
     project: ProjectId,
@@ -40,6 +41,7 @@ pub(super) async fn find(
     Ok(instance.clone())
 }
 
+/// Opens a stream to the instance's host, which is metered if `kind` calls for it.
 pub(super) async fn open(
     context: &Context,
     instance: &Instance,
@@ -99,6 +101,7 @@ pub async fn tunnel(
         knock: probe,
     });
     let Attached { up, down } = open(context, &instance, kind, wait_ms).await?;
+    // A task carries the client's bytes to the guest. The response carries the guest's bytes.
     let client_half = AbortOnDropHandle::new(tokio::spawn(send_down(client, down)));
     let opened = v1::tunnel_response::Message::Opened(v1::TunnelOpened {});
     let first = futures::stream::once(async move { Ok(opened) });
@@ -119,6 +122,7 @@ pub async fn tunnel(
         }
     };
     let data = data.chain(rest);
+    // A move or a revoked SSH key ends the response with an error.
     let revoked = interruption(Arc::clone(context), instance, port);
     let data = Box::pin(data);
     let mut revoked = Box::pin(revoked);
@@ -144,7 +148,7 @@ pub async fn tunnel(
 /// Returns when a tunnel must end: its host no longer has the instance, or an SSH key was revoked.
 /// Which key a session has used is not visible from outside.
 async fn interruption(context: SharedContext, instance: Instance, port: u32) -> Status {
-    let count = |instance: &Instance| {
+    let revocations = |instance: &Instance| {
         instance
             .key_changes
             .as_ref()
@@ -152,7 +156,7 @@ async fn interruption(context: SharedContext, instance: Instance, port: u32) -> 
     };
     let id = instance.id;
     let node = instance.node;
-    let before = count(&instance);
+    let revocations_at_start = revocations(&instance);
     drop(instance);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -161,7 +165,7 @@ async fn interruption(context: SharedContext, instance: Instance, port: u32) -> 
                 "INSTANCE_MOVED",
                 "the instance has moved to another host, which ends its tunnels; connect again",
             ),
-            Some(now) if port == SSH_PORT && count(now) > before => (
+            Some(now) if port == SSH_PORT && revocations(now) > revocations_at_start => (
                 "SSH_KEY_REVOKED",
                 "an SSH key of this instance was revoked, which ends its SSH connections",
             ),

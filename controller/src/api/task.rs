@@ -125,6 +125,7 @@ impl TaskService for Service {
         caller.insert(permit.detached());
         let copying =
             |id| copy(Arc::clone(&self.context), work.clone(), caller.clone(), id).boxed();
+        // A dry run comes first, so that an invalid request fails this call and not the task.
         if let Err(refused) = copying(DRY_RUN_ID.to_owned()).await
             && nube_client::error::reason_of(&refused) != DRY_RUN_REASON
         {

@@ -37,13 +37,14 @@ pub fn expiry(state: &State, at_ms: u64, in_seconds: u64) -> Result<Option<Times
     }
 }
 
-/// A key that is still registered but not on the instance is no error, so that a removal can be
-/// repeated.
-fn installed(state: &State, instance: &Instance, reference: &str) -> Result<SshKeyId, Status> {
+/// Resolves a key to remove from the instance. A key that is still registered but not on the
+/// instance is no error, so that a removal can be repeated.
+fn key_to_remove(state: &State, instance: &Instance, reference: &str) -> Result<SshKeyId, Status> {
     let registered = ssh_key::registered(state, instance.project, reference);
     let reference = registered.map_or(reference, |key| &key.fingerprint);
-    let own = ssh_key::of_instance(instance, reference).map(|(id, _)| id);
-    own.or(registered.map(|key| key.id))
+    let on_instance = ssh_key::of_instance(instance, reference).map(|(id, _)| id);
+    on_instance
+        .or(registered.map(|key| key.id))
         .ok_or_else(|| status::not_found(Kind::SshKey, reference))
 }
 
@@ -73,7 +74,7 @@ pub fn command(
         .iter()
         .map(|key| Ok(resolve::ssh_key(state, project, key)?.id));
     let add_keys = add.collect::<Result<Vec<_>, Status>>()?;
-    let remove = remove.iter().map(|key| installed(state, instance, key));
+    let remove = remove.iter().map(|key| key_to_remove(state, instance, key));
     let remove_keys = remove.collect::<Result<Vec<_>, _>>()?;
     if let Some(both) = add_keys.iter().find(|id| remove_keys.contains(id)) {
         return Err(status::invalid(

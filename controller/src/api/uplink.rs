@@ -66,7 +66,7 @@ fn node(state: &State, name: &str) -> Result<Option<NodeId>, Status> {
 }
 
 /// Returns the host that has the address, or any host for a pool address.
-fn edge(
+fn edge_host(
     state: &State,
     hosts: &[HostLinks<'_>],
     ports: Ports,
@@ -78,7 +78,10 @@ fn edge(
         .iter()
         .filter(|host| named.is_none_or(|id| id == host.node.facts.id));
     let by_links = candidates
-        .find(|host| host.addresses().any(|(own, _)| own == address))
+        .find(|host| {
+            host.addresses()
+                .any(|(host_address, _)| host_address == address)
+        })
         .map(|host| host.node);
     // An older agent reports no links, and is refused with that cause.
     let by_overlay = state
@@ -91,6 +94,7 @@ fn edge(
         .find(|host| host.reachable)
         .map(|host| host.facts.id);
     let any_host = named.or(current_edge).or(first_reachable);
+    // An address of a pool is on no host's link, so any host can serve it.
     let for_pool = address::pool_of(state, address).and(any_host);
     owner.or(for_pool).ok_or_else(|| {
 let rule = format!("{address} is neither on a reachable host nor in an address pool; see `cloudctl uplink suggest`");
@@ -109,7 +113,7 @@ fn lan(hosts: &[HostLinks<'_>], network: &v1::ExternalNetwork) -> Result<Lan, St
     let host_address = hosts
         .iter()
         .flat_map(HostLinks::addresses)
-        .find(|&(own, length)| IpPrefix::around(own, length).has(router.into()));
+        .find(|&(address, length)| IpPrefix::around(address, length).has(router.into()));
     let length = if length.is_empty() {
         host_address.map(|(_, length)| length)
     } else {
@@ -142,7 +146,7 @@ fn validate_change(
         RequestedChange::ExportTable(table) => Change::ExportTable(*table),
         RequestedChange::AddPortRange(range) => Change::AddPorts(
             ports(range)?,
-            edge(state, hosts, ports(range)?, &range.node)?,
+            edge_host(state, hosts, ports(range)?, &range.node)?,
         ),
         RequestedChange::RemovePortRange(range) => Change::RemovePorts(ports(range)?),
         RequestedChange::AddIpv6Prefix(added) => {

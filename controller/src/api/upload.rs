@@ -116,27 +116,28 @@ pub(super) async fn take(
     Ok(existed)
 }
 
+/// Writes the blob to this controller's store, and renews its reservation while data arrives.
 async fn store(
     context: &Context,
     caller: &Caller,
     file: &Blob,
     data: impl Stream<Item = Result<Bytes, Status>>,
 ) -> Result<(), Status> {
-    let wrong = |error: BlobError| blob_status("data", &error);
+    let to_status = |error: BlobError| blob_status("data", &error);
     let upload = context.blobs.upload(file.sha256, file.size_bytes).await;
-    let mut upload = upload.map_err(wrong)?;
-    let mut reserved = Instant::now();
-    let mut done = 0;
+    let mut upload = upload.map_err(to_status)?;
+    let mut reserved_at = Instant::now();
+    let mut received_bytes = 0;
     let mut data = std::pin::pin!(data);
     while let Some(part) = data.next().await {
-        done += part.as_ref().map_or(0, |bytes| bytes.len() as u64);
-        super::task::run::progress(TaskStep::Copying, done, file.size_bytes);
+        received_bytes += part.as_ref().map_or(0, |bytes| bytes.len() as u64);
+        super::task::run::progress(TaskStep::Copying, received_bytes, file.size_bytes);
         let mut result = match part {
-            Ok(bytes) => upload.write(bytes).await.map_err(wrong),
+            Ok(bytes) => upload.write(bytes).await.map_err(to_status),
             Err(status) => Err(status),
         };
-        if result.is_ok() && reserved.elapsed() > RENEW {
-            reserved = Instant::now();
+        if result.is_ok() && reserved_at.elapsed() > RENEW {
+            reserved_at = Instant::now();
             result = note(context, caller, file, false).await;
         }
         if let Err(status) = result {
@@ -144,5 +145,5 @@ async fn store(
             return Err(status);
         }
     }
-    upload.finish().await.map_err(wrong)
+    upload.finish().await.map_err(to_status)
 }

@@ -13,7 +13,10 @@ use super::serial;
 use crate::context::Context;
 
 const DEADLINE: Duration = Duration::from_secs(2);
+/// The limit on an exit status or a module's name that is taken from the log.
+const WORD_CHARS_MAX: usize = 40;
 
+/// Reads the instance's log, and returns the state of its user-data with a short explanation.
 pub async fn state(
     context: &Context,
     project: ProjectId,
@@ -45,7 +48,8 @@ pub async fn state(
     }
 }
 
-/// The guest controls the log, so only a number or a module's name is taken from it.
+/// Finds the first final result in the log. The guest controls the log, so only a number or a
+/// module's name is taken from it.
 fn state_in_log(log: &str) -> (UserDataState, String) {
     use UserDataState::{Failed, Ignored, Running, Succeeded, Unknown};
     let mut result = (Unknown, "the guest has reported nothing".to_owned());
@@ -55,7 +59,7 @@ fn state_in_log(log: &str) -> (UserDataState, String) {
             let letters = rest.chars().take_while(|character| {
                 character.is_ascii_alphanumeric() || "-_".contains(*character)
             });
-            Some(letters.take(40).collect::<String>())
+            Some(letters.take(WORD_CHARS_MAX).collect::<String>())
         };
         if let Some(status) = word_after("nube: user-data ended with status ") {
             let state = if status == "0" { Succeeded } else { Failed };

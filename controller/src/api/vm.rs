@@ -93,7 +93,8 @@ impl VmService for Service {
         request: Request<Streaming<v1::ConsoleRequest>>,
     ) -> Reply<Self::OpenScreenStream> {
         let (caller, mut client) = auth::take(request)?;
-        let instance = serial::wanted(&self.context, caller.project, &mut client).await?;
+        let instance =
+            serial::requested_instance(&self.context, caller.project, &mut client).await?;
         self.check_screen(&instance)?;
         let attached =
             stream::open(&self.context, &instance, Kind::Screen(ScreenTarget {}), 0).await?;

@@ -117,17 +117,17 @@ impl Filter {
     }
 
     fn allows(&self, kind: Kind, project: Option<ProjectId>) -> bool {
-        let wanted = self.kinds.is_empty() || self.kinds.iter().any(|word| word == kind.word());
-        let own = project == Some(self.caller.project);
-        let may = match kind {
+        let is_requested =
+            self.kinds.is_empty() || self.kinds.iter().any(|word| word == kind.word());
+        let is_own_project = project == Some(self.caller.project);
+        let is_project_admin = self.caller.project_role == Some(AccessRole::Admin);
+        let is_permitted = match kind {
             Kind::Node => self.caller.sees_hosts(),
             Kind::Principal => self.all_projects,
-            Kind::AccessKey => {
-                self.all_projects || own && self.caller.project_role == Some(AccessRole::Admin)
-            }
-            _ => self.all_projects || own,
+            Kind::AccessKey => self.all_projects || (is_own_project && is_project_admin),
+            _ => self.all_projects || is_own_project,
         };
-        wanted && may
+        is_requested && is_permitted
     }
 
     /// The only project that this watcher sees, or `None` if it also sees cluster-wide records.
@@ -148,6 +148,7 @@ fn compacted(gone: Compacted) -> Status {
     ))
 }
 
+/// Streams the changes after the requested revision. Revision 0 asks for the initial list first.
 async fn watch(
     context: SharedContext,
     caller: Caller,
@@ -165,6 +166,7 @@ async fn watch(
     let mut history = context.history.clone();
     let first = if after == 0 { state.index } else { after };
     let only_project = filter.only_project();
+    // Fail the call, and not its stream, if the history no longer reaches back to `first`.
     drop(
         history
             .now()

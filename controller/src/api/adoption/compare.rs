@@ -34,6 +34,8 @@ pub fn is_image_of(image: &Image, held: &HeldInstance) -> bool {
         && layer.unwrap_or_default() == held.layer_sha256
 }
 
+/// Compares one host's copy of an instance with the state. Of two copies, the one with the higher
+/// placement epoch is the newer.
 fn instance_difference(
     state: &State,
     (node, id): (NodeId, InstanceId),
@@ -106,7 +108,8 @@ pub fn ceph_images(inventory: &Inventory) -> impl Iterator<Item = (VolumeId, &st
     })
 }
 
-/// All hosts share the pool, so an image is reported only for the first that lists it.
+/// Returns the Ceph images that belong to no volume, and the hosts that could not list the pool.
+/// All hosts share the pool, so an image is reported only for the first host that lists it.
 fn ceph_differences(state: &State, inventories: &Inventories) -> Vec<Difference> {
     let deleted = state.remnants.iter().filter(|remnant| remnant.destroy);
     let mut skipped: BTreeSet<VolumeId> = deleted.map(|remnant| remnant.volume).collect();
@@ -166,6 +169,7 @@ fn missing_from_ceph(state: &State, inventories: &Inventories) -> Vec<Difference
         .collect()
 }
 
+/// Returns all differences, except those of disks that are in transit between hosts.
 pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Difference> {
     let answered = || {
         inventories
@@ -177,7 +181,7 @@ pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Differe
         copies.extend(instances(inventory).map(|(id, _)| (Origin::Instance(id), node)));
         copies.extend(volumes(inventory).map(|id| (Origin::Volume(id), node)));
     }
-    let is_held = |disk| {
+    let is_on_any_host = |disk| {
         copies
             .range((disk, NodeId(0))..=(disk, NodeId(u64::MAX)))
             .next()
@@ -207,7 +211,7 @@ pub fn differences(state: &State, inventories: &Inventories) -> BTreeSet<Differe
                 volume_difference(state, (node, id), &copies),
             )
         });
-        let missing = expected_disks(state, node).filter(|disk| !is_held(*disk));
+        let missing = expected_disks(state, node).filter(|disk| !is_on_any_host(*disk));
         let missing = missing.map(|disk| (disk, Some(DifferenceKind::Missing)));
         for (disk, kind) in instances.chain(volumes).chain(missing) {
             if let Some(kind) = kind.filter(|_| !adoption::is_in_transit(state, node, disk)) {

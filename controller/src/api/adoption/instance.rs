@@ -34,8 +34,8 @@ pub fn command(
     let network = network.and_then(|id| state.networks.get(&id));
     let why = "is in a network that was created after the backup; discard it";
     let network = network.ok_or_else(|| refuse(id, why))?;
-    let own_image = recorded.and_then(|instance| state.images.get(&instance.image));
-    let image = image(state, network.project, own_image, held).ok_or_else(|| {
+    let recorded_image = recorded.and_then(|instance| state.images.get(&instance.image));
+    let image = image(state, network.project, recorded_image, held).ok_or_else(|| {
         let why = "is based on an image that its project lacks; import that image again, or \
                    rebuild or discard the instance";
         refuse(id, why)
@@ -72,15 +72,17 @@ pub fn command(
     })
 }
 
-/// Images with equal files may differ in their settings, so the instance's own comes first.
+/// Finds the image whose files the instance's disk is based on. Images with equal files may differ
+/// in their settings, so the image that the state records for the instance comes first.
 fn image<'a>(
     state: &'a State,
     project: ProjectId,
-    own: Option<&'a Image>,
+    recorded_image: Option<&'a Image>,
     held: &HeldInstance,
 ) -> Option<&'a Image> {
     let others = state.images.iter().filter(|image| image.is_for(project));
-    own.into_iter()
+    recorded_image
+        .into_iter()
         .chain(others)
         .find(|image| is_image_of(image, held))
 }

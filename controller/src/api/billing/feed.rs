@@ -19,6 +19,8 @@ use crate::wire::{field, status};
 
 /// Days of projects that one call rates, even if they have no lines.
 const STEPS_MAX: usize = 2_000;
+/// The limit on the line id in a cursor, which comes from the client.
+const LINE_ID_CHARS_MAX: usize = 200;
 
 /// The position after a line. An empty `line` is the start of the project's day.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +52,7 @@ impl FromStr for Cursor {
         Ok(Self {
             day: day.parse().map_err(drop)?,
             project: project.parse().map_err(drop)?,
-            line: line.chars().take(200).collect(),
+            line: line.chars().take(LINE_ID_CHARS_MAX).collect(),
         })
     }
 }
@@ -67,6 +69,7 @@ fn lines_after(ledger: Ledger<'_>, cursor: &Cursor, count: usize) -> Vec<v1::Bil
         .collect()
 }
 
+/// Returns the next page of the feed. Lines are ordered by day, then by project, then by id.
 pub fn read(
     reader: &mut Reader<'_>,
     only: Option<ProjectId>,
@@ -85,6 +88,7 @@ pub fn read(
         let bad = |()| status::invalid("cursor", "the cursor of an earlier response");
         cursor = cursor.max(request.cursor.parse().map_err(bad)?);
     }
+    // `end` is the first day to leave out. Days that are not settled appear only on request.
     let end = match request.include_open {
         true => state.time.day() + 1,
         false => closing::settled_until(state).day(),
@@ -95,7 +99,8 @@ pub fn read(
         currency: state.prices.currency.clone(),
         ..v1::UsageFeed::default()
     };
-    let mut bytes = 0;
+    // Each step reads one day of one project, and moves the cursor to the next project or day.
+    let mut page_bytes = 0;
     'steps: for _ in 0..STEPS_MAX {
         if cursor.day.0 >= end {
             break;
@@ -106,13 +111,13 @@ pub fn read(
             continue;
         };
         cursor = cursor.clone().max(Cursor::start(cursor.day, project));
-        let count = size - feed.lines.len();
-        let lines = |ledger: Ledger<'_>| lines_after(ledger, &cursor, count);
+        let room = size - feed.lines.len();
+        let lines = |ledger: Ledger<'_>| lines_after(ledger, &cursor, room);
         for line in reader.ledger(project, cursor.day.start(), lines)? {
-            bytes += line.encoded_len();
+            page_bytes += line.encoded_len();
             cursor.line.clone_from(&line.id);
             feed.lines.push(line);
-            if feed.lines.len() == size || bytes > MESSAGE_BYTES_MAX / 2 {
+            if feed.lines.len() == size || page_bytes > MESSAGE_BYTES_MAX / 2 {
                 break 'steps;
             }
         }

@@ -38,7 +38,12 @@ fn add<K: Ord>(sums: &mut BTreeMap<K, Nanos>, key: K, amount: Nanos) {
     *sum = sum.saturating_add(amount);
 }
 
-fn key(ledger: Ledger<'_>, line: &RatedLine, request: &v1::GetReportRequest) -> (String, String) {
+/// Returns the key and the name of the row that a line is summed in. Only projects have a name.
+fn row_key(
+    ledger: Ledger<'_>,
+    line: &RatedLine,
+    request: &v1::GetReportRequest,
+) -> (String, String) {
     let key = match request.grouping() {
         ReportGrouping::Day => line.day.to_string(),
         ReportGrouping::Project => {
@@ -51,6 +56,7 @@ fn key(ledger: Ledger<'_>, line: &RatedLine, request: &v1::GetReportRequest) -> 
 }
 
 impl Sums {
+    /// Adds one project's lines and, if `range` is the month to date, its forecast.
     fn add(
         &mut self,
         ledger: Ledger<'_>,
@@ -62,7 +68,7 @@ impl Sums {
             (request.grouping() == ReportGrouping::Label).then(|| History::from_ledger(ledger));
         for line in &lines {
             match &history {
-                None => add(&mut self.rows, key(ledger, line, request), line.amount),
+                None => add(&mut self.rows, row_key(ledger, line, request), line.amount),
                 Some(history) => {
                     for (labels, amount) in history.shares(line) {
                         let value = labels.and_then(|labels| labels.get(&request.label));
@@ -76,7 +82,7 @@ impl Sums {
         self.saved = self
             .saved
             .saturating_add(saved_by_sleep(&lines, &ledger.state.prices));
-        let adjustment = super::adjustment(ledger, range, &lines);
+        let adjustment = super::monthly_adjustment(ledger, range, &lines);
         self.adjustment = self.adjustment.saturating_add(adjustment);
         let now = ledger.state.time;
         if range.start == UtcMonth::containing(now).start() && range.end > now {
@@ -84,11 +90,13 @@ impl Sums {
         }
     }
 
+    /// Adds what one project will cost in the rest of the month if its usage stays as it is.
     fn add_forecast(&mut self, ledger: Ledger<'_>) {
         let book = &ledger.state.prices;
         let now = ledger.state.time;
         let month = UtcMonth::containing(now);
         self.forecast = self.forecast.saturating_add(ledger.forecast());
+        // Runs that are open now are assumed to last until the month ends.
         let open = ledger
             .intervals()
             .into_iter()
@@ -100,17 +108,18 @@ impl Sums {
         for line in lines {
             add(&mut self.forecast_days, line.day, line.amount);
         }
+        // Expected traffic is added for the rest of today, and then for each remaining day.
         let price = book
             .price_at(INTERNET_OUT, now)
             .map_or(0, |(_, price)| price);
-        let cost = |ms| price_of(ledger.expected_traffic(ms), price, Unit::Byte).amount;
+        let traffic_cost = |ms| price_of(ledger.expected_traffic(ms), price, Unit::Byte).amount;
         let today = UtcDay::from(now);
         add(
             &mut self.forecast_days,
             today,
-            cost(today.end().since_ms(now)),
+            traffic_cost(today.end().since_ms(now)),
         );
-        let daily = cost(today.end().since_ms(today.start()));
+        let daily = traffic_cost(today.end().since_ms(today.start()));
         for day in today.0 + 1..=month.last_day().0 {
             add(&mut self.forecast_days, UtcDay(day), daily);
         }
@@ -118,7 +127,7 @@ impl Sums {
 }
 
 /// Returns a row for every day from the first to the last, including days without an amount.
-fn series(days: &BTreeMap<UtcDay, Nanos>) -> Vec<v1::ReportRow> {
+fn daily_rows(days: &BTreeMap<UtcDay, Nanos>) -> Vec<v1::ReportRow> {
     let (Some(first), Some(last)) = (days.keys().next(), days.keys().next_back()) else {
         return Vec::new();
     };
@@ -136,7 +145,7 @@ pub fn report(
     request: &v1::GetReportRequest,
 ) -> Result<v1::Report, Status> {
     let state = reader.state;
-    let range = super::range(state, &request.from_day, &request.to_day)?;
+    let range = super::parse_range(state, &request.from_day, &request.to_day)?;
     if ReportGrouping::try_from(request.grouping).is_err() {
         return Err(status::invalid("grouping", "type, project, label or day"));
     }
@@ -168,10 +177,10 @@ pub fn report(
         to_day: UtcDay(range.end.day().saturating_sub(1)).to_string(),
         rows,
         omitted_nanos: omitted.0,
-        days: series(&sums.days),
+        days: daily_rows(&sums.days),
         total_nanos: sums.days.into_values().sum::<Nanos>().0,
         adjustment_nanos: sums.adjustment.0,
-        forecast_days: series(&sums.forecast_days),
+        forecast_days: daily_rows(&sums.forecast_days),
         forecast_nanos: sums.forecast.0,
         saved_by_sleep_nanos: sums.saved.0,
         forecast_saved_by_sleep_nanos: sums.saved.saturating_add(sums.still_saved).0,

@@ -15,6 +15,7 @@ pub fn compare(state: &State, stored: &[(Option<[u8; 32]>, u64)]) -> v1::Storage
     let referred = upload::referred(state);
     let mut check = v1::StorageCheck::default();
     let mut sizes = BTreeMap::new();
+    // Sort the store's files into those that the state refers to, and the others.
     for (digest, size) in stored {
         sizes.extend(digest.map(|digest| (digest, *size)));
         match digest {
@@ -26,6 +27,7 @@ pub fn compare(state: &State, stored: &[(Option<[u8; 32]>, u64)]) -> v1::Storage
             }
         }
     }
+    // Count the files that the state has and the store lacks, except those still being copied.
     let is_new = |at: TimestampMs| state.time.since_ms(at) < COPYING_MS;
     let images = state.images.iter().filter(|image| is_new(image.created_at));
     let backups = state

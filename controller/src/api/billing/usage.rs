@@ -13,6 +13,7 @@ use crate::archive::Reader;
 use crate::wire::convert::billing as convert;
 use crate::wire::{field, page};
 
+/// Returns one page of intervals, merged from the live ledger and the archive.
 pub fn page(
     reader: &Reader<'_>,
     project: ProjectId,
@@ -28,21 +29,24 @@ pub fn page(
     let mut runs: BTreeMap<_, _> = live
         .map(|interval| ((interval.subject, interval.run), interval.clone()))
         .collect();
-    let floor = (project, after.unwrap_or((Subject::FIRST, 0)));
-    let reaches = |file: &&Archive| file.runs.is_none_or(|(_, last)| last > floor);
+    // Select the project's archive files that may have a run after the page token.
+    let page_start = (project, after.unwrap_or((Subject::FIRST, 0)));
+    let reaches_page = |file: &&Archive| file.runs.is_none_or(|(_, last)| last > page_start);
     let files = archive::usage_since(state, TimestampMs(0)).filter(|file| file.invoices.is_none());
     let mut files: Vec<_> = files
-        .filter(reaches)
+        .filter(reaches_page)
         .filter(|file| file.has(project))
         .collect();
     files.sort_by_key(|file| file.runs);
     for file in files {
-        let last = runs.keys().nth(size).map(|key| (project, *key));
-        if file
+        // Files are sorted by their first run. Once the page and its extra row are full, a file
+        // that starts after that row cannot add to it, and neither can any later file.
+        let extra_row = runs.keys().nth(size).map(|key| (project, *key));
+        let starts_after_page = file
             .runs
-            .zip(last)
-            .is_some_and(|((first, _), last)| first > last)
-        {
+            .zip(extra_row)
+            .is_some_and(|((first_run, _), extra_row)| first_run > extra_row);
+        if starts_after_page {
             break;
         }
         let rows = reader

@@ -17,7 +17,8 @@ use crate::replica::replay::Proof;
 /// Limit on the findings in one response.
 const FINDINGS_MAX: usize = 100;
 
-/// A tenant verifies its own lines. The hashes cover the whole state.
+/// Runs all checks, and lists what they find. With `only`, the ledger and invoices of other
+/// projects are left out, but the state hashes always cover the whole state.
 pub fn verify(
     reader: &mut Reader<'_>,
     proof: &Proof,
@@ -41,6 +42,7 @@ pub fn verify(
         result.findings.push(text.to_owned());
     }
     let is_own = |project| only.is_none_or(|only| only == project);
+    // The hash chain links the invoices of all projects, so every invoice must be read.
     let mut chain = invoice::Chain::default();
     for invoice in reader.invoices(None, None, 0) {
         let invoice = invoice?;
@@ -49,6 +51,7 @@ pub fn verify(
             result.findings.push(text);
         }
     }
+    // Check each project's ledger against its own transitions, traffic and invoices.
     let projects = reader.projects(only, TimestampMs(0)).into_iter();
     let mut histories: BTreeMap<_, _> = projects.map(|project| (project, Vec::new())).collect();
     for transition in state
@@ -71,6 +74,7 @@ pub fn verify(
     Ok(result)
 }
 
+/// Recomputes the usage intervals from the state transitions, and compares them with the ledger.
 fn verify_time(ledger: Ledger<'_>, live: Vec<&Transition>, result: &mut v1::BillVerification) {
     let book = &ledger.state.prices;
     let now = ledger.state.time;
@@ -126,6 +130,7 @@ fn verify_traffic(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     }
 }
 
+/// Checks that each invoice lists the usage that the ledger has for its month.
 fn verify_invoices(ledger: Ledger<'_>, result: &mut v1::BillVerification) {
     for invoice in ledger.invoices() {
         let document = &invoice.document;

@@ -8,6 +8,8 @@ use crate::wire::status::invalid;
 
 /// The kernel's `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4096;
+/// How much of a malformed variable an error quotes.
+const QUOTED_CHARS_MAX: usize = 60;
 
 pub fn check(command: &ExecCommand) -> Result<(), Status> {
     if command.arguments.first().is_none_or(String::is_empty) {
@@ -20,6 +22,7 @@ pub fn check(command: &ExecCommand) -> Result<(), Status> {
         if text.contains('\0') {
             return Err(invalid("command", "no text in it may hold a NUL"));
         }
+        // Each text is passed to the kernel with a terminating NUL.
         bytes += text.len() + 1;
     }
     if bytes > EXEC_COMMAND_BYTES_MAX {
@@ -27,8 +30,9 @@ pub fn check(command: &ExecCommand) -> Result<(), Status> {
         return Err(invalid("command", rule));
     }
     for variable in &command.env {
-        if variable.find('=').unwrap_or_default() == 0 {
-            let shown: String = variable.chars().take(60).collect();
+        let has_name = variable.find('=').is_some_and(|position| position > 0);
+        if !has_name {
+            let shown: String = variable.chars().take(QUOTED_CHARS_MAX).collect();
             let rule = format!("`{}` is not NAME=VALUE", shown.escape_debug());
             return Err(invalid("command.env", rule));
         }

@@ -92,8 +92,7 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     {
         upload::note(context, &caller, file, false).await?;
     }
-    let copying =
-        copied_disk(Arc::clone(context), caller.clone(), instance, is_layer).into_stream();
+    let copying = copy_disk(Arc::clone(context), caller.clone(), instance, is_layer).into_stream();
     // The copy may take long, so the permission is checked throughout.
     let (disk, copied) = stream::guarded(Arc::clone(context), caller, copying.boxed())
         .next()
@@ -104,6 +103,7 @@ pub(in crate::api) async fn of_disk<T: Sync>(
     if !is_uefi {
         boot.uefi_variables.clear();
     }
+    // A layer keeps the source image's disk as its base. A full copy replaces that disk.
     let (disk, disk_format, layer) = match (is_layer, source.is_for_containers()) {
         (true, _) => (
             source.spec.disk.clone(),
@@ -149,12 +149,13 @@ fn check(state: &State, instance: &Instance) -> Result<Image, Status> {
     source.ok_or_else(|| status::fault("creating an image", &"the instance's image is gone"))
 }
 
+/// Returns the error for a stream that the instance's host ended too early.
 pub(in crate::api) fn lost() -> Status {
     Status::unavailable("the instance's host was lost; try again")
 }
 
-/// Has the host copy the disk, and stores the copy. Also returns what the host says of it.
-async fn copied_disk(
+/// Has the host copy the disk, and stores the copy. Also returns the host's report on the copy.
+async fn copy_disk(
     context: SharedContext,
     caller: Caller,
     instance: Instance,

@@ -44,11 +44,12 @@ pub fn predicate(
             }
             state => convert::instance_state(instance.state) == state,
         };
-        has_state
-            && label::matches(&instance.labels, &request.labels)
-            && (matches_search(&instance.name)
-                || may_be_id && matches_search(&instance.id)
-                || may_be_address && matches_search(&Ipv4Addr::from(instance.address)))
+        if !has_state || !label::matches(&instance.labels, &request.labels) {
+            return false;
+        }
+        matches_search(&instance.name)
+            || (may_be_id && matches_search(&instance.id))
+            || (may_be_address && matches_search(&Ipv4Addr::from(instance.address)))
     })
 }
 

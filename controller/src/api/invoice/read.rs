@@ -31,7 +31,8 @@ fn month(state: &State, reference: &str) -> Option<UtcMonth> {
     current.or_else(|| reference.parse().ok())
 }
 
-fn issued(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<Invoice, Status> {
+/// Finds an issued invoice by its number, or the caller's latest one for a month.
+fn find_issued(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<Invoice, Status> {
     let invoice = match (month(reader.state, reference), reference.parse()) {
         (Some(month), _) => {
             let invoices = reader.invoices(Some(caller.project), Some(month), 0);
@@ -55,13 +56,16 @@ pub fn get(reader: &Reader<'_>, caller: &Caller, reference: &str) -> Result<v1::
     let state = reader.state;
     match month(state, reference).and_then(|month| invoice::draft(state, caller.project, month)) {
         Some(draft) => Ok(convert::draft(&draft)),
-        None => issued(reader, caller, reference).map(|invoice| convert::issued(state, &invoice)),
+        None => {
+            find_issued(reader, caller, reference).map(|invoice| convert::issued(state, &invoice))
+        }
     }
 }
 
 /// Invoices with their positions, which are numbers or, for drafts, the digits of project ids.
 type Positioned<'a> = Box<dyn Iterator<Item = Result<(u64, v1::Invoice), Status>> + 'a>;
 
+/// Returns the month's drafts that have lines, starting at the project whose id is `first`.
 fn drafts(state: &State, only: Option<ProjectId>, month: UtcMonth, first: u64) -> Positioned<'_> {
     let start = only.map_or(first, |only| only.0.max(first));
     let is_wanted = |project: &ProjectId| only.is_none_or(|only| only == *project);
@@ -129,7 +133,7 @@ pub fn export(
     caller: &Caller,
     request: &v1::ExportInvoiceUsageRequest,
 ) -> Result<v1::InvoiceUsage, Status> {
-    let invoice = issued(reader, caller, &request.invoice)?;
+    let invoice = find_issued(reader, caller, &request.invoice)?;
     let document = &invoice.document;
     if document.is_credit_note() {
         let text = format!(
@@ -143,7 +147,8 @@ pub fn export(
     reader.ledger(document.project, document.month.start(), page)
 }
 
-/// The rows of a sealed month are fixed, so a page can start at a count.
+/// Returns one page of an invoice's usage: all intervals first, and then the traffic rows.
+/// The rows of a sealed month are fixed, so the page token is just the number of `skipped` rows.
 fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUsage {
     let state = ledger.state;
     let month = invoice.document.month;
@@ -157,11 +162,11 @@ fn usage(ledger: Ledger<'_>, invoice: &Invoice, skipped: usize) -> v1::InvoiceUs
         .collect();
     traffic.sort_by_key(|row| (row.instance, row.day, row.price_version));
     let end = skipped.saturating_add(EXPORT_ROWS_PER_PAGE);
-    let of_traffic = |count: usize| count.saturating_sub(intervals.len());
+    let traffic_rows_in_first = |count: usize| count.saturating_sub(intervals.len());
     let rows = traffic
         .iter()
-        .take(of_traffic(end))
-        .skip(of_traffic(skipped));
+        .take(traffic_rows_in_first(end))
+        .skip(traffic_rows_in_first(skipped));
     let row = |row: &&TrafficUsage| v1::TrafficUsage {
         instance_id: row.instance.to_string(),
         day: row.row().day.to_string(),

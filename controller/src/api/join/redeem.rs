@@ -11,7 +11,7 @@ use tonic::Status;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-use super::{issue, token, unfit};
+use super::{invalid_csr, issue, token};
 use crate::auth::identity;
 use crate::auth::identity::Role;
 use crate::auth::pki::CsrError;
@@ -34,7 +34,7 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
     let address = field::printable("address", &request.address, ADDRESS_BYTES_MAX)?;
     // Sign under a dummy name first, so that an invalid CSR does not use up the token.
     issue(context, Role::Agent, "trial", csr)?;
-    let public_key_hash = key_hash(csr).ok_or_else(|| unfit(&CsrError::Malformed))?;
+    let public_key_hash = key_hash(csr).ok_or_else(|| invalid_csr(&CsrError::Malformed))?;
     let joined = redeem(context, hash, public_key_hash, address).await?;
     let (role, name) = match &joined {
         Joined::Agent { node, .. } => {
@@ -46,11 +46,16 @@ pub async fn join(context: &Context, request: v1::JoinRequest) -> Result<v1::Joi
     };
     let certificate = issue(context, role, &name, csr)?;
     tracing::info!(role = role.word(), name, "joined by token");
-    Ok(answer(context, &context.views.now(), joined, certificate))
+    Ok(join_response(
+        context,
+        &context.views.now(),
+        joined,
+        certificate,
+    ))
 }
 
-/// Unauthenticated callers reach this check. Nothing is proposed or signed for an unknown or
-/// expired token.
+/// Returns whether the token exists and has not expired. Unauthenticated callers reach this check,
+/// so nothing is proposed or signed before it passes.
 fn is_known(state: &State, hash: &[u8; 32]) -> bool {
     let token = state.join_tokens.get(hash);
     token.is_some_and(|token| state.time < token.expires_at)
@@ -67,6 +72,7 @@ fn key_hash(csr: &[u8]) -> Option<[u8; 32]> {
     Some(Sha256::digest(key).into())
 }
 
+/// Commits the token's use, with a new random node id for as long as the id is taken.
 async fn redeem(
     context: &Context,
     hash: [u8; 32],
@@ -94,7 +100,7 @@ async fn redeem(
     Err(status::fault("joining", &"could not generate an unused id"))
 }
 
-fn answer(
+fn join_response(
     context: &Context,
     state: &State,
     joined: Joined,

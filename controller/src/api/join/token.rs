@@ -21,14 +21,16 @@ pub fn hash(secret: &[u8]) -> [u8; 32] {
 
 /// The hash of the token's secret, or `None` if the token is malformed or for another CA.
 pub fn hash_of(text: &str, fingerprint: &str) -> Option<[u8; 32]> {
+    /// The prefix, the fingerprint and the secret.
+    const PART_COUNT: usize = 3;
     let parts = || text.split('.');
-    if text.len() > BYTES_MAX || parts().count() != 3 {
+    if text.len() > BYTES_MAX || parts().count() != PART_COUNT {
         return None;
     }
     let mut parts = parts();
-    let fits = parts.next() == Some(PREFIX) && parts.next() == Some(fingerprint);
+    let is_for_this_ca = parts.next() == Some(PREFIX) && parts.next() == Some(fingerprint);
     let secret = URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
-    (fits && secret.len() == 32).then(|| hash(&secret))
+    (is_for_this_ca && secret.len() == 32).then(|| hash(&secret))
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub fn driver(image: &Image, devices: Devices) -> Driver {
 }
 
 /// The refusal if there are hosts, but none has the devices.
-pub fn lack(fleet: &Fleet, driver: Driver) -> Option<Status> {
+pub fn missing_devices_error(fleet: &Fleet, driver: Driver) -> Option<Status> {
     let has = |driver| {
         fleet
             .hosts()

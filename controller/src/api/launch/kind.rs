@@ -18,7 +18,7 @@ pub fn image<'a>(
     request: &v1::LaunchInstancesRequest,
 ) -> Result<&'a Image, Status> {
     if !request.boot_volume.is_empty() {
-        return of_volume(state, project, request);
+        return boot_volume_image(state, project, request);
     }
     let named = &request.image;
     let resolved = resolve::image(state, project, named)?;
@@ -52,7 +52,7 @@ pub fn image<'a>(
     }
 }
 
-fn of_volume<'a>(
+fn boot_volume_image<'a>(
     state: &'a State,
     project: ProjectId,
     request: &v1::LaunchInstancesRequest,

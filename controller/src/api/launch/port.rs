@@ -20,9 +20,9 @@ pub struct Port {
     pub security_groups: Vec<SecurityGroupId>,
 }
 
-/// Where subnets have zones, the subnet must be known before the host is chosen. Elsewhere `apply`
-/// takes any free address.
-fn choose(
+/// Chooses a subnet for a launch that names none. Where subnets have zones, the subnet must be
+/// known before the host is chosen. Elsewhere this returns `None`, and `apply` takes any address.
+fn choose_subnet(
     state: &State,
     network: NetworkId,
     request: &v1::LaunchInstancesRequest,
@@ -38,8 +38,9 @@ fn choose(
     let suits = |subnet: &SubnetView| match request.ip.parse() {
         Ok(address) => subnet.range.has(address),
         Err(_) => {
-            let is_near = |zone: &Name| request.zone.is_empty() || zone.as_str() == request.zone;
-            subnet.zone.as_ref().is_none_or(is_near)
+            let is_requested_zone =
+                |zone: &Name| request.zone.is_empty() || zone.as_str() == request.zone;
+            subnet.zone.as_ref().is_none_or(is_requested_zone)
                 && count_free(state, network, subnet.range) >= request.count.max(1)
         }
     };
@@ -59,7 +60,9 @@ pub fn check(
     let (network, subnet) = match request.subnet.as_str() {
         "" => {
             let network = named.or(network::default_of(state, project).map(|network| network.id));
-            let chosen = network.map(|id| choose(state, id, request)).transpose()?;
+            let chosen = network
+                .map(|id| choose_subnet(state, id, request))
+                .transpose()?;
             (named, chosen.flatten())
         }
         subnet => {

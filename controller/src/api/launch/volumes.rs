@@ -48,6 +48,7 @@ impl Volumes {
         }))
     }
 
+    /// Records what an existing volume needs of the host. All local volumes must be on one host.
     fn add(&mut self, volume: &Volume) -> Result<VolumeId, Status> {
         self.backends.push(volume.backend);
         match (volume.backend, volume.node) {
@@ -88,7 +89,7 @@ pub fn check(
         size.disk = state
             .instance_types
             .get(&size.name)
-            .map_or(size.disk, |own| own.disk);
+            .map_or(size.disk, |instance_type| instance_type.disk);
     }
     for wanted in &request.volumes {
         let volume = volumes.add(resolve::owned(state, project, &wanted.volume)?)?;

@@ -17,12 +17,14 @@ const SEPARATE: u64 = 0xff_ffff;
 /// Returns the password accounts of an address. The address's own account comes first.
 pub fn with_email(secret: &Secret, state: &State, email: &str) -> Vec<Person> {
     let own_id = secret.person("", email);
-    let near = state
+    // All accounts of an address have ids in one range, which may also contain other addresses.
+    let in_range = state
         .people
         .range_from(PrincipalId(own_id.0 & !SEPARATE))
         .take_while(|person| person.id.0 <= own_id.0 | SEPARATE);
     let mut accounts = Vec::from_iter(
-        near.filter(|person| person.email == email && person.identity.is_none())
+        in_range
+            .filter(|person| person.email == email && person.identity.is_none())
             .cloned(),
     );
     accounts.sort_by_key(|person| person.id != own_id);

@@ -47,7 +47,8 @@ impl<'a> Attempt<'a> {
         tokio::spawn(async move { context.report_refused_login(source, cause).await });
     }
 
-    /// The accounts of one address share a salt, so a login's duration does not reveal how many.
+    /// Derives the password salt of an address. Its accounts share the salt, so that a login's
+    /// duration does not reveal how many there are.
     fn salt(&self, email: &str) -> String {
         format!("{:.32}", self.context.secret.digest("salt", email))
     }

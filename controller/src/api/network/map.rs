@@ -18,7 +18,7 @@ struct Hosts {
 }
 
 impl Hosts {
-    fn of(state: &State, networks: &[&Network], named: bool) -> Self {
+    fn in_networks(state: &State, networks: &[&Network], named: bool) -> Self {
         let ports = networks
             .iter()
             .flat_map(|n| network::instances(state, n.id));
@@ -29,6 +29,7 @@ impl Hosts {
         }
     }
 
+    /// Returns the host's real name or, if that is hidden, `host-1`, `host-2` and so on.
     fn name(&self, state: &State, node: NodeId) -> String {
         let host = state.nodes.get(&node).filter(|_| self.named);
         match (host, self.nodes.binary_search(&node)) {
@@ -40,7 +41,7 @@ impl Hosts {
 }
 
 pub fn draw(state: &State, networks: &[&Network], sees_hosts: bool) -> v1::NetworkMap {
-    let hosts = Hosts::of(state, networks, sees_hosts);
+    let hosts = Hosts::in_networks(state, networks, sees_hosts);
     let drawn = networks.iter().map(|network| {
         let ports = network::instances(state, network.id);
         let balancers = load_balancer::of_network(state, network.id);

@@ -41,7 +41,7 @@ pub(super) enum To<'a> {
     Nobody(IpAddr),
 }
 
-pub(super) fn own_address(instance: &Instance) -> Ipv4Addr {
+pub(super) fn private_ipv4(instance: &Instance) -> Ipv4Addr {
     Ipv4Addr::from_bits(instance.address)
 }
 
@@ -51,7 +51,7 @@ fn holders(state: &State, project: ProjectId, address: IpAddr) -> Vec<&Instance>
     instances
         .filter(|instance| instance.state != InstanceState::Deleted)
         .filter(|instance| match address {
-            IpAddr::V4(address) => own_address(instance) == address,
+            IpAddr::V4(address) => private_ipv4(instance) == address,
             IpAddr::V6(_) => instance.ipv6() == address,
         })
         .collect()
@@ -105,7 +105,7 @@ impl<'a> From<'a> {
         }
     }
 
-    pub(super) fn words(self) -> String {
+    pub(super) fn describe(self) -> String {
         match self {
             Self::Port(instance) => instance.name.to_string(),
             Self::Internet(None) => "the internet".to_owned(),
@@ -135,7 +135,7 @@ impl<'a> To<'a> {
                 if to.id == from.id {
                     return Err(status::invalid(FIELD, "the same instance as `from`"));
                 }
-                Ok(Self::Port(to, own_address(to).into()))
+                Ok(Self::Port(to, private_ipv4(to).into()))
             }
             (From::Internet(_), Err(_)) => {
                 if resolve::instance(state, project, reference).is_err()
@@ -155,15 +155,16 @@ impl<'a> To<'a> {
             return Self::Nobody(address);
         };
         let instance = network::instances(state, network.id).find(|instance| match address {
-            IpAddr::V4(address) => own_address(instance) == address,
+            IpAddr::V4(address) => private_ipv4(instance) == address,
             IpAddr::V6(_) => instance.ipv6() == address,
         });
         if let Some(instance) = instance {
             return Self::Port(instance, address);
         }
         let IpAddr::V4(v4) = address else {
-            let service = address == IpAddr::V6(net::METADATA_V6);
-            return match service {
+            let is_metadata = address == IpAddr::V6(net::METADATA_V6);
+            return match is_metadata {
+                // An IPv6 address that no guest of the network has is a service, public, or unused.
                 true => Self::Service(address),
                 false if net::is_public(address) => Self::Internet(Some(address)),
                 false => Self::Nobody(address),
@@ -187,6 +188,7 @@ impl<'a> To<'a> {
         }
     }
 
+    /// Resolves an address as a client on the internet reaches it.
     fn from_outside(state: &'a State, project: ProjectId, address: IpAddr) -> Self {
         let IpAddr::V4(v4) = address else {
             return holders(state, project, address)
@@ -210,12 +212,12 @@ impl<'a> To<'a> {
         }
     }
 
-    /// Elastic addresses of other projects count as internet addresses.
+    /// Finds the project's elastic address. Those of other projects count as internet addresses.
     fn elastic(state: &'a State, project: ProjectId, address: Ipv4Addr) -> Option<&'a Address> {
         address::by_number(state, address.to_bits()).filter(|held| held.project == project)
     }
 
-    pub(super) fn words(self) -> String {
+    pub(super) fn describe(self) -> String {
         match self {
             Self::Port(instance, address) => format!("{} ({address})", instance.name),
             Self::Outside(instance, _) => instance.name.to_string(),

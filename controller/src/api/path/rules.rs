@@ -11,6 +11,8 @@ use super::Packet;
 
 /// Mismatches listed individually. The rest are only counted.
 const LISTED_MAX: usize = 8;
+const ICMPV4_ECHO_REQUEST: u8 = 8;
+const ICMPV6_ECHO_REQUEST: u8 = 128;
 
 /// The peer that a rule is matched against.
 pub(super) struct Other {
@@ -44,7 +46,7 @@ impl Other {
         }
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         match self.address {
             Some(address) => address.to_string(),
             None if self.host.is_some() => "the sender's host".to_owned(),
@@ -74,16 +76,16 @@ pub(super) fn check(
             .filter(|rule| rule.direction == direction)
         {
             let id = rule.id;
-            let words = words(rule, groups);
+            let description = describe_rule(rule, groups);
             match mismatch(rule, packet, other) {
                 None => {
-                    let detail = format!("{id} of group {} allows {words}", group.name);
+                    let detail = format!("{id} of group {} allows {description}", group.name);
                     return Verdict {
                         passes: true,
                         detail,
                     };
                 }
-                Some(reason) => refusals.push(format!("{id} ({words}): {reason}")),
+                Some(reason) => refusals.push(format!("{id} ({description}): {reason}")),
             }
         }
     }
@@ -91,8 +93,8 @@ pub(super) fn check(
     let names = names.join(", ");
     let mut detail = format!(
         "no rule of group {names} allows {} {towards} {}",
-        packet.words(),
-        other.words()
+        packet.describe(),
+        other.describe()
     );
     let unlisted = refusals.len().saturating_sub(LISTED_MAX);
     for refusal in refusals.iter().take(LISTED_MAX) {
@@ -114,7 +116,7 @@ fn towards(direction: Direction) -> &'static str {
     }
 }
 
-fn words(rule: &SecurityRule, groups: &[SecurityGroup]) -> String {
+fn describe_rule(rule: &SecurityRule, groups: &[SecurityGroup]) -> String {
     let ports = match (rule.port_min, rule.port_max) {
         (0, 0) => String::new(),
         (min, max) if min == max => format!(" {min}"),
@@ -138,7 +140,11 @@ fn mismatch(rule: &SecurityRule, packet: Packet, other: &Other) -> Option<&'stat
         return Some("another protocol");
     }
     // An ICMP packet stands for an echo request.
-    let echo = if other.is_ipv6 { 128 } else { 8 };
+    let echo = if other.is_ipv6 {
+        ICMPV6_ECHO_REQUEST
+    } else {
+        ICMPV4_ECHO_REQUEST
+    };
     match rule.only {
         None => {}
         Some(Only::IcmpType(kind, None | Some(0))) if kind == echo => {}

@@ -12,7 +12,7 @@ use nube_state::{
 };
 use nube_types::{NetworkId, NodeId};
 
-use super::end::{From, To, own_address};
+use super::end::{From, To, private_ipv4};
 use super::rules::{self, Other};
 use super::{Packet, convert};
 
@@ -47,7 +47,8 @@ impl<'a> Walk<'a> {
         (self.steps, self.advice)
     }
 
-    pub(super) fn go(&mut self, from: From<'_>, to: To<'_>) -> Step {
+    /// Follows the packet from its source to its destination, and records each stage.
+    pub(super) fn follow(&mut self, from: From<'_>, to: To<'_>) -> Step {
         match from {
             From::Port(instance) => self.guest_sends(instance, to),
             From::Internet(source) => {
@@ -93,37 +94,39 @@ impl<'a> Walk<'a> {
                 let has_gateway = self
                     .network(from.network)
                     .is_some_and(|network| !network.isolated);
-                let is_near = |network| has_gateway && network == from.network;
+                let can_hairpin_to = |network| has_gateway && network == from.network;
                 let detail = format!("{address} is translated inside the network");
                 match held.target {
                     Some(AddressTarget::Instance(id)) => {
                         if let Some(to) = state
                             .instances
                             .get(&id)
-                            .filter(|instance| is_near(instance.network))
+                            .filter(|instance| can_hairpin_to(instance.network))
                         {
                             self.pass("elastic address", detail);
-                            return self.guest_receives(from, to, own_address(to).into());
+                            return self.guest_receives(from, to, private_ipv4(to).into());
                         }
                     }
                     Some(AddressTarget::LoadBalancer(id)) => {
                         let balancer = state.load_balancers.get(&id);
-                        if let Some(to) = balancer.filter(|balancer| is_near(balancer.network)) {
+                        if let Some(to) =
+                            balancer.filter(|balancer| can_hairpin_to(balancer.network))
+                        {
                             self.pass("elastic address", detail);
                             return self.balancer_receives(from, to);
                         }
                     }
                     None => {}
                 }
-                let leaves = self.leave(from, Some(address.into()))?;
-                self.arrive(held, leaves)
+                let source = self.leave(from, Some(address.into()))?;
+                self.arrive(held, source)
             }
             To::Shared(_, address) => {
-                let leaves = self.leave(from, Some(address.into()))?;
-                self.enter(leaves, to)
+                let source = self.leave(from, Some(address.into()))?;
+                self.enter(source, to)
             }
             To::Internet(address) => {
-                let leaves = self.leave(from, address)?;
+                let source = self.leave(from, address)?;
                 // It may be the public IPv6 address of an instance in another network.
                 let mut instances = self
                     .state
@@ -133,11 +136,11 @@ impl<'a> Walk<'a> {
                     address.is_some() && instance.public_ipv6.map(IpAddr::from) == address
                 });
                 to.map_or(Ok(()), |instance| {
-                    self.enter(leaves, To::Port(instance, instance.ipv6().into()))
+                    self.enter(source, To::Port(instance, instance.ipv6().into()))
                 })
             }
             // From inside, an instance is reached by its private address.
-            To::Outside(to, _) => self.guest_receives(from, to, own_address(to).into()),
+            To::Outside(to, _) => self.guest_receives(from, to, private_ipv4(to).into()),
             To::Service(address) => {
                 let detail = format!("{address} is answered by {}'s own host", from.name);
                 self.pass("route", detail);
@@ -152,29 +155,32 @@ impl<'a> Walk<'a> {
 
     fn balancer_receives(&mut self, from: &Instance, balancer: &LoadBalancer) -> Step {
         self.balancer(balancer, |walk, target, packet| {
-            let other = Other::port(walk.state, target, own_address(target).into());
+            let other = Other::port(walk.state, target, private_ipv4(target).into());
             walk.egress(from, packet, &other)?;
             walk.route(from, target)
         })
     }
 
     fn guest_receives(&mut self, from: &Instance, to: &Instance, address: IpAddr) -> Step {
-        let near = from.network == to.network;
-        let own = match address {
-            IpAddr::V4(_) => IpAddr::from(own_address(from)),
+        let is_same_network = from.network == to.network;
+        let source_address = match address {
+            IpAddr::V4(_) => IpAddr::from(private_ipv4(from)),
             IpAddr::V6(_) => from.ipv6().into(),
         };
-        let (source, other) = match near {
+        let (source, other) = match is_same_network {
             true => (
-                Other::port(self.state, from, own),
+                Other::port(self.state, from, source_address),
                 Other::port(self.state, to, address),
             ),
-            false => (Other::internet(Some(own)), Other::internet(Some(address))),
+            false => (
+                Other::internet(Some(source_address)),
+                Other::internet(Some(address)),
+            ),
         };
         self.egress(from, self.packet, &other)?;
         self.route(from, to)?;
         self.ingress(to, &source)?;
-        self.alive(to)
+        self.check_running(to)
     }
 
     fn source(&mut self, from: &Instance) -> Step {
@@ -183,7 +189,7 @@ impl<'a> Walk<'a> {
             "{} ({}) {} in network {} is {}",
             from.name,
             from.id,
-            own_address(from),
+            private_ipv4(from),
             self.network_name(from.network),
             from.state.word()
         );
@@ -204,7 +210,8 @@ impl<'a> Walk<'a> {
         self.rules(to, Direction::Ingress, self.packet, source)
     }
 
-    /// An ACL has no state, so a connection needs both of its directions.
+    /// Checks the network's ACL. It has no state, so a connection needs both of its directions.
+    /// Where one is closed, only traffic within a subnet passes.
     fn acl(&mut self, instance: &Instance, other: &Other) -> Step {
         let Some(network) = self.network(instance.network).filter(|network| {
             network
@@ -214,16 +221,15 @@ impl<'a> Walk<'a> {
             return Ok(());
         };
         let subnet = |address| convert::subnet_of(self.state, network, address);
-        // A guest's IPv6 address ends in its IPv4 address.
-        let near =
-            other
-                .address
-                .filter(|_| !other.groups.is_empty())
-                .map(|address| match address {
-                    IpAddr::V4(address) => address.to_bits(),
-                    IpAddr::V6(address) => address.to_bits() as u32,
-                });
-        match near.map(subnet) == Some(subnet(instance.address)) {
+        // Only a guest of this network has groups. Its IPv6 address ends in its IPv4 address.
+        let guest_ipv4 = other
+            .address
+            .filter(|_| !other.groups.is_empty())
+            .map(|address| match address {
+                IpAddr::V4(address) => address.to_bits(),
+                IpAddr::V6(address) => address.to_bits() as u32,
+            });
+        match guest_ipv4.map(subnet) == Some(subnet(instance.address)) {
             true => Ok(()),
             false => self.block(
                 "network ACL",
@@ -233,6 +239,7 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Checks the ACL, and then the instance's security groups in one direction.
     fn rules(
         &mut self,
         instance: &Instance,
@@ -290,13 +297,15 @@ impl<'a> Walk<'a> {
             self.pass(STAGE, detail);
             return Ok(());
         }
-        let overlay = |instance: &Instance| {
+        let has_overlay = |instance: &Instance| {
             let node = self.state.nodes.get(&instance.node);
             node.is_some_and(|node| {
                 node.facts.overlay_address.is_some() && node.facts.overlay_key.is_some()
             })
         };
-        let lacking = [from, to].into_iter().find(|instance| !overlay(instance));
+        let lacking = [from, to]
+            .into_iter()
+            .find(|instance| !has_overlay(instance));
         if let Some(lacking) = lacking {
             let detail = format!(
                 "the host of {} has no overlay address or key of its own",
@@ -310,6 +319,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
+    /// Checks that the network has an internet gateway, and that the address's subnet routes to it.
     fn gateway(&mut self, network: NetworkId, address: u32) -> Step {
         const STAGE: &str = "internet gateway";
         let name = self.network_name(network);
@@ -338,8 +348,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the way to every possible target with `reach`, and shows that to the first that is
-    /// blocked, or else to the first. Load balancer traffic bypasses a target's ingress rules.
+    /// Checks the path to every accepting target with `reach`. Records the path to the first
+    /// blocked target, or else to the first target. Load balancer traffic bypasses ingress rules.
     fn balancer(
         &mut self,
         balancer: &LoadBalancer,
@@ -358,20 +368,20 @@ impl<'a> Walk<'a> {
             });
             let listening: Vec<String> = listening.collect();
             let detail = format!("{name} listens on {} only", listening.join(", "));
-            let advice = format!("nothing listens for {} there", packet.words());
+            let advice = format!("nothing listens for {} there", packet.describe());
             return self.block(STAGE, detail, advice);
         };
         let targets = load_balancer::targets(self.state, balancer);
         let state = self.state;
         let packet = packet.to_port(listener.target_port);
-        let taking: Vec<&Instance> = targets
+        let accepting: Vec<&Instance> = targets
             .iter()
             .filter(|target| target.takes_new)
             .filter_map(|target| state.instances.get(&target.instance))
             .collect();
-        let mut blocked = taking.clone();
+        let mut blocked = accepting.clone();
         blocked.retain(|&target| reach(&mut Self::new(state, packet), target, packet).is_err());
-        let Some(&shown) = blocked.first().or(taking.first()) else {
+        let Some(&shown) = blocked.first().or(accepting.first()) else {
             let detail = format!(
                 "{name} has no target that takes new connections (of {})",
                 targets.len()
@@ -379,25 +389,27 @@ impl<'a> Walk<'a> {
             let advice = format!("`cloudctl load-balancer show {name}` says why");
             return self.block(STAGE, detail, advice);
         };
-        let taking = taking.len();
+        let accepting = accepting.len();
         let blocked = blocked.len();
         let detail = format!(
-            "{name} spreads it over {taking} of {} targets, port {}; {blocked} blocked, showing {}",
+            "{name} spreads it over {accepting} of {} targets, port {}; {blocked} blocked, \
+             showing {}",
             targets.len(),
             listener.target_port,
             shown.name
         );
         self.pass(STAGE, detail);
         let step = reach(self, shown, packet);
-        if blocked < taking
+        if blocked < accepting
             && let Some(advice) = &mut self.advice
         {
-            *advice = format!("it is blocked for {blocked} of {taking} targets; {advice}");
+            *advice = format!("it is blocked for {blocked} of {accepting} targets; {advice}");
         }
         step
     }
 
-    fn alive(&mut self, to: &Instance) -> Step {
+    /// Checks that the instance runs and that its host is reachable.
+    fn check_running(&mut self, to: &Instance) -> Step {
         const STAGE: &str = "state";
         let name = &to.name;
         let word = to.state.word();

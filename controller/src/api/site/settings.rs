@@ -105,9 +105,10 @@ fn acme_binding(
 }
 
 fn logo(bytes: &[u8]) -> Result<Setting, Status> {
-    match bytes.is_empty()
-        || bytes.len() <= LOGO_BYTES_MAX && bytes.starts_with(b"\x89PNG\r\n\x1a\n")
-    {
+    const PNG_SIGNATURE: &[u8] = b"\x89PNG\r\n\x1a\n";
+    let is_small_png = bytes.len() <= LOGO_BYTES_MAX && bytes.starts_with(PNG_SIGNATURE);
+    // An empty file removes the logo.
+    match bytes.is_empty() || is_small_png {
         true => Ok(Setting::Logo(bytes.to_vec().into())),
         false => Err(invalid(
             "logo",
@@ -196,6 +197,7 @@ fn mail(
     old: Option<&MailServer>,
     request: &v1::MailServer,
 ) -> Result<Option<MailServer>, Status> {
+    // A URL without a scheme gets that of the example, and port 465 means implicit TLS.
     let example = match request.url.trim().ends_with(":465") {
         true => "smtps://mail.example.com:465",
         false => "smtp://mail.example.com:587, or with smtps:// or smtp+plain://",
@@ -217,7 +219,10 @@ fn mail(
             "a password is only sent over TLS; use smtp:// or smtps://",
         ));
     }
-    if user.is_empty() != request.password.is_empty() && (stored.is_none() || user.is_empty()) {
+    let has_password = !request.password.is_empty();
+    let is_password_missing = !user.is_empty() && !has_password && stored.is_none();
+    let is_user_missing = user.is_empty() && has_password;
+    if is_password_missing || is_user_missing {
         return Err(invalid(
             "password",
             "a user and a password belong together; give both for a new server",

@@ -77,7 +77,7 @@ pub async fn start(
         permit: permit.detached(),
         registration: change.aside().with_labels("image", labels),
         name: field::name("name", &name)?,
-        node: host(context, &state)?,
+        node: choose_host(context, &state)?,
         version: change.version.clone(),
         memory_mib_min: 0,
         target,
@@ -100,7 +100,7 @@ pub async fn start(
 }
 
 /// Chooses at random among the reachable hosts that are not drained and can convert images.
-fn host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
+fn choose_host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
     let converts = |id: &NodeId| {
         context
             .agents
@@ -119,7 +119,7 @@ fn host(context: &SharedContext, state: &State) -> Result<NodeId, Status> {
     })
 }
 
-fn lost() -> Status {
+fn host_lost() -> Status {
     failed("the host that converts it was lost; start the import again")
 }
 
@@ -146,8 +146,8 @@ impl Import {
         }
     }
 
-    /// supplies the settings that the request has left out.
     /// Returns the source's size, or 0 if it is unknown, and its bytes. A catalog entry also
+    /// supplies the settings that the request has left out.
     async fn open(&mut self, source: Source) -> Result<(u64, Data), Status> {
         let entry = match source {
             Source::Upload { size_bytes, data } => return Ok((size_bytes, data)),
@@ -161,11 +161,11 @@ impl Import {
         let release = lookup.map_err(failed)?.map_err(failed)?;
         let listed = nube_image::conversion::request(&release.options);
         let typed = std::mem::take(&mut self.target);
-        let or = |typed: String, listed| if typed.is_empty() { listed } else { typed };
-        self.version = or(self.version.clone(), release.version);
+        let typed_or = |typed: String, listed| if typed.is_empty() { listed } else { typed };
+        self.version = typed_or(self.version.clone(), release.version);
         self.target = ConvertTarget {
-            user: or(typed.user, listed.user),
-            checksum: or(typed.checksum, listed.checksum),
+            user: typed_or(typed.user, listed.user),
+            checksum: typed_or(typed.checksum, listed.checksum),
             ..listed
         };
         source::download(
@@ -192,11 +192,13 @@ impl Import {
                 "{received} of {size} bytes arrived; start the import again"
             )));
         }
+        // An empty message marks the end of the file.
         down.send(Bytes::new()).await;
         progress(TaskStep::Converting, 0, 0);
         Ok(())
     }
 
+    /// Sends the source to the host, stores the converted disk, and registers the image.
     async fn run(mut self, source: Source) -> Result<(), Status> {
         progress(TaskStep::Receiving, 0, 0);
         let (size, data) = self.open(source).await?;
@@ -212,11 +214,12 @@ impl Import {
         let mut up = up.map(|part| match part {
             Ok(FromGuest::Data(data)) => Ok(data),
             Ok(FromGuest::Failed(reason)) => Err(failed(reason)),
-            _ => Err(lost()),
+            _ => Err(host_lost()),
         });
-        let first = async { up.next().await.ok_or_else(lost)? };
+        // The host's first message describes the image. All later ones are the converted disk.
+        let first = async { up.next().await.ok_or_else(host_lost)? };
         let ((), first) = tokio::try_join!(self.relay(size, data, &down), first)?;
-        let mut image = v1::Image::decode(first).map_err(|_| lost())?;
+        let mut image = v1::Image::decode(first).map_err(|_| host_lost())?;
         image.name = self.name.to_string();
         image.version = self.version.clone();
         image.memory_mib_min = image.memory_mib_min.max(self.memory_mib_min);

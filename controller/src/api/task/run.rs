@@ -64,6 +64,7 @@ pub async fn start<T: Sync>(
     operation::shown(&done, permit)
 }
 
+/// Runs `work` until it ends, its operation ends or the permit is revoked, and reports the result.
 async fn run(context: SharedContext, permit: Permit, id: OperationId, work: Work) {
     let (sender, mut progress) = watch::channel(Report::Progress(TaskStep::Copying, 0, 0));
     let report = |report| mutate::submit(&context, &permit, Command::ReportTask(id, report), false);
@@ -78,6 +79,7 @@ async fn run(context: SharedContext, permit: Permit, id: OperationId, work: Work
     let reporting = async {
         let mut reported_at = Instant::now();
         while is_running() && permit.still_holds(&context.views.now()) {
+            // Report also without progress, well before the task would count as silent.
             if progress.has_changed().unwrap_or(false) || reported_at.elapsed() > SILENCE / 4 {
                 let current = progress.borrow_and_update().clone();
                 // If the report fails, the time stays old, so a later round reports again.
@@ -93,6 +95,7 @@ async fn run(context: SharedContext, permit: Permit, id: OperationId, work: Work
         () = reporting => Err("the permission that it was started with has ended".to_owned()),
     };
     let outcome = result.map_or_else(Report::Failed, |()| Report::Succeeded);
+    // Repeat the final report while the cluster is unavailable, for at most `SILENCE`.
     let ended = Instant::now();
     while report(outcome.clone())
         .await

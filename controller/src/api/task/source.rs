@@ -45,10 +45,10 @@ pub async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, Status> {
 
 /// Loads the catalog from the same files as `cloudctl` on this machine.
 pub fn catalog() -> Result<Catalog, Status> {
-    let own = std::env::var("NUBE_CATALOG")
+    let custom_file = std::env::var("NUBE_CATALOG")
         .ok()
         .filter(|path| !path.is_empty());
-    let operators =
+    let operator_file =
         Some(OPERATORS_FILE.to_owned()).filter(|path| std::path::Path::new(path).exists());
     let read = |path: String| {
         Ok((
@@ -56,7 +56,11 @@ pub fn catalog() -> Result<Catalog, Status> {
             nube_types::text::decode(&std::fs::read(&path)?)?,
         ))
     };
-    let files: std::io::Result<Vec<_>> = operators.into_iter().chain(own).map(read).collect();
+    let files: std::io::Result<Vec<_>> = operator_file
+        .into_iter()
+        .chain(custom_file)
+        .map(read)
+        .collect();
     let files = files.map_err(|error| status::fault("reading the image catalog", &error))?;
     Catalog::load(&files)
         .map_err(|error| status::fault("reading the image catalog", &error.in_one_line()))
@@ -64,7 +68,10 @@ pub fn catalog() -> Result<Catalog, Status> {
 
 impl Source {
     pub fn parse(state: &State, text: &str) -> Result<Self, Status> {
-        if let Some((name, entry)) = catalog()?.find(text.get(..200).unwrap_or(text)) {
+        /// Only this much of the text is looked up in the catalog.
+        const CATALOG_NAME_BYTES_MAX: usize = 200;
+        let catalog_name = text.get(..CATALOG_NAME_BYTES_MAX).unwrap_or(text);
+        if let Some((name, entry)) = catalog()?.find(catalog_name) {
             return Ok(Self::Catalog {
                 name: name.to_owned(),
                 entry: Box::new(entry.clone()),
@@ -115,6 +122,7 @@ pub async fn download(
             .headers()
             .get("location")
             .and_then(|location| url.join(location.to_str().ok()?).ok());
+        // Follow a redirect only if it keeps the scheme or upgrades it to HTTPS.
         let next = next.filter(|next| {
             response.status().is_redirection() && ["https", url.scheme()].contains(&next.scheme())
         });

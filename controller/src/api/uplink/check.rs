@@ -71,7 +71,7 @@ pub fn conflict(state: &State, host: &HostLinks<'_>, change: &Change) -> Option<
             if *node == id
                 && host
                     .addresses()
-                    .any(|(own, _)| own == Ipv4Addr::from(ports.address)) =>
+                    .any(|(address, _)| address == Ipv4Addr::from(ports.address)) =>
         {
             (
                 "port ranges",
@@ -81,7 +81,7 @@ pub fn conflict(state: &State, host: &HostLinks<'_>, change: &Change) -> Option<
         }
         Change::AddPrefix(prefix, node)
             if node.is_none_or(|node| node == id)
-                && !host.addresses().any(|(own, _)| own.is_ipv6()) =>
+                && !host.addresses().any(|(address, _)| address.is_ipv6()) =>
         {
             (
                 "IPv6",
@@ -105,12 +105,12 @@ pub fn conflict(state: &State, host: &HostLinks<'_>, change: &Change) -> Option<
             )
         }
         Change::AddExternal(_, lan) => {
-            let (own, _) = host
+            let (host_address, _) = host
                 .addresses()
-                .find(|&(own, _)| IpPrefix::from(lan.range).has(own))?;
+                .find(|&(address, _)| IpPrefix::from(lan.range).has(address))?;
             (
                 "external networks",
-                format!("{} contains {own} of host `{name}`", lan.range),
+                format!("{} contains {host_address} of host `{name}`", lan.range),
                 "choose a part of the LAN that nothing uses",
             )
         }
@@ -138,8 +138,8 @@ fn mtu(host: &HostLinks<'_>, wanted: u32) -> Option<HostProblem> {
 pub fn port_conflict(host: &HostLinks<'_>, ports: Ports) -> Option<String> {
     let address = Ipv4Addr::from(ports.address);
     let report = &host.report;
-    let first = report.ephemeral_first;
-    let last = report.ephemeral_last;
+    let ephemeral_first = report.ephemeral_first;
+    let ephemeral_last = report.ephemeral_last;
     let mut sockets = report
         .listening
         .iter()
@@ -150,10 +150,15 @@ pub fn port_conflict(host: &HostLinks<'_>, ports: Ports) -> Option<String> {
         Some(format!("listens on port {}", socket.port()))
     } else if let Some(port) = RESERVED.into_iter().find(|port| ports.has(*port)) {
         Some(format!("needs port {port} for SSH or for Nube"))
-    } else if first <= u32::from(ports.last) && last >= u32::from(ports.first) {
-        Some(format!("uses {first}-{last} for its own connections"))
+    } else if ephemeral_first <= u32::from(ports.last) && ephemeral_last >= u32::from(ports.first) {
+        Some(format!(
+            "uses {ephemeral_first}-{ephemeral_last} for its own connections"
+        ))
     } else {
-        let is_lost = !report.links.is_empty() && host.addresses().all(|(own, _)| own != address);
-        is_lost.then(|| "does not have this address".to_owned())
+        let lacks_address = !report.links.is_empty()
+            && host
+                .addresses()
+                .all(|(host_address, _)| host_address != address);
+        lacks_address.then(|| "does not have this address".to_owned())
     }
 }

@@ -9,7 +9,7 @@ use nube_state::{Address, AddressTarget, Instance, Kind, address};
 use nube_types::NodeId;
 use nube_types::net::PublicPrefix;
 
-use super::super::end::{To, own_address};
+use super::super::end::{To, private_ipv4};
 use super::super::rules::Other;
 use super::{Step, Walk, convert};
 
@@ -28,6 +28,7 @@ impl Walk<'_> {
             let subnet = convert::subnet_of(state, network, from.address);
             nube_state::route_table::of_subnet(state, network, subnet)
         });
+        // A route to a NAT gateway takes precedence over the internet gateway. It is IPv4 only.
         if let Some(nat) = table.and_then(|table| table.nat(state))
             && let Some(elastic) = state.addresses.get(&nat.address)
         {
@@ -43,15 +44,15 @@ impl Walk<'_> {
         if to.is_some_and(|address| address.is_ipv6()) {
             return self.public_ipv6(from).map(|()| Some(from.ipv6().into()));
         }
-        let in_lan = external::of_network(self.state, from.network).map(|_| own_address(from));
-        let own = convert::elastic_of(self.state, from.id).or(in_lan);
-        let detail = match own {
+        let in_lan = external::of_network(self.state, from.network).map(|_| private_ipv4(from));
+        let public_address = convert::elastic_of(self.state, from.id).or(in_lan);
+        let detail = match public_address {
             Some(address) => format!("{} leaves as {address}", from.name),
             None => format!("{} has none and leaves as its host", from.name),
         };
         self.pass(if in_lan.is_some() { "LAN" } else { ELASTIC }, detail);
-        self.left_as = own.is_none().then_some(from.node);
-        Ok(own.map(IpAddr::from))
+        self.left_as = public_address.is_none().then_some(from.node);
+        Ok(public_address.map(IpAddr::from))
     }
 
     /// Returns the sender of a packet that enters at the host `entry`. A packet that was
@@ -91,7 +92,7 @@ impl Walk<'_> {
                     Some(port) => self.exposed(source, port),
                     None => self.block(
                         EXPOSED,
-                        format!("{} of {address} is not this project's", packet.words()),
+                        format!("{} of {address} is not this project's", packet.describe()),
                         "see `cloudctl expose`",
                     ),
                 }
@@ -222,13 +223,14 @@ impl Walk<'_> {
         }
     }
 
+    /// Checks the last stages of a packet that has entered the target's network.
     fn deliver(&mut self, target: AddressTarget, source: &Other) -> Step {
         match target {
             AddressTarget::Instance(id) => {
                 let to = self.target(id)?;
                 self.gateway(to.network, to.address)?;
                 self.ingress(to, source)?;
-                self.alive(to)
+                self.check_running(to)
             }
             AddressTarget::LoadBalancer(id) => {
                 let Some(balancer) = self.state.load_balancers.get(&id) else {
