@@ -195,8 +195,7 @@ impl Core {
 
     /// Passes waiting proposals and reads to raft, and collects the work for the caller.
     pub fn drain(&mut self) -> Output {
-        // This comes first, so that proposals placed now are not failed together with those of a
-        // lost term.
+        // This comes first, so that proposals placed now do not fail with those of a lost term.
         self.note_role();
         self.send_proposals();
         self.send_reads();
@@ -246,7 +245,7 @@ impl Core {
         }
     }
 
-    fn receive(&mut self, from: u64, bytes: &[u8], body_is_here: bool) {
+    fn receive(&mut self, from: u64, bytes: &[u8], has_snapshot_body: bool) {
         let Some(message) = wire::decode(bytes) else {
             tracing::warn!(from, "dropped an undecodable message");
             return;
@@ -263,7 +262,7 @@ impl Core {
         let acceptable = match message.get_msg_type() {
             MessageType::MsgPropose | MessageType::MsgTransferLeader => false,
             // Without its body, a snapshot would leave a log that nothing can restore.
-            MessageType::MsgSnapshot => body_is_here,
+            MessageType::MsgSnapshot => has_snapshot_body,
             _ => true,
         };
         if !acceptable {
@@ -344,8 +343,8 @@ impl Core {
             })
         } else {
             // raft drops proposals on a leader that has removed itself. A new leader will follow.
-            let leaves = raft.lead_transferee.is_some() || is_removed;
-            leaves.then_some(ProposeError::NotLeader {
+            let is_stepping_down = raft.lead_transferee.is_some() || is_removed;
+            is_stepping_down.then_some(ProposeError::NotLeader {
                 leader: raft.lead_transferee,
             })
         };
@@ -428,6 +427,7 @@ impl Core {
         }
     }
 
+    /// Replaces the election timeout that raft drew with one from the seed; see `timeouts`.
     fn pin_timeout(&mut self, campaigned: bool) {
         let RoleChange { role, term, .. } = self.current_role();
         let leader_known = self.leader().is_some();

@@ -153,6 +153,8 @@ fn start_with<S: StateMachine>(
     ))
 }
 
+/// Returns `error`, after quarantining the member if the error means that it lost durable state.
+///
 /// A state ahead of the log proves that the log lost its tail. Recovery has accepted the shortened
 /// log as complete, and the cached state may be discarded at any time. So the loss is recorded, or
 /// a later start would not detect it (invariant B4).
@@ -210,6 +212,7 @@ fn random_seed() -> Result<u64, Error> {
 }
 
 impl<S: StateMachine> Driver<S> {
+    /// Waits for inputs or the next tick, steps the core and performs its output, until stopped.
     fn run(mut self) {
         let mut next_tick = Instant::now() + self.tick;
         loop {
@@ -249,7 +252,7 @@ impl<S: StateMachine> Driver<S> {
         self.publish();
     }
 
-    /// Returns true if the member was asked to stop.
+    /// Passes the inputs to the core. Returns true if the member was asked to stop.
     fn take_in(&mut self, taken: Taken<S::Reply>) -> bool {
         if let Some(number) = taken.persisted {
             self.core.step(Input::Persisted(number));
@@ -275,6 +278,7 @@ impl<S: StateMachine> Driver<S> {
         stop
     }
 
+    /// Handles one control input. Returns true if it asks the member to stop.
     fn take_control(&mut self, control: Control) -> bool {
         match control {
             Control::SnapshotWritten(result) => self.snapshot_written(result),
@@ -370,12 +374,12 @@ impl<S: StateMachine> Driver<S> {
     }
 
     fn stop(mut self) {
-        let left = self.inbox.close();
-        for proposal in left.proposals {
+        let unhandled = self.inbox.close();
+        for proposal in unhandled.proposals {
             // The caller may be gone.
             let _ = proposal.reply.send(Err(ProposeError::Stopped));
         }
-        for read in left.reads {
+        for read in unhandled.reads {
             let _ = read.send(Err(ReadError::Stopped));
         }
         self.job.wait();

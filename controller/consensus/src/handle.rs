@@ -35,6 +35,7 @@ pub(crate) struct Shared<R> {
     pub(crate) max_entry_bytes: usize,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) space: Space,
+    /// The newest incarnation seen of each peer, by member id.
     pub(crate) peers: Mutex<BTreeMap<u64, u64>>,
     pub(crate) driver: Mutex<Option<JoinHandle<()>>>,
 }
@@ -279,14 +280,14 @@ impl<R: Send + 'static> Handle<R> {
             wire::snapshot_meta(&preamble, from, self.shared.id).ok_or(ReceiveError::Malformed)?;
         let inbox = Arc::clone(&self.shared.inbox);
         let deliver = Box::new(move |file, message| {
-            let (seen, waits) = oneshot::channel();
+            let (seen, seen_receiver) = oneshot::channel();
             let control = Control::SnapshotArrived {
                 file,
                 from,
                 message,
                 seen,
             };
-            inbox.control(control).ok().map(|()| waits)
+            inbox.control(control).ok().map(|()| seen_receiver)
         });
         SnapshotReceiver::new(self.shared.snapshots.clone(), expected, preamble, deliver)
     }

@@ -123,7 +123,7 @@ impl<R> Inbox<R> {
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A notification is a system call even if nobody waits.
+    /// Unlocks and wakes the driver, but only if it sleeps: each notification is a system call.
     fn wake(&self, mut lanes: MutexGuard<'_, Lanes<R>>) {
         let sleeps = std::mem::take(&mut lanes.sleeps);
         drop(lanes);
@@ -148,11 +148,11 @@ impl<R> Inbox<R> {
             return Err(Full::Stopped);
         }
         // Only new requests are refused. Completions of running operations are always accepted.
-        let request = matches!(
+        let is_request = matches!(
             control,
             Control::Transfer { .. } | Control::Membership { .. } | Control::SnapshotNow(_)
         );
-        if request && lanes.controls.len() >= CONTROLS_MAX {
+        if is_request && lanes.controls.len() >= CONTROLS_MAX {
             return Err(Full::Overloaded);
         }
         lanes.controls.push_back(control);
@@ -245,7 +245,10 @@ impl<R> Lanes<R> {
         let messages = drain_up_to(&mut self.messages, max);
         let proposals = drain_up_to(&mut self.proposals, max);
         self.message_bytes -= messages.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
-        self.proposal_bytes -= proposals.iter().map(|p| p.data.len()).sum::<usize>();
+        self.proposal_bytes -= proposals
+            .iter()
+            .map(|proposal| proposal.data.len())
+            .sum::<usize>();
         Taken {
             persisted: self.persisted.take(),
             controls: drain_up_to(&mut self.controls, max),

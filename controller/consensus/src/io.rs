@@ -161,12 +161,12 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
         }
     }
 
-    /// Returns `Ok(false)` when it is time to stop.
+    /// Writes the tasks with at most one sync, then reports them. Returns `Ok(false)` after `Stop`.
     fn write(&mut self, tasks: impl Iterator<Item = Task>) -> Result<bool, GivenUp> {
-        let mut newest = None;
+        let mut newest_batch = None;
         let mut must_sync = false;
         let mut messages = Vec::new();
-        let mut go_on = true;
+        let mut keep_running = true;
         for task in tasks {
             match task {
                 Task::Persist(persist) => {
@@ -176,7 +176,7 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
                     })?;
                     reach("log-append-after");
                     must_sync |= persist.batch.must_sync;
-                    newest = Some(persist.batch.number);
+                    newest_batch = Some(persist.batch.number);
                     messages.extend(persist.messages);
                 }
                 Task::Compact { snapshot, to } => {
@@ -193,7 +193,7 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
                     );
                     crate::fatal::die("log", &reason);
                 }
-                Task::Stop => go_on = false,
+                Task::Stop => keep_running = false,
             }
         }
         if must_sync {
@@ -203,13 +203,13 @@ impl<S: LogStorage, O: Outside> Writer<S, O> {
         } else {
             self.must("write the log", LogStorage::flush)?;
         }
-        if let Some(number) = newest {
+        if let Some(number) = newest_batch {
             self.outside.persisted(number, must_sync);
         }
         if !messages.is_empty() {
             self.outside.send(messages);
         }
-        Ok(go_on)
+        Ok(keep_running)
     }
 
     /// Runs a storage operation and aborts on failure. After a failed write or sync the disk

@@ -60,7 +60,7 @@ pub fn samples() -> (Vec<Vec<u8>>, Vec<u8>, Vec<Vec<u8>>) {
         message.mut_snapshot().mut_metadata().index = 9;
         wire::encode(&message).to_vec()
     };
-    let said = vec![
+    let peer_messages = vec![
         hello.encode().to_vec(),
         message(MessageType::MsgAppend),
         message(MessageType::MsgSnapshot),
@@ -68,5 +68,5 @@ pub fn samples() -> (Vec<Vec<u8>>, Vec<u8>, Vec<Vec<u8>>) {
         wire::encode_change(MembershipChange::Promote(4)),
     ];
     let snapshot = snapshot::sample(b"a body");
-    (wal::record_samples(), snapshot, said)
+    (wal::record_samples(), snapshot, peer_messages)
 }

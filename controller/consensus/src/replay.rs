@@ -70,12 +70,15 @@ fn read_once(dir: &Path) -> Result<Replay, Error> {
         store.load(&store.believed_path(&meta))?.1
     };
     let commit = state.hard_state.commit;
-    let end = |entry: &LogEntry| (entry.term, entry.index);
-    let last = state.entries.back().map_or((meta.term, meta.index), end);
-    let wanted = state.entries.into_iter().filter(|entry| {
+    let position = |entry: &LogEntry| (entry.term, entry.index);
+    let last = state
+        .entries
+        .back()
+        .map_or((meta.term, meta.index), position);
+    let proposals = state.entries.into_iter().filter(|entry| {
         entry.index > meta.index && entry.kind == EntryKind::Normal && !entry.data.is_empty()
     });
-    let entries = wanted
+    let entries = proposals
         .map(|entry| (entry.index, entry.term, entry.data))
         .collect();
     Ok(Replay {

@@ -32,6 +32,7 @@ pub fn rewrite(
     let mut snapshot = log.snapshot;
     let mut hard_state = log.hard_state;
     let mut entries = Vec::new();
+    // Entries up to `index` are folded into the snapshot. Later ones stay in the log.
     for mut entry in log.entries {
         if entry.index > index.max(snapshot.index) {
             entry.data = data.remove(&entry.index).unwrap_or(entry.data);
@@ -56,6 +57,7 @@ pub fn rewrite(
     DiskStorage::recreate(to, &member, body)
 }
 
+/// Moves the snapshot's position past `entry`, and applies the entry's membership change, if any.
 fn advance(snapshot: &mut SnapshotMeta, entry: &LogEntry) -> Result<(), Error> {
     (snapshot.index, snapshot.term) = (entry.index, entry.term);
     if entry.kind == EntryKind::Normal {

@@ -97,8 +97,8 @@ impl LogView {
             self.last()
         );
         let keep = (first.index - self.first()) as usize;
-        for cut in self.entries.drain(keep..) {
-            self.bytes -= cut.data.len() as u64;
+        for removed in self.entries.drain(keep..) {
+            self.bytes -= removed.data.len() as u64;
         }
         self.bytes += entries
             .iter()
@@ -124,9 +124,9 @@ impl LogView {
         );
         self.snapshot = meta.clone();
         while self.entries.front().is_some_and(|entry| entry.index <= to) {
-            if let Some(gone) = self.entries.pop_front() {
-                self.bytes -= gone.data.len() as u64;
-                self.before = (gone.index, gone.term);
+            if let Some(removed) = self.entries.pop_front() {
+                self.bytes -= removed.data.len() as u64;
+                self.before = (removed.index, removed.term);
             }
         }
     }
@@ -157,6 +157,7 @@ impl Storage for LogView {
         let mut bytes = 0_u64;
         let mut entries = Vec::new();
         for entry in self.entries.range(range) {
+            // The 24 bytes allow for the entry's other fields, such as its index and term.
             bytes = bytes.saturating_add(entry.data.len() as u64 + 24);
             // The first entry is always taken, or an entry above the limit would never be
             // replicated.
@@ -192,8 +193,8 @@ impl Storage for LogView {
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         // A member ignores a snapshot whose membership does not contain it. A new learner is
         // missing in all snapshots from before it was added.
-        let serves = self.snapshot.index > 0 && self.snapshot.membership.contains(to);
-        if !serves || self.snapshot.index < request_index {
+        let suits_receiver = self.snapshot.index > 0 && self.snapshot.membership.contains(to);
+        if !suits_receiver || self.snapshot.index < request_index {
             self.newer_wanted.set(true);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }

@@ -45,6 +45,7 @@ impl Core {
         }
     }
 
+    /// Appends the change to the leader's log. Returns the index and term of its entry.
     fn place_change(&mut self, change: MembershipChange) -> Result<(u64, u64), MembershipError> {
         let data = wire::encode_change(change);
         let mut entry = Entry {
@@ -113,6 +114,7 @@ impl Core {
         }
         let voters = &self.membership.voters;
         let silent = voters.iter().filter(|voter| !self.answers(**voter)).count();
+        // With an even number of voters the quorum grows by one, so all old voters must answer.
         if silent > 0 && (voters.len() + 1).is_multiple_of(2) {
             return Err(MembershipError::Refused(format!(
                 "{silent} voters do not answer, and an even number of voters raises the quorum"
@@ -121,24 +123,25 @@ impl Core {
         Ok(())
     }
 
+    /// Refuses a removal after which too few of the remaining voters answer to form a quorum.
     fn check_removal(&self, id: u64) -> Result<(), MembershipError> {
-        let rest = Membership::of_voters(
+        let remaining = Membership::of_voters(
             self.membership
                 .voters
                 .iter()
                 .copied()
                 .filter(|voter| *voter != id),
         );
-        let answering = rest
+        let answering = remaining
             .voters
             .iter()
             .filter(|voter| self.answers(**voter))
             .count();
-        if rest.voters.is_empty() || answering < rest.quorum() {
+        if remaining.voters.is_empty() || answering < remaining.quorum() {
             return Err(MembershipError::Refused(format!(
                 "without {id}, only {answering} of {} voters answer, and {} are needed",
-                rest.voters.len(),
-                rest.quorum()
+                remaining.voters.len(),
+                remaining.quorum()
             )));
         }
         Ok(())
@@ -146,13 +149,20 @@ impl Core {
 
     /// Whether `id` is this member or sent a message within an election timeout.
     fn answers(&self, id: u64) -> bool {
-        let silent = self.peers.silent_for(id, self.now);
-        id == self.config.id || silent.is_some_and(|t| t <= self.config.election_ticks_max)
+        let silent_ticks = self.peers.silent_for(id, self.now);
+        id == self.config.id
+            || silent_ticks.is_some_and(|ticks| ticks <= self.config.election_ticks_max)
     }
 
     /// The responsive voter with the longest log.
     pub fn best_successor(&self) -> Option<u64> {
-        let matched = |id: &u64| self.raw.raft.prs().get(*id).map_or(0, |p| p.matched);
+        let matched = |id: &u64| {
+            self.raw
+                .raft
+                .prs()
+                .get(*id)
+                .map_or(0, |progress| progress.matched)
+        };
         let others = self.membership.voters.iter().copied();
         others
             .filter(|id| *id != self.config.id && self.answers(*id))
@@ -231,16 +241,20 @@ impl Core {
         }
     }
 
+    /// Starts the timeout of the pending change, after this member has lost its leadership.
     pub(super) fn orphan_change(&mut self, gives_up_at: u64) {
         if let Some(pending) = &mut self.change {
             pending.gives_up_at.get_or_insert(gives_up_at);
         }
     }
 
+    /// Removes the pending change if its timeout has passed, and returns its ticket.
     pub(super) fn expired_change(&mut self) -> Option<Ticket> {
         let now = self.now;
-        let over = |pending: &mut Pending| pending.gives_up_at.is_some_and(|at| at <= now);
-        self.change.take_if(over).map(|pending| pending.ticket)
+        let has_expired = |pending: &mut Pending| pending.gives_up_at.is_some_and(|at| at <= now);
+        self.change
+            .take_if(has_expired)
+            .map(|pending| pending.ticket)
     }
 }
 

@@ -37,6 +37,7 @@ pub(super) enum Fate {
 }
 
 impl Proposals {
+    /// Records who waits for the entry at `index`. Returns the proposer that this displaces.
     pub(super) fn place(&mut self, index: u64, term: u64, ticket: Ticket) -> Option<Ticket> {
         let waiting = Waiting {
             term,
@@ -49,6 +50,7 @@ impl Proposals {
             .map(|orphan| orphan.ticket)
     }
 
+    /// Removes the proposer that waits at a committed index, and returns what became of its entry.
     pub(super) fn settle(&mut self, index: u64, term: u64) -> Fate {
         match self.placed.remove(&index) {
             None => Fate::Nobody,
@@ -78,14 +80,14 @@ impl Proposals {
         if !self.any_orphan {
             return Vec::new();
         }
-        let over = |waiting: &Waiting| waiting.gives_up_at.is_some_and(|at| at <= now);
+        let has_expired = |waiting: &Waiting| waiting.gives_up_at.is_some_and(|at| at <= now);
         let expired = self
             .placed
             .values()
-            .filter(|w| over(w))
+            .filter(|waiting| has_expired(waiting))
             .map(|waiting| waiting.ticket)
             .collect();
-        self.placed.retain(|_, waiting| !over(waiting));
+        self.placed.retain(|_, waiting| !has_expired(waiting));
         self.any_orphan = self
             .placed
             .values()

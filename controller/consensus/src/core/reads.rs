@@ -22,6 +22,7 @@ struct Waiting {
 }
 
 struct Round {
+    /// Member id, incarnation and counter, which make it unique across members and restarts.
     context: [u8; 24],
     sent_at: u64,
     reads: Vec<Waiting>,
@@ -111,8 +112,8 @@ impl Reads {
         let expired = self
             .waiting
             .iter()
-            .filter(|r| r.gives_up_at <= now)
-            .map(|r| r.ticket)
+            .filter(|read| read.gives_up_at <= now)
+            .map(|read| read.ticket)
             .collect();
         self.waiting.retain(|read| read.gives_up_at > now);
         expired

@@ -14,9 +14,11 @@ use crate::wire;
 /// messages waiting.
 const READIES_MAX: usize = 8;
 
-/// The messages that wait for a batch. An append that only announced a commit gets no reply, which
-/// saves two of a write's eight messages. If the leader needed it, its next heartbeat repeats the
-/// append, and that one commits nothing.
+/// Takes the messages that must wait until `batch` is durable.
+///
+/// An append that only announced a commit gets no reply, which saves two of a write's eight
+/// messages. If the leader needed the reply, its next heartbeat repeats the append, and that one
+/// commits nothing.
 fn replies(ready: &mut Ready, batch: &PersistBatch) -> Vec<Message> {
     let mut replies = ready.take_persisted_messages();
     if batch.hard_state.is_some() && !batch.must_sync {
@@ -114,7 +116,7 @@ impl Core {
     /// An empty batch with nothing before it is durable already. An idle leader makes ten of them a
     /// second with its heartbeats. If earlier batches are still being written, it waits for them.
     fn acknowledge_if_empty(&mut self, number: u64) {
-        let nothing = |persist: &Persist| {
+        let is_empty = |persist: &Persist| {
             let PersistBatch {
                 snapshot,
                 hard_state,
@@ -125,7 +127,7 @@ impl Core {
             !writes && persist.messages.is_empty()
         };
         let all_durable = self.durable_batch >= self.written_batch;
-        if all_durable && self.out.persist.last().is_some_and(nothing) {
+        if all_durable && self.out.persist.last().is_some_and(is_empty) {
             self.out.persist.pop();
             self.note_durable(number);
         }

@@ -41,6 +41,7 @@ impl Core {
         })
     }
 
+    /// Returns the term in which this member leads, or `None` if it does not lead.
     pub fn leads_in(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         (raft.state == StateRole::Leader).then_some(raft.term)
@@ -52,7 +53,7 @@ impl Core {
         let leads = raft.state == StateRole::Leader;
         let member = |id: u64, voter: bool| {
             let progress = raft.prs().get(id).filter(|_| leads);
-            let silent = if id == self.config.id {
+            let silent_ticks = if id == self.config.id {
                 Some(0)
             } else {
                 self.peers.silent_for(id, self.now)
@@ -60,8 +61,10 @@ impl Core {
             Member {
                 id,
                 voter,
-                matched: progress.map(|p| p.matched),
-                last_contact_ms: silent.filter(|_| leads).map(|t| t * self.config.tick_ms),
+                matched: progress.map(|progress| progress.matched),
+                last_contact_ms: silent_ticks
+                    .filter(|_| leads)
+                    .map(|ticks| ticks * self.config.tick_ms),
             }
         };
         let voters = self.membership.voters.iter().map(|id| member(*id, true));

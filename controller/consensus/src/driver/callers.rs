@@ -117,6 +117,7 @@ impl<R> Callers<R> {
         }
     }
 
+    /// Answers the confirmed reads whose index the state machine has reached.
     pub(super) fn serve_reads(&mut self, applied: u64) {
         while let Some(first) = self.confirmed.first_entry()
             && *first.key() <= applied

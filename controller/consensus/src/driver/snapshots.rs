@@ -55,6 +55,7 @@ impl SnapshotJob {
         self.bytes = 0;
     }
 
+    /// Returns whether enough entries or bytes were applied since the newest snapshot.
     fn due(&self, applied: u64) -> bool {
         self.running.is_none()
             && applied >= self.not_before
@@ -72,6 +73,7 @@ impl SnapshotJob {
 }
 
 impl<S: StateMachine> Driver<S> {
+    /// Begins a snapshot if one is due, or if it is `wanted` for another member.
     pub(super) fn snapshot_when_due(&mut self, wanted: bool) {
         let wanted = wanted && self.job.running.is_none() && self.applied > self.job.newest;
         // While a restart catches up, raft's membership is older than the state, so the two must
@@ -81,6 +83,7 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
+    /// Answers `reply` as soon as a snapshot contains everything that is applied now.
     pub(super) fn snapshot_now(&mut self, reply: Reply) {
         if self.applied == self.job.newest && self.job.newest > 0 && self.job.running.is_none() {
             // The caller may be gone, here and below.

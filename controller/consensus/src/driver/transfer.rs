@@ -17,10 +17,12 @@ const TICKS_MAX: u64 = 40;
 #[derive(Default)]
 pub(super) struct Transfers {
     now: u64,
+    /// The intended leader, the tick at which the caller gives up, and the caller's channel.
     waiting: Vec<(u64, u64, Reply)>,
 }
 
 impl Transfers {
+    /// Answers the callers that waited for this leader.
     pub(super) fn leader_is(&mut self, leader: Option<u64>) {
         let (done, waiting) = std::mem::take(&mut self.waiting)
             .into_iter()
@@ -32,14 +34,15 @@ impl Transfers {
         }
     }
 
+    /// Advances the clock, and fails the transfers that have timed out.
     pub(super) fn tick(&mut self) {
         self.now += 1;
         let now = self.now;
-        let (over, waiting) = std::mem::take(&mut self.waiting)
+        let (timed_out, waiting) = std::mem::take(&mut self.waiting)
             .into_iter()
             .partition::<Vec<_>, _>(|(_, gives_up_at, _)| *gives_up_at <= now);
         self.waiting = waiting;
-        for (.., reply) in over {
+        for (.., reply) in timed_out {
             let _ = reply.send(Err(MembershipError::TimedOut));
         }
     }
@@ -58,6 +61,7 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
+    /// Starts a transfer to `to` or else to the best successor, or answers `reply` at once.
     pub(super) fn begin_transfer(&mut self, to: Option<u64>, reply: Reply) {
         let status = self.core.status();
         let target = to.or_else(|| self.core.best_successor());

@@ -75,6 +75,7 @@ impl DiskStorage {
         };
         let superblock_path = config.dir.join("superblock");
 
+        // Open the superblock, and create the first files if the member has none yet.
         let mut superblock = match Superblock::open(&files, &superblock_path)? {
             Some(superblock) => superblock,
             None => {
@@ -93,9 +94,10 @@ impl DiskStorage {
             form(&files, config, &space, &mut superblock, first)?;
         }
 
+        // Replay the log, and check it against the superblock and the snapshot files.
         let mark = superblock.content().mark;
-        let bytes = config.segment_bytes;
-        let (wal, state) = Wal::open(&files, &wal_dir, owner, bytes, space, Some(mark))?;
+        let segment_bytes = config.segment_bytes;
+        let (wal, state) = Wal::open(&files, &wal_dir, owner, segment_bytes, space, Some(mark))?;
         check_promises(superblock.content(), &state)?;
         let snapshots = SnapshotStore::open_with(&files, &snapshot_dir, config.cluster_id)?;
         check_snapshot(&files, &snapshots, &state.snapshot)?;
@@ -161,11 +163,19 @@ impl DiskStorage {
         SnapshotStore::open_with(&files, &dir.join("snapshots"), config.cluster_id)?
             .write(snapshot, body)?;
         let wal = dir.join("wal");
-        let bytes = config.segment_bytes;
+        let segment_bytes = config.segment_bytes;
         let space = Space::default();
         // A full disk is an error here, not a reason to wait.
         space.stopping.store(true, Ordering::Relaxed);
-        let mut wal = Wal::create(&files, &wal, owner, bytes, space, snapshot, hard_state)?;
+        let mut wal = Wal::create(
+            &files,
+            &wal,
+            owner,
+            segment_bytes,
+            space,
+            snapshot,
+            hard_state,
+        )?;
         wal.append(&member.entries)?;
         let mark = wal.sync()?;
         files.sync_dir(dir)?;
@@ -340,9 +350,17 @@ fn form(
             .write(&snapshot, &body)?;
     }
     let owner = superblock.content().owner;
-    let bytes = config.segment_bytes;
+    let segment_bytes = config.segment_bytes;
     let space = space.clone();
-    let mut wal = Wal::create(files, &wal_dir, owner, bytes, space, &snapshot, hard_state)?;
+    let mut wal = Wal::create(
+        files,
+        &wal_dir,
+        owner,
+        segment_bytes,
+        space,
+        &snapshot,
+        hard_state,
+    )?;
     let mark = wal.sync()?;
     // Makes the names of the two subdirectories durable.
     files.sync_dir(&config.dir)?;
@@ -366,6 +384,7 @@ fn check_promises(content: &Content, state: &LogState) -> Result<(), Error> {
             ),
         });
     }
+    // A start is recorded in the log first, so a crash can leave the log one start ahead.
     if state.incarnation > content.incarnation + 1 {
         return Err(Error::Amnesia {
             reason: format!(
@@ -400,8 +419,8 @@ fn check_snapshot(
             ));
         }
     }
-    let believed = snapshots.list()?;
-    for newer in believed.iter().take_while(|other| **other > path) {
+    let trusted = snapshots.list()?;
+    for newer in trusted.iter().take_while(|other| **other > path) {
         files.remove(newer)?;
     }
     Ok(())

@@ -147,6 +147,7 @@ impl SimulatedDisk {
         let mut inner = self.inner();
         let files = inner.names.files();
         let lengths: Vec<u64> = files.iter().map(|(_, id)| inner.files[*id].len()).collect();
+        // Pick a random byte of all files together, and find its file and its offset there.
         let mut at = random().checked_rem(lengths.iter().sum())?;
         let ((path, id), _) = files.iter().zip(&lengths).find(|(_, len)| {
             let here = at < **len;
@@ -262,6 +263,7 @@ impl Inner {
         self.atlas.push(Fault { kind, path, range });
     }
 
+    /// Syncs a file, and injects the faults that are pending: a failure, a lost or a stray sector.
     fn sync(&mut self, id: usize) -> io::Result<()> {
         let changed = self.files[id].changed();
         if self.fail_syncs > 0 {
@@ -272,30 +274,32 @@ impl Inner {
             for sector in lost {
                 self.note(FaultKind::FailedSync, id, sector);
             }
+            // Error number 5 is EIO.
             return Err(io::Error::from_raw_os_error(5));
         }
-        let mut spared = BTreeSet::new();
+        let mut unwritten = BTreeSet::new();
         if let Some(random) = self.lose.take_if(|_| !changed.is_empty()) {
             let sector = changed[random as usize % changed.len()];
-            spared.insert(sector);
+            unwritten.insert(sector);
             self.note(FaultKind::LostWrite, id, sector);
         }
-        let mut astray = None;
+        let mut stray_write = None;
         if let Some(random) = self.misdirect.take_if(|_| !changed.is_empty()) {
             let from = changed[random as usize % changed.len()];
             let files = self.names.files();
+            // Separate bits of the one random number choose the target file and its sector.
             let target = files[(random >> 16) as usize % files.len()].1;
             let sectors = self.files[target].len().div_ceil(SECTOR_BYTES as u64);
             let to = (random >> 32) % sectors.max(1);
             if (target, to) != (id, from) {
-                spared.insert(from);
+                unwritten.insert(from);
                 self.note(FaultKind::MisdirectedWrite, id, from);
                 self.note(FaultKind::MisdirectedWrite, target, to);
-                astray = Some((target, to, self.files[id].cached_sector(from)));
+                stray_write = Some((target, to, self.files[id].cached_sector(from)));
             }
         }
-        self.files[id].sync(&spared);
-        if let Some((target, to, sector)) = astray {
+        self.files[id].sync(&unwritten);
+        if let Some((target, to, sector)) = stray_write {
             self.files[target].overwrite(to, &sector);
         }
         Ok(())
@@ -323,10 +327,10 @@ impl Handle {
 impl DiskFile for Handle {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut inner = self.alive()?;
-        let more = (offset + bytes.len() as u64).saturating_sub(inner.files[self.id].len());
+        let growth = (offset + bytes.len() as u64).saturating_sub(inner.files[self.id].len());
         if let Some(budget_bytes) = inner.budget_bytes
-            && more > 0
-            && inner.used_bytes() + more > budget_bytes
+            && growth > 0
+            && inner.used_bytes() + growth > budget_bytes
         {
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -27,6 +27,7 @@ use crate::error::Error;
 
 const MAGIC: &[u8; 8] = b"NUBESNAP";
 const FORMAT: u32 = 1;
+/// The header's fields before the member ids, in the order of the layout above.
 const FIXED_BYTES: usize = 8 + 4 + 4 + 16 + 8 + 8 + 8 + 32 + 4 + 4;
 /// Members that a header may list. The limit protects against absurd lengths in a damaged header.
 const STORED_IDS_MAX: usize = 4096;
@@ -246,9 +247,9 @@ impl SnapshotStore {
     /// A snapshot that was written after `named` is left alone. The log names it later, when
     /// everything queued before is written; a member that stops earlier starts from `named`.
     pub(crate) fn prune(&self, named: &SnapshotMeta) -> Result<(), Error> {
-        let believed = self.list()?;
+        let trusted = self.list()?;
         let path = self.believed_path(named);
-        for older in believed.iter().filter(|other| **other <= path).skip(KEPT) {
+        for older in trusted.iter().filter(|other| **other <= path).skip(KEPT) {
             self.files.remove(older)?;
         }
         for name in self.files.list(&self.dir, "incoming-", ".snap")? {
@@ -264,6 +265,7 @@ impl SnapshotStore {
 
 fn encode_header(cluster_id: &[u8; 16], meta: &SnapshotMeta, body: &[u8]) -> Vec<u8> {
     let members = meta.membership.voters.len() + meta.membership.learners.len();
+    // Each member id takes 8 bytes, and the final crc32 takes 4.
     let header_bytes = FIXED_BYTES + 8 * members + 4;
     let mut out = Vec::with_capacity(header_bytes);
     out.extend_from_slice(MAGIC);
@@ -289,10 +291,11 @@ fn encode_header(cluster_id: &[u8; 16], meta: &SnapshotMeta, body: &[u8]) -> Vec
     out
 }
 
-/// Reads a header from the first bytes of a file or of a transfer.
+/// Reads a header from the first bytes of a file or of a transfer. The offsets follow the layout
+/// at the top of this file.
 pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> {
-    let short = || files::damaged(path, "header is truncated");
-    let fixed = bytes.get(..FIXED_BYTES).ok_or_else(short)?;
+    let truncated = || files::damaged(path, "header is truncated");
+    let fixed = bytes.get(..FIXED_BYTES).ok_or_else(truncated)?;
     if &fixed[..8] != MAGIC {
         return Err(files::damaged(path, "not a snapshot"));
     }
@@ -302,7 +305,7 @@ pub(super) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, Error> 
     if header_bytes < FIXED_BYTES + 4 {
         return Err(files::damaged(path, "header length does not fit"));
     }
-    let header = bytes.get(..header_bytes).ok_or_else(short)?;
+    let header = bytes.get(..header_bytes).ok_or_else(truncated)?;
     let (covered, crc) = header.split_at(header_bytes - 4);
     if crc32fast::hash(covered).to_le_bytes() != crc {
         return Err(files::damaged(path, "header does not match its checksum"));
@@ -361,14 +364,14 @@ pub(crate) fn sample(body: &[u8]) -> Vec<u8> {
 
 /// For `crate::probe`: reads a header as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
-    let mut fitting = bytes.to_vec();
+    let mut corrected = bytes.to_vec();
     let claimed = bytes.get(12..16).and_then(|length| length.try_into().ok());
     let end = claimed.map_or(0, u32::from_le_bytes) as usize;
-    if let Some((covered, _)) = fitting.get(..end).and_then(<[u8]>::split_last_chunk::<4>) {
+    if let Some((covered, _)) = corrected.get(..end).and_then(<[u8]>::split_last_chunk::<4>) {
         let crc = crc32fast::hash(covered);
-        fitting[end - 4..end].copy_from_slice(&crc.to_le_bytes());
+        corrected[end - 4..end].copy_from_slice(&crc.to_le_bytes());
     }
-    for bytes in [bytes, &fitting] {
+    for bytes in [bytes, &corrected] {
         if let Ok(header) = decode_header(Path::new("probe"), bytes) {
             let body = bytes.get(header.header_bytes..).unwrap_or_default();
             let written = encode_header(&header.cluster_id, &header.meta, body);

@@ -69,6 +69,7 @@ impl Superblock {
             written_at: files.now(),
             dirty: true,
         };
+        // Each write fills one of the two copies.
         block.write()?;
         block.write()?;
         // The size of the file changed, so it is readable after a crash only with a full fsync.
@@ -112,6 +113,8 @@ impl Superblock {
         if let Some(found) = newest {
             return Ok(Some(found));
         }
+        // No copy is intact. A slightly higher format number means a file of a newer version, and
+        // an implausible one means damage.
         let format = bytes
             .get(8..12)
             .and_then(|b| b.try_into().ok())
@@ -182,6 +185,12 @@ impl Superblock {
     }
 }
 
+/// Encodes one copy. The numbers are little-endian, and start at these offsets:
+///
+/// ```text
+///  0 magic | 8 format | 12 formed | 16 cluster id | 32 version | 40 member id | 48 incarnation
+/// 56 term | 64 vote | 72 mark segment | 80 mark offset | 88 mark index | 96 mark chain | 104 crc32
+/// ```
 fn encode(version: u64, content: &Content) -> Vec<u8> {
     let mut out = Vec::with_capacity(COPY_BYTES);
     out.extend_from_slice(MAGIC);
@@ -207,6 +216,7 @@ fn encode(version: u64, content: &Content) -> Vec<u8> {
     out
 }
 
+/// Returns the version and content of an intact copy. See [`encode`] for the offsets.
 fn decode(bytes: &[u8]) -> Option<(u64, Content)> {
     const COVERED: usize = 104;
     let (covered, rest) = bytes.split_at_checked(COVERED)?;
@@ -247,13 +257,13 @@ fn decode(bytes: &[u8]) -> Option<(u64, Content)> {
 /// For `crate::probe`: reads a copy as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
     const COVERED: usize = 104;
-    let mut fitting = bytes.to_vec();
+    let mut corrected = bytes.to_vec();
     if let Some(covered) = bytes.get(..COVERED)
-        && let Some(place) = fitting.get_mut(COVERED..COVERED + 4)
+        && let Some(place) = corrected.get_mut(COVERED..COVERED + 4)
     {
         place.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
     }
-    for bytes in [bytes, &fitting] {
+    for bytes in [bytes, &corrected] {
         if let Some(read) = decode(bytes) {
             assert_eq!(decode(&encode(read.0, &read.1)), Some(read));
         }

@@ -87,14 +87,14 @@ impl Wal {
             last_index: 0,
             group: 1,
         };
-        let (file, found) = begin_segment(files, dir, &mut spares, &header)?;
+        let (file, first_segment) = begin_segment(files, dir, &mut spares, &header)?;
         let mut wal = Self {
             files: files.clone(),
             dir: dir.to_owned(),
             owner,
             segment_bytes,
             file,
-            segments: VecDeque::from([found]),
+            segments: VecDeque::from([first_segment]),
             spares,
             space,
             buffer: Vec::new(),
@@ -254,6 +254,7 @@ impl Wal {
         }
     }
 
+    /// Appends a record to the buffer, in a new segment if the current one has no room for it.
     fn put(&mut self, body: &Body) -> Result<(), Error> {
         if self.end.offset + body.size_bytes() as u64 > self.segment_bytes {
             self.roll()?;
@@ -280,6 +281,7 @@ impl Wal {
         }
     }
 
+    /// Moves the end of the log past a buffered record whose crc is `chain`.
     fn placed(&mut self, bytes: usize, chain: u32) -> Result<(), Error> {
         self.end.chain = chain;
         self.end.offset += bytes as u64;
@@ -305,12 +307,12 @@ impl Wal {
             last_index: self.end.index,
             group: self.group,
         };
-        let (file, found) = self.begin_segment_when_there_is_space(&header)?;
+        let (file, next_segment) = self.begin_segment_when_there_is_space(&header)?;
         self.file = file;
         // The flag is cleared only now. A caller that was refused for lack of space syncs again,
         // with a sync point.
         self.unsynced = false;
-        self.segments.push_back(found);
+        self.segments.push_back(next_segment);
         self.end.segment = header.number;
         self.end.offset = RECORDS_AT;
         // These records are repeated in each segment, so that all earlier segments can be removed

@@ -5,6 +5,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 const FORMAT: u32 = 1;
+/// The format, the cluster id, `from`, `to` and the incarnation, in this order.
 const ENCODED_BYTES: usize = 4 + 16 + 8 + 8 + 8;
 
 /// The first message of a stream between members.

@@ -140,10 +140,10 @@ impl Bytes {
         }
         // All sectors survive, or none, or each is decided alone: whole batches must occur as well
         // as torn ones.
-        let mood = random() % 4;
+        let survival = random() % 4;
         for sector in changed {
             let span = span(sector, self.platter.len().min(self.cache.len()));
-            let kept = match mood {
+            let kept = match survival {
                 0 => false,
                 1 => true,
                 _ => random().is_multiple_of(2),
@@ -181,6 +181,7 @@ impl Bytes {
     }
 }
 
+/// Returns the byte range of a sector, limited to a file of `len` bytes.
 fn span(sector: u64, len: usize) -> Range<usize> {
     let from = sector as usize * SECTOR_BYTES;
     from.min(len)..(from + SECTOR_BYTES).min(len)

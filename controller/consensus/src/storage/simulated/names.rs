@@ -150,15 +150,16 @@ impl Names {
         let mut reached = BTreeSet::new();
         self.durable.retain(|path, node| {
             let parent = path.parent().unwrap_or(Path::new(""));
-            let whole = is_root(parent) || reached.contains(parent);
-            if whole && *node == Node::Dir {
+            let is_reachable = is_root(parent) || reached.contains(parent);
+            if is_reachable && *node == Node::Dir {
                 reached.insert(path.clone());
             }
-            whole
+            is_reachable
         });
         self.now.clone_from(&self.durable);
     }
 
+    /// Fails unless the parent directory of `path` exists.
     fn parent_of(&self, path: &Path) -> io::Result<()> {
         let parent = path.parent().unwrap_or(Path::new(""));
         if is_root(parent) || self.now.get(parent) == Some(&Node::Dir) {

@@ -68,6 +68,7 @@ impl Body {
             Self::HardState(_) => 8,
             Self::Truncate(_) | Self::Incarnation(_) | Self::SyncPoint => 0,
             Self::SnapshotMark(meta) | Self::SnapshotInstalled(meta) => {
+                // Two counts of 4 bytes each, and 8 bytes for each id.
                 8 + 8 * (meta.membership.voters.len() + meta.membership.learners.len())
             }
         })
@@ -76,25 +77,45 @@ impl Body {
     /// Appends the encoded record to `out`. Returns its crc, which the next record must name.
     pub(super) fn encode(&self, place: Place, out: &mut Vec<u8>) -> u32 {
         match self {
-            Self::Entry(e) => {
-                let kind = match e.kind {
+            Self::Entry(entry) => {
+                let kind = match entry.kind {
                     EntryKind::Normal => 1,
                     EntryKind::Membership => 2,
                 };
-                put(out, place, kind, e.term, e.index, &e.data)
+                put(out, place, kind, entry.term, entry.index, &entry.data)
             }
-            Self::HardState(h) => put(out, place, 3, h.term, h.commit, &h.vote.to_le_bytes()),
+            Self::HardState(state) => put(
+                out,
+                place,
+                3,
+                state.term,
+                state.commit,
+                &state.vote.to_le_bytes(),
+            ),
             Self::Truncate(index) => put(out, place, 4, 0, *index, &[]),
-            Self::SnapshotMark(m) => put(out, place, 5, m.term, m.index, &members(&m.membership)),
-            Self::SnapshotInstalled(m) => {
-                put(out, place, 6, m.term, m.index, &members(&m.membership))
-            }
+            Self::SnapshotMark(meta) => put(
+                out,
+                place,
+                5,
+                meta.term,
+                meta.index,
+                &members(&meta.membership),
+            ),
+            Self::SnapshotInstalled(meta) => put(
+                out,
+                place,
+                6,
+                meta.term,
+                meta.index,
+                &members(&meta.membership),
+            ),
             Self::Incarnation(incarnation) => put(out, place, 7, 0, *incarnation, &[]),
             Self::SyncPoint => put(out, place, 8, 0, 0, &[]),
         }
     }
 }
 
+/// Appends a record in the layout at the top of this file, and returns its crc.
 fn put(out: &mut Vec<u8>, place: Place, kind: u8, term: u64, index: u64, payload: &[u8]) -> u32 {
     let mut header = [0_u8; HEADER_BYTES];
     header[0..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
@@ -177,15 +198,15 @@ pub(super) fn decode(segment: u64, bytes: &[u8]) -> Option<CheckedRecord> {
 /// that can be read must survive being written and read again.
 pub(crate) fn probe(bytes: &[u8]) {
     const SEGMENT: u64 = 3;
-    let mut fitting = bytes.to_vec();
+    let mut corrected = bytes.to_vec();
     if let Some(header) = bytes.first_chunk::<HEADER_BYTES>() {
         let end = HEADER_BYTES + u32_at(header, 0) as usize;
         if let Some(payload) = bytes.get(HEADER_BYTES..end) {
             let crc = checksum(SEGMENT, header, payload);
-            fitting[4..8].copy_from_slice(&crc.to_le_bytes());
+            corrected[4..8].copy_from_slice(&crc.to_le_bytes());
         }
     }
-    for bytes in [bytes, &fitting] {
+    for bytes in [bytes, &corrected] {
         let Some(read) = decode(SEGMENT, bytes) else {
             continue;
         };

@@ -82,6 +82,7 @@ pub(super) fn read(
     {
         return Err(files::damaged(dir, "a log segment is missing"));
     }
+    // Load one segment ahead, because a segment's end is recorded in the header of the next one.
     let mut walk = Walk::new(mark);
     let mut next = Some(load(files, dir, owner, first)?);
     for number in numbers.iter().copied() {
@@ -193,6 +194,7 @@ impl Walk {
         Ok(())
     }
 
+    /// Applies an intact record to the state, and moves the end of the log past it.
     fn take(&mut self, read: record::CheckedRecord, path: &Path) -> Result<(), Error> {
         let index = match &read.body {
             Body::Entry(entry) => entry.index,
@@ -212,6 +214,7 @@ impl Walk {
         Ok(())
     }
 
+    /// Records whether the log has just reached the superblock's mark, with the same crc.
     fn look_for_mark(&mut self) {
         if let Some(mark) = self.mark {
             let here = (self.end.segment, self.end.offset) == (mark.segment, mark.offset);
@@ -219,9 +222,10 @@ impl Walk {
         }
     }
 
-    /// The records of the last segment end. What follows may be unwritten space, an earlier use of
-    /// the file, a torn write, or damage.
+    /// Searches the bytes after the last intact record, and fails if they prove damage. Unwritten
+    /// space, an earlier use of the file and a torn write all pass.
     fn check_tail(&self, number: u64, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+        // Records start at multiples of 8, so each such offset after the bad record is tried.
         let mut at = self.end.offset as usize + 8;
         while let Some(rest) = bytes
             .get(at..)

@@ -43,14 +43,14 @@ pub(super) struct Header {
 
 /// For `crate::probe`: reads a header as it is, and again with a corrected checksum.
 pub(crate) fn probe(bytes: &[u8]) {
-    let mut fitting = bytes.to_vec();
+    let mut corrected = bytes.to_vec();
     if let Some(covered) = bytes.get(..HEADER_BYTES - 4) {
         let crc = crc32fast::hash(covered);
-        if let Some(place) = fitting.get_mut(HEADER_BYTES - 4..HEADER_BYTES) {
+        if let Some(place) = corrected.get_mut(HEADER_BYTES - 4..HEADER_BYTES) {
             place.copy_from_slice(&crc.to_le_bytes());
         }
     }
-    for bytes in [bytes, &fitting] {
+    for bytes in [bytes, &corrected] {
         if let Ok(header) = Header::decode(Path::new("probe"), bytes) {
             let again = Header::decode(Path::new("probe"), &header.encode());
             assert_eq!(again.expect("own bytes").number, header.number);
@@ -59,6 +59,12 @@ pub(crate) fn probe(bytes: &[u8]) {
 }
 
 impl Header {
+    /// Encodes the header. The numbers are little-endian, and start at these offsets:
+    ///
+    /// ```text
+    ///  0 magic | 8 format | 12 chain | 16 cluster id | 32 member id | 40 number
+    /// 48 previous end | 56 last index | 64 group | 72 offset of the records | 80 crc32
+    /// ```
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES);
         out.extend_from_slice(MAGIC);
@@ -166,6 +172,7 @@ impl Spares {
         })
     }
 
+    /// Returns an unused path for a spare file.
     fn name(&mut self) -> PathBuf {
         loop {
             self.named += 1;
