@@ -198,7 +198,7 @@ mod test {
         let again =
             |line: &[&str]| command_to_launch(line.iter().map(|word| (*word).to_owned()), 7);
         assert_eq!(
-            command_to_launch(&[
+            again(&[
                 "cloudctl",
                 "launch",
                 "--dry-run",
@@ -209,7 +209,7 @@ mod test {
             "cloudctl launch micro --label 'a=b c' --if-revision 7"
         );
         assert_eq!(
-            command_to_launch(&[
+            again(&[
                 "cloudctl",
                 "launch",
                 "micro",
@@ -220,7 +220,7 @@ mod test {
             "cloudctl launch micro --if-revision 7"
         );
         assert_eq!(
-            command_to_launch(&[
+            again(&[
                 "cloudctl",
                 "launch",
                 "--if-revision=5",
@@ -231,7 +231,7 @@ mod test {
             "cloudctl launch --name 'it'\\''s' x --if-revision 7"
         );
         assert_eq!(
-            command_to_launch(&["cloudctl", "launch", "--dry-run", "--", "--dry-run"]),
+            again(&["cloudctl", "launch", "--dry-run", "--", "--dry-run"]),
             "cloudctl launch --if-revision 7 -- --dry-run"
         );
     }
